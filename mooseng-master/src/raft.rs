@@ -15,10 +15,12 @@ pub mod node;
 mod validate;
 
 pub use message::{Message, SnapshotMeta};
-pub(crate) use node::{BacklogWork, Block, MESSAGE_MAX, Pulse};
+#[doc(hidden)]
+pub use node::{BacklogWork, Block};
 pub use node::{
     ChangeError, MembershipChange, Node, NodeConfig, Output, Persist, ProposeError, Role, Timers,
 };
+pub(crate) use node::{MESSAGE_MAX, Pulse};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]

@@ -7,8 +7,9 @@ use mooseng_types::validate::Validate as _;
 use mooseng_types::{CellId, MasterId};
 
 use super::{Group, MasterCore, Now};
+use crate::group::PeerMessages;
 use crate::lease::WaitingRequest;
-use crate::raft::Block;
+use crate::raft::{BacklogWork, Block};
 
 /// How long a group applies entries in one turn. It applies at least one.
 const APPLY_SLICE: Duration = Duration::from_millis(10);
@@ -95,8 +96,32 @@ impl MasterCore {
         self.groups.iter().any(|group| group.leads() && !group.node().may_serve_reads(now))
     }
 
+    /// Returns what the pacemaker sends while this core is blocked, with the recipients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pulses(&self) -> Vec<(MasterId, PeerMessages)> {
+        self.groups.iter().flat_map(Group::pulses).map(|pulse| pulse.batch()).collect()
+    }
+
+    /// Reports whether the disk has space for backlogs of purged entries.
+    #[doc(hidden)]
+    pub fn set_backlog_space(&mut self, has_space: bool) {
+        self.groups.iter_mut().for_each(|group| group.set_backlog_space(has_space));
+    }
+
+    /// Returns the work on the cells' backlogs since the last call, in order.
+    #[doc(hidden)]
+    pub fn take_backlog_work(&mut self, now: Duration) -> Vec<(CellId, BacklogWork)> {
+        let mut all = Vec::new();
+        for group in self.groups.iter_mut() {
+            all.extend(group.take_backlog_work(now).into_iter().map(|work| (group.cell(), work)));
+        }
+        all
+    }
+
     /// Sends a block of a cell's backlog to the master for which it was read. `None` means that the block is lost.
-    pub(crate) fn backlog_read(&mut self, cell: CellId, peer: MasterId, block: Option<Block>) {
+    #[doc(hidden)]
+    pub fn backlog_read(&mut self, cell: CellId, peer: MasterId, block: Option<Block>) {
         if let Some(group) = self.touch(cell) {
             group.backlog_read(peer, block);
         }

@@ -21,7 +21,8 @@ mod snapshot;
 mod testing;
 mod timers;
 
-pub(crate) use backlog::{BacklogWork, Block};
+#[doc(hidden)]
+pub use backlog::{BacklogWork, Block};
 pub use group::{ChangeError, MembershipChange};
 pub use output::{Output, Persist};
 pub(crate) use pulse::Pulse;

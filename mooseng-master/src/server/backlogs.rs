@@ -75,9 +75,7 @@ impl Backlogs {
         let stopped: Vec<CellId> =
             self.files.keys().copied().filter(|cell| core.groups.get(*cell).is_none()).collect();
         stopped.into_iter().for_each(|cell| self.submit(cell, BacklogWork::Discard));
-        for group in core.groups.iter_mut() {
-            group.take_backlog_work(now).into_iter().for_each(|work| self.submit(group.cell(), work));
-        }
+        core.take_backlog_work(now).into_iter().for_each(|(cell, work)| self.submit(cell, work));
     }
 
     fn submit(&mut self, cell: CellId, work: BacklogWork) {

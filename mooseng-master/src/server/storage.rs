@@ -32,7 +32,7 @@ impl Server {
         if let Some(request) = reports.scrub.take() {
             self.maintenance.scrub(request.bytes_per_s);
         }
-        self.core.groups.iter_mut().for_each(|group| group.set_backlog_space(space.has_spare()));
+        self.core.set_backlog_space(space.has_spare());
         self.core.set_disk_space((space.total_bytes, space.free_bytes));
     }
 

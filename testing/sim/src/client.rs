@@ -15,6 +15,7 @@ mod journal;
 mod locks;
 mod names;
 mod process;
+pub(crate) mod quota;
 mod recording;
 mod rpc;
 mod runtime;
@@ -133,7 +134,7 @@ pub(crate) async fn run(
         Box::pin(program),
         Box::pin(process.clone().keep_alive()),
         Box::pin(process.clone().receive_recalls()),
-        Box::pin(process.clone().serve_lock_recalls()),
+        Box::pin(process.clone().serve_locks()),
     ];
     let of_writers: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 6] = [
         Box::pin(process.clone().serve_recalls()),

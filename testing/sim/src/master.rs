@@ -159,6 +159,15 @@ impl Master {
         self.closed.clear();
     }
 
+    /// Replaces all of the machine's data by a backup of the root cell. The process must not be running.
+    pub(crate) fn restore(&mut self, backup: Rows, term: u64) {
+        let Ok(mut state) = backup.open() else { return };
+        let group = Membership { epoch: state.membership().epoch + 1, ..state.membership().clone() };
+        state.restore_backup(term, group);
+        state.freeze().into_iter().for_each(|batch| backup.store().write(&batch));
+        (self.disk, self.rows) = (new_disk(), Stores::from([(CellId::ROOT, backup)]));
+    }
+
     fn config(&self) -> CoreConfig {
         let peer = |id| Peer { id, name: address(id), address: address(id) };
         CoreConfig {

@@ -48,6 +48,11 @@ impl Rows {
         Self::of(cell, Arc::default())
     }
 
+    /// Returns a copy, as a backup is.
+    pub(crate) fn copy(&self) -> Self {
+        Self::of(self.cell, Arc::new(copy(&*self.store.view(), |_| true)))
+    }
+
     /// Wraps the rows of a snapshot.
     pub(crate) fn of(cell: CellId, store: Arc<MemoryStore>) -> Self {
         Self { cell, store, marks: BTreeMap::new(), older: None }
@@ -113,7 +118,7 @@ impl Rows {
     pub(crate) fn inject_at_start(&self, bug: Option<Bug>, recovered: &mut Recovered) {
         match bug {
             Some(Bug::TruncateTail) => drop(recovered.entries.pop()),
-            Some(Bug::LoseReplies) => self.remove_replies(),
+            Some(Bug::LoseReplies) => self.lose(REPLIES),
             Some(Bug::LoseClock) => self.remove_clock(),
             Some(Bug::DoubleApply) => self.roll_back(recovered),
             _ => {}
@@ -125,10 +130,10 @@ impl Rows {
         self.put(CLOCK, None);
     }
 
-    /// Injected bug: deletes the stored replies.
-    fn remove_replies(&self) {
+    /// Injected bug: deletes the rows whose keys have this prefix.
+    pub(crate) fn lose(&self, prefix: &[u8]) {
         let mut rows = BTreeMap::new();
-        self.store.scan(REPLIES, &[], &mut |key, _| {
+        self.store.scan(prefix, &[], &mut |key, _| {
             rows.insert(key.to_vec(), None);
             true
         });

@@ -1,6 +1,7 @@
 //! The simulated cluster: a time-ordered event queue and the machines that it drives. A run has a fault phase, in which
 //! all invariants must hold, then a fault-free phase, in which the cluster must make progress.
 
+mod backlogs;
 mod cells;
 mod contents;
 mod copy_events;
@@ -135,6 +136,7 @@ pub(crate) struct World {
     links: BTreeMap<(u64, u64), u64>,
     next_conn: u64,
     peers: handshake::Peers,
+    backlogs: backlogs::Backlogs,
     /// The format versions of each machine's installed release. A process keeps those that it started with.
     releases: BTreeMap<NodeAddr, FormatVersions>,
     rolling: rolling::Rolling,
@@ -259,6 +261,7 @@ impl World {
             links: BTreeMap::new(),
             next_conn: 0,
             peers: handshake::Peers::default(),
+            backlogs: Default::default(),
             releases: BTreeMap::new(),
             rolling: rolling::Rolling::default(),
             stretched: regions::Stretched::default(),

@@ -24,10 +24,11 @@ const DOUBLINGS_MAX: u32 = 4;
 
 /// Consecutive entries that fit into one message.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Block {
+pub struct Block {
     /// The index and term of the entry before the first.
     pub(crate) after: (u64, u64),
-    pub(crate) entries: Vec<LogEntry>,
+    /// The entries.
+    pub entries: Vec<LogEntry>,
 }
 
 impl Block {
@@ -39,10 +40,10 @@ impl Block {
 
 /// Work for the runtime, in order.
 #[derive(Debug)]
-pub(crate) enum BacklogWork {
+pub enum BacklogWork {
     /// Keep these blocks.
     Append(Vec<Block>),
-    /// Pass the block that holds the entry at this index to [`Node::backlog_read`].
+    /// Pass the block that holds the entry at this index to `backlog_read`.
     Read(MasterId, u64),
     /// Release all blocks.
     Discard,

@@ -64,6 +64,7 @@ impl Process {
             match self.port.call_master(master, &request, self.port.across(RESUME_TIMEOUT, 3)).await {
                 Ok(reply) => {
                     self.resumed(read_epoch, sent, &reply);
+                    self.memory().locks.resumed(sent, &reply);
                     self.learn_regions(reply.regions.as_ref());
                     let mut memory = self.memory();
                     if memory.leader_hint.term() == hint.term {
@@ -81,8 +82,9 @@ impl Process {
                 Err(CallError::NotLeader { leader: Some(address) }) => {
                     self.memory().leader_hint.hinted(hint.term, &address, self.port.now());
                 }
-                // A mount that reads from followers may have no other request that would find the next leader.
-                Err(_) if self.memory().timers.is_wan() => {
+                // A mount that reads from followers, or locks under a delegation, may have no other request that would find
+                // the next leader.
+                Err(_) if self.uses_locks() || self.memory().timers.is_wan() => {
                     self.port.hang_up(master);
                     let mut memory = self.memory();
                     memory.leader_hint.silent(hint.term, &hint.leader, self.port.now());
@@ -106,7 +108,7 @@ impl Process {
                 if kind == pb::LockNotice::KIND
                     && let Ok(notice) = pb::LockNotice::decode(body.clone())
                 {
-                    self.memory().locks.notified(&notice);
+                    self.lock_notice(&notice);
                 }
                 if kind == pb::Recall::KIND
                     && let Ok(recall) = pb::Recall::decode(body)

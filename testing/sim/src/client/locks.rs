@@ -1,13 +1,16 @@
-//! A program that appends to one file under a lock, and the client's side of the lock protocol.
+//! A program that appends to one file under a lock, and a runtime for the client's lock core.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_client::locks::{Action, CallKind, Conditions, Effect, Job, Locks, Outcome};
+use mooseng_client::messages::locks::{self as messages, LockRequest};
 use mooseng_client::rpc::Kind;
-use mooseng_protocol::pb::{self, LockOutcome};
-use mooseng_types::lock::POLL;
-use mooseng_types::{FsError, INLINE_MAX};
+use mooseng_protocol::pb;
+use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};
+use mooseng_types::{FsError, INLINE_MAX, InodeId, SessionId};
 
 use super::process::{Process, Result};
 use super::{Client, Expired};
@@ -15,163 +18,181 @@ use crate::bug::Bug;
 use crate::invariants::lock_is_exclusive;
 
 const NAME: &str = "locked";
-/// How often the client looks for notices.
+/// How often the client looks for work.
 const TICK: Duration = Duration::from_millis(10);
+const OWNER: LockOwner = LockOwner { session: SessionId::from_raw(0), kind: LockKind::Flock, id: 1 };
 
 /// The lock state of a process.
 #[derive(Debug, Default)]
 pub(super) struct LockState {
-    inode: u64,
-    /// The session to which the lock and the delegation belong.
+    core: Locks,
+    /// The locked file, once the program has found it.
+    inode: Option<InodeId>,
+    /// The session to which the core's locks belong.
     session: u64,
-    held: Option<pb::Lock>,
-    is_delegated: bool,
-    /// Whether a task is changing this state. Only one may.
-    is_busy: bool,
+    /// The session cannot time out before this time.
+    confirmed_until: Duration,
+    /// A revocation awaits its handling.
+    is_revoked: bool,
+    /// The number of revocations, and the jobs with that number at their start.
+    fences: u64,
+    jobs: VecDeque<(Job, u64)>,
+    calls: u64,
+    replies: BTreeMap<u64, Result<Option<Lock>>>,
     /// The file's size when the holder last looked.
     size: u64,
-    is_recalled: bool,
-    is_ready: bool,
 }
 
 impl LockState {
-    pub(super) fn notified(&mut self, notice: &pb::LockNotice) {
-        self.is_recalled |= !notice.recalled.is_empty();
-        self.is_ready |= !notice.ready.is_empty();
+    /// Records the reply to a keep-alive that was sent at this time.
+    pub(super) fn resumed(&mut self, sent: Duration, reply: &pb::ResumeSessionReply) {
+        self.confirmed_until = sent + Duration::from_millis(reply.timeout_ms.into()) / 10 * 9;
+        self.is_revoked |= reply.locks_revoked;
+    }
+
+    fn revoke(&mut self, inode: InodeId, now: Conditions) {
+        self.fences += 1;
+        self.core.revoke(inode, now);
     }
 }
 
 impl Process {
-    /// Runs `work` while no other task uses the lock state. What an ended session held is forgotten first.
-    async fn with_locks<T>(&self, work: impl Future<Output = T>) -> T {
-        while self.memory().locks.is_busy {
-            self.port.sleep(TICK).await;
+    /// Changes the core, and collects its effects. What an ended session held is revoked first.
+    fn update_locks<T>(&self, change: impl FnOnce(&mut LockState, Conditions) -> T) -> T {
+        let (session, time, patience) = (self.session(), self.port.now(), self.patience());
+        let locks = &mut self.memory().locks;
+        let is_confirmed = time < locks.confirmed_until && !locks.is_revoked;
+        let now = Conditions { time, is_supported: true, is_confirmed, patience, changes: 0 };
+        if std::mem::replace(&mut locks.session, session) != session {
+            locks.core.of_session().into_iter().for_each(|inode| locks.revoke(inode, now));
         }
-        let session = self.session();
-        {
-            let locks = &mut self.memory().locks;
-            if std::mem::replace(&mut locks.session, session) != session {
-                (locks.held, locks.is_delegated) = (None, false);
-            }
-            locks.is_busy = true;
-        }
-        let done = work.await;
-        self.memory().locks.is_busy = false;
-        done
-    }
-
-    /// Returns the delegation whenever it is recalled.
-    pub(super) async fn serve_lock_recalls(self) {
-        loop {
-            // The task that receives the notice runs earlier in the same poll.
-            let take = || std::mem::take(&mut self.memory().locks.is_recalled);
-            std::future::poll_fn(|_| if take() { Poll::Ready(()) } else { Poll::Pending }).await;
-            self.with_locks(self.return_delegation()).await;
-        }
-    }
-
-    async fn return_delegation(&self) {
-        let (inode, held) = {
-            let locks = &mut self.memory().locks;
-            locks.is_delegated = false;
-            (locks.inode, locks.held.filter(|_| self.bug != Some(Bug::HideLocks)))
-        };
-        let file = pb::FileLocks { inode, locks: held.into_iter().collect(), waiting: Vec::new() };
-        let request = |meta| pb::ReturnLocksRequest { meta: Some(meta), files: vec![file.clone()] };
-        // After a failure the delegation is gone as well, and the program's next request fails in the same way.
-        drop(self.numbered(Kind::Bound, "return locks", request).await);
-    }
-
-    /// Makes one attempt to set or remove the lock. Returns the ticket if it must wait.
-    async fn set_lock(&self, lock: pb::Lock, unlock: bool, ticket: u64) -> Result<Option<u64>> {
-        let inode = self.lock_inode();
-        let is_delegated = self.memory().locks.is_delegated;
-        if !is_delegated {
-            let request = |meta| pb::SetLockRequest {
-                meta: Some(meta),
-                inode,
-                lock: Some(lock),
-                unlock,
-                wait: true,
-                ticket,
-                delegate: true,
-                probe: false,
-            };
-            let reply = self.numbered(Kind::Bound, "set a lock", request).await?;
-            match reply.outcome() {
-                LockOutcome::Granted => {}
-                LockOutcome::Delegated => self.memory().locks.is_delegated = true,
-                _ => return Ok(Some(reply.ticket)),
+        let result = change(locks, now);
+        for effect in locks.core.take_effects() {
+            match effect {
+                Effect::Reply(id, reply) => drop(locks.replies.insert(id, reply)),
+                Effect::Run(job) => locks.jobs.push_back((job, locks.fences)),
             }
         }
-        self.memory().locks.held = Some(lock).filter(|_| !unlock);
-        Ok(None)
+        result
     }
 
-    fn lock_inode(&self) -> u64 {
-        self.memory().locks.inode
+    pub(super) fn lock_notice(&self, notice: &pb::LockNotice) {
+        self.update_locks(|locks, now| {
+            if notice.session == locks.session {
+                locks.is_revoked |= notice.revoked;
+                notice.ready.iter().for_each(|inode| locks.core.ready(InodeId::from_raw(*inode), now));
+                notice.recalled.iter().for_each(|inode| locks.core.recall(InodeId::from_raw(*inode), now));
+            }
+        });
     }
 
-    /// Waits until the leader lets this ticket proceed.
-    async fn await_turn(&self, lock: pb::Lock, ticket: u64) -> Result<()> {
-        let (inode, action) = (self.lock_inode(), pb::LockQuery::Wait.into());
+    /// Runs the core's jobs and handles revocations, from the program's first lock on.
+    pub(super) async fn serve_locks(self) {
+        std::future::poll_fn(|_| if self.uses_locks() { Poll::Ready(()) } else { Poll::Pending }).await;
         loop {
-            let until = self.port.now() + POLL;
-            while self.port.now() < until && !std::mem::take(&mut self.memory().locks.is_ready) {
+            self.handle_revocation().await;
+            let next = self.update_locks(|locks, now| {
+                locks.core.tick(now);
+                locks.jobs.pop_front().map(|(job, fences)| (job, fences == locks.fences))
+            });
+            let Some((job, is_current)) = next else {
                 self.port.sleep(TICK).await;
-            }
-            let request = |session| pb::QueryLockRequest {
-                session,
-                inode,
-                lock: Some(lock),
-                action,
-                ticket,
-                probe: false,
+                continue;
             };
-            if self.query_now("wait for a lock", request).await?.outcome() != LockOutcome::Pending {
-                return Ok(());
-            }
+            let result = if is_current {
+                self.run_lock_job(job.clone()).await
+            } else {
+                Err(FsError::LocksRevoked.into())
+            };
+            self.memory().locks.is_revoked |=
+                is_current && result.as_ref().is_err_and(|it| it.is(FsError::LocksRevoked));
+            self.handle_revocation().await;
+            self.update_locks(|locks, now| locks.core.done(job.inode, result, now));
         }
     }
 
-    async fn acquire(&self, lock: pb::Lock) -> Result<()> {
-        let mut ticket = 0;
-        while let Some(place) = self.with_locks(self.set_lock(lock, false, ticket)).await? {
-            ticket = place;
-            self.await_turn(lock, ticket).await?;
+    async fn run_lock_job(&self, mut job: Job) -> Result<Outcome> {
+        if let (Action::Return(held), Some(Bug::HideLocks)) = (&mut job.action, self.bug) {
+            held.clear();
         }
-        Ok(())
+        let reply = match messages::request(&job) {
+            LockRequest::Set(set) => {
+                self.numbered(Kind::Bound, "set a lock", |meta| pb::SetLockRequest {
+                    meta: Some(meta),
+                    ..set
+                })
+                .await?
+            }
+            LockRequest::Query(query) => {
+                self.query_now("ask about a lock", |session| pb::QueryLockRequest { session, ..query })
+                    .await?
+            }
+            LockRequest::Return(file) => {
+                let request = |meta| pb::ReturnLocksRequest { meta: Some(meta), files: vec![file.clone()] };
+                return self.numbered(Kind::Bound, "return locks", request).await.map(|_| Outcome::Granted);
+            }
+        };
+        Ok(messages::outcome(reply, SessionId::from_raw(self.session()))?)
     }
 
-    /// Handles a failed request: gives up the lock, and acknowledges its revocation if there is one.
-    async fn recover_locks(&self) {
-        let mut inodes = Vec::new();
-        loop {
-            {
-                let locks = &mut self.memory().locks;
-                (locks.held, locks.is_delegated) = (None, false);
-            }
+    /// Drops the revoked locks, and then acknowledges that.
+    async fn handle_revocation(&self) {
+        let mut inodes: Vec<u64> = Vec::new();
+        while self.memory().locks.is_revoked {
             let request =
                 |meta| pb::AcknowledgeRevocationRequest { meta: Some(meta), inodes: inodes.clone() };
-            match self.numbered(Kind::Bound, "acknowledge a revocation", request).await {
-                Ok(reply) if !reply.revoked.is_empty() => inodes = reply.revoked,
-                _ => return,
-            }
-            self.oracle.borrow_mut().revocations += 1;
+            let reply = self.numbered(Kind::Bound, "acknowledge a revocation", request).await;
+            inodes = reply.map(|reply| reply.revoked).unwrap_or_default();
+            self.update_locks(|locks, now| {
+                inodes.iter().for_each(|inode| locks.revoke(InodeId::from_raw(*inode), now));
+                locks.is_revoked = !inodes.is_empty();
+            });
+            self.oracle.borrow_mut().revocations += u64::from(!inodes.is_empty());
         }
+    }
+
+    /// Makes a program's call on the whole file.
+    async fn call_lock(&self, kind: CallKind, mode: LockMode) -> Result<Option<Lock>> {
+        let (inode, lock) = (self.lock_inode(), Lock { owner: OWNER, mode, range: LockRange::ALL, pid: 0 });
+        let id = self.update_locks(|locks, now| {
+            locks.calls += 1;
+            locks.core.call(locks.calls, inode, kind, lock, now);
+            locks.calls
+        });
+        loop {
+            if let Some(reply) = self.memory().locks.replies.remove(&id) {
+                return reply;
+            }
+            self.port.sleep(TICK).await;
+        }
+    }
+
+    pub(super) fn uses_locks(&self) -> bool {
+        self.memory().locks.inode.is_some()
+    }
+
+    fn lock_inode(&self) -> InodeId {
+        self.memory().locks.inode.unwrap_or(InodeId::ROOT)
+    }
+
+    fn holds_lock(&self) -> bool {
+        let inode = self.lock_inode();
+        self.update_locks(|locks, _| locks.core.own_lock(inode, OWNER, LockRange::ALL).is_some())
     }
 
     /// Appends a byte under the lock, if one is held. Returns the size that it was appended at.
     async fn append_locked(&self) -> Option<u64> {
-        self.memory().locks.held?;
-        let (inode, data) = (self.lock_inode(), Bytes::from_static(b"x"));
+        self.holds_lock().then_some(())?;
+        let (inode, data) = (self.lock_inode().raw(), Bytes::from_static(b"x"));
         let append = pb::WriteInlineRequest { inode, data, append: true, ..Default::default() };
         let request = |meta| pb::WriteInlineRequest { meta: Some(meta), ..append.clone() };
         let mut reply = self.numbered(Kind::Bound, "append under a lock", request).await;
-        if let Err(error) = &reply {
-            let replays = error.is(FsError::LocksRevoked) && self.bug == Some(Bug::ReplayAfterRevocation);
-            self.recover_locks().await;
-            if replays {
+        if reply.as_ref().is_err_and(|error| error.is(FsError::LocksRevoked)) {
+            self.memory().locks.is_revoked = true;
+            while self.memory().locks.is_revoked {
+                self.port.sleep(TICK).await;
+            }
+            if self.bug == Some(Bug::ReplayAfterRevocation) {
                 reply = self.numbered(Kind::Bound, "append again", request).await;
             }
         }
@@ -180,12 +201,8 @@ impl Process {
 
     /// Releases the lock. Returns whether the masters confirmed that it was still in force.
     async fn unlock(&self) -> bool {
-        let Some(lock) = self.memory().locks.held else { return false };
-        let is_done = self.set_lock(lock, true, 0).await.is_ok();
-        if !is_done {
-            self.recover_locks().await;
-        }
-        is_done && !self.memory().locks.is_delegated
+        let is_stored = self.holds_lock() && self.memory().locks.core.delegated().next().is_none();
+        self.call_lock(CallKind::Close, LockMode::Exclusive).await.is_ok() && is_stored
     }
 }
 
@@ -193,23 +210,22 @@ impl Client {
     /// Waits for a lock on the shared file, and notes the file's size.
     pub(super) async fn lock(&mut self, exclusive: bool) -> std::result::Result<(), Expired> {
         let process = self.call.process.clone();
-        if process.lock_inode() == 0 {
+        if !process.uses_locks() {
             let inode = match self.call.create(self.call.root(), NAME, false).await? {
                 Ok(attr) => attr.inode,
                 Err(_) => self.call.lookup(self.call.root(), NAME).await.map_err(|_| Expired)?.inode,
             };
-            process.memory().locks.inode = inode;
+            process.memory().locks.inode = Some(InodeId::from_raw(inode));
         }
-        while process.acquire(pb::Lock { exclusive, ..Default::default() }).await.is_err() {
-            process.with_locks(process.recover_locks()).await;
-        }
+        let mode = if exclusive { LockMode::Exclusive } else { LockMode::Shared };
+        while process.call_lock(CallKind::Wait, mode).await.is_err() {}
         let size = self.locked_size().await?;
         process.memory().locks.size = size;
         Ok(())
     }
 
     async fn locked_size(&self) -> std::result::Result<u64, Expired> {
-        Ok(self.call.getattr(self.call.process.lock_inode()).await.map_err(|_| Expired)?.size)
+        Ok(self.call.getattr(self.call.process.lock_inode().raw()).await.map_err(|_| Expired)?.size)
     }
 
     /// Appends a byte, which must land where the holder saw the end of the file.
@@ -219,7 +235,7 @@ impl Client {
         if seen >= INLINE_MAX {
             return;
         }
-        let Some(at) = process.with_locks(process.append_locked()).await else { return };
+        let Some(at) = process.append_locked().await else { return };
         process.memory().locks.size = at + 1;
         self.oracle.borrow_mut().locked_writes += 1;
         lock_is_exclusive(seen, at).into_iter().for_each(|problem| self.report_violation(problem));
@@ -229,7 +245,7 @@ impl Client {
     pub(super) async fn unlock(&mut self) -> std::result::Result<(), Expired> {
         let (process, size) = (&self.call.process, self.locked_size().await?);
         let seen = process.memory().locks.size;
-        if process.with_locks(process.unlock()).await {
+        if process.unlock().await {
             lock_is_exclusive(seen, size).into_iter().for_each(|problem| self.report_violation(problem));
         }
         Ok(())

@@ -102,6 +102,14 @@ pub(crate) enum Step {
     CheckTrees,
     /// Removes all such trees and snapshots.
     RemoveTrees,
+    /// Removes only the snapshots.
+    RemoveSnapshots,
+    /// Adds a file to the tree, takes a snapshot, and changes a few of the file's bytes.
+    PatchTree,
+    /// Creates the directory that gets a quota.
+    CreateLimited,
+    /// Makes a random change there.
+    UseQuota,
 }
 
 impl Client {
@@ -181,6 +189,10 @@ impl Client {
             Step::UseTree => self.use_tree().await?,
             Step::CheckTrees => self.check_trees().await,
             Step::RemoveTrees => self.remove_trees().await?,
+            Step::RemoveSnapshots => self.remove_snapshots().await?,
+            Step::PatchTree => self.patch_tree().await?,
+            Step::CreateLimited => self.create_limited().await?,
+            Step::UseQuota => self.use_quota().await?,
             Step::Increment => self.increment().await?,
             Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
             Step::ReadOtherCounter => self.read_other_counter().await,

@@ -193,7 +193,20 @@ impl Client {
         {
             self.remove_snapshot(*key, model.as_ref()).await?;
         }
-        let dir = self.draw(2) * self.pick(self.tree.dirs()).unwrap_or(0);
+        self.take_snapshot(self.draw(2) * self.pick(self.tree.dirs()).unwrap_or(0)).await
+    }
+
+    pub(super) async fn patch_tree(&mut self) -> Result<(), Expired> {
+        const NAME: &str = "patched";
+        self.change_tree(Op::Create { dir: 0, name: NAME.into() }).await?;
+        let (node, data) =
+            (self.tree.find(0, NAME).ok_or(Expired)?, self.call.port.rng(|rng| rng.bytes(70_000)));
+        self.change_tree(Op::Write { node, offset: 0, data }).await?;
+        self.take_snapshot(0).await?;
+        self.change_tree(Op::Write { node, offset: 100, data: b"patch".into() }).await
+    }
+
+    async fn take_snapshot(&self, dir: NodeId) -> Result<(), Expired> {
         let key = (self.tree.inode(dir), self.call.port.rng(|rng| rng.below(u64::MAX)));
         self.oracle.borrow_mut().trees.snapshots.insert(key, None);
         while !self.hold(key, false).await? {
@@ -291,6 +304,10 @@ impl Client {
                 }
             }
         }
+        self.remove_snapshots().await
+    }
+
+    pub(super) async fn remove_snapshots(&self) -> Result<(), Expired> {
         while let Some((key, model)) = self.pick(self.snapshots()) {
             self.remove_snapshot(key, model.as_ref()).await?;
         }

@@ -16,4 +16,6 @@ pub(crate) struct Trees {
     pub(crate) compared: u64,
     /// The files that were given the chunks of another.
     pub(crate) cloned: u64,
+    /// The changes that a quota has refused.
+    pub(crate) refused: u64,
 }

@@ -110,7 +110,7 @@ impl World {
     }
 
     /// Sends messages as wire frames, each of which may be lost or duplicated.
-    fn send(&mut self, from: u64, to: u64, messages: Vec<PeerMessages>) {
+    pub(super) fn send(&mut self, from: u64, to: u64, messages: Vec<PeerMessages>) {
         let Some((conn, open)) = self.connection_to_peer(from, to) else { return };
         for frame in wire::frames(messages) {
             for time in self.net.message(self.time, NodeAddr::Master(from), NodeAddr::Master(to)) {
@@ -162,6 +162,7 @@ impl World {
             core.tick(now);
             core.catch_up(now);
         });
+        self.tend_backlogs(id, incarnation);
         self.after(TICK, Event::Tick { master: id, incarnation });
     }
 

@@ -13,8 +13,11 @@ mod leases;
 mod locks;
 mod masters;
 mod mirrors;
+mod quotas;
+mod raft;
 mod regions;
 mod repair;
+mod restores;
 mod small_files;
 mod tails;
 mod trees;
@@ -57,6 +60,9 @@ impl Scenario {
             cells::ALL,
             mirrors::ALL,
             trees::ALL,
+            quotas::ALL,
+            restores::ALL,
+            raft::ALL,
         ]
         .into_iter()
         .flatten()
@@ -116,4 +122,19 @@ impl World {
             _ => Some(event),
         }
     }
+}
+
+/// Runs a script that injects a bug itself, because the released enum `Bug` cannot grow. Every seed must violate one of
+/// the invariants, and some seed the first.
+#[cfg(test)]
+fn assert_violates(shape: Shape, invariants: &[&str], script: fn(&mut Driver<'_>)) {
+    let seeds = if std::env::var_os("MOOSENG_TEST_FULL").is_some_and(|it| it == "1") { 10 } else { 1 };
+    let mut found = Vec::new();
+    for seed in 1..=seeds {
+        let violations = Scenario::new("with-bug", shape, script).run(seed, None, false).violations;
+        let violated = invariants.iter().position(|name| violations.iter().any(|it| it.contains(name)));
+        assert!(violated.is_some(), "seed {seed}: {violations:#?}");
+        found.extend(violated);
+    }
+    assert!(found.contains(&0), "no seed violates {}", invariants[0]);
 }

@@ -221,6 +221,24 @@ fn snapshots_clones_and_totals_match_their_models() {
 }
 
 #[test]
+fn quota_refuses_exactly_what_exceeds_it() {
+    assert_passes("quota-through-restarts");
+}
+
+#[test]
+fn unchanged_files_are_restored_whole() {
+    assert_passes("restore-after-merges");
+    assert_passes("restore-after-encoding");
+}
+
+#[test]
+fn pulses_and_backlogs_keep_a_group_going() {
+    assert_passes("blocked-masters");
+    assert_passes("follower-needs-backlog");
+    assert_passes("pulses-and-backlog-under-random-faults");
+}
+
+#[test]
 fn every_bug_has_a_scenario() {
     let missing: Vec<_> = Bug::ALL.into_iter().filter(|bug| !COVERED.contains(bug)).collect();
     assert!(missing.is_empty(), "{missing:?}");

@@ -27,12 +27,12 @@ pub(super) const ALL: &[Scenario] = &[
 ];
 
 /// Returns enough creates to fill more log than a master keeps after a flush.
-fn many_creates(prefix: &str) -> Vec<Step> {
+pub(super) fn many_creates(prefix: &str) -> Vec<Step> {
     (0..80).map(|number| create(&format!("{prefix}{number}"))).collect()
 }
 
 /// Returns the highest term that had a leader.
-fn latest_term(world: &World) -> u64 {
+pub(super) fn latest_term(world: &World) -> u64 {
     world.invariants.get(&CellId::ROOT).map_or(0, |group| group.elections.latest())
 }
 

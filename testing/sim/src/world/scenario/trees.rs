@@ -10,6 +10,7 @@ use super::Scenario;
 use super::driver::Driver;
 use super::leases::boot_with_read_leases;
 use crate::client::Step::{CheckTrees, ReleaseLeases, RemoveTrees, UseTree};
+use crate::rows::Rows;
 use crate::world::{Event, Shape, World};
 
 pub(super) const ALL: &[Scenario] = &[
@@ -27,9 +28,15 @@ const STEPS: usize = 25;
 const POLL_MS: u64 = 100;
 const POLLS: usize = 1200;
 
-fn restart_masters(driver: &mut Driver<'_>) {
+pub(super) fn restart_masters(driver: &mut Driver<'_>) {
+    restart_with(driver, |_| {});
+}
+
+/// Restarts the masters after a bug has damaged their stores.
+pub(super) fn restart_with(driver: &mut Driver<'_>, bug: fn(&Rows)) {
     driver.flush_stores();
     driver.power_off_masters(driver.masters());
+    driver.world.masters.values().flat_map(|master| master.rows.values()).for_each(bug);
     driver.start_masters(driver.masters());
 }
 
@@ -43,18 +50,7 @@ fn run(driver: &mut Driver<'_>, goals: &[&str], incident: fn(&mut Driver<'_>)) {
     boot_with_read_leases(driver);
     driver.world.set_goal("2");
     for keep in goals.iter().cycle().take(ROUNDS) {
-        let class = pb::StorageClass {
-            name: "default".into(),
-            keep: (*keep).into(),
-            trash_retention_s: 3600,
-            ..Default::default()
-        };
-        driver.world.admin(&pb::PutClassRequest {
-            change: "default".into(),
-            class: Some(class),
-            force: true,
-            ..Default::default()
-        });
+        set_goal_with_trash(driver, keep);
         // The conversion may be complete, or under way.
         let pause = 200 + driver.world.rng.below(5000);
         driver.sleep(pause);
@@ -72,7 +68,22 @@ fn run(driver: &mut Driver<'_>, goals: &[&str], incident: fn(&mut Driver<'_>)) {
     await_space(driver);
 }
 
-fn serve_restores(driver: &mut Driver<'_>) {
+pub(super) fn set_goal_with_trash(driver: &mut Driver<'_>, keep: &str) {
+    let class = pb::StorageClass {
+        name: "default".into(),
+        keep: keep.into(),
+        trash_retention_s: 3600,
+        ..Default::default()
+    };
+    driver.world.admin(&pb::PutClassRequest {
+        change: "default".into(),
+        class: Some(class),
+        force: true,
+        ..Default::default()
+    });
+}
+
+pub(super) fn serve_restores(driver: &mut Driver<'_>) {
     let until = driver.world.faults_until;
     for _ in 0..POLLS {
         if driver.world.scripts[&0].borrow().is_empty() {
@@ -88,7 +99,7 @@ fn serve_restores(driver: &mut Driver<'_>) {
 }
 
 /// Empties the trash. No chunk and no copy may remain.
-fn await_space(driver: &mut Driver<'_>) {
+pub(super) fn await_space(driver: &mut Driver<'_>) {
     let is_empty = |world: &World| {
         world
             .state_of(CellId::ROOT)
@@ -115,45 +126,25 @@ fn await_space(driver: &mut Driver<'_>) {
     driver.world.report_violation("space_returns: chunks remain after everything was removed".into());
 }
 
-/// These tests inject their bugs themselves, because the released enum `Bug` cannot grow.
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::Rows;
-
-    fn restart_with(driver: &mut Driver<'_>, bug: fn(&Rows)) {
-        driver.flush_stores();
-        driver.power_off_masters(driver.masters());
-        driver.world.masters.values().flat_map(|master| master.rows.values()).for_each(bug);
-        driver.start_masters(driver.masters());
-    }
-
-    /// Every seed must violate one of the invariants, and some seed the first.
-    fn assert_violates(invariants: &[&str], script: fn(&mut Driver<'_>)) {
-        let seeds = if std::env::var_os("MOOSENG_TEST_FULL").is_some_and(|it| it == "1") { 10 } else { 1 };
-        let mut found = Vec::new();
-        for seed in 1..=seeds {
-            let violations =
-                Scenario::new("trees-with-bug", Shape::One, script).run(seed, None, false).violations;
-            let violated = invariants.iter().position(|name| violations.iter().any(|it| it.contains(name)));
-            assert!(violated.is_some(), "seed {seed}: {violations:#?}");
-            found.extend(violated);
-        }
-        assert!(found.contains(&0), "no seed violates {}", invariants[0]);
-    }
+    use crate::world::scenario::assert_violates;
 
     #[test]
     fn lost_references_are_detected() {
         // A run ends at its first violation, which may be the removal of the chunk's copies, or a master that stops
         // at a file whose chunk has gone.
-        assert_violates(&["trees_match:", "deletion:", "a core panicked: metadata row f"], |driver| {
-            run(driver, &["2"], |it| restart_with(it, Rows::lose_references))
-        });
+        assert_violates(
+            Shape::One,
+            &["trees_match:", "deletion:", "a core panicked: metadata row f"],
+            |driver| run(driver, &["2"], |it| restart_with(it, Rows::lose_references)),
+        );
     }
 
     #[test]
     fn doubled_references_are_detected() {
-        assert_violates(&["space_returns:"], |driver| {
+        assert_violates(Shape::One, &["space_returns:"], |driver| {
             run(driver, &["2"], |it| restart_with(it, Rows::double_references))
         });
     }
