@@ -28,6 +28,7 @@ mod reply;
 mod roles;
 mod root;
 mod router;
+mod settling;
 mod short_read;
 mod sparse;
 mod squash;
@@ -78,6 +79,7 @@ struct FuseFs {
     lock_users: Arc<LockUsers>,
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
+    settling: settling::Settling,
     page_writers: sparse::PageWriters,
     attr_timeout: Duration,
     entry_timeout: Duration,
@@ -114,6 +116,7 @@ impl FuseFs {
             lock_users: LockUsers::new(Arc::clone(&client.locks), router.namespace.ledger().clone()),
             killable: killable::Killable::default(),
             bypass: Mutex::default(),
+            settling: Default::default(),
             page_writers: sparse::PageWriters::default(),
             attr_timeout: Duration::from_millis(client.config().attr_timeout_ms),
             entry_timeout: Duration::from_millis(client.config().entry_timeout_ms),

@@ -193,10 +193,7 @@ impl Filesystem for Adapter {
                 fs.revoke_names(fs.id(ino));
             }
             let result = if is_write_back { result } else { fs.stale_if_gone(ids.thread, result) };
-            call.finish(result, |reply, attr| {
-                let converted = fs.record_changed_attr(&attr, &change);
-                reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &converted);
-            });
+            call.finish(result, |reply, attr| fs.reply_changed_attr(reply, ids.thread, attr, &change));
         });
     }
 

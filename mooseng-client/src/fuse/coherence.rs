@@ -68,6 +68,9 @@ impl FuseFs {
         let Some(old_end) = self.kernel.end_to_raise(attr, reception) else { return };
         let follows = self.client.inodes.pages_follow(attr);
         if follows || self.client.inodes.opens().is_open(attr.inode) {
+            if reception == Reception::MayDiscard {
+                self.settling.wait(attr.inode, &*self.client.clock);
+            }
             self.kernel.invalidate_pages(attr.inode, if follows { old_end } else { 0 }..attr.size);
             self.kernel.extend(attr.inode, attr.size);
         }

@@ -40,15 +40,31 @@ impl FuseFs {
         self.record_prepared_attr(attr)
     }
 
-    /// Like `record_attr`, for the reply to a `SETATTR`.
-    pub(super) fn record_changed_attr(&self, attr: &Attributes, change: &SetAttr) -> fuser::FileAttr {
-        // During a truncation the kernel holds up write-back, so dropping a dirty page would never end.
-        if change.size.is_none() {
-            self.prepare_length(attr, Reception::Applies);
-        }
-        let converted = self.record_prepared_attr(attr);
-        self.kernel.record_length(attr.inode, attr.size);
-        converted
+    /// Answers a thread's `SETATTR`.
+    pub(super) fn reply_changed_attr(
+        &self,
+        reply: ReplyAttr,
+        thread: u32,
+        attr: Attributes,
+        change: &SetAttr,
+    ) {
+        self.settling.answer(attr.inode, thread, &*self.client.clock, || {
+            // Another request may have shown the kernel a greater length meanwhile.
+            let latest = self
+                .client
+                .inodes
+                .get(attr.inode)
+                .filter(|_| change.size.is_none())
+                .and_then(|inode| inode.lock().visible());
+            let attr = attr.with(|it| it.size = latest.map_or(it.size, |latest| latest.size.max(it.size)));
+            // During a truncation the kernel holds up write-back, so dropping a dirty page would never end.
+            if change.size.is_none() {
+                self.prepare_length(&attr, Reception::Applies);
+            }
+            let converted = self.record_prepared_attr(&attr);
+            self.kernel.record_length(attr.inode, attr.size);
+            reply.attr(&self.timeouts(&attr, None, Duration::MAX).0, &converted);
+        });
     }
 
     fn record_prepared_attr(&self, attr: &Attributes) -> fuser::FileAttr {

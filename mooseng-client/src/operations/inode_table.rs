@@ -222,14 +222,26 @@ impl InodeTable {
         // The leader pushes the ranges of a watched file. The change stays pending in case it stops.
         let is_watched = self.opens().is_watched(attr.inode);
         let mut core = inode.lock();
+        let access = |attr: &Attributes| (attr.mode, attr.uid, attr.gid);
+        let keeps_access = core.file.attributes().is_none_or(|known| access(&known) == access(&attr));
         core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp());
         let (is_changed, visible) = (!is_watched && core.file.take_foreign_change(), core.visible());
         drop(core);
-        // Invalidate only when needed: the kernel then ignores attributes in flight, and ends a read at the old length.
-        if is_changed && self.opens().may_have_pages(attr.inode) {
-            self.stale_pages.note(attr.inode);
+        // Invalidate only when needed: the kernel then ignores attributes in flight, so it ends a read at the old length,
+        // and checks permissions against the old mode. The next open drops the pages of a closed file.
+        if is_changed && self.may_read_pages(attr.inode) {
+            if keeps_access {
+                self.stale_pages.note(attr.inode)
+            } else {
+                self.stale_pages.note_later(attr.inode)
+            }
         }
         visible.unwrap_or(attr)
+    }
+
+    fn may_read_pages(&self, inode: InodeId) -> bool {
+        let opens = self.opens();
+        opens.is_open(inode) && opens.may_have_pages(inode)
     }
 
     /// Updates an earlier result of `visible` with later local writes.

@@ -312,7 +312,10 @@ impl ChunkClient {
             }
         }
         let chunk = &grant.chunk;
-        tracing::warn!(chunk = %chunk.chunk, version = %chunk.version, %fault, %error, "a write chain failed");
+        // Every snapshot voids the writers' tokens.
+        if fault.cause != ChunkCause::TokenExpired {
+            tracing::warn!(chunk = %chunk.chunk, version = %chunk.version, %fault, %error, "a write chain failed");
+        }
         Err(fault)
     }
 

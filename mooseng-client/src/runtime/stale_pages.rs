@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mooseng_types::InodeId;
 use parking_lot::{Condvar, Mutex};
 
 /// With more ranges of one file, all of its pages are dropped.
 const RANGES_MAX: usize = 1024;
+/// The time for a reply to reach the kernel.
+const LATER: Duration = Duration::from_millis(100);
 
 /// The ranges that other clients have written.
 pub(crate) type Written = Vec<Range<u64>>;
@@ -18,6 +20,8 @@ pub(crate) type Written = Vec<Range<u64>>;
 struct State {
     /// `None` stands for all pages.
     files: BTreeMap<InodeId, Option<Written>>,
+    /// The files that join them at these times, or once they are awaited.
+    later: BTreeMap<InodeId, Instant>,
     /// The file whose cache is being dropped.
     in_progress: Option<InodeId>,
     /// Whether a consumer with a cache is registered.
@@ -27,7 +31,13 @@ struct State {
 
 impl State {
     fn has(&self, inode: InodeId) -> bool {
-        self.in_progress == Some(inode) || self.files.contains_key(&inode)
+        self.in_progress == Some(inode) || self.files.contains_key(&inode) || self.later.contains_key(&inode)
+    }
+
+    fn advance(&mut self, is_due: impl Fn(InodeId, Instant) -> bool) {
+        self.files.extend(
+            self.later.extract_if(.., |inode, at| is_due(*inode, *at)).map(|(inode, _)| (inode, None)),
+        );
     }
 }
 
@@ -46,6 +56,15 @@ impl StalePages {
 
     pub(crate) fn note(&self, inode: InodeId) {
         self.note_written(inode, None);
+    }
+
+    /// Queues a file once the kernel has taken the attributes that are on their way.
+    pub(crate) fn note_later(&self, inode: InodeId) {
+        let mut state = self.state.lock();
+        if state.listening {
+            state.later.entry(inode).or_insert_with(|| Instant::now() + LATER);
+            self.changed.notify_all();
+        }
     }
 
     /// Queues some ranges of a file, or all of it. Returns whether there is a cache.
@@ -71,8 +90,14 @@ impl StalePages {
         let mut state = self.state.lock();
         state.in_progress = None;
         self.changed.notify_all();
-        let idle = |state: &mut State| state.files.is_empty() && !state.stopped;
-        self.changed.wait_while(&mut state, idle);
+        loop {
+            state.advance(|_, at| at <= Instant::now());
+            match state.later.values().min().copied() {
+                _ if state.stopped || !state.files.is_empty() => break,
+                Some(due) => drop(self.changed.wait_until(&mut state, due)),
+                None => self.changed.wait(&mut state),
+            }
+        }
         let next = if state.stopped { None } else { state.files.pop_first() };
         state.in_progress = next.as_ref().map(|(inode, _)| *inode);
         next
@@ -87,6 +112,8 @@ impl StalePages {
     pub(crate) fn await_dropped(&self, inodes: &[InodeId], time: Duration) -> bool {
         let waits = |state: &mut State| !state.stopped && inodes.iter().any(|inode| state.has(*inode));
         let mut state = self.state.lock();
+        state.advance(|inode, _| inodes.contains(&inode));
+        self.changed.notify_all();
         self.changed.wait_while_for(&mut state, waits, time);
         !waits(&mut state)
     }

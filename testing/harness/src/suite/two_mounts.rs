@@ -4,6 +4,7 @@
 //! first: writers and readers of neighbouring blocks on one mount, appends through both, stores through mappings of
 //! closed files, and files changed or replaced while the other mount has them cached or open.
 
+mod access;
 mod concurrent;
 mod content;
 mod driver;
@@ -71,6 +72,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("removed", &|| removed::removed(&cluster, points)),
         ("contested", &|| replaced::contested(points)),
         ("races", &|| races::races(points)),
+        ("access", &|| access::changed_with_content(points)),
         ("length", &|| length::extended(points, false)),
         ("storm", &|| storm::storm(&cluster, points)),
         ("negative entries", &|| storm::negative_entries(points)),

@@ -1,0 +1,44 @@
+//! One mount writes a file and changes its mode. The other must check the next open against the new mode.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+
+use crate::suite::differential::become_user;
+
+const ROUNDS: u64 = 40;
+const USER: u32 = 61_002;
+
+/// The kernel discards attributes that overlap an invalidation of the file's pages.
+pub(super) fn changed_with_content(points: [&Path; 2]) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        crate::skip::note("two_mounts: acting as another user needs root");
+        return Ok(());
+    }
+    let [here, there] = points.map(|point| point.join("access"));
+    fs::write(&here, [1; 300_000])?;
+    let directory = File::open(points[1])?;
+    let may_open = || {
+        become_user(USER)?;
+        anyhow::Ok(
+            rustix::fs::openat(&directory, "access", rustix::fs::OFlags::RDWR, rustix::fs::Mode::empty())
+                .is_ok(),
+        )
+    };
+    for round in 0..ROUNDS {
+        fs::read(&there)?;
+        let (writer, mode) = (File::options().write(true).open(&here)?, [0o600, 0o666][round as usize % 2]);
+        writer.write_all_at(&[2; 100], round % 3 * 150_000 + round * 100)?;
+        writer.sync_data()?;
+        fs::set_permissions(&here, Permissions::from_mode(mode))?;
+        let is_open = std::thread::scope(|scope| scope.spawn(may_open).join())
+            .map_err(|_| anyhow!("a thread panicked"))??;
+        ensure!(
+            is_open == (mode == 0o666),
+            "round {round}: with mode {mode:o}, another user's open succeeds: {is_open}"
+        );
+    }
+    Ok(())
+}
