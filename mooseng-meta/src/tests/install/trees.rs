@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, FsError, InodeId, ServerId, TimeNs};
+use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -99,11 +99,13 @@ fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4]
         }
         34..=35 => {
             let at = (any(top, FileKind::File, a)?, ChunkIndex::from_raw((b % 3).into()));
-            world.run(TreeCommand::BeginCopy(at, vec![ServerId::from_raw(1)]));
+            let merges = c % 2 == 0 && world.state.format_version() >= FormatVersion::INTEGRITY;
+            let begin = if merges { TreeCommand::BeginMerge } else { TreeCommand::BeginCopy };
+            world.run(begin(at, vec![ServerId::from_raw(1)]));
         }
         36 => {
             let at = pick(world.state.pending_copies(99), a)?;
-            world.done(TreeCommand::EndCopy(at, world.state.pending_copy(at)?.0.chunk, true));
+            world.done(TreeCommand::EndCopy(at, world.state.pending_copy(at)?.0.chunk, b % 4 > 0));
         }
         37 => restart(world),
         38.. => apply(world, (12, [a, b, c, d])),
@@ -164,12 +166,15 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_time: 20_000, ..ProptestConfig::with_cases(48) })]
 
     #[test]
-    fn snapshots_never_change_and_leave_nothing(steps in vec((0u8..42, any::<[u8; 4]>()), 0..240)) {
+    fn snapshots_never_change_and_leave_nothing(steps in vec((0u8..42, any::<[u8; 4]>()), 0..240), raised_at in 0..8usize) {
         let (mut pair, mut taken) = (Pair::new(), Taken::new());
         super::trash::enable(&mut pair.primary);
         [&mut pair.primary, &mut pair.mirror].into_iter().for_each(super::trash::upgrade);
         (0..3).for_each(|_| pair.primary.done(ClusterCommand::AdvanceUsage));
-        for steps in steps.chunks(20) {
+        for (number, steps) in steps.chunks(20).enumerate() {
+            for world in [&mut pair.primary, &mut pair.mirror].into_iter().filter(|_| number == raised_at) {
+                world.done(ClusterCommand::RaiseLevel { level: FormatVersion::INTEGRITY });
+            }
             let (expected, round) = (tree(&pair.primary), pair.begin(false));
             steps.iter().for_each(|it| _ = step(&mut pair.primary, &mut taken, *it));
             assert_clean(&pair.primary);

@@ -16,6 +16,8 @@ use super::swarm::Element;
 use crate::suite::differential::{Bits, Kernel, System as _};
 use crate::wait;
 
+/// The time for the restarted servers to report what they lack.
+const REPORT_LIMIT: Duration = Duration::from_secs(20);
 const SETTLE_LIMIT: Duration = Duration::from_secs(80);
 
 /// What a file's windows hold, each with its offset.
@@ -56,7 +58,7 @@ impl Run<'_> {
     pub(super) fn check_restore(&mut self) -> Result<()> {
         let backup = self.backup.take().context("no backup")?;
         self.note("read the report of the restore");
-        let report = self.json(&["cluster", "restore-report", "--timeout", "60s"])?;
+        let report = self.json(&["cluster", "restore-report", "--timeout", "40s"])?;
         if report["complete"] != true {
             self.finding(format_args!("restore, endless report: {report}"));
         }
@@ -114,10 +116,10 @@ impl Run<'_> {
                 Ok(read) => difference(object, &read),
                 Err(Errno::IO) if lost_servers > 1 => {
                     self.mooseng(&["file", "repair", "--dry-run", &local])?;
-                    self.mooseng(&["file", "check", &local])?
-                        .status
-                        .success()
-                        .then(|| "EIO of a healthy file:".into())
+                    let is_named = || Ok(!self.mooseng(&["file", "check", &local])?.status.success());
+                    wait::until(REPORT_LIMIT, "`file check`", is_named)
+                        .err()
+                        .map(|error| format!("EIO of a healthy file: {error}"))
                 }
                 Err(error) => Some(format!("error: {error}")),
             };
@@ -146,12 +148,13 @@ impl Run<'_> {
 
     /// Waits until the masters have no chunk.
     pub(super) fn await_space(&self) -> Result<()> {
-        let mut status = Value::Null;
+        let (mut status, cell) =
+            (Value::Null, format!("/{}", if self.has(Element::Mirror) { TOP } else { "" }));
         let waited = wait::until(SETTLE_LIMIT, "no chunk to be left", || {
             self.has(Element::Trash)
-                .then(|| self.mooseng(&["trash", "purge", &format!("/{TOP}"), "--yes"]))
+                .then(|| self.mooseng(&["trash", "purge", &format!("/{TOP}")]))
                 .transpose()?;
-            status = self.json(&["cluster", "status", "--cell", &format!("/{TOP}")])?;
+            status = self.json(&["cluster", "status", "--cell", &cell])?;
             Ok(status["chunks"] == 0 || wait::sleep(Duration::from_millis(500)).is_err())
         });
         waited.with_context(|| {

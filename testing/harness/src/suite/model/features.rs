@@ -160,8 +160,7 @@ impl Run<'_> {
         };
         self.sync_mounts()?;
         self.note(format_args!("restore {name} #{id} from the trash"));
-        let path = format!("/{TOP}/{name}");
-        self.admin_until(&["trash", "restore", &path, "--inode", &inode.to_string()], || self.exists(name))?;
+        self.admin_until(&["trash", "restore", "--inode", &inode.to_string()], || self.exists(name))?;
         self.tree.link(name, id);
         let via = self.via();
         self.verify(via, name).map(|()| true)
@@ -224,7 +223,7 @@ impl Run<'_> {
 
     /// Takes the backup that the run will restore.
     pub(super) fn back_up(&mut self) -> Result<()> {
-        self.sync_mounts()?;
+        self.write_unobserved()?;
         self.note("back up the metadata");
         self.admin(&["backup", "create", &self.backup_file()])?;
         self.backup = Some(Backup { tree: self.tree.clone(), writes: Vec::new() });

@@ -58,8 +58,9 @@ impl Run<'_> {
 
     pub(super) fn list(&mut self) -> Result<bool> {
         match self.random.below(4) {
-            0 if self.has(Element::S3) => self.consume()?,
-            0 | 1 => (0..3).try_for_each(|_| self.change_crowd())?,
+            0 | 1 => (0..6).try_for_each(|_| {
+                if self.sometimes(Element::S3, 40) { self.consume() } else { self.change_crowd() }
+            })?,
             _ if self.listings.open.len() < OPEN_MAX => self.begin_listing()?,
             _ => {
                 let listing = self.listings.open.remove(0);

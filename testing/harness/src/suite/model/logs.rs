@@ -36,7 +36,8 @@ impl<'a> Run<'a> {
             let length = 1 + self.random.below(limit);
             self.write(writer, size, length)?;
             if self.chance(reads) {
-                self.check(writer, size.saturating_sub(1000)..size + length + 1000);
+                let neighbour = self.held.iter().find(|it| (it.id, it.via) == (id, writer.via));
+                self.check(neighbour.unwrap_or(writer), size.saturating_sub(1000)..size + length + 1000);
             }
             writer.sync_data()?;
         }
@@ -51,7 +52,10 @@ impl<'a> Run<'a> {
         self.note(format_args!("append to {writer} at {start}, and follow via {via:?}, touching: {touches}"));
         let (local, mut bytes) =
             (self.access.path(via, &path), self.bytes(RECORDS_MAX * RECORD_BYTES as u64));
-        let files = (0..=FOLLOWERS).map(|_| File::open(&local)).collect::<Result<Vec<_>, _>>()?;
+        // The mount decides at an open whether a descriptor uses the page cache.
+        let held = self.held.iter().filter(|it| (it.id, it.via) == (id, via)).find_map(Handle::file);
+        let open = |_| held.map_or_else(|| File::open(&local), File::try_clone);
+        let files = (0..=FOLLOWERS).map(open).collect::<Result<Vec<_>, _>>()?;
         let (is_over, started, mut written) = (AtomicBool::new(false), Instant::now(), 0);
         let wrong = std::thread::scope(|scope| {
             let (is_over, bytes) = (&is_over, &bytes);

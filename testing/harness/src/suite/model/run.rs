@@ -27,7 +27,7 @@ use crate::wait;
 /// The names are few, so that steps meet.
 pub(super) const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 pub(super) const USERS: [u32; 3] = [0, 1001, 1002];
-const HELD_MAX: usize = 8;
+const HELD_MAX: usize = 12;
 /// How long an open file may show cached data after a change of leader (docs/consistency.md).
 const REVALIDATION: Duration = Duration::from_secs(15);
 
@@ -65,6 +65,8 @@ pub(super) struct Run<'a> {
     pub(super) trash: BTreeMap<&'static str, (Id, u64)>,
     pub(super) drained: Option<String>,
     pub(super) weather: Weather,
+    /// The file that steps prefer for a while, so that they meet.
+    favourite: Id,
     /// The mounts that may have changes which are not synced.
     pub(super) unsynced: [bool; 2],
     watcher: SyncSender<Message>,
@@ -87,6 +89,7 @@ impl<'a> Run<'a> {
             trash: BTreeMap::new(),
             drained: None,
             weather: Weather::Calm,
+            favourite: 0,
             unsynced: [false; 2],
             watcher,
         }
@@ -95,6 +98,21 @@ impl<'a> Run<'a> {
     /// Makes a random step, and then some reads.
     pub(super) fn step(&mut self) -> Result<()> {
         let element = self.pick(&self.setup.swarm.steps());
+        self.perform(element)?;
+        (0..self.random.below(3)).try_for_each(|_| self.read())?;
+        if self.chance(3) { self.pause(2) } else { Ok(()) }
+    }
+
+    /// Leaves some files in the hands of their writers, for the backup or the crash that comes next.
+    pub(super) fn write_unobserved(&mut self) -> Result<()> {
+        self.sync_mounts()?;
+        let writes: Vec<_> =
+            [Element::Append, Element::Overwrite].into_iter().filter(|it| self.has(*it)).collect();
+        writes.iter().cycle().take(4 * writes.len()).try_for_each(|element| self.perform(*element))?;
+        self.sync_mounts()
+    }
+
+    fn perform(&mut self, element: Element) -> Result<()> {
         let has_file = self.tree.names.keys().any(|path| is_live(path));
         let is_done = match element {
             Element::Inline | Element::Packed | Element::Large => self.create(element),
@@ -117,8 +135,7 @@ impl<'a> Run<'a> {
         if is_done.with_context(|| format!("{element:?} failed"))? {
             self.exercised(element);
         }
-        (0..self.random.below(3)).try_for_each(|_| self.read())?;
-        if self.chance(3) { self.pause(2) } else { Ok(()) }
+        Ok(())
     }
 
     /// Leaves time for background work.
@@ -206,7 +223,13 @@ impl<'a> Run<'a> {
     /// Picks a file among those whose path is wanted. A live one exists during every step.
     pub(super) fn file(&mut self, is_wanted: fn(&str) -> bool) -> (String, Id) {
         let files = self.tree.names.iter().filter(|(path, _)| is_wanted(path));
-        self.pick(&files.map(|(path, id)| (path.clone(), *id)).collect::<Vec<_>>())
+        let files: Vec<_> = files.map(|(path, id)| (path.clone(), *id)).collect();
+        let favourite = files.iter().find(|(_, id)| *id == self.favourite).cloned();
+        let file = favourite.clone().filter(|_| self.chance(50)).unwrap_or_else(|| self.pick(&files));
+        if favourite.is_none() || self.chance(5) {
+            self.favourite = file.1;
+        }
+        file
     }
 
     pub(super) fn vacant_name(&mut self) -> Option<&'static str> {
@@ -235,8 +258,9 @@ impl<'a> Run<'a> {
 
     /// Returns a held or newly opened file for writes at any offset.
     pub(super) fn writer(&mut self) -> Result<Handle<'a>> {
-        let held = self.chance(60).then(|| self.take_held(|it| it.flags == OFlags::RDWR)).flatten();
-        let (via, (path, id)) = (self.via(), self.file(is_live));
+        let (via, (path, id), any_serves) = (self.via(), self.file(is_live), self.chance(20));
+        let suits = |it: &Handle<'a>| it.flags == OFlags::RDWR && (it.id == id || any_serves);
+        let held = self.chance(70).then(|| self.take_held(suits)).flatten();
         held.map_or_else(|| self.open(via, (&path, id), OFlags::RDWR), Ok)
     }
 

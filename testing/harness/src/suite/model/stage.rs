@@ -39,7 +39,10 @@ pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut
     let mounts = [mount(MOUNTS[0])?, mount(MOUNTS[1])?];
     let mut setup = setup(options, swarm, &mounts, site.cluster.mount_point().into());
     for user in USERS.into_iter().filter(|_| swarm.has(Element::S3)) {
-        setup.gateways.push(S3::for_user(&site.cluster, user)?.with_present_time()?);
+        let id = user.to_string();
+        let key =
+            site.cluster.admin(&["s3", "key", "create", "--export", "/", "--user", &id, "--group", &id])?;
+        setup.gateways.push(S3::with_key(&site.cluster, &key)?.with_present_time()?);
     }
     let script =
         swarm.has(Element::Library).then(|| Script::start(library, &site.cluster, "")).transpose()?;
@@ -158,7 +161,9 @@ impl Stage<'_> {
             shell::signal(pid, Signal::CONT);
             slept.and_then(|()| wait::sleep(STUTTER[1]))
         };
-        repeating(stutter, || endure(&mut self.driver, Element::SlowMount, Weather::Degraded))?;
+        repeating(stutter, || {
+            (0..2).try_for_each(|_| endure(&mut self.driver, Element::SlowMount, Weather::Degraded))
+        })?;
         set_weather(&mut self.driver, Weather::Calm)
     }
 
@@ -182,7 +187,7 @@ impl Stage<'_> {
     /// Takes a backup, goes on for a while, and then restores it.
     fn lose_masters(&mut self) -> Result<()> {
         self.driver.record.exercised.insert(Element::Restore);
-        let steps = 5 + self.random.index(25);
+        let steps = 6 + self.random.index(50);
         self.driver.perform(|run| run.back_up())?;
         for _ in 0..2 {
             self.driver.steps(steps / 2)?;
@@ -211,9 +216,7 @@ impl Stage<'_> {
         self.driver.record.exercised.insert(Element::Loss);
         self.site.wait_healthy().context("redundancy does not return")?;
         let count = [1, 2, 3, 3][self.random.index(4)];
-        // These steps leave the files as the crash finds them.
-        self.driver.steps(FAULT_STEPS)?;
-        self.driver.perform(|run| run.end_drain().and_then(|()| run.sync_mounts()))?;
+        self.driver.perform(|run| run.write_unobserved())?;
         self.driver.record.note_step(&format!("fault: both mounts and {count} disks are lost"));
         let (cluster, servers) =
             (&mut self.site.cluster, (2..2 + count).map(|number| format!("chunkserver-{number}")));
