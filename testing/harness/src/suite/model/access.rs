@@ -22,18 +22,20 @@ pub(super) enum Via {
 /// The mount that no step uses. It has nothing cached, and with a mirror it is in the mirror's region.
 pub(super) const AUDITOR: Via = Via::Mount(2);
 
-enum Open<'a> {
+pub(super) enum Open<'a> {
     Kernel(File),
     Library(&'a Library<'a>, Opened<'a>),
 }
 
 /// An open file.
 pub(super) struct Handle<'a> {
-    open: Open<'a>,
+    pub(super) open: Open<'a>,
     pub(super) via: Via,
     pub(super) id: Id,
     pub(super) flags: OFlags,
     pub(super) lock: Option<Lock>,
+    /// It stays open for as long as its file has a name.
+    pub(super) is_resident: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,7 +148,7 @@ impl<'a> Access<'a> {
             let opened = become_user(user).and_then(|()| Kernel.open(&path, flags, mode));
             Open::Kernel(become_user(0).and(opened)?)
         };
-        Ok(Handle { open, via, id, flags, lock: None })
+        Ok(Handle { open, via, id, flags, lock: None, is_resident: false })
     }
 
     /// Makes a call as root.

@@ -74,7 +74,11 @@ impl<'a> Run<'a> {
         handle.flags = OFlags::RDWR;
         let length = self.length_for(kind);
         self.write(&handle, 0, length)?;
+        let id = handle.id;
         self.publish(handle)?;
+        if self.sometimes(Element::Holding, 50) {
+            self.move_in((name, id))?;
+        }
         self.publish_names(via, "").map(|()| true)
     }
 

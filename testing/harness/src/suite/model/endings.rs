@@ -67,11 +67,18 @@ impl Run<'_> {
         self.note("read all restored files");
         let files: Vec<_> =
             backup.tree.names.iter().map(|(path, id)| (path, &backup.tree.objects[*id])).collect();
-        for ((path, id), read) in backup.tree.names.iter().zip(self.read_all(&files)) {
+        // The report names a file that is also in snapshots in only some of its places.
+        let (origin, mut named) = (|id: Id| backup.tree.objects[id].origin.unwrap_or(id), BTreeSet::new());
+        for (path, id) in &backup.tree.names {
             let inode = Kernel
                 .inode(&self.access.path(AUDITOR, path))
                 .with_context(|| format!("restore, lost name: {path}"))?;
-            if let Some(wrong) = self.judge_restored(&backup, *id, &read, listed.contains(&inode)) {
+            named.extend(listed.contains(&inode).then_some(*id));
+        }
+        for ((path, id), read) in backup.tree.names.iter().zip(self.read_all(&files)) {
+            let is_listed = named.contains(id)
+                || (!state::is_live(path) && named.iter().any(|it| origin(*it) == origin(*id)));
+            if let Some(wrong) = self.judge_restored(&backup, *id, &read, is_listed) {
                 self.finding(format_args!("restore, {wrong}, {path} #{id}"));
             }
         }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use super::access::{AUDITOR, TOP, Via};
 use super::run::{NAMES, Run, Weather};
-use super::state::{Backup, is_live};
+use super::state::{Backup, Object, is_live};
 use super::swarm::Element;
 use crate::suite::differential::FileCall;
 use crate::{shell, wait};
@@ -21,6 +21,8 @@ pub(super) const SNAPSHOTS: [&str; 3] = ["s1", "s2", "s3"];
 /// The classes with their goals. All survive the loss of a server.
 const CLASSES: [(&str, &str); 3] = [("two", "2"), ("coded", "@2+1"), ("three", "3")];
 const QUOTA_BYTES: u64 = 1 << 40;
+/// Shorter than the leases of a mount.
+const MOUNT_PAUSE: Duration = Duration::from_millis(700);
 /// Makes one server a tenth fuller than the others.
 const BALLAST_BYTES: u64 = 200 << 20;
 
@@ -66,6 +68,20 @@ impl Run<'_> {
             Element::Upgrade | Element::KilledMount if is_calm => self.replace_worker(element),
             Element::Mirror | Element::Drain | Element::Upgrade | Element::KilledMount => Ok(false),
             _ => bail!("{element:?} is no step"),
+        }
+    }
+
+    /// May stop a mount for a moment, while the next command runs.
+    fn maybe_pause_mount(&mut self) {
+        let number = self.random.index(2);
+        if self.weather == Weather::Calm && self.sometimes(Element::SlowMount, 60) {
+            self.note(format_args!("fault: Mount({number}) pauses"));
+            let supervisor = self.setup.supervisors[number];
+            shell::signal(supervisor, Signal::STOP);
+            std::thread::spawn(move || {
+                wait::sleep(MOUNT_PAUSE).ok();
+                shell::signal(supervisor, Signal::CONT);
+            });
         }
     }
 
@@ -115,6 +131,7 @@ impl Run<'_> {
             })
         };
         look(self)?;
+        self.maybe_pause_mount();
         if self.tree.snapshots.contains(name) {
             self.note(format_args!("remove snapshot {name}"));
             self.admin_until(&["snapshot", "remove", &top, name], || !self.exists(&directory))?;
@@ -136,8 +153,9 @@ impl Run<'_> {
             self.tree.objects.len()
         ));
         let [local_from, local_to] = [&from[..], to].map(|path| self.access.path(Via::Mount(number), path));
+        self.maybe_pause_mount();
         self.admin_until(&["clone", &local_from, &local_to], || self.exists(to))?;
-        self.tree.create(to, self.tree.objects[source].clone());
+        self.tree.create(to, Object { origin: None, ..self.tree.objects[source].clone() });
         self.unsynced[number] = true;
         Ok(true)
     }
@@ -159,6 +177,7 @@ impl Run<'_> {
             return Ok(false);
         };
         self.sync_mounts()?;
+        self.maybe_pause_mount();
         self.note(format_args!("restore {name} #{id} from the trash"));
         self.admin_until(&["trash", "restore", "--inode", &inode.to_string()], || self.exists(name))?;
         self.tree.link(name, id);

@@ -11,6 +11,7 @@ use rustix::fs::OFlags;
 use super::access::{Handle, Via};
 use super::run::{Run, Weather};
 use super::state::{self, Id, is_live};
+use crate::suite::differential::FileCall;
 
 const FOLLOWERS: usize = 3;
 const RECORD_BYTES: usize = 100;
@@ -25,12 +26,13 @@ impl<'a> Run<'a> {
         held.map_or_else(|| self.open(via, file, flags), Ok)
     }
 
-    /// Up to three writers append and sync in a random order. Some read back.
+    /// Up to four writers append and sync in a random order. Some read back.
     pub(super) fn append(&mut self) -> Result<bool> {
-        let ((path, id), count) = (self.file(is_live), self.pick(&[1, 1, 2, 3]));
+        let ((path, id), count) = (self.file(is_live), self.pick(&[1, 1, 2, 4]));
         let writers = (0..count).map(|_| self.appender((&path, id))).collect::<Result<Vec<_>>>()?;
         let (limit, turns, reads) =
             (self.pick(&[10, 10, 300, 9000]), self.pick(&[1, 4, 12, 30]), self.pick(&[0, 80]));
+        let syncs_all = self.chance(30);
         for _ in 0..turns {
             let (writer, size) = (&writers[self.random.index(count)], self.tree.objects[id].content.size());
             let length = 1 + self.random.below(limit);
@@ -39,7 +41,7 @@ impl<'a> Run<'a> {
                 let neighbour = self.held.iter().find(|it| (it.id, it.via) == (id, writer.via));
                 self.check(neighbour.unwrap_or(writer), size.saturating_sub(1000)..size + length + 1000);
             }
-            writer.sync_data()?;
+            if syncs_all { writer.call(FileCall::Fsync) } else { writer.sync_data() }?;
         }
         writers.into_iter().try_for_each(|writer| self.put_away(writer)).map(|()| true)
     }

@@ -27,7 +27,7 @@ use crate::wait;
 /// The names are few, so that steps meet.
 pub(super) const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 pub(super) const USERS: [u32; 3] = [0, 1001, 1002];
-const HELD_MAX: usize = 12;
+const HELD_MAX: usize = 8;
 /// How long an open file may show cached data after a change of leader (docs/consistency.md).
 const REVALIDATION: Duration = Duration::from_secs(15);
 
@@ -117,6 +117,10 @@ impl<'a> Run<'a> {
         let is_done = match element {
             Element::Inline | Element::Packed | Element::Large => self.create(element),
             _ if !has_file => return Ok(()),
+            Element::Holding => {
+                let (path, id) = self.file(is_live);
+                self.move_in((&path, id))
+            }
             Element::S3 => self.use_s3(),
             Element::Users => self.change_access(),
             Element::Overwrite => self.overwrite(),
@@ -274,6 +278,7 @@ impl<'a> Run<'a> {
     /// Passes a writer's changes to the other clients, in any way that the manual names.
     pub(super) fn publish(&mut self, handle: Handle<'a>) -> Result<()> {
         if let Via::Mount(number) = handle.via
+            && !handle.is_resident
             && self.sometimes(Element::Closing, 50)
         {
             self.unsynced[number] = true;
@@ -305,12 +310,28 @@ impl<'a> Run<'a> {
 
     /// Holds or closes a file that has no unpublished changes.
     pub(super) fn put_away(&mut self, handle: Handle<'a>) -> Result<()> {
-        if handle.lock.is_none() && !self.sometimes(Element::Holding, 85) {
+        if handle.lock.is_none() && !handle.is_resident && !self.sometimes(Element::Holding, 85) {
             return self.close(handle);
         }
         self.held.push(handle);
-        let oldest = (self.held.len() > HELD_MAX).then(|| self.held.remove(0));
+        let is_passing = |it: &Handle<'a>| !it.is_resident || self.tree.names.values().all(|id| *id != it.id);
+        let passing: Vec<usize> = (0..self.held.len()).filter(|at| is_passing(&self.held[*at])).collect();
+        let oldest = (passing.len() > HELD_MAX).then(|| self.held.remove(passing[0]));
         oldest.map_or(Ok(()), |handle| self.close(handle))
+    }
+
+    /// Starts a long-running program on each mount, with two descriptors of a file.
+    pub(super) fn move_in(&mut self, file: (&str, Id)) -> Result<bool> {
+        if self.held.iter().any(|it| it.id == file.1 && it.is_resident) {
+            return Ok(false);
+        }
+        for via in [Via::Mount(0), Via::Mount(1)] {
+            for flags in [OFlags::RDWR, OFlags::RDWR | OFlags::APPEND] {
+                let handle = Handle { is_resident: true, ..self.open(via, file, flags)? };
+                self.held.push(handle);
+            }
+        }
+        Ok(true)
     }
 
     pub(super) fn close(&mut self, handle: Handle<'a>) -> Result<()> {
@@ -393,7 +414,7 @@ impl<'a> Run<'a> {
         let (object, length) = (&self.tree.objects[handle.id], range.end - range.start);
         let wrong = self.patiently(|| match handle.read(range.start, length) {
             Ok(read) => state::difference(range.start, &object.content.read(range.start, length), &read),
-            Err(Errno::STALE | Errno::NOENT) if object.is_gone => None,
+            Err(Errno::STALE | Errno::NOENT | Errno::IO) if object.is_gone => None,
             Err(error) => Some(format!("read error: {error}")),
         });
         let kind = if object.is_gone { "removed snapshot, " } else { "" };

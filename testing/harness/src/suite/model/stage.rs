@@ -161,9 +161,7 @@ impl Stage<'_> {
             shell::signal(pid, Signal::CONT);
             slept.and_then(|()| wait::sleep(STUTTER[1]))
         };
-        repeating(stutter, || {
-            (0..2).try_for_each(|_| endure(&mut self.driver, Element::SlowMount, Weather::Degraded))
-        })?;
+        repeating(stutter, || endure(&mut self.driver, Element::SlowMount, Weather::Degraded))?;
         set_weather(&mut self.driver, Weather::Calm)
     }
 

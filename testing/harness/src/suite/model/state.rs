@@ -22,6 +22,8 @@ pub(super) struct Object {
     pub(super) mode: u32,
     /// Counts the changes of its content, and its removals.
     pub(super) changes: u64,
+    /// The live file that a snapshot has made it from.
+    pub(super) origin: Option<Id>,
     /// It was in a snapshot that has been removed.
     pub(super) is_gone: bool,
 }
@@ -86,7 +88,10 @@ impl Tree {
             .map(|(path, id)| (path.clone(), *id))
             .collect();
         for (path, id) in live {
-            self.create(&format!(".snapshots/{name}/{path}"), self.objects[id].clone());
+            self.create(
+                &format!(".snapshots/{name}/{path}"),
+                Object { origin: Some(id), ..self.objects[id].clone() },
+            );
         }
         if let Some(crowd) = self.crowds.get(CROWD).cloned() {
             self.crowds.insert(format!(".snapshots/{name}/{CROWD}"), crowd);

@@ -60,7 +60,7 @@ const ELEMENTS: [(Element, u64, usize); 35] = [
     (E::Library, 50, 0),
     (E::S3, 50, 3),
     (E::Users, 40, 2),
-    (E::Holding, 70, 0),
+    (E::Holding, 75, 1),
     (E::Closing, 50, 0),
     (E::Inline, 50, 1),
     (E::Packed, 50, 1),
