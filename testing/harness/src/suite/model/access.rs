@@ -64,8 +64,17 @@ macro_rules! through {
 }
 
 impl Handle<'_> {
+    /// Reads a range. On a mount that is one call, because programs take a short read for the end of the file.
     pub(super) fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, Errno> {
-        through!(self, |system, file| system.read(file, offset, length))
+        match &self.open {
+            Open::Library(library, file) => library.read(file, offset, length),
+            Open::Kernel(file) => {
+                let mut bytes = vec![0; length as usize];
+                let count = Kernel.pread(file, &mut bytes, offset)?;
+                bytes.truncate(count);
+                Ok(bytes)
+            }
+        }
     }
 
     pub(super) fn write(&self, offset: u64, mut bytes: &[u8]) -> Result<(), Errno> {
