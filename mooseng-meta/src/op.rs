@@ -15,7 +15,7 @@ pub(crate) mod conflict;
 mod content_tag;
 pub(crate) mod create;
 pub(crate) mod credit;
-pub(crate) mod deletion_guard;
+mod deletion_guard;
 pub(crate) mod detached;
 pub(crate) mod event;
 pub(crate) mod export_table;

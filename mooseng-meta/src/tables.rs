@@ -83,7 +83,10 @@ pub(crate) struct Tables {
     pub(crate) journal: Journal,
     /// The chunks that the running command has changed; `None` for a new one. Kept only while commands are validated.
     pub(crate) prior_chunks: Option<BTreeMap<ChunkId, Option<PriorChunk>>>,
-    pub(crate) deletion_guard: crate::op::deletion_guard::DeletionGuard,
+    /// The chunks that the running entry has removed.
+    pub(crate) removed_chunks: Vec<(ChunkId, ChunkRow)>,
+    /// The last chunk that was put back since this process started, because it was still needed.
+    pub(crate) spared_chunk: Option<ChunkId>,
     /// Describes the entry that is being applied.
     pub(crate) context: EntryContext,
     /// [`MOVED_PATHS_MAX`](crate::shared::MOVED_PATHS_MAX), except in tests.

@@ -9,19 +9,11 @@ use crate::codec::v1::row::Number;
 use crate::key;
 use crate::tables::Tables;
 
-/// The chunks that an entry has removed, and those that it should not have.
-#[derive(Debug, Default)]
-pub(crate) struct DeletionGuard {
-    removed: Vec<(ChunkId, ChunkRow)>,
-    /// The last chunk that was put back since this process started.
-    pub(crate) spared: Option<ChunkId>,
-}
-
 impl Tables {
     /// Records the removal of a chunk's row.
     pub(crate) fn guard_deletion(&mut self, chunk: ChunkId, row: ChunkRow) {
         if self.format_version >= mooseng_types::FormatVersion::INTEGRITY {
-            self.deletion_guard.removed.push((chunk, row));
+            self.removed_chunks.push((chunk, row));
         }
     }
 
@@ -36,12 +28,12 @@ impl Tables {
 
 /// Puts back the removed chunks that are still needed.
 pub(super) fn end_entry(t: &mut Tables) {
-    for (chunk, row) in std::mem::take(&mut t.deletion_guard.removed) {
+    for (chunk, row) in std::mem::take(&mut t.removed_chunks) {
         if t.is_needed(chunk, &row) && t.chunk(chunk).is_none() {
             t.rows.delete(&key::dead_chunk(chunk));
             t.store_chunk(chunk, &row);
             t.counters.totals.chunks += 1;
-            t.deletion_guard.spared = Some(chunk);
+            t.spared_chunk = Some(chunk);
         }
     }
 }

@@ -41,9 +41,19 @@ impl ShareChunks {
             t.inline(inode).is_none()
                 && (t.rows.trees.shows(inode) || !self.indexes(first).any(|index| is_leased(inode, index)))
         };
+        // Until a restore is confirmed, a returning server may show that a lost history has changed or merged a chunk.
+        let may_be_sought = |index| {
+            let found = t.chunk_at(self.from.0, index);
+            found.is_some_and(|(chunk, row)| {
+                !t.is_shared_chunk(chunk) && !t.lost_versions(chunk, &row).is_empty()
+            })
+        };
+        let is_sought =
+            t.has_successors() && t.timeline.holds_deletions && self.indexes(self.from.1).any(may_be_sought);
         let source_end = self.from.1.start() + self.length;
         let ends_both = source_end == source.size && self.end() >= target.size;
         !t.is_shared()
+            && !is_sought
             && self.from.0 != self.to.0
             && source.class == target.class
             && (ends_both || source_end <= source.size && self.length.is_multiple_of(CHUNK_SIZE))

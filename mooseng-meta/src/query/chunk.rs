@@ -82,7 +82,7 @@ impl MetaState {
     /// Returns the last chunk that a faulty command has removed while it was needed, and that was put back.
     #[must_use]
     pub fn spared_chunk(&self) -> Option<ChunkId> {
-        self.tables.deletion_guard.spared
+        self.tables.spared_chunk
     }
 
     /// Whether the chunk was removed from its file and awaits deletion on the servers.

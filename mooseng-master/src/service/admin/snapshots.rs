@@ -156,7 +156,11 @@ fn request(
             "the directory has an entry called .snapshots, which would hide its snapshots: rename it".into(),
         );
     }
-    if !dry_run {
+    // After a restore, a snapshot would keep the chunks that the search is about to replace.
+    let ledger = &cell.ledger;
+    let is_searching =
+        ledger.holds_deletions && !(ledger.has_reports && ledger.is_complete() && ledger.sought.is_empty());
+    if !dry_run && !is_searching {
         reply.blocking_session = cell.parked.tree_cuts.request(new, now.mono).map_or(0, SessionId::raw);
     }
     Ok(reply)

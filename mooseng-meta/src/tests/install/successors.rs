@@ -85,6 +85,15 @@ fn restored_patch_follows_only_a_merge_from_after_its_backup() {
 }
 
 #[test]
+fn restored_chunk_is_not_shared_before_the_confirmation() {
+    let (mut world, file) = with_mergeable_patch();
+    let to = (world.make(PRIMARY.root(), "copy", FileKind::File), FIRST);
+    world.state.restore_backup(9, Membership { epoch: 1, members: Vec::new() });
+    let share = ContentCommand::Share(ShareChunks { from: (file, FIRST), to, length: LENGTH });
+    world.refused(mooseng_types::FsError::NotSupported, share);
+}
+
+#[test]
 fn holders_are_listed_in_pages() {
     let (world, files) = with_clone(FormatVersion::INTEGRITY);
     let (chunk, _) = placed(&world, files[0]);
