@@ -23,6 +23,8 @@ struct Entry {
     handles: u32,
     /// Opens in progress.
     opening: u32,
+    /// Those of them that send no request.
+    opening_locally: u32,
     /// Whether the masters record the file as open.
     is_reported: bool,
     /// Whether the masters may record it as open.
@@ -101,7 +103,9 @@ impl OpenFiles {
         if self.removals > 0 {
             return false;
         }
-        self.open.entry(inode).or_default().opening += 1;
+        let entry = self.open.entry(inode).or_default();
+        entry.opening += 1;
+        entry.opening_locally += 1;
         self.idle.remove(&inode);
         true
     }
@@ -192,7 +196,9 @@ impl OpenFiles {
     pub fn begin_removal(&mut self, of: Option<InodeId>) -> Vec<InodeId> {
         self.removals += 1;
         let unreported = self.open.iter().filter(|(inode, entry)| {
-            entry.is_open() && !entry.is_reported && of.is_none_or(|of| of == **inode)
+            // An open that is at the masters may wait for chunkservers, and must not hold up the removal of other files.
+            let is_local = entry.handles > 0 || entry.opening_locally > 0;
+            entry.is_open() && !entry.is_reported && of.map_or(is_local, |of| of == **inode)
         });
         unreported.map(|(inode, _)| *inode).collect()
     }
@@ -228,7 +234,7 @@ impl OpenFiles {
     /// Ends an open that was sent to the masters; `open` is set if it added a handle.
     pub fn end(&mut self, inode: InodeId, open: bool) {
         self.open.entry(inode).or_default().is_reported |= open;
-        self.end_local(inode, open);
+        self.end_opening(inode, open);
     }
 
     /// Ends an open that only reported local opens before a removal. After an error, the name must stay.
@@ -251,6 +257,13 @@ impl OpenFiles {
 
     /// Ends an open that was not sent to the masters.
     pub fn end_local(&mut self, inode: InodeId, open: bool) {
+        self.open
+            .entry(inode)
+            .and_modify(|entry| entry.opening_locally = entry.opening_locally.saturating_sub(1));
+        self.end_opening(inode, open);
+    }
+
+    fn end_opening(&mut self, inode: InodeId, open: bool) {
         let entry = self.open.entry(inode).or_default();
         entry.opening = entry.opening.saturating_sub(1);
         entry.handles += u32::from(open);
@@ -358,6 +371,14 @@ mod tests {
 
     fn inode(raw: u64) -> InodeId {
         InodeId::from_raw(raw)
+    }
+
+    #[test]
+    fn removal_of_an_unknown_file_does_not_wait_for_opens_at_the_masters() {
+        let (mut files, [asked, local]) = (OpenFiles::default(), [7, 8].map(InodeId::from_raw));
+        files.begin(asked);
+        files.begin_local(local);
+        assert_eq!((files.begin_removal(None), files.begin_removal(Some(asked))), (vec![local], vec![asked]));
     }
 
     #[test]

@@ -21,6 +21,8 @@ const REBUILDING: &str =
 const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: bring back a server or disk that has one, or use \
      --force to give up the last appends and read the file's other chunks";
 
+const GIVEN_UP: &str = "it still has no copy, and its last appends are now given up for good; the file's other chunks can be read";
+
 /// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
 pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: pb::CopyChunk) -> pb::CopyChunk {
     let is_plain_copy = command.data_parts == 0;
@@ -63,6 +65,7 @@ pub(crate) fn accept(
             return rejected(UNKNOWN_LENGTH.into());
         }
         cell.leases.tails.give_up(inode);
+        return rejected(GIVEN_UP.into());
     }
     let inspector = Inspector { state: group.state(), registry, ledger: &cell.ledger, now: now.wall };
     let chunk_state = inspector.chunk_state(chunk);
@@ -101,7 +104,7 @@ fn choose(
     name: impl Fn(ServerId) -> String,
 ) -> Result<(ServerId, CopyState), String> {
     if view.leased {
-        return Err("a client is writing the chunk: repair continues when it has finished".into());
+        return Err("a client is writing the chunk: repair continues when it has finished, or after `mooseng session evict`".into());
     }
     if view.listed.iter().chain(&view.unlisted).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
         return Err("it has a good copy, and the others are rebuilt from it".into());

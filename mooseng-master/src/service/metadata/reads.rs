@@ -324,7 +324,11 @@ impl Operation for pb::OpenRequest {
         let attr = state.attributes(target)?;
         let sessions = &mut call.cells.state(state.cell()).sessions;
         sessions.touch(id, call.now.mono);
-        sessions.open(id, target, self.number);
+        // An open that waits for another writer's tail is served again later. Until then, its client needs no length.
+        let tail = state.tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
+        if tail.is_none_or(|row| row.lease == Some(id)) {
+            sessions.open(id, target, self.number);
+        }
         let inline = if attr.kind == FileKind::File { state.inline(target) } else { None };
         let reply = pb::OpenReply { attr: Some(attr.into()), inline };
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
