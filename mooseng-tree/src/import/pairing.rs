@@ -24,22 +24,29 @@ struct Pairing {
     source_inode: u64,
     #[prost(uint64, tag = "4")]
     destination_inode: u64,
+    /// When the source was created, if its file system tells. The roots of all file systems of a type have one inode number.
+    #[prost(uint64, optional, tag = "5")]
+    source_created_ns: Option<u64>,
 }
 
 /// Checks the directories against those of earlier passes, and records them. A dry run only warns.
 pub(super) fn check(job: &Job<'_>) -> Result<()> {
     let Some(tree) = &job.destination.tree else { return Ok(()) };
-    let present = Pairing {
+    let source = job.source.metadata()?;
+    let created = source.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+    let mut present = Pairing {
+        source_created_ns: created.map(|since| since.as_nanos() as u64),
         file_system: format!("{:x}", rustix::fs::statfs(&job.source)?.f_type),
         mount_point: as_bytes(&mount_point(&job.source).unwrap_or_default()).into(),
-        source_inode: job.source.metadata()?.ino(),
+        source_inode: source.ino(),
         destination_inode: tree.metadata(".")?.inode.raw(),
     };
     let earlier = job.state.get::<Pairing>(Table::Pairing, &[])?;
     let doubt = match earlier {
         _ if job.options.force || tree.metadata(".")?.size == 0 => None,
         Some(earlier) if earlier.destination_inode == present.destination_inode => {
-            other_source(job, &earlier, &present)
+            // Another directory may be copied, but only --force lets it cause deletions.
+            other_source(job, &earlier, &std::mem::replace(&mut present, earlier.clone()))
         }
         None if has_older_state(job, &present)? => None,
         _ => foreign_content(job)?,
@@ -61,7 +68,8 @@ fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<S
             "{source} is not on the file system of the earlier passes: check that {mount_point} is mounted, or use --force if the source has moved"
         ));
     }
-    (job.options.delete && earlier.source_inode != present.source_inode).then(|| {
+    let directory = |it: &Pairing| (it.source_inode, it.source_created_ns);
+    (job.options.delete && directory(earlier) != directory(present)).then(|| {
         format!("{source} is not the directory of the earlier passes: check what is mounted there, or use --force if it was replaced")
     })
 }

@@ -40,6 +40,12 @@ try:
 finally:
     sh(".", "umount disk && touch disk/stray")
 assert "is mounted" in imported(f"--delete {source}/../disk /disk", 1)["error"]
+sh(".", "mount -t tmpfs none disk && touch disk/other")
+try:
+    imported(f"{source}/../disk /disk")
+    assert "not the directory" in imported(f"--delete {source}/../disk /disk", 1)["error"]
+finally:
+    sh(".", "umount disk")
 sh(NEW, "test -e disk/kept; mkdir used; touch used/work; chown 1234 used")
 assert "new directory" in imported(f"--delete {source}/../disk /used", 1)["error"]
 assert sh(NEW, "stat -c %u used; ls used") == "1234\nwork\n"
