@@ -65,10 +65,11 @@ pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
 pub(crate) fn check_parameters(operation: &str, known: &[&str], method: &Method, uri: &Uri) -> S3Result<()> {
     for (name, value) in query(uri) {
         let is_understood = match name.to_ascii_lowercase().as_str() {
-            // Operations are selected by parameters without values, so a read may ignore all others.
-            _ if known.contains(&&*name) || (method.is_safe() && !value.is_empty()) => true,
+            _ if known.contains(&&*name) || (method.is_safe() && !may_select(&name, &value)) => true,
             "x-id" => value.eq_ignore_ascii_case(&operation.replace('_', "")),
-            name if name.starts_with("x-amz-") => !name.starts_with("x-amz-copy-source"),
+            name if name.starts_with("x-amz-") => {
+                operation.contains("copy") || !name.starts_with("x-amz-copy-source")
+            }
             name => COMMON.contains(&name) || name.starts_with("response-"),
         };
         require!(
@@ -79,6 +80,13 @@ pub(crate) fn check_parameters(operation: &str, known: &[&str], method: &Method,
         );
     }
     Ok(())
+}
+
+/// Whether a parameter looks like those that select operations: a word without a value. Browsers add others to defeat caches.
+fn may_select(name: &str, value: &str) -> bool {
+    value.is_empty()
+        && name.len() >= "acl".len()
+        && name.starts_with(|first: char| first.is_ascii_alphabetic())
 }
 
 fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
@@ -148,6 +156,9 @@ mod tests {
         for query in ["renameObject", "uploadId=1", "x-id=CopyObject", "x-amz-copy-source=a/b", "KNOWN"] {
             assert!(!passes(Method::PUT, query), "{query}");
         }
-        assert!(passes(Method::GET, "cache=1") && !passes(Method::GET, "annotation&annotationName=a"));
+        assert!(
+            passes(Method::GET, "cache=1&v=&1699999999")
+                && !passes(Method::GET, "annotation&annotationName=a")
+        );
     }
 }
