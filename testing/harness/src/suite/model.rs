@@ -29,8 +29,11 @@ use super::{Context, Outcome, script};
 use crate::cluster::{self, Options};
 use crate::{mounts, wait};
 
+/// The seeds of the default run: one for each ending. Together they enable most elements.
+const FIXED_SEEDS: [u64; 3] = SEEDS_HERE;
+
 pub(super) fn rounds(context: &Context) -> u32 {
-    context.rounds.unwrap_or(context.scale(3, 20))
+    context.rounds.unwrap_or(context.scale(FIXED_SEEDS.len() as u32, 20))
 }
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -39,7 +42,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     fs::set_permissions(&context.scratch, Permissions::from_mode(0o755))?;
     let (first, library) = (context.seed(), script::program(context)?);
-    let seeds = Mutex::new((0..rounds(context)).map(|round| first.wrapping_add(round.into())));
+    let fixed = FIXED_SEEDS.into_iter().filter(|_| context.seed.is_none() && !context.full);
+    let seeds =
+        Mutex::new(fixed.chain((0..).map(|round| first.wrapping_add(round))).take(rounds(context) as usize));
     let (coverage, failed) = (Mutex::new(Coverage::default()), Mutex::new(Vec::new()));
     let lane = |number: u16| {
         let options = Options { chunkservers: 4, ..context.options_for(number) };

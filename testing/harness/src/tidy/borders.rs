@@ -102,6 +102,7 @@ const CHUNK_STORE: &[(&str, &[&str])] = &[
     ("sidecar", &[]),
     ("open_copies", &[]),
     ("sorted", &[]),
+    ("voided", &[]),
     ("pack", &["sidecar", "sorted"]),
     ("quarantine", &["name", "pack", "sidecar"]),
     ("disk", &["error", "name", "pack", "quarantine", "sidecar"]),
