@@ -1,6 +1,6 @@
 //! Recovers the lengths of open tails from their copies (docs/design/synced-appends.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState};
@@ -76,6 +76,8 @@ struct Recovery {
     progress: Progress,
     /// An administrator has accepted the committed length.
     is_given_up: bool,
+    /// The sessions whose first open of the file waits. They list it as open, but no program has it yet.
+    openers: BTreeSet<SessionId>,
 }
 
 /// The running recoveries: at most one for each open tail.
@@ -121,6 +123,17 @@ impl Tails {
             .range((inode, 0)..=(inode, u64::MAX))
             .next_back()
             .map_or(Progress::Running, |it| it.1.progress)
+    }
+
+    /// Records that a session which does not have the file open waits to open it.
+    pub(crate) fn note_opener(&mut self, state: &MetaState, inode: InodeId, session: SessionId) {
+        if let Some(wait) = self.recover(state, inode) {
+            self.recoveries.entry(wait.tail).or_default().openers.insert(session);
+        }
+    }
+
+    pub(crate) fn is_opener(&self, inode: InodeId, session: SessionId) -> bool {
+        self.recoveries.range((inode, 0)..=(inode, u64::MAX)).any(|(_, it)| it.openers.contains(&session))
     }
 
     /// Lets a stalled recovery close the tail at the committed length.

@@ -54,11 +54,13 @@ impl<'a> Call<'a> {
     /// Whether a session must get an object's true length. That of a tail whose servers do not answer matters only to those
     /// that have the file open. All others get the committed one without a lease, so that they can list and remove it.
     pub(in crate::service) fn needs_length(&self, session: u64, object: InodeId) -> bool {
-        self.cells.get(object.cell()).is_none_or(|cell| {
-            let open = || cell.sessions.open_files(changes::session(session));
-            !cell.leases.tails.is_stalled(object)
-                || open().is_some_and(|mut files| files.any(|it| it == object))
-        })
+        let (Some(cell), session) = (self.cells.get(object.cell()), changes::session(session)) else {
+            return true;
+        };
+        let is_listed =
+            || cell.sessions.open_files(session).is_some_and(|mut files| files.any(|it| it == object));
+        !cell.leases.tails.is_stalled(object)
+            || (is_listed() && !cell.leases.tails.is_opener(object, session))
     }
 
     /// Whether this master has a state of the cell, and that has reached a format version.

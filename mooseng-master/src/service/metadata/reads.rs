@@ -322,13 +322,14 @@ impl Operation for pb::OpenRequest {
             return Err(FsError::SessionExpired.into());
         }
         let attr = state.attributes(target)?;
-        let sessions = &mut call.cells.state(state.cell()).sessions;
-        sessions.touch(id, call.now.mono);
-        // An open that waits for another writer's tail is served again later. Until then, its client needs no length.
+        let cell = call.cells.state(state.cell());
         let tail = state.tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
-        if tail.is_none_or(|row| row.lease == Some(id)) {
-            sessions.open(id, target, self.number);
+        let is_first = || cell.sessions.open_files(id).is_none_or(|mut files| files.all(|it| it != target));
+        if tail.is_some_and(|row| row.lease != Some(id)) && is_first() {
+            cell.leases.tails.note_opener(state, target, id);
         }
+        cell.sessions.touch(id, call.now.mono);
+        cell.sessions.open(id, target, self.number);
         let inline = if attr.kind == FileKind::File { state.inline(target) } else { None };
         let reply = pb::OpenReply { attr: Some(attr.into()), inline };
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
