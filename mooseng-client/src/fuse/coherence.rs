@@ -62,7 +62,7 @@ impl FuseFs {
         if !self.kernel.has_seen(attr.inode) && self.client.inodes.opens().is_open(attr.inode) {
             // The record of the file was evicted, or belonged to an earlier process.
             self.kernel.record_attr(attr, self.now());
-            return self.kernel.record_end(attr.inode, 0);
+            self.kernel.record_end(attr.inode, 0);
         }
         self.kernel.note_growth(attr, self.now());
         let Some(old_end) = self.kernel.end_to_raise(attr, reception) else { return };

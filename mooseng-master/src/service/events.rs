@@ -40,12 +40,8 @@ impl Service {
                         session,
                         now.mono,
                     );
-                    cell.snapshots.note_unseen(
-                        (group.state(), &cell.leases),
-                        (&command, &response),
-                        &waits,
-                        now.mono,
-                    );
+                    let applied = (&command, &response);
+                    cell.snapshots.note_unseen((group.state(), &cell.leases), applied, &waits, now.mono);
                     waits
                 });
                 // Applications have long seen a delegated operation, and its client waits for this reply before it

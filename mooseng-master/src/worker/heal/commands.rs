@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mooseng_meta::command::TreeCommand;
 use mooseng_meta::{RepairCommand, TimelineCommand};
 use mooseng_types::{ChunkVersion, ReplicaId, ServerId};
 
@@ -64,9 +65,7 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
                 round.propose(RepairCommand::MovePart { chunk, version, index, server });
             }
             Job::Adopt(found) => round.propose(TimelineCommand::Adopt(chunk, found)),
-            Job::FollowMerge(servers) => {
-                round.propose(mooseng_meta::command::TreeCommand::FollowMerge(chunk, servers))
-            }
+            Job::FollowMerge(servers) => round.propose(TreeCommand::FollowMerge(chunk, servers)),
             Job::Describe { server, index } => {
                 server_commands.describe.entry(server).or_default().extend(replica_at(index));
             }

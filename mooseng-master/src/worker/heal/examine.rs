@@ -99,12 +99,17 @@ impl Examiner<'_, '_> {
         }
     }
 
-    fn assess(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
+    /// After a restore, a report of a patch's successor concerns that patch.
+    fn mark_predecessor(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) {
         let state = self.round.state();
-        let may_be_successor = state.was_restored() && row.as_ref().is_none_or(ChunkRow::is_detached);
+        let may_be_successor = state.was_restored() && row.is_none_or(ChunkRow::is_detached);
         if let Some(patch) = may_be_successor.then(|| state.predecessor(chunk)).flatten() {
             self.round.ledger.mark(patch, self.round.now);
         }
+    }
+
+    fn assess(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
+        self.mark_predecessor(chunk, row.as_ref());
         if self.examine_uncommitted(chunk, row.as_ref()) {
             return;
         }

@@ -64,7 +64,6 @@ impl Process {
             match self.port.call_master(master, &request, self.port.across(RESUME_TIMEOUT, 3)).await {
                 Ok(reply) => {
                     self.resumed(read_epoch, sent, &reply);
-                    self.memory().locks.resumed(sent, &reply);
                     self.learn_regions(reply.regions.as_ref());
                     let mut memory = self.memory();
                     if memory.leader_hint.term() == hint.term {

@@ -136,6 +136,7 @@ impl Process {
     pub(super) fn resumed(&self, epoch: u64, sent: Duration, reply: &pb::ResumeSessionReply) -> bool {
         let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
         self.memory().contact.resumed(sent);
+        self.memory().locks.resumed(sent, reply);
         self.memory().held.set_reserved(reply.write_back_bytes);
         self.learn_packing(reply.packed);
         let stamp = self.stamp();

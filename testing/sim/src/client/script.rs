@@ -125,6 +125,7 @@ impl Client {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each step")]
     async fn perform_step(&mut self, step: Step, handle: &mut Option<SharedHandle>) -> Result<(), Expired> {
         match step {
             Step::Change(op) => self.change_by(op).await?,

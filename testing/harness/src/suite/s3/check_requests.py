@@ -53,7 +53,8 @@ for name in sorted(set(model.operation_names) - set(SUPPORTED)):
         raise AssertionError(f"{name} has succeeded: {answer}")
 for method, query in NEWER:
     changed = Bucket("meant", key)
-    changed.s3.meta.events.register("before-sign", lambda request, **_: setattr(request, "url", f"{request.url}?{query}"))
+    changed.s3.meta.events.register("before-sign",
+                                    lambda request, **_: setattr(request, "url", f"{request.url}?{query}"))
     fails("NotImplemented", getattr(changed, f"{method.lower()}_object"), "kept")
 assert sh("find meant vacant; cat meant/kept") == "meant\nmeant/kept\nvacant\nkept"
 
@@ -69,6 +70,6 @@ assert os.listdir(f"{MOUNT}/logs") == []
 sh("mkdir meant/many; cd meant/many; touch {1000..3100}; sync .")
 page = b.list_objects_v2(Prefix="many/", MaxKeys=1)
 b.put_object("many/1000-new")
-for listed in b.list_objects_v2(Prefix="many/", StartAfter="many/1000"), b.list_objects(Prefix="many/", Marker="many/1000"):
-    assert listed["Contents"][0]["Key"] == "many/1000-new"
+for call, start in (b.list_objects_v2, "StartAfter"), (b.list_objects, "Marker"):
+    assert call(Prefix="many/", **{start: "many/1000"})["Contents"][0]["Key"] == "many/1000-new"
 assert b.list_objects_v2(Prefix="many/", ContinuationToken=page["NextContinuationToken"])["KeyCount"] == 1000
