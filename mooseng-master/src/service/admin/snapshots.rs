@@ -19,6 +19,7 @@ use prost::Message;
 use super::quotas::{directory_at, is_at};
 use super::usage::{junctions_below, require_totals};
 use crate::group::{Group, Now};
+use crate::repair::Condition;
 use crate::service::cells::CellState;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, respond};
 use crate::service::metadata::changes::inode;
@@ -160,6 +161,12 @@ fn request(
     let ledger = &cell.ledger;
     let is_searching =
         ledger.holds_deletions && !(ledger.has_reports && ledger.is_complete() && ledger.sought.is_empty());
+    let has_missing = || ledger.by_condition(Condition::Missing, None).next().is_some();
+    if ledger.holds_deletions && !is_searching && ledger.availabilities.has_absent() && has_missing() {
+        return rejected(
+            "files are missing after the restore, and an absent chunkserver may have them: start it, or run `mooseng cluster confirm-restore`".into(),
+        );
+    }
     if !dry_run && !is_searching {
         reply.blocking_session = cell.parked.tree_cuts.request(new, now.mono).map_or(0, SessionId::raw);
     }

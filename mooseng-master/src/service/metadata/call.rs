@@ -57,10 +57,11 @@ impl<'a> Call<'a> {
         let (Some(cell), session) = (self.cells.get(object.cell()), changes::session(session)) else {
             return true;
         };
-        let is_listed =
-            || cell.sessions.open_files(session).is_some_and(|mut files| files.any(|it| it == object));
+        // A session that has not sent its list to this leader may have any file open.
+        let may_have =
+            || cell.sessions.open_files(session).is_none_or(|mut files| files.any(|it| it == object));
         !cell.leases.tails.is_stalled(object)
-            || (is_listed() && !cell.leases.tails.is_opener(object, session))
+            || (session.raw() != 0 && may_have() && !cell.leases.tails.is_opener(object, session))
     }
 
     /// Whether this master has a state of the cell, and that has reached a format version.

@@ -324,7 +324,7 @@ impl Operation for pb::OpenRequest {
         let attr = state.attributes(target)?;
         let cell = call.cells.state(state.cell());
         let tail = state.tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
-        let is_first = || cell.sessions.open_files(id).is_none_or(|mut files| files.all(|it| it != target));
+        let is_first = || cell.sessions.open_files(id).is_some_and(|mut files| files.all(|it| it != target));
         if tail.is_some_and(|row| row.lease != Some(id)) && is_first() {
             cell.leases.tails.note_opener(state, target, id);
         }

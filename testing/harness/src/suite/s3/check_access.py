@@ -19,11 +19,10 @@ assert key["aws_secret_access_key"] not in str(mooseng("s3 key list")) + sh("$MO
 b.put_object("own/f", b"own")
 assert sh("stat -c '%u %g %a' team/data/own{,/f}") == "1234 1234 755\n1234 1234 644\n"
 sh("cd team/data/own; touch given acl; chmod 600 f; chown 77:78 given; chmod 640 given acl; setfacl -m u:5:rw acl")
-root = Bucket("data", new_key(0, "team"))
-for writer, name in (b, "own/f"), (root, "own/given"), (root, "own/acl"):
-    before = sh(f"getfacl -n team/data/{name}")
+root, before = Bucket("team", new_key()), sh("getfacl -n team/data/own/*")
+for writer, name in (b, "own/f"), (root, "data/own/given"), (root, "data/own/acl"):
     writer.put_object(name, b"own", ACL="private")
-    assert sh(f"getfacl -n team/data/{name}") == before
+assert sh("getfacl -n team/data/own/*") == before
 b.put_object("own/given", b"taken")
 assert sh("stat -c '%u %g %a' team/data/own/given") == "1234 1234 600\n"
 for call in b.read, b.put_object, b.delete_object, b.create_multipart_upload:
