@@ -61,11 +61,6 @@ impl Availabilities {
         self.0.values().filter(|availability| **availability != Availability::Serving).count()
     }
 
-    /// Whether any server does not serve, for however long.
-    pub(crate) fn has_absent(&self) -> bool {
-        self.0.values().any(|it| *it != Availability::Serving)
-    }
-
     /// Updates all standings and returns the servers whose standing changed.
     pub(crate) fn follow(&mut self, now: impl Iterator<Item = (ServerId, Availability)>) -> Vec<ServerId> {
         let before = std::mem::replace(&mut self.0, now.collect());

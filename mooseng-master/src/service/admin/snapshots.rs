@@ -162,7 +162,7 @@ fn request(
     let is_searching =
         ledger.holds_deletions && !(ledger.has_reports && ledger.is_complete() && ledger.sought.is_empty());
     let has_missing = || ledger.by_condition(Condition::Missing, None).next().is_some();
-    if ledger.holds_deletions && !is_searching && ledger.availabilities.has_absent() && has_missing() {
+    if ledger.holds_deletions && !is_searching && ledger.availabilities.away() > 0 && has_missing() {
         return rejected(
             "files are missing after the restore, and an absent chunkserver may have them: start it, or run `mooseng cluster confirm-restore`".into(),
         );
