@@ -1,6 +1,6 @@
 //! Keeps a file's length from rising while the kernel applies the reply to a `SETATTR` (docs/design/reading.md).
 //!
-//! The kernel takes the length in that reply as it is, and zeroes the rest of the last page. It tells nobody when it is done,
+//! The kernel takes the length in that reply as it is, and zeroes the rest of the last page. It does not report when it is done,
 //! so the caller's thread is watched.
 
 use std::collections::HashMap;

@@ -42,7 +42,7 @@ impl Voider {
         now_unix_s.max(self.issued_before_unix_s)
     }
 
-    /// Returns the second before which tokens are void, if the chunkservers are to be told now.
+    /// Returns the second before which tokens are void, if the command is due now.
     pub(crate) fn poll(
         &mut self,
         now: Duration,

@@ -1,6 +1,6 @@
 //! Successors: the chunks into which idle patches are merged (docs/design/restore.md).
 //!
-//! A merge deletes two chunks of a file that nobody has changed. Its result takes the id after the patch's, which is
+//! A merge deletes two chunks of an unchanged file. Its result takes the id after the patch's, which is
 //! reserved from the start, so every backup that has the patch also knows where to look for it.
 
 use std::ops::Range;

@@ -35,7 +35,7 @@ pub(crate) fn recover(
     t.drop_tail(chunk, &row);
     t.touched.chunks.push(chunk);
     if t.has_successors() && length < row.valid_length && t.timeline.holds_deletions {
-        // No copy has told the length, so the backup may lack synced appends.
+        // No copy has reported the length, so the backup may lack synced appends.
         super::adopt::note_changed(t, inode);
     }
     if length <= row.valid_length || u64::from(length) > CHUNK_SIZE || row.layout.code().is_some() {

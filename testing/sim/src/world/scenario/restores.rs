@@ -1,4 +1,4 @@
-//! Scenarios for restores. A file that nobody has changed since the backup must be whole, whatever background work did.
+//! Scenarios for restores. A file that is unchanged since the backup must be whole, whatever background work did.
 
 use mooseng_meta::MetaState;
 use mooseng_protocol::pb;
