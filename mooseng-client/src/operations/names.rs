@@ -249,7 +249,7 @@ impl Names {
         let removal = Removal(&self.inodes);
         for inode in unreported {
             let number = self.inodes.opens().begin(inode);
-            let reply = self.masters.open(inode, number);
+            let reply = self.masters.report_open(inode, number);
             self.inodes.opens().end_report(inode, reply)?;
         }
         Ok(removal)

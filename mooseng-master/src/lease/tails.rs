@@ -132,6 +132,13 @@ impl Tails {
         }
     }
 
+    /// Records that a program of the session has the file after all.
+    pub(crate) fn forget_opener(&mut self, inode: InodeId, session: SessionId) {
+        for (_, recovery) in self.recoveries.range_mut((inode, 0)..=(inode, u64::MAX)) {
+            recovery.openers.remove(&session);
+        }
+    }
+
     pub(crate) fn is_opener(&self, inode: InodeId, session: SessionId) -> bool {
         self.recoveries.range((inode, 0)..=(inode, u64::MAX)).any(|(_, it)| it.openers.contains(&session))
     }

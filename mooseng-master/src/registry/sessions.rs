@@ -256,6 +256,11 @@ impl Sessions {
         Some(self.sessions.get(&id).filter(|session| session.listed)?.files.inodes())
     }
 
+    /// Whether a session has a file open, or has not sent its list to this leader.
+    pub(crate) fn may_have_open(&self, id: SessionId, inode: InodeId) -> bool {
+        self.sessions.get(&id).is_none_or(|session| !session.listed || session.files.is_open(inode))
+    }
+
     /// Removes an ended session.
     pub fn closed(&mut self, id: SessionId) {
         self.sessions.remove(&id);

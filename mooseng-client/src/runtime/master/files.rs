@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use mooseng_protocol::convert::{self, BadMessage};
-use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{Attributes, ChunkIndex, InodeId, SetAttr, TimeNs};
 
 use super::{Limits, MasterClient};
@@ -25,6 +25,12 @@ impl MasterClient {
             number,
         })?;
         Ok(messages::parse_open(reply)?)
+    }
+
+    /// Reports a file that was opened from the cache. Unlike an open, this does not wait for the file's length.
+    pub(crate) fn report_open(&self, inode: InodeId, number: u64) -> Result<()> {
+        let request = |session| schema::OpenRequest { session, inode: inode.raw(), number, is_report: true };
+        self.query_about(inode, "open", request).map(drop)
     }
 
     pub(crate) fn release(&self, inodes: &[InodeId], number: u64) -> Result<()> {

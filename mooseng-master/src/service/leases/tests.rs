@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use mooseng_protocol::frame::Frame;
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, FsError, TimeNs};
 
 use crate::conn::ConnId;
 use crate::core::testing::{Leader, number};
-use crate::service::tests::leases::meta;
+use crate::service::tests::leases::{held, meta};
 
 use super::*;
 
@@ -91,6 +91,19 @@ fn access_recalls_data_delegation() {
     let listed = Leader::read::<pb::ReaddirRequest>(&replies[3].1).unwrap();
     assert_eq!(listed.entries[0].attr.unwrap().size, 7);
     assert_eq!(Leader::read::<pb::LocateRequest>(&replies[4].1).unwrap().inline.unwrap(), "content");
+}
+
+#[test]
+fn report_of_an_open_does_not_wait_for_the_length_of_a_log() {
+    let (mut leader, inode, pb::GrantWriteReply { chunk, version, .. }) = held();
+    let chunks = vec![pb::CommittedChunk { chunk, version, opens_tail: true, ..Default::default() }];
+    let commit =
+        pb::CommitWriteRequest { meta: meta(1, 3), inode, size_at_least: 9000, chunks, mtime_ns: None };
+    assert!(leader.call(1, &commit).unwrap().is_tail_open);
+    let session = reader(&mut leader, 3);
+    let open = |number, is_report| schema::OpenRequest { session, inode, number, is_report };
+    assert_eq!(leader.send(3, 1, &open(1, false)), []);
+    assert_eq!(answered(&leader.send(3, 2, &open(2, true))), [(3, 2)]);
 }
 
 /// Reports a disk whose headroom is 1 GiB.

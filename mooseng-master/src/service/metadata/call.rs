@@ -57,11 +57,10 @@ impl<'a> Call<'a> {
         let (Some(cell), session) = (self.cells.get(object.cell()), changes::session(session)) else {
             return true;
         };
-        // A session that has not sent its list to this leader may have any file open.
-        let may_have =
-            || cell.sessions.open_files(session).is_none_or(|mut files| files.any(|it| it == object));
         !cell.leases.tails.is_stalled(object)
-            || (session.raw() != 0 && may_have() && !cell.leases.tails.is_opener(object, session))
+            || (session.raw() != 0
+                && cell.sessions.may_have_open(session, object)
+                && !cell.leases.tails.is_opener(object, session))
     }
 
     /// Whether this master has a state of the cell, and that has reached a format version.

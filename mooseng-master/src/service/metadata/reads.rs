@@ -3,7 +3,7 @@
 use mooseng_meta::{ConfineCommand, MetaState};
 use mooseng_protocol::limits::{CONTENTS_MAX, GROUP_FILES_MAX, LISTING_MAX, RELEASE_MAX};
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{pb, s3};
+use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::permission::{SEARCH, is_trusted_attribute};
 use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
@@ -311,7 +311,7 @@ impl Screened for pb::GetParentRequest {
     }
 }
 
-impl Operation for pb::OpenRequest {
+impl Operation for schema::OpenRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
@@ -324,19 +324,23 @@ impl Operation for pb::OpenRequest {
         let attr = state.attributes(target)?;
         let cell = call.cells.state(state.cell());
         let tail = state.tails().get(&target).and_then(|tail| state.chunk(tail.chunk));
-        let is_first = || cell.sessions.open_files(id).is_some_and(|mut files| files.all(|it| it != target));
-        if tail.is_some_and(|row| row.lease != Some(id)) && is_first() {
+        if self.is_report {
+            cell.leases.tails.forget_opener(target, id);
+        } else if tail.is_some_and(|row| row.lease != Some(id)) && !cell.sessions.may_have_open(id, target) {
             cell.leases.tails.note_opener(state, target, id);
         }
         cell.sessions.touch(id, call.now.mono);
         cell.sessions.open(id, target, self.number);
+        if self.is_report {
+            return respond(&pb::OpenReply::default());
+        }
         let inline = if attr.kind == FileKind::File { state.inline(target) } else { None };
         let reply = pb::OpenReply { attr: Some(attr.into()), inline };
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
     }
 }
 
-impl Screened for pb::OpenRequest {
+impl Screened for schema::OpenRequest {
     fn session(&self) -> u64 {
         self.session
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_client::cache::{CachedAttr, Dentry, LookupResult, RequestStamp, Target};
 use mooseng_client::messages::names::{acknowledge_recall, attr_reply, invalidations};
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{FsError, InodeId};
 
 use super::Expired;
@@ -108,7 +108,8 @@ impl Process {
         let removal = Removal(self);
         for inode in unreported {
             let number = self.memory().opens.begin(inode);
-            let request = |session| pb::OpenRequest { session, inode: inode.raw(), number };
+            let request =
+                |session| schema::OpenRequest { session, inode: inode.raw(), number, is_report: true };
             let opened = self.query("open", request).await;
             self.memory().opens.end_report(inode, opened).map_err(|_| Expired)?;
         }
