@@ -81,6 +81,8 @@ pub(crate) enum Step {
     Adopt(Adoption),
     /// Replace a patch by the successor that a lost history has left on these servers.
     FollowMerge(Vec<ServerId>),
+    /// Keep the patch over a chunk, because a lost history may have converted the chunk without it.
+    KeepPatch,
     /// Have servers create shards of a chunk, or decode its shards into full copies.
     Build(Build),
     /// Replace the row's layout with this one.
@@ -405,6 +407,7 @@ impl Step {
             Self::Add { .. }
                 | Self::Adopt(_)
                 | Self::FollowMerge(_)
+                | Self::KeepPatch
                 | Self::Remove { .. }
                 | Self::BeginReconcile { .. }
                 | Self::EndReconcile { .. }

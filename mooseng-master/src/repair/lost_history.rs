@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_meta::timeline::Adoption;
 use mooseng_meta::{ChunkRow, Layout, Stripe};
-use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ReplicaId, ServerId};
 
 use super::{Availability, Inspector, Step, Urgency};
 use crate::registry::Copy;
@@ -76,18 +76,38 @@ impl Inspector<'_> {
         self.registry.replicas(chunk).into_iter().filter(is_present)
     }
 
+    /// Whether any servers have a chunk as the backup has it, or a later version.
+    fn exists(self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        let replicas: Vec<Replica> = self.present(chunk).collect();
+        has_committed_data(row, &replicas) || replicas.iter().any(|(.., copy)| copy.version > row.committed)
+    }
+
+    /// Whether the row lists a server that has not been away for long.
+    fn may_return(self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        row.layout.replicas(chunk).any(|(server, _)| {
+            matches!(self.ledger.availabilities.of(server), Availability::Away | Availability::Missed)
+        })
+    }
+
+    /// Whether the servers in a restored row have not reported enough replicas for a read.
+    pub(crate) fn is_displaced(self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        let is_restored = !self.state.lost_versions(chunk, row).is_empty();
+        let serves = |(server, replica): &(ServerId, ReplicaId)| {
+            self.registry.copy(*server, *replica).is_some_and(|copy| {
+                copy.version == row.committed || (replica.is_full_copy() && copy.version > row.committed)
+            })
+        };
+        let needed = row.layout.code().map_or(1, |code| code.data().into());
+        is_restored && row.layout.replicas(chunk).filter(serves).count() < needed
+    }
+
     /// Finds the successor of a patch, if a lost history has deleted the patch or the chunk underneath it.
     fn follow_merge(self, patch: ChunkId, row: &ChunkRow) -> Option<Step> {
         let (successor, versions) = self.state.lost_merge(patch, row)?;
         let merged = self.present(successor).filter(|(.., copy)| versions.contains(&copy.version));
         let servers: BTreeSet<ServerId> = merged.map(|(server, ..)| server).collect();
-        let exists = |chunk: ChunkId, row: &ChunkRow| {
-            let replicas: Vec<Replica> = self.present(chunk).collect();
-            has_committed_data(row, &replicas)
-                || replicas.iter().any(|(.., copy)| copy.version > row.committed)
-        };
-        let is_whole =
-            exists(patch, row) && self.state.base_of(row).is_some_and(|(base, row)| exists(base, &row));
+        let is_whole = self.exists(patch, row)
+            && self.state.base_of(row).is_some_and(|(base, row)| self.exists(base, &row));
         (!servers.is_empty() && !is_whole).then(|| Step::FollowMerge(servers.into_iter().collect()))
     }
 
@@ -97,7 +117,6 @@ impl Inspector<'_> {
         if lost.is_empty() || row.lease.is_some() {
             return None;
         }
-        let availability = |server| self.ledger.availabilities.of(server);
         let (newer, others): (Vec<Replica>, Vec<Replica>) = (self.present(chunk))
             .filter(|(.., copy)| copy.version >= row.committed)
             .partition(|(.., copy)| lost.contains(&copy.version));
@@ -126,9 +145,22 @@ impl Inspector<'_> {
             let copies = adopt_copies(&newer, version).filter(|_| !self.state.has_new_patch(chunk, row));
             copies.or_else(|| self.adopt_shards(chunk, row, &newer, version))
         })?;
-        let may_return =
-            |(server, _)| matches!(availability(server), Availability::Away | Availability::Missed);
-        Some(if row.layout.replicas(chunk).any(may_return) { Search::Waiting } else { Search::Next(step) })
+        if self.may_return(chunk, row) {
+            return Some(Search::Waiting);
+        }
+        self.secure_patch(chunk, row).or(Some(Search::Next(step)))
+    }
+
+    /// Returns what must precede the adoption of a converted chunk, which would replace its patch. A chunk that a lost
+    /// history has shared was converted without the patch, and only the deletion of that shows a merge.
+    fn secure_patch(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
+        let can_keep =
+            self.state.format_version() >= FormatVersion::INTEGRITY && !self.state.has_new_patch(chunk, row);
+        let (patch, over) = self.state.patch_over(chunk, row).filter(|_| can_keep)?;
+        if self.exists(patch, &over) {
+            return Some(Search::Next(Step::KeepPatch));
+        }
+        self.may_return(patch, &over).then_some(Search::Waiting)
     }
 
     /// Whether the servers have deleted the backup's patch over a chunk. After a merge, the old shards may outlast it.

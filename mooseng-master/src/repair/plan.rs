@@ -60,6 +60,8 @@ pub(crate) enum Job {
     Adopt(Adoption),
     /// Replace a patch by the successor that a lost history has left on these servers.
     FollowMerge(Vec<ServerId>),
+    /// Keep the patch over a chunk, because a lost history may have converted the chunk without it.
+    KeepPatch,
     /// Have a server verify its copy or shard.
     Verify { server: ServerId, index: u8 },
     /// Have a server quarantine its copy or shard.
@@ -154,7 +156,9 @@ fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
 fn is_held(ledger: &Ledger, step: &Step) -> bool {
     match step {
         Step::Quarantine { .. } => ledger.holds_deletions,
-        Step::Adopt(_) | Step::FollowMerge(_) | Step::Describe { .. } => !ledger.has_reports,
+        Step::Adopt(_) | Step::FollowMerge(_) | Step::KeepPatch | Step::Describe { .. } => {
+            !ledger.has_reports
+        }
         _ => false,
     }
 }
@@ -413,6 +417,7 @@ impl Jobs {
                 Some((vec![Job::MoveShard { index, server, version }], Vec::new()))
             }
             Step::Adopt(found) => Some((vec![Job::Adopt(found.clone())], Vec::new())),
+            Step::KeepPatch => Some((vec![Job::KeepPatch], Vec::new())),
             Step::FollowMerge(servers) => Some((vec![Job::FollowMerge(servers.clone())], Vec::new())),
             Step::Describe { shards } => {
                 let describe = |&(server, index): &(ServerId, u8)| (server, Job::Describe { server, index });

@@ -107,7 +107,7 @@ impl Cluster {
 
     fn perform(&mut self, job: Job) {
         match job {
-            Job::Describe { .. } | Job::Adopt(_) | Job::FollowMerge(_) => {
+            Job::Describe { .. } | Job::Adopt(_) | Job::FollowMerge(_) | Job::KeepPatch => {
                 unreachable!("the model has no lost history")
             }
             Job::Add { server, version } => {

@@ -5,15 +5,16 @@ use mooseng_protocol::convert::ranges_to_wire;
 use mooseng_protocol::limits::LOCATE_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FileKind, ServerId, SessionId};
+use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FileKind, FsError, ServerId, SessionId};
 
 use super::cluster::Cluster;
 use super::metadata::changes::inode;
 use super::reply::{addresses, unknown_servers};
+use super::restore::chunks::may_be_found;
 use crate::conn::ConnId;
 use crate::group::Now;
 use crate::multiregion::placement::Place;
-use crate::repair::{Availability, Ledger};
+use crate::repair::{Availability, Inspector, Ledger};
 
 /// Locates a cell's chunks for one session.
 pub(super) struct Locator<'a> {
@@ -29,6 +30,12 @@ impl Locator<'_> {
         let (state, target) = (self.state, inode(it.inode));
         let attr = state.attributes(target)?;
         let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
+        let (registry, ledger) = (&self.cluster.registry, self.ledger);
+        let inspector = Inspector { state, registry, ledger, now: self.now.wall };
+        if found.iter().any(|(_, chunk, row)| may_be_found(inspector, *chunk, row)) {
+            // The clients of all releases repeat the request.
+            return Err(FsError::LeaseHeld.into());
+        }
         let covers_start = u64::from(it.first_index) * CHUNK_SIZE == 0;
         let inline = if covers_start { state.inline(target) } else { None };
         // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a

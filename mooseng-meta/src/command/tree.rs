@@ -6,7 +6,7 @@ use super::pin::{extent, write_extent};
 use super::{ClusterCommand, Command, LeaseChanges, tag};
 use crate::codec::v1::row::tree::Fields as _;
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{private_copy, successor, tree_snapshot, tree_sweep};
+use crate::op::{adopt, private_copy, successor, tree_snapshot, tree_sweep};
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -33,6 +33,8 @@ pub enum TreeCommand {
     BeginMerge(ExtentId, Vec<ServerId>),
     /// Replaces a restored patch by its successor, of which these servers have replicas.
     FollowMerge(ChunkId, Vec<ServerId>),
+    /// Shares the restored chunk underneath a patch, so that no adoption of it replaces the patch.
+    KeepPatch(ChunkId),
 }
 
 impl From<TreeCommand> for Command {
@@ -44,7 +46,7 @@ impl From<TreeCommand> for Command {
 impl TreeCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
-            Self::BeginMerge(..) | Self::FollowMerge(..) => FormatVersion::INTEGRITY,
+            Self::BeginMerge(..) | Self::FollowMerge(..) | Self::KeepPatch(_) => FormatVersion::INTEGRITY,
             _ => FormatVersion::RESILIENCE,
         }
     }
@@ -64,6 +66,7 @@ impl TreeCommand {
             Self::EndCopy(at, chunk, is_complete) => private_copy::end(t, *at, *chunk, *is_complete),
             Self::BeginMerge(at, servers) => successor::begin_merge(t, *at, servers),
             Self::FollowMerge(patch, servers) => successor::follow_merge(t, *patch, servers),
+            Self::KeepPatch(base) => adopt::keep_patch(t, *base),
         }
     }
 
@@ -79,6 +82,7 @@ impl TreeCommand {
             Self::EndCopy(..) => 6,
             Self::BeginMerge(..) => 7,
             Self::FollowMerge(..) => 8,
+            Self::KeepPatch(_) => 9,
         });
         match self {
             Self::Create(new) => new.write(w),
@@ -91,6 +95,7 @@ impl TreeCommand {
                 write_extent(w, *at);
                 w.list(servers, Writer::server);
             }
+            Self::KeepPatch(base) => w.chunk(*base),
             Self::FollowMerge(patch, servers) => {
                 w.chunk(*patch);
                 w.list(servers, Writer::server);
@@ -114,6 +119,7 @@ impl TreeCommand {
             6 => Self::EndCopy(extent(r)?, r.chunk()?, r.bool()?),
             7 => Self::BeginMerge(extent(r)?, r.list(Reader::server)?),
             8 => Self::FollowMerge(r.chunk()?, r.list(Reader::server)?),
+            9 => Self::KeepPatch(r.chunk()?),
             _ => return Err(CodecError::Value("command")),
         })
     }

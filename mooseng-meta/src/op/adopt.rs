@@ -62,6 +62,19 @@ fn convert(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, found: &Adoption) 
     replica::replace_layout(t, (chunk, row), merged, found.version, &found.layout)
 }
 
+/// Shares the chunk underneath a restored patch, as a lost history may have done. That may also have merged the two and
+/// written to the result, so the file counts as changed.
+pub(crate) fn keep_patch(t: &mut Tables, base: ChunkId) -> Result<Reply, FsError> {
+    let row = t.chunk(base).ok_or(FsError::Stale)?;
+    if t.lost_versions(base, &row).is_empty() || t.patch_over(base, &row).is_none() {
+        return Err(FsError::Stale);
+    }
+
+    note_changed(t, row.inode);
+    t.freeze(base);
+    Ok(Reply::Done)
+}
+
 /// Records the files that a session was writing at the time of the backup. It went on under the same versions.
 pub(super) fn note_writer(t: &mut Tables, session: SessionId) {
     let leased = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));

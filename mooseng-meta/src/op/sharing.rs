@@ -134,7 +134,7 @@ impl Tables {
     }
 
     /// Makes a file's own chunk a shared one.
-    fn freeze(&mut self, chunk: ChunkId) {
+    pub(super) fn freeze(&mut self, chunk: ChunkId) {
         let Some(mut row) = self.chunk(chunk).filter(|row| !row.is_shared()) else { return };
         if row.committed < row.granted
             && row.granted.raw() < u32::MAX

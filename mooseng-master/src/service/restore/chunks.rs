@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{Command, ContentCommand, MetaState};
+use mooseng_meta::{ChunkRow, Command, ContentCommand, MetaState};
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{ChunkId, ChunkVersion};
 
@@ -46,6 +46,7 @@ pub(crate) fn must_wait(
     }
     let Some((_, top, row)) = state.locate(inode, index, 1).unwrap_or_default().pop() else { return false };
     let registry = &cluster.registry;
+    let inspector = Inspector { state, registry, ledger, now: now.wall };
     let will_report = |(id, _)| {
         registry.get(id).is_some_and(|it| {
             !it.has_reported(state.cell()) && (it.is_up(now.mono) || cluster.is_young(now.mono))
@@ -53,11 +54,28 @@ pub(crate) fn must_wait(
     };
     let is_open = |chunk: ChunkId| {
         state.chunk(chunk).filter(|row| !state.lost_versions(chunk, row).is_empty()).is_some_and(|row| {
-            let inspector = Inspector { state, registry, ledger, now: now.wall };
             row.layout.replicas(chunk).any(will_report)
                 || ledger.sought.contains(chunk) && ledger.is_missing(chunk)
                 || inspector.search(chunk, &row).is_some()
         })
     };
-    row.lease.is_none() && std::iter::once(top).chain(row.below.map(|it| it.chunk)).any(is_open)
+    let mut chunks = std::iter::once(top).chain(row.below.as_ref().map(|it| it.chunk));
+    row.lease.is_none() && (chunks.any(is_open) || may_be_found(inspector, top, &row))
+}
+
+/// Whether the chunks at a file's position are not where their rows say, and the search for them has not ended. A
+/// reader would take them for lost.
+pub(crate) fn may_be_found(inspector: Inspector<'_>, top: ChunkId, view: &ChunkRow) -> bool {
+    let Inspector { state, ledger, .. } = inspector;
+    let chunks = || {
+        let ids = std::iter::once(top).chain(view.below.as_ref().map(|it| it.chunk));
+        ids.filter_map(|chunk| Some((chunk, state.chunk(chunk)?)))
+    };
+    let is_sought = |(chunk, row): (ChunkId, ChunkRow)| {
+        ledger.sought.contains(chunk) || inspector.search(chunk, &row).is_some()
+    };
+    state.timeline().holds_deletions
+        && view.lease.is_none()
+        && chunks().any(|(chunk, row)| inspector.is_displaced(chunk, &row))
+        && (!ledger.has_reports || !ledger.is_counted() || chunks().any(is_sought))
 }

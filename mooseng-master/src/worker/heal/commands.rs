@@ -66,7 +66,10 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
             }
             Job::Adopt(found) => round.propose(TimelineCommand::Adopt(chunk, found)),
             Job::FollowMerge(servers) => round.propose(TreeCommand::FollowMerge(chunk, servers)),
+            Job::KeepPatch => round.propose(TreeCommand::KeepPatch(chunk)),
             Job::Describe { server, index } => {
+                // The planner may be ahead of the assessment, and only the answers about sought chunks are kept.
+                round.ledger.sought.insert(chunk);
                 server_commands.describe.entry(server).or_default().extend(replica_at(index));
             }
             Job::Verify { server, index } => {

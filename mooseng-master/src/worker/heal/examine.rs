@@ -99,17 +99,21 @@ impl Examiner<'_, '_> {
         }
     }
 
-    /// After a restore, a report of a patch's successor concerns that patch.
-    fn mark_predecessor(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) {
+    /// After a restore, news of a successor concern its patch, and news of a patch concern the chunk underneath it.
+    fn mark_relatives(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) {
         let state = self.round.state();
-        let may_be_successor = state.was_restored() && row.is_none_or(ChunkRow::is_detached);
-        if let Some(patch) = may_be_successor.then(|| state.predecessor(chunk)).flatten() {
-            self.round.ledger.mark(patch, self.round.now);
+        if !state.was_restored() {
+            return;
+        }
+        let patch = row.is_none_or(ChunkRow::is_detached).then(|| state.predecessor(chunk)).flatten();
+        let base = row.and_then(|row| Some(row.below.as_ref()?.chunk));
+        if let Some(relative) = patch.or(base.filter(|base| self.round.ledger.sought.contains(*base))) {
+            self.round.ledger.mark(relative, self.round.now);
         }
     }
 
     fn assess(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
-        self.mark_predecessor(chunk, row.as_ref());
+        self.mark_relatives(chunk, row.as_ref());
         if self.examine_uncommitted(chunk, row.as_ref()) {
             return;
         }

@@ -30,7 +30,7 @@ use crate::cluster::{self, Options};
 use crate::{mounts, wait};
 
 /// The seeds of the default run: one for each ending. Together they enable most elements.
-const FIXED_SEEDS: [u64; 3] = [6_466_553_867, 1733, 1487];
+const FIXED_SEEDS: [u64; 3] = [645, 1733, 1487];
 
 pub(super) fn rounds(context: &Context) -> u32 {
     context.rounds.unwrap_or(context.scale(FIXED_SEEDS.len() as u32, 20))

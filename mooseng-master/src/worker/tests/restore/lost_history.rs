@@ -1,7 +1,7 @@
 //! Tests of the search for chunks that changed after the backup, and of the report.
 
-use mooseng_meta::{Layout, Stripe};
-use mooseng_types::{ChunkVersion, FsError};
+use mooseng_meta::{ContentCommand, Layout, ShareChunks, Stripe};
+use mooseng_types::{ChunkIndex, ChunkVersion, FsError, InodeId};
 
 use super::*;
 
@@ -99,6 +99,20 @@ impl Restored {
         self.leader.call(99, &pb::RestoreReportRequest { list: list.into(), after: 0 }).unwrap()
     }
 
+    fn locate(&mut self) -> Result<pb::ChunkLocation, CallError> {
+        let locate =
+            pb::LocateRequest { session: self.leader.open(8), inode: self.inode, first_index: 0, count: 1 };
+        Ok(self.leader.call(8, &locate)?.chunks.remove(0))
+    }
+
+    /// Lets a server report another replica.
+    fn add(&mut self, chunk: u64, (number, part, version): (u8, u32, u32)) {
+        let (_, server) = *self.servers.iter().find(|it| it.0 == number).unwrap();
+        let chunks = vec![pb::CopyStatus { chunk, part, version, verified: true, ..Default::default() }];
+        let report = pb::ChunkReportRequest { server, chunks, ..Default::default() };
+        self.leader.call(100 + u64::from(number), &report).unwrap();
+    }
+
     /// Waits for the end of the search. Returns the file's state, and the version, code and servers that readers get.
     fn outcome(&mut self) -> String {
         assert!(self.report(pb::RestoreList::None).is_searching);
@@ -111,9 +125,7 @@ impl Restored {
             .into_iter()
             .find(|(list, _)| !self.report(*list).files.is_empty())
             .map_or("intact", |it| it.1);
-        let locate =
-            pb::LocateRequest { session: self.leader.open(8), inode: self.inode, first_index: 0, count: 1 };
-        let found = self.leader.call(8, &locate).unwrap().chunks.remove(0);
+        let found = self.locate().unwrap();
         assert_eq!((found.chunk, found.below), (self.chunk, None));
         let mut servers: Vec<_> = found.servers.iter().map(|it| &it.address[1..2]).collect();
         if found.data_parts == 0 {
@@ -139,6 +151,21 @@ fn encode(leader: &mut Leader, _: u64, chunk: u64) {
 
 fn encode_and_patch(leader: &mut Leader, inode: u64, chunk: u64) {
     encode(leader, inode, chunk);
+    patch(leader, inode);
+}
+
+fn clone_and_patch(leader: &mut Leader, inode: u64, _: u64) {
+    let meta = Some(pb::RequestMeta { session: leader.open(3), seq: 1, acked_below: 1 });
+    let create = pb::CreateRequest { meta, parent: 1, name: "clone".into(), kind: 8, ..Default::default() };
+    let clone = leader.call(3, &create).unwrap().attr.unwrap().inode;
+    let [from, to] = [inode, clone].map(|it| (InodeId::from_raw(it), ChunkIndex::from_raw(0)));
+    let command = ContentCommand::Share(ShareChunks { from, to, length: LENGTH.into() }).into();
+    leader.core.groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
+    leader.pass(SECOND / 10);
+    patch(leader, inode);
+}
+
+fn patch(leader: &mut Leader, inode: u64) {
     let pb::GrantWriteReply { chunk, version, .. } = grant(leader, 2, inode, 0);
     let written = vec![pb::ByteRange { from: 3, to: 5 }];
     let chunks = vec![pb::CommittedChunk { chunk, version, release: true, written, ..Default::default() }];
@@ -204,6 +231,48 @@ fn decoded_and_re_encoded_chunks_replace_their_shards_and_patch() {
 fn merged_copies_replace_shards_that_have_outlasted_their_patch() {
     let replicas = [(1, 1, 2), (2, 2, 2), (3, 0, 3), (4, 0, 3)];
     assert_eq!(Restored::after(encode_and_patch, &ALL, &replicas).outcome(), "changed v3 k0 on 34");
+}
+
+#[test]
+fn patch_that_still_exists_stays_over_a_converted_chunk() {
+    for (replicas, version) in [(&[(2, 0, 3), (3, 0, 3)][..], 3), (&[(1, 1, 4), (2, 2, 4), (3, 3, 4)], 4)] {
+        let mut restored = Restored::after(encode_and_patch, &ALL, replicas);
+        let patch = restored.chunk + 1;
+        restored.add(patch, (1, 0, 1));
+        restored.pass(20);
+        assert!(!restored.report(pb::RestoreList::None).is_searching);
+        let found = restored.locate().unwrap();
+        assert_eq!((found.chunk, found.below.map(|it| it.chunk.unwrap().version)), (patch, Some(version)));
+        assert_eq!(mooseng_meta::check(restored.leader.core.state()), []);
+    }
+}
+
+#[test]
+fn encoded_successor_is_found_before_any_job_times_out() {
+    let mut restored = Restored::after(clone_and_patch, &ALL, &[]);
+    let (successor, shards) = (restored.chunk + 2, [(1, 1, 3), (2, 2, 3), (3, 3, 3)]);
+    (restored.chunk, restored.replicas) = (successor, shards.into());
+    shards.into_iter().for_each(|shard| restored.add(successor, shard));
+    restored.pass(20);
+    assert!(!restored.report(pb::RestoreList::None).is_searching);
+    let found = restored.locate().unwrap();
+    assert_eq!((found.chunk, found.version, found.data_parts), (successor, 3, 2));
+}
+
+#[test]
+fn reader_waits_for_the_search_only_if_the_listed_servers_lack_the_chunk() {
+    assert!(Restored::new(&[(2, 0, 1)]).locate().is_ok());
+    for replicas in [&[(3, 0, 1)][..], &[(3, 0, 5)], &[(3, 1, 2), (4, 2, 2)]] {
+        let mut restored = Restored::new(replicas);
+        let first = (0..20).find_map(|_| match restored.locate() {
+            Err(CallError::Refused(FsError::LeaseHeld)) => {
+                restored.pass(1);
+                None
+            }
+            found => Some(found.unwrap()),
+        });
+        assert!(first.unwrap().servers.iter().any(|it| it.address == "s3:1"), "{replicas:?}");
+    }
 }
 
 #[test]
