@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb, schema};
-use mooseng_types::{CellId, ChunkVersion, ReplicaId};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, ReplicaId};
 use prost::Message as _;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
@@ -115,10 +115,14 @@ impl Command {
     }
 
     fn decode_void(body: &Bytes) -> Result<Self, CallError> {
-        let schema::VoidTokens { cell, expiring_before_unix_s, since_unix_s } =
+        let schema::VoidTokens { cell, expiring_before_unix_s, since_unix_s, ended } =
             schema::VoidTokens::decode(body.clone()).map_err(malformed)?;
         let cell = CellId::from_raw(cell.try_into().map_err(|_| convert::BadMessage { field: "cell" })?);
-        Ok(Self::Void(Voiding { cell, expiring_before_unix_s, since_unix_s }))
+        let ended = ended
+            .iter()
+            .map(|it| (ChunkId::from_raw(it.chunk), ChunkVersion::from_raw(it.version)))
+            .collect();
+        Ok(Self::Void(Voiding { cell, expiring_before_unix_s, since_unix_s, ended }))
     }
 
     fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {

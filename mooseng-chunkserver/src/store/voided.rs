@@ -4,18 +4,20 @@
 use std::collections::BTreeMap;
 
 use mooseng_protocol::token::Token;
-use mooseng_types::CellId;
+use mooseng_types::{CellId, ChunkId, ChunkVersion};
 use parking_lot::RwLock;
 
 /// How far this server's view of the masters' time may lag.
 const LAG_S: u64 = 3;
 
 /// A leader's command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Voiding {
     pub(crate) cell: CellId,
     pub(crate) expiring_before_unix_s: u64,
     pub(crate) since_unix_s: u64,
+    /// Chunks whose later tokens are void too, up to these versions. The next voiding follows within seconds.
+    pub(crate) ended: BTreeMap<ChunkId, ChunkVersion>,
 }
 
 /// The last command of each cell. Its leader repeats it, so it need not survive a restart.
@@ -24,21 +26,26 @@ pub(crate) struct VoidedTokens(RwLock<BTreeMap<CellId, Voiding>>);
 
 impl VoidedTokens {
     pub(crate) fn set(&self, voiding: Voiding) {
-        self.0.write().insert(voiding.cell, voiding);
+        let mut cells = self.0.write();
+        match cells.get_mut(&voiding.cell).filter(|last| last.since_unix_s == voiding.since_unix_s) {
+            Some(last) => last.ended.extend(voiding.ended),
+            None => drop(cells.insert(voiding.cell, voiding)),
+        }
     }
 
     /// Whether a write token is void. A command from the future is ignored, so that a corrected clock stops no writer.
     pub(crate) fn contains(&self, token: &Token, now_unix_s: u64) -> bool {
         self.0.read().get(&token.part.chunk().cell()).is_some_and(|it| {
-            token.expiry_unix_s < it.expiring_before_unix_s
-                && it.since_unix_s <= now_unix_s.saturating_add(LAG_S)
+            let is_in_force = it.since_unix_s <= now_unix_s.saturating_add(LAG_S);
+            (is_in_force && token.expiry_unix_s < it.expiring_before_unix_s)
+                || it.ended.get(&token.part.chunk()).is_some_and(|ended| token.version <= *ended)
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
+    use mooseng_types::{ReplicaId, SessionId};
 
     use super::*;
 
@@ -53,9 +60,22 @@ mod tests {
             voided.contains(&token, now_unix_s)
         };
         assert!(!is_void(0, 999, 100));
-        voided.set(Voiding { cell: CellId::ROOT, expiring_before_unix_s: 1000, since_unix_s: 100 });
+        let void = |ended: &[(u64, u32)]| {
+            let ended =
+                ended.iter().map(|it| (ChunkId::from_raw(it.0), ChunkVersion::from_raw(it.1))).collect();
+            voided.set(Voiding {
+                cell: CellId::ROOT,
+                expiring_before_unix_s: 1000,
+                since_unix_s: 100,
+                ended,
+            });
+        };
+        void(&[(7, 0), (8, 1)]);
         assert!(is_void(0, 999, 100));
         assert!(!is_void(0, 1000, 100) && !is_void(1, 999, 100));
         assert!(!is_void(0, 999, 50), "the masters' clock was set back");
+        void(&[(7, 1)]);
+        void(&[]);
+        assert!(is_void(0, 1000, 100), "its lease has ended");
     }
 }

@@ -190,6 +190,7 @@ impl Service {
         let report_lag = self.cluster.config.repair.report_lag;
         if let Some(cell) = self.cells.led_mut(group.cell()) {
             cell.leases.tails.chunks_changed(group.state(), chunks);
+            cell.snapshots.voider.chunks_changed(chunks, now);
             for chunk in chunks {
                 let is_encoded =
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());

@@ -5,14 +5,14 @@ pub(super) mod pinned;
 #[cfg(test)]
 mod tests;
 pub(super) mod trees;
+mod voiding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_meta::snapshot::KEY_LIMIT_DEFAULT;
 use mooseng_meta::{
-    ClusterCommand, Command, ContentCommand, LeaseChanges, LeaseConflict, PinCommand, Reply, SnapshotCommand,
-    SnapshotId,
+    ClusterCommand, Command, LeaseChanges, LeaseConflict, PinCommand, Reply, SnapshotCommand, SnapshotId,
 };
 use mooseng_protocol::recall::Recalled;
 use mooseng_types::{CellId, FormatVersion, FsError};
@@ -117,8 +117,8 @@ impl SnapshotHandler<'_> {
         command: &Command,
         response: &Reply,
     ) {
-        if matches!((command, response), (Command::Content(ContentCommand::Share(_)), Reply::Attr(_))) {
-            self.work.voider.shared();
+        if self.leads && voiding::has_shared(command, response) {
+            self.protect_shared(group.state(), now);
         }
         if let Command::Cluster(ClusterCommand::Tree(command)) = command {
             self.tree_applied(group, now.mono, command, response);

@@ -1,13 +1,18 @@
 //! Decides when the chunkservers void a cell's write tokens (docs/formats/chunk-token.md).
 //!
 //! A token outlasts its lease, and a snapshot shares chunks without naming them. So all earlier tokens are voided, and the
-//! holders of leases request theirs again.
+//! holders of leases request theirs again. While that may not be repeated, the leases that have ended are named instead.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use mooseng_types::ChunkId;
 
 /// The shortest time between two voidings, which bounds the writers' requests. The command is also repeated this often,
 /// for servers that have missed it.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The changed chunks that one interval records, so that a command fits into a frame. More of them end the interval.
+const CHANGED_MAX: usize = 8192;
 /// The lifetime of a chunk token, in seconds. Versions provide fencing; this only limits the value of a stolen token.
 pub(crate) const TOKEN_SECONDS: u64 = 24 * 3600;
 
@@ -29,12 +34,25 @@ pub(crate) struct Voider {
     issued_before_unix_s: u64,
     void_at: Duration,
     repeat_at: Duration,
+    /// The chunks whose leases may have ended since the last command.
+    changed: BTreeSet<ChunkId>,
 }
 
 impl Voider {
-    /// Records a snapshot or a clone.
-    pub(crate) fn shared(&mut self) {
+    /// Records chunks whose rows have changed.
+    pub(crate) fn chunks_changed(&mut self, chunks: &[ChunkId], now: Duration) {
+        if self.changed.len() + chunks.len() > CHANGED_MAX {
+            self.void_at = now;
+        }
+        if now < self.void_at { self.changed.extend(chunks) } else { self.changed.clear() }
+    }
+
+    /// Records a snapshot or a clone. If the next voiding is not due yet, returns the second of the last one, and the
+    /// chunks that may have later tokens.
+    pub(crate) fn shared(&mut self, now: Duration) -> Option<(u64, BTreeSet<ChunkId>)> {
         self.sharing = Sharing::New;
+        let changed = std::mem::take(&mut self.changed);
+        (now < self.void_at).then_some((self.issued_before_unix_s, changed))
     }
 
     /// Returns the second from which the lifetime of a new token counts.
@@ -68,6 +86,9 @@ impl Voider {
 mod tests {
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+    const CHUNK: ChunkId = ChunkId::from_raw(7);
+
     fn poll(voider: &mut Voider, second: u64) -> Option<u64> {
         voider.poll(Duration::from_secs(second), 1000 + second, || false)
     }
@@ -76,11 +97,21 @@ mod tests {
     fn sharing_voids_earlier_tokens_at_a_bounded_rate() {
         let voider = &mut Voider::default();
         assert_eq!(poll(voider, 0), None);
-        voider.shared();
+        assert_eq!(voider.shared(SECOND), None);
         assert_eq!((poll(voider, 1), voider.date(1001)), (Some(1002), 1002));
-        voider.shared();
+        voider.chunks_changed(&[CHUNK], SECOND);
+        assert_eq!(voider.shared(SECOND), Some((1002, [CHUNK].into())));
         assert_eq!([2, 6, 7, 11].map(|it| poll(voider, it)), [None, Some(1007), None, Some(1007)]);
         assert_eq!(poll(voider, TOKEN_SECONDS + 7), None, "those tokens have expired");
+    }
+
+    #[test]
+    fn too_many_changes_end_the_interval() {
+        let voider = &mut Voider::default();
+        voider.shared(SECOND);
+        poll(voider, 1);
+        voider.chunks_changed(&vec![CHUNK; CHANGED_MAX + 1], 2 * SECOND);
+        assert_eq!((voider.shared(2 * SECOND), poll(voider, 2)), (None, Some(1003)));
     }
 
     #[test]

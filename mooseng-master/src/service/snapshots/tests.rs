@@ -1,10 +1,13 @@
 //! Tests of cuts and clones on a leader with two chunkservers.
 
+use mooseng_meta::command::TreeCommand;
+use mooseng_meta::tree_snapshot::{NewSnapshot, Origin};
 use mooseng_meta::{ExtentId, check};
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_types::{ChunkId, ChunkIndex, InodeId};
+use mooseng_protocol::schema::{EndedLease, VoidTokens};
+use mooseng_types::{ChunkId, ChunkIndex, FileName, InodeId};
 use prost::Message;
 
 use crate::conn::ConnId;
@@ -294,4 +297,23 @@ fn deleted_data_is_kept_until_space_is_short() {
     }
     it.leader.pass(REVIEW_EVERY * 2);
     it.assert_abandoned("add space");
+}
+
+#[test]
+fn snapshot_just_after_another_voids_the_tokens_in_between() {
+    let snapshot = |it: &mut Fixture, name: &[u8]| {
+        let (name, path) = (FileName::parse(name).unwrap(), "/".into());
+        let new = NewSnapshot { root: InodeId::ROOT, path, name, origin: Origin::Manual, token: 0 };
+        propose(it.leader.core.groups.root_mut(), TreeCommand::Create(new));
+        it.pass(TICKS);
+        it.pushed::<VoidTokens>().into_iter().map(|(_, command)| command.ended).collect::<Vec<_>>()
+    };
+    let mut it = Fixture::new();
+    it.commit(4, true);
+    assert_eq!(snapshot(&mut it, b"first"), [[], []]);
+    it.lease = it.leader.call(1, &grant(1, 5, it.inode)).unwrap();
+    it.commit(6, true);
+    let lease = EndedLease { chunk: it.lease.chunk, version: it.lease.version };
+    let told = snapshot(&mut it, b"second").into_iter().filter(|ended| ended.contains(&lease));
+    assert_eq!(told.count(), it.lease.servers.len());
 }

@@ -6,15 +6,12 @@ use mooseng_meta::command::TreeCommand;
 use mooseng_meta::tree_snapshot::{NewSnapshot, Origin, dated_name};
 use mooseng_meta::{ClusterCommand, Command, LeaseConflict, MetaState, Reply};
 use mooseng_protocol::recall::Recalled;
-use mooseng_protocol::schema;
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
 
 use super::{SnapshotHandler, SnapshotWork, propose};
 use crate::group::{Group, Now};
 use crate::lease::{LeaseTable, Waits};
-use crate::service::tokens::unix_seconds;
 use crate::write_lease::tree_cuts::Delegations;
-use crate::write_lease::voiding::TOKEN_SECONDS;
 
 /// The interval at which schedules and patches are examined.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
@@ -67,26 +64,11 @@ impl SnapshotWork {
 }
 
 impl SnapshotHandler<'_> {
-    /// Tells the chunkservers which write tokens are older than the last snapshot or clone.
-    fn void_tokens(&mut self, state: &MetaState, now: Now) {
-        let Some(since_unix_s) =
-            self.work.voider.poll(now.mono, unix_seconds(now), || state.has_shared_chunks())
-        else {
-            return;
-        };
-        let (cell, expiring_before_unix_s) = (state.cell().raw().into(), since_unix_s + TOKEN_SECONDS);
-        for conn in self.cluster.registry.iter().filter_map(|(_, server)| server.conn) {
-            self.recaller.out.push(conn, &schema::VoidTokens { cell, expiring_before_unix_s, since_unix_s });
-        }
-    }
-
     pub(super) fn poll_trees(&mut self, group: &mut Group, now: Now) {
         if group.state().format_version() < FormatVersion::RESILIENCE {
             return;
         }
-        if group.state().format_version() >= FormatVersion::INTEGRITY {
-            self.void_tokens(group.state(), now);
-        }
+        self.void_tokens(group.state(), now);
         // Both end in deletions, which wait until a restore is confirmed.
         if self.work.trees_due <= now.mono && !self.ledger.holds_deletions {
             self.work.trees_due = now.mono + REVIEW_EVERY;
@@ -119,9 +101,6 @@ impl SnapshotHandler<'_> {
         if let TreeCommand::Create(new) = command
             && *response != Reply::Refused(FsError::LeaseHeld)
         {
-            if *response == Reply::Done {
-                self.work.voider.shared();
-            }
             self.parked.tree_cuts.end(new);
             self.release_writers(group, now);
         }
