@@ -1,9 +1,13 @@
 //! Refuses a pass whose source or destination is probably not the intended one.
 
+use std::fs::Metadata;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use mooseng_admin::escape;
+use mooseng_client::FileSystem;
 use prost::Message;
 
 use super::destination::if_found;
@@ -27,6 +31,9 @@ struct Pairing {
     /// When the source was created, if its file system tells. The roots of all file systems of a type have one inode number.
     #[prost(uint64, optional, tag = "5")]
     source_created_ns: Option<u64>,
+    /// Whether the destination had content of unknown origin, which no pass may delete yet.
+    #[prost(bool, tag = "6")]
+    is_assumed: bool,
 }
 
 /// Checks the directories against those of earlier passes, and records them. A dry run only warns.
@@ -40,22 +47,73 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
         mount_point: as_bytes(&mount_point(&job.source).unwrap_or_default()).into(),
         source_inode: source.ino(),
         destination_inode: tree.metadata(".")?.inode.raw(),
+        is_assumed: false,
     };
     let earlier = job.state.get::<Pairing>(Table::Pairing, &[])?;
-    let doubt = match earlier {
+    let mut doubt = match earlier {
         _ if job.options.force || tree.metadata(".")?.size == 0 => None,
         Some(earlier) if earlier.destination_inode == present.destination_inode => {
             // Another directory may be copied, but only --force lets it cause deletions.
             other_source(job, &earlier, &std::mem::replace(&mut present, earlier.clone()))
         }
         None if has_older_state(job, &present)? => None,
-        _ => foreign_content(job)?,
+        _ => {
+            present.is_assumed = true;
+            foreign_content(job)?
+        }
     };
+    if doubt.is_none() && job.options.delete && std::mem::take(&mut present.is_assumed) {
+        doubt = first_deletion(tree, &job.source)?.map(|path| {
+            format!(
+                "--delete would remove the copy of {}, but the destination had content before the first recorded pass: check that the source is mounted, review a --dry-run, and use --force",
+                escape::path(&path)
+            )
+        });
+    }
     match (doubt, job.options.dry_run) {
         (Some(doubt), false) => bail!("{doubt}"),
         (Some(doubt), true) => job.observer.notice(&doubt),
         (None, false) => job.state.put(Table::Pairing, &[], &present).and_then(|()| job.state.sync())?,
         (None, true) => {}
+    }
+    Ok(())
+}
+
+/// Returns a path that the source lacks, or at which it would replace a directory.
+fn first_deletion(copy: &FileSystem, source: &Path) -> Result<Option<PathBuf>> {
+    for entry in copy.read_dir(".")? {
+        let entry = entry?;
+        let (path, is_directory) = (source.join(entry.file_name()), entry.metadata()?.is_dir());
+        let found = match path.symlink_metadata() {
+            // The pass reports this, and spares the copy.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+            Ok(_) if !is_directory => None,
+            Ok(stat) if stat.is_dir() => first_deletion(&copy.with_root(entry.file_name())?, &path)?,
+            _ => Some(path),
+        };
+        if found.is_some() {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses a directory of the source on which another file system is mounted. With `--delete` it also refuses one on
+/// which an earlier pass has seen one, because a separate import may have filled its copy.
+pub(super) fn check_directory(job: &Job<'_>, path: &Path, stat: &Metadata) -> Result<()> {
+    let key = as_bytes(path);
+    if stat.dev() != job.device {
+        job.state.put(Table::MountPoints, key, &())?;
+        bail!("another file system is mounted here: import it separately");
+    }
+    if job.options.delete && job.state.get::<()>(Table::MountPoints, key)?.is_some() {
+        ensure!(
+            job.options.force,
+            "another file system was mounted here: mount it again, or use --force to delete its copy"
+        );
+        if !job.options.dry_run {
+            job.state.remove(Table::MountPoints, key)?;
+        }
     }
     Ok(())
 }

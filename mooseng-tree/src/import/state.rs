@@ -33,6 +33,8 @@ pub(super) enum Table {
     Running = 7,
     /// Has one row, which identifies the source and the destination.
     Pairing = 8,
+    /// A path in the source on which another file system was mounted.
+    MountPoints = 9,
 }
 
 /// The copy of a source inode.

@@ -10,7 +10,7 @@ use super::destination::if_found;
 use super::item::{Item, Level};
 use super::job::Job;
 use super::moosefs::{Description, Subject, Values};
-use super::{attributes, prune};
+use super::{attributes, pairing, prune};
 use crate::attributes::Xattrs;
 use crate::claims::Key;
 use crate::directory::{Directory, is_in_snapshot};
@@ -103,10 +103,9 @@ impl<V: Visitor> Walk<'_, V> {
         let (job, source) = (self.job, level.source.entry(name));
         job.check()?;
         let stat = source.symlink_metadata()?;
-        ensure!(
-            stat.dev() == job.device || !stat.is_dir(),
-            "another file system is mounted here: import it separately"
-        );
+        if stat.is_dir() {
+            pairing::check_directory(job, &level.path.join(name), &stat)?;
+        }
         let copy = level.copy.as_ref().map(|fs| if_found(fs.metadata(name))).transpose()?.flatten();
         let is_reserved = copy.is_some_and(|copy| is_in_snapshot(copy.inode.raw()));
         ensure!(!is_reserved, "the destination shows its snapshots under this name: rename it");

@@ -52,6 +52,22 @@ assert sh(NEW, "stat -c %u used; ls used") == "1234\nwork\n"
 imported(f"--force {source}/../disk /used", extra=1)
 imported(f"{source}/../disk /used", extra=1)
 
+# The bare mount point has the same top directories, and no state tells it from the disk.
+sh(".", "mkdir -p outer/disk/home; mount -t tmpfs none outer/disk; mkdir outer/disk/home; touch outer/disk/home/kept")
+outer, inner = f"{source}/../outer /outer", f"{source}/../outer/disk /outer/disk"
+try:
+    imported(outer, 1, failed=1)
+    imported(inner)
+    imported(f"--delete --state {source}-other {inner}", deleted=0)
+finally:
+    sh(".", "umount outer/disk")
+for _ in range(2):
+    assert "home/kept" in imported(f"--delete --state {source}-lost {inner}", 1)["error"]
+    imported(f"--state {source}-lost {inner}", extra=1)
+assert "was mounted" in imported(f"--delete {outer}", 1, deleted=0)["failures"][0]["error"]
+imported(f"--delete --force {outer}", deleted=1)
+imported(f"--delete {outer}")
+
 # Directories of hard links rotate, as in a backup scheme. The names in `kept` stay.
 sh(source, """mkdir a b c kept; for d in a b c; do for i in {1..20}; do echo $d$i >$d/$i; done; cp -al $d kept/; done
     rm kept/c/1*; sleep 3""")
