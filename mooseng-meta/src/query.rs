@@ -9,6 +9,7 @@ mod conflict;
 mod directory;
 mod event;
 mod export;
+mod holders;
 mod inherit;
 mod lease;
 mod lock;

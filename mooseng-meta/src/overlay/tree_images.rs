@@ -32,7 +32,7 @@ impl Overlay {
     }
 
     /// Returns the snapshots that may contain an object.
-    fn cover(&self, inode: InodeId) -> Cover {
+    pub(crate) fn cover(&self, inode: InodeId) -> Cover {
         let (mut cover, mut open) = (Cover::default(), vec![inode]);
         for _ in 0..VISITED_MAX {
             let Some(at) = open.pop() else { return cover };

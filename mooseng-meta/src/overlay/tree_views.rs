@@ -146,6 +146,15 @@ impl Overlay {
             .then_some(Dentry { inode, kind: FileKind::Directory })
     }
 
+    /// Returns the number of a file in a snapshot, if it has a path there.
+    pub(crate) fn file_in(&self, number: u64, original: InodeId) -> Option<InodeId> {
+        let snapshot = self.trees.snapshots.get(&number)?;
+        let (file, root) = (snapshot.shown(original)?, snapshot.shown(snapshot.wanted.root)?);
+        let directories = self.directories_of(file, SCAN_ROWS);
+        let is_inside = |directory: &InodeId| self.path_up(*directory).any(|at| at == root);
+        (directories.len() > SCAN_ROWS || directories.iter().any(is_inside)).then_some(file)
+    }
+
     /// Returns the portals of the directories that rounds have removed, which that of the cell's root lists.
     fn orphans(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {
         let cell = portal.directory.cell();

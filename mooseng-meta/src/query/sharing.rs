@@ -124,20 +124,6 @@ impl MetaState {
             || !self.tables.rows.collect(key::REFERENCES, &[], 1, |_, _| ()).is_empty()
     }
 
-    /// Returns the files that hold a shared chunk, also those in snapshots, from `limit` references after `cursor`. The
-    /// next cursor is empty at the end.
-    #[must_use]
-    pub fn holders_of(&self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
-        let prefix = key::numbered(key::REFERENCES, chunk.raw());
-        let keys =
-            self.tables.rows.collect(&prefix, &[&prefix, cursor].concat(), limit, |key, _| key.to_vec());
-        let shown =
-            |holder: Holder| if holder.is_live_file() { Some(holder.at.0) } else { self.image_of(holder) };
-        let next =
-            keys.last().filter(|_| keys.len() == limit).map(|last| crate::key::after(&last[prefix.len()..]));
-        (keys.iter().filter_map(|key| shown(Holder::in_key(key))).collect(), next.unwrap_or_default())
-    }
-
     /// Returns positions that may be worth merging.
     #[must_use]
     pub fn merge_candidates(&self, after: Option<ExtentId>, limit: usize) -> Vec<ExtentId> {

@@ -89,6 +89,14 @@ impl Catalog {
         cover.0.iter().filter_map(|(root, last)| self.newest_of(*root, *last)).max()
     }
 
+    /// Returns the snapshots in a cover up to `last`, the newest first.
+    pub(crate) fn covered(&self, cover: &Cover, last: u64) -> impl Iterator<Item = u64> {
+        let up_to = move |limit: u64| {
+            cover.0.iter().filter_map(|(root, last)| self.newest_of(*root, limit.min(*last))).max()
+        };
+        std::iter::successors(up_to(last), move |number| up_to(number.checked_sub(1)?))
+    }
+
     /// Returns the snapshot that has an inode number, and the number of the original.
     pub(crate) fn original(&self, shown: InodeId) -> Option<(u64, InodeId)> {
         let page = shown.count().checked_sub(FIRST_COUNT)? >> PAGE_BITS;

@@ -71,11 +71,8 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
             || row.below.is_some()
             || state.patch_over(chunk, &row).is_some()
             || state.is_changed_file(row.inode);
-        let (files, next_holder) = if row.is_shared() {
-            state.holders_of(chunk, cursor, PAGE_MAX)
-        } else {
-            (vec![row.inode], Vec::new())
-        };
+        let (files, next_holder) = state.holders_of(chunk, cursor, PAGE_MAX);
+        let may_repeat = may_repeat || files.len() > 1;
         page.files.extend(files.into_iter().map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat }));
         if page.files.len() >= PAGE_MAX || !next_holder.is_empty() {
             (page.next, page.next_holder) = (chunk.raw(), next_holder.into());
@@ -86,13 +83,18 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
 }
 
 fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
-    let rows = state.changed_files(after, PAGE_MAX);
-    let latest = rows.iter().filter(|(_, is_latest)| *is_latest);
-    RestoreReportReply {
-        files: latest.map(|(inode, _)| pb::RestoredFile { inode: inode.raw(), may_repeat: false }).collect(),
-        next: rows.get(PAGE_MAX - 1).map_or(0, |(last, _)| last.raw()),
-        ..Default::default()
+    let mut page = RestoreReportReply::default();
+    for (count, (inode, is_latest)) in (1..).zip(state.changed_files(after, PAGE_MAX)) {
+        if is_latest {
+            let files = std::iter::once(inode).chain(state.dependent_versions(inode));
+            page.files.extend(files.map(|it| pb::RestoredFile { inode: it.raw(), may_repeat: false }));
+        }
+        if page.files.len().max(count) >= PAGE_MAX {
+            page.next = inode.raw();
+            break;
+        }
     }
+    page
 }
 
 fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> RestoreReportReply {

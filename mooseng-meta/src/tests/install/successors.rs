@@ -3,9 +3,10 @@
 use mooseng_types::{ChunkId, ChunkIndex, FileKind, FormatVersion, InodeId, ServerId};
 
 use super::pair::{PRIMARY, Pair, assert_clean, reap, write};
-use super::trees::enable;
+use super::trees::{create, enable};
 use crate::command::{ClusterCommand, ContentCommand, TreeCommand};
 use crate::testing::World;
+use crate::tree_snapshot::Origin;
 use crate::{ChunkRow, Membership, ShareChunks};
 
 const FIRST: ChunkIndex = ChunkIndex::from_raw(0);
@@ -100,6 +101,29 @@ fn holders_are_listed_in_pages() {
     let (first, cursor) = world.state.holders_of(chunk, &[], 1);
     let (rest, end) = world.state.holders_of(chunk, &cursor, 5);
     assert_eq!(([first, rest].concat(), end), (files.to_vec(), Vec::new()));
+}
+
+#[test]
+fn holders_include_every_snapshot_that_shows_the_chunk() {
+    let (mut world, _) = with_clone(FormatVersion::INTEGRITY);
+    let file = world.make(PRIMARY.root(), "own", FileKind::File);
+    let elsewhere = world.make(PRIMARY.root(), "elsewhere", FileKind::Directory);
+    let snapshot = |world: &mut World, name| {
+        world.done(create(elsewhere, name, Origin::Manual));
+        world.done(create(PRIMARY.root(), name, Origin::Manual));
+        world.state.tree_snapshots().values().next_back().unwrap().shown(file).unwrap()
+    };
+    snapshot(&mut world, "empty");
+    write(&mut world, file, 0, LENGTH);
+    let ((base, _), [first, second]) = (placed(&world, file), ["1", "2"].map(|it| snapshot(&mut world, it)));
+    assert_eq!(world.state.holders_of(base, &[], 9).0, [file, second, first]);
+    assert_eq!(world.state.dependent_versions(file), [second, first]);
+
+    write(&mut world, file, 0, LENGTH);
+    let ((patch, _), third) = (placed(&world, file), snapshot(&mut world, "3"));
+    assert_eq!(world.state.holders_of(base, &[], 9).0, [file, third, second, first]);
+    assert_eq!(world.state.holders_of(patch, &[], 9).0, [file, third]);
+    assert_eq!(world.state.dependent_versions(file), [third]);
 }
 
 #[test]

@@ -1,0 +1,70 @@
+//! Finds the files that show a chunk, including those in every snapshot.
+
+use mooseng_types::{ChunkId, ChunkIndex, InodeId};
+
+use crate::key::{self, tree};
+use crate::sharing::Holder;
+use crate::state::MetaState;
+use crate::tree_snapshot::{Cover, TreeImage};
+
+/// A file with more chunks is taken to have one in common with each of its snapshots.
+const COMPARED_MAX: usize = 32;
+
+impl MetaState {
+    /// Returns the files that show a chunk, from the references after `cursor`, until there are `limit` or more of
+    /// either. The next cursor is empty at the end.
+    #[must_use]
+    pub fn holders_of(&self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
+        if let Some(own) = self.chunk(chunk).filter(|row| !row.is_shared()) {
+            return (self.files_of(Holder::file(own.position())), Vec::new());
+        }
+        let (prefix, mut files) = (tree::numbered(tree::REFERENCES, chunk.raw()), Vec::new());
+        let keys =
+            self.tables.rows.collect(&prefix, &[&prefix, cursor].concat(), limit, |key, _| key.to_vec());
+        for (count, reference) in (1..).zip(keys) {
+            files.extend(self.files_of(Holder::in_key(&reference)));
+            if files.len().max(count) >= limit {
+                return (files, key::after(&reference[prefix.len()..]));
+            }
+        }
+        (files, Vec::new())
+    }
+
+    /// Returns a file's versions in the snapshots that still read chunks of its own. A lost history that has removed
+    /// those snapshots may have overwritten the chunks.
+    #[must_use]
+    pub fn dependent_versions(&self, file: InodeId) -> Vec<InodeId> {
+        let t = &self.tables;
+        let cover = (!self.tree_snapshots().is_empty()).then(|| t.rows.cover(file));
+        let Some(cover) = cover.filter(|it| t.rows.trees.newest(it).is_some()) else { return Vec::new() };
+        let chunks = t.chunks_from(file, ChunkIndex::from_raw(0), COMPARED_MAX + 1);
+        let own = chunks.iter().filter(|(_, chunk)| !t.is_shared_chunk(*chunk));
+        let imaged = own.map(|(index, _)| self.image_before(&key::file_chunk(file, *index), u64::MAX));
+        let after = if chunks.len() > COMPARED_MAX { Some(0) } else { imaged.min() };
+        after.map_or_else(Vec::new, |after| self.versions(file, &cover, after, u64::MAX))
+    }
+
+    /// Returns the files that read through a reference. Snapshots use it back to the previous image of its position.
+    fn files_of(&self, holder: Holder) -> Vec<InodeId> {
+        let (rows, (file, index)) = (&self.tables.rows, holder.at);
+        let (key, live) = (key::file_chunk(file, index), holder.is_live_file().then_some(file));
+        let (cover, last) = match holder.image_table() {
+            Some(table) => (rows.row::<TreeImage>(&tree::image(table, &key)).map(|it| it.cover), table),
+            None => (live.filter(|_| !self.tree_snapshots().is_empty()).map(|it| rows.cover(it)), u64::MAX),
+        };
+        let versions = cover.map(|cover| self.versions(file, &cover, self.image_before(&key, last), last));
+        live.into_iter().chain(versions.unwrap_or_default()).collect()
+    }
+
+    /// Returns the last table before this one with an image of a row, or 0.
+    fn image_before(&self, key: &[u8], table: u64) -> u64 {
+        self.tables.rows.head(key).0.iter().map(|it| it.0).rfind(|it| *it < table).unwrap_or(0)
+    }
+
+    /// Returns a file's numbers in the snapshots of a cover that follow `after`, up to `last`.
+    fn versions(&self, file: InodeId, cover: &Cover, after: u64, last: u64) -> Vec<InodeId> {
+        let rows = &self.tables.rows;
+        let has_file = |number: &u64| *number > after && !rows.is_born_after(file, *number);
+        rows.trees.covered(cover, last).take_while(has_file).filter_map(|it| rows.file_in(it, file)).collect()
+    }
+}
