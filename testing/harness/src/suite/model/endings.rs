@@ -57,6 +57,10 @@ impl Run<'_> {
     /// Compares a restored cluster with the backup and the report, and then confirms the restore.
     pub(super) fn check_restore(&mut self) -> Result<()> {
         let backup = self.backup.take().context("no backup")?;
+        self.note("read all restored files, during the search");
+        let files: Vec<_> =
+            backup.tree.names.iter().map(|(path, id)| (path, &backup.tree.objects[*id])).collect();
+        let early = self.read_all(&files);
         self.note("read the report of the restore");
         let report = self.json(&["cluster", "restore-report", "--timeout", "40s"])?;
         if report["complete"] != true {
@@ -64,21 +68,13 @@ impl Run<'_> {
         }
         let entries = report["files"].as_array().into_iter().flatten();
         let listed: BTreeSet<u64> = entries.filter_map(|entry| entry["inode"].as_u64()).collect();
-        self.note("read all restored files");
-        let files: Vec<_> =
-            backup.tree.names.iter().map(|(path, id)| (path, &backup.tree.objects[*id])).collect();
-        // The report names a file that is also in snapshots in only some of its places.
-        let (origin, mut named) = (|id: Id| backup.tree.objects[id].origin.unwrap_or(id), BTreeSet::new());
-        for (path, id) in &backup.tree.names {
+        self.note("read all restored files again");
+        let reads = early.into_iter().chain(self.read_all(&files));
+        for ((path, id), read) in backup.tree.names.iter().cycle().zip(reads) {
             let inode = Kernel
                 .inode(&self.access.path(AUDITOR, path))
                 .with_context(|| format!("restore, lost name: {path}"))?;
-            named.extend(listed.contains(&inode).then_some(*id));
-        }
-        for ((path, id), read) in backup.tree.names.iter().zip(self.read_all(&files)) {
-            let is_listed = named.contains(id)
-                || (!state::is_live(path) && named.iter().any(|it| origin(*it) == origin(*id)));
-            if let Some(wrong) = self.judge_restored(&backup, *id, &read, is_listed) {
+            if let Some(wrong) = self.judge_restored(&backup, *id, &read, listed.contains(&inode)) {
                 self.finding(format_args!("restore, {wrong}, {path} #{id}"));
             }
         }
@@ -109,12 +105,21 @@ impl Run<'_> {
         }
     }
 
-    /// After the loss of some servers' disks, each file is whole, or gives `EIO` and is known to be damaged.
-    pub(super) fn check_loss(&mut self, lost_servers: usize) -> Result<()> {
-        self.note("list and read all files after the loss");
+    /// Lists the tree and changes names in it, which needs neither the dead mounts nor any chunkserver.
+    pub(super) fn check_names(&self) -> Result<()> {
+        self.note("list, create, rename and remove");
         for entry in fs::read_dir(self.access.path(AUDITOR, ""))? {
             entry?.metadata().context("loss, listing")?;
         }
+        let [old, new] = ["old", "new"].map(|name| self.access.path(AUDITOR, name));
+        fs::write(&old, "inline")?;
+        fs::rename(&old, &new).and_then(|()| fs::remove_file(&new)).context("loss, names")
+    }
+
+    /// After the loss of some servers' disks, each file is whole, or gives `EIO` and is known to be damaged.
+    pub(super) fn check_loss(&mut self, lost_servers: usize) -> Result<()> {
+        self.check_names()?;
+        self.note("read all files after the loss");
         let files: Vec<_> =
             self.tree.names.iter().map(|(path, id)| (path, &self.tree.objects[*id])).collect();
         for ((path, object), read) in files.iter().zip(self.read_all(&files)) {

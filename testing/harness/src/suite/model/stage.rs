@@ -205,8 +205,9 @@ impl Stage<'_> {
             "--replace",
         ])?;
         cluster.restart("master-1")?;
-        self.driver.perform(|run| run.check_restore().and_then(|()| run.remove_everything()))?;
-        self.site.cluster.admin_eventually(&["fsck"])
+        self.driver.perform(|run| run.check_restore())?;
+        self.site.cluster.admin_eventually(&["fsck"])?;
+        self.driver.perform(|run| run.remove_everything().and_then(|()| run.await_space()))
     }
 
     /// The mounts' machine crashes, and some servers come back with empty disks.
@@ -221,8 +222,9 @@ impl Stage<'_> {
         let pids = servers.clone().map(|server| cluster.pid(&server)).collect::<Result<Vec<_>>>()?;
         pids.iter().for_each(|pid| shell::signal(*pid, Signal::STOP));
         self.mounts.iter().for_each(|mount| mount.signal(Signal::KILL));
+        servers.clone().try_for_each(|server| cluster.kill(&server))?;
+        self.driver.perform(|run| run.check_names())?;
         for server in servers {
-            cluster.kill(&server)?;
             for entry in fs::read_dir(cluster.data().join(&server).join("disk"))? {
                 let path = entry?.path();
                 if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;

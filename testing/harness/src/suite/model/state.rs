@@ -117,10 +117,12 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    /// Returns the offset of a byte that the object has not had since the backup. Any may have been zeroed.
+    /// Returns the offset of a byte that the object has not had since the backup. Any may have been zeroed. A file
+    /// in a snapshot may have the later bytes of its origin.
     pub(super) fn foreign_byte(&self, id: Id, offset: u64, read: &[u8]) -> Option<u64> {
         let old = self.tree.objects[id].content.read(offset, read.len() as u64);
-        let writes: Vec<_> = self.writes.iter().filter(|write| write.0 == id).collect();
+        let file = self.tree.objects[id].origin.unwrap_or(id);
+        let writes: Vec<_> = self.writes.iter().filter(|write| write.0 == file).collect();
         let is_own = |at: u64, byte: &u8| {
             let has_it = |(_, start, bytes): &&(Id, u64, Vec<u8>)| {
                 at.checked_sub(*start).and_then(|at| bytes.get(at as usize)) == Some(byte)
