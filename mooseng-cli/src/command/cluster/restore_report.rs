@@ -259,9 +259,6 @@ impl Summary {
             format!("chunks of no file: {} ({size})", self.unknown_chunks),
             "not listed: new files, and changes of names, attributes and files of up to 4 KiB, which are undone".into(),
         ];
-        if self.missing_files + self.changed_files > 0 {
-            lines.push("any snapshot that has the same data as a listed file is affected too".into());
-        }
         if self.listed_files < self.missing_files + self.changed_files {
             lines.push("`mooseng cluster restore-report` lists all files".into());
         }
