@@ -14,6 +14,8 @@ pub(super) struct Backlogs {
     /// By master, process and cell.
     blocks: BTreeMap<(u64, u64, CellId), Vec<Block>>,
     pub(super) blocks_read: u64,
+    /// Whether the scenario follows one snapshot's transfer, so that none is lost by chance.
+    pub(super) needs_transfer: bool,
 }
 
 impl Backlogs {

@@ -109,7 +109,10 @@ impl World {
             master.running.is_some() && master.incarnation == to_incarnation && master.id() == peer
         });
         let reached = self.net.stream(self.time, NodeAddr::Master(from), NodeAddr::Master(to)).is_some();
-        let arrives = there && reached && !self.is_frozen(NodeAddr::Master(to)) && self.rng.chance(900);
+        let arrives = there
+            && reached
+            && !self.is_frozen(NodeAddr::Master(to))
+            && (self.backlogs.needs_transfer || self.rng.chance(900));
         if arrives {
             if let Some(running) = self.masters.get_mut(&to).and_then(|master| master.running.as_mut()) {
                 running.incoming.insert(cell, Arc::clone(&store));

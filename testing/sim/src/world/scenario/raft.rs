@@ -55,6 +55,7 @@ fn blocked_masters(driver: &mut Driver<'_>, bug: fn(&mut Message)) {
 /// The leader purges its log while a snapshot is on its way. The follower must not need a second one.
 fn needs_backlog(driver: &mut Driver<'_>, bug: fn(&mut Block)) {
     driver.world.backlogs.enable(bug);
+    driver.world.backlogs.needs_transfer = true;
     driver.boot(1);
     let leader = driver.leader();
     let [follower, _] = driver.others(leader);
