@@ -97,7 +97,7 @@ pub(super) fn replace(t: &mut Tables, (patch, row): (ChunkId, ChunkRow), chunk: 
         t.kill_base(base.chunk, at);
     }
     t.kill_row(patch, row);
-    if let Some(base) = new.below.as_ref().filter(|_| t.has_successors()) {
+    if let Some(base) = new.below.as_ref().filter(|_| t.supports_integrity()) {
         t.thaw(base.chunk);
     }
 }

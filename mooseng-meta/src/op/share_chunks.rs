@@ -48,8 +48,9 @@ impl ShareChunks {
                 !t.is_shared_chunk(chunk) && !t.lost_versions(chunk, &row).is_empty()
             })
         };
-        let is_sought =
-            t.has_successors() && t.timeline.holds_deletions && self.indexes(self.from.1).any(may_be_sought);
+        let is_sought = t.supports_integrity()
+            && t.timeline.holds_deletions
+            && self.indexes(self.from.1).any(may_be_sought);
         let source_end = self.from.1.start() + self.length;
         let ends_both = source_end == source.size && self.end() >= target.size;
         !t.is_shared()

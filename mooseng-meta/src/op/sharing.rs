@@ -212,7 +212,7 @@ impl Tables {
         if row.below.is_none() {
             self.rows.discard(&mergeable);
         }
-        if self.has_successors() {
+        if self.supports_integrity() {
             return;
         }
         self.rows.delete(&Holder::file(at).key(chunk));

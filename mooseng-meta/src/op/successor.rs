@@ -36,15 +36,15 @@ impl PendingCopy {
 }
 
 impl Tables {
-    /// Whether this format version keeps shared chunks immutable, and merges patches into their successors.
-    pub(crate) fn has_successors(&self) -> bool {
+    /// Whether the format version is 21 or later, which lets a restore follow shared chunks and merged patches.
+    pub(crate) fn supports_integrity(&self) -> bool {
         self.format_version >= FormatVersion::INTEGRITY
     }
 
     /// Reserves the id after that of a new patch, which must be the last one issued.
     pub(super) fn reserve_successor(&mut self, patch: ChunkId) {
         let next = ChunkId::of_cell(self.cell, self.counters.next_chunk);
-        if self.has_successors() && next == Some(successor_of(patch)) {
+        if self.supports_integrity() && next == Some(successor_of(patch)) {
             self.counters.next_chunk += 1;
             self.rows.put(&row_key(patch), Number(0).encode().into());
         }
@@ -52,14 +52,14 @@ impl Tables {
 
     /// Gives up the successor of a chunk that is deleted or shared, or is no longer a patch.
     pub(crate) fn drop_successor(&mut self, patch: ChunkId) {
-        if self.has_successors() {
+        if self.supports_integrity() {
             self.rows.discard(&row_key(patch));
         }
     }
 
     /// Returns the version of the last attempt to merge a patch, or 0 before the first. `None` if it has no successor.
     pub(crate) fn last_merge(&self, patch: ChunkId) -> Option<ChunkVersion> {
-        let Number(version) = self.has_successors().then(|| self.row(&row_key(patch)))??;
+        let Number(version) = self.supports_integrity().then(|| self.row(&row_key(patch)))??;
         Some(ChunkVersion::from_raw(version.try_into().ok()?))
     }
 

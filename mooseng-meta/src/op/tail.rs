@@ -34,7 +34,7 @@ pub(crate) fn recover(
     t.preserve_extent(row.position());
     t.drop_tail(chunk, &row);
     t.touched.chunks.push(chunk);
-    if t.has_successors() && length < row.valid_length && t.timeline.holds_deletions {
+    if t.supports_integrity() && length < row.valid_length && t.timeline.holds_deletions {
         // No copy has reported the length, so the backup may lack synced appends.
         super::adopt::note_changed(t, inode);
     }
