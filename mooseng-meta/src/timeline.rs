@@ -116,6 +116,28 @@ impl PolicyRows {
     pub const BYTES_MAX: usize = 250 << 10;
 }
 
+/// The last [`UNMERGED_COUNT`] versions of each such period show that a chunk was shared underneath a patch. The period
+/// is less than the versions that a rollback skips.
+const VERSION_PERIOD: u32 = 1 << 22;
+const UNMERGED_COUNT: u32 = 1 << 12;
+
+/// Whether the replicas of this version were made without the chunk's patch (docs/design/restore.md).
+#[doc(hidden)]
+#[must_use]
+pub fn is_unmerged(version: ChunkVersion) -> bool {
+    version.raw() % VERSION_PERIOD >= VERSION_PERIOD - UNMERGED_COUNT
+}
+
+/// Returns the first such version from this one on.
+pub(crate) fn next_unmerged(version: ChunkVersion) -> ChunkVersion {
+    version.max(ChunkVersion::from_raw((version.raw() | (VERSION_PERIOD - 1)) - (UNMERGED_COUNT - 1)))
+}
+
+/// Moves a random floor of versions into the first half of a period, far from those versions.
+pub(crate) fn clear_of_unmerged(floor: u64) -> u64 {
+    floor + (floor & u64::from(VERSION_PERIOD / 2))
+}
+
 /// The copies or shards that a lost history has made of a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(hidden)]

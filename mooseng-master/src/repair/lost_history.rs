@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mooseng_meta::timeline::Adoption;
+use mooseng_meta::timeline::{Adoption, is_unmerged};
 use mooseng_meta::{ChunkRow, Layout, Stripe};
 use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ReplicaId, ServerId};
 
@@ -89,16 +89,15 @@ impl Inspector<'_> {
         })
     }
 
-    /// Whether the servers in a restored row have not reported enough replicas for a read.
+    /// Whether the servers in a row have not reported enough replicas for a read.
     pub(crate) fn is_displaced(self, chunk: ChunkId, row: &ChunkRow) -> bool {
-        let is_restored = !self.state.lost_versions(chunk, row).is_empty();
         let serves = |(server, replica): &(ServerId, ReplicaId)| {
             self.registry.copy(*server, *replica).is_some_and(|copy| {
                 copy.version == row.committed || (replica.is_full_copy() && copy.version > row.committed)
             })
         };
         let needed = row.layout.code().map_or(1, |code| code.data().into());
-        is_restored && row.layout.replicas(chunk).filter(serves).count() < needed
+        row.layout.replicas(chunk).filter(serves).count() < needed
     }
 
     /// Finds the successor of a patch, if a lost history has deleted the patch or the chunk underneath it.
@@ -131,8 +130,8 @@ impl Inspector<'_> {
         if newer.iter().any(|it| is_listed(&it)) {
             let version = newer.iter().filter(|it| it.1 == 0).map(|it| it.2.version).max()?;
             let has_newest = newer.iter().filter(is_listed).any(|it| it.2.version == version);
-            let is_noted =
-                row.holes.is_empty() && self.state.is_changed_file(self.state.position_of(chunk, row).0);
+            let is_noted = (row.holes.is_empty() || row.is_shared())
+                && self.state.is_changed_file(self.state.position_of(chunk, row).0);
             let is_done = has_newest && (is_noted || self.never_changes(row));
             return adopt_copies(&newer, version).filter(|_| !is_done).map(Search::Next);
         }
@@ -152,12 +151,12 @@ impl Inspector<'_> {
     }
 
     /// Returns what must precede the adoption of a converted chunk, which would replace its patch. A chunk that a lost
-    /// history has shared was converted without the patch, and only the deletion of that shows a merge.
+    /// history has shared was converted without the patch, which its versions show.
     fn secure_patch(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
         let can_keep =
             self.state.format_version() >= FormatVersion::INTEGRITY && !self.state.has_new_patch(chunk, row);
         let (patch, over) = self.state.patch_over(chunk, row).filter(|_| can_keep)?;
-        if self.exists(patch, &over) {
+        if self.present(chunk).any(|(.., copy)| is_unmerged(copy.version)) || self.exists(patch, &over) {
             return Some(Search::Next(Step::KeepPatch));
         }
         self.may_return(patch, &over).then_some(Search::Waiting)
@@ -181,6 +180,10 @@ impl Inspector<'_> {
         replicas: &[Replica],
         version: ChunkVersion,
     ) -> Option<Step> {
+        // Before format version 21, the last holder of a shared patch could make a whole chunk of it.
+        if row.is_shared() && row.below.is_some() {
+            return None;
+        }
         let shards = replicas
             .iter()
             .filter(|(_, index, copy)| *index > 0 && copy.version == version && !copy.in_doubt);

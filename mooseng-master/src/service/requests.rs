@@ -70,11 +70,14 @@ impl Service {
                 let tails = &here.leases.tails;
                 let stalled =
                     state.awaited_tail(&command).filter(|inode| tails.is_stalled(*inode) && is_new());
-                if stalled.is_some()
-                    || super::restore::chunks::must_wait(&self.cluster, &here.ledger, state, now, &command)
-                {
-                    let is_unreadable = stalled.is_some_and(|inode| tails.is_unreadable(inode));
-                    let error = if is_unreadable { FsError::Io } else { FsError::LeaseHeld };
+                let checked = match stalled {
+                    Some(inode) if tails.is_unreadable(inode) => Err(FsError::Io),
+                    Some(_) => Err(FsError::LeaseHeld),
+                    None => {
+                        super::restore::chunks::check_grant(&self.cluster, &here.ledger, state, now, &command)
+                    }
+                };
+                if let Err(error) = checked {
                     self.out.reply(conn, header, Err(&CallError::Refused(error)));
                     return None;
                 }

@@ -67,8 +67,13 @@ pub(crate) fn begin_reconcile(
 impl Tables {
     /// Issues a version under which nothing is written, so that the chunk keeps its content tag.
     pub(super) fn reserve_version(&mut self, chunk: ChunkId, row: &mut ChunkRow) {
+        self.reserve_exactly(chunk, row, self.next_version(chunk, row.granted));
+    }
+
+    /// Like `reserve_version`, for a version that may lie further ahead.
+    pub(super) fn reserve_exactly(&mut self, chunk: ChunkId, row: &mut ChunkRow, version: ChunkVersion) {
         let tag = self.tag_to_keep(chunk, row);
-        row.granted = self.next_version(chunk, row.granted);
+        row.granted = version;
         self.put_chunk(chunk, row);
         if let Some(tag) = tag {
             self.set_content_tag(chunk, row, tag);

@@ -15,6 +15,7 @@ use crate::key::{self, tree};
 use crate::pin::ExtentId;
 use crate::sharing::{Holder, Reference};
 use crate::tables::Tables;
+use crate::timeline;
 use crate::tree_snapshot::TreeImage;
 
 impl ChunkRow {
@@ -136,12 +137,14 @@ impl Tables {
     /// Makes a file's own chunk a shared one.
     pub(super) fn freeze(&mut self, chunk: ChunkId) {
         let Some(mut row) = self.chunk(chunk).filter(|row| !row.is_shared()) else { return };
-        if row.committed < row.granted
-            && row.granted.raw() < u32::MAX
-            && self.patch_over(chunk, &row).is_some()
-        {
-            // A merge in progress would put the patch's bytes into it.
-            self.reserve_version(chunk, &mut row);
+        if row.granted.raw() < u32::MAX && self.patch_over(chunk, &row).is_some() {
+            // A merge in progress would put the patch's bytes into it, and a restore must not assume a later one.
+            let next = self.next_version(chunk, row.granted);
+            if self.supports_integrity() {
+                self.reserve_exactly(chunk, &mut row, timeline::next_unmerged(next));
+            } else if row.committed < row.granted {
+                self.reserve_exactly(chunk, &mut row, next);
+            }
         }
         self.drop_successor(chunk);
         self.rows.put(&Holder::file(row.position()).key(chunk), self.reference_to(&row).to_row());

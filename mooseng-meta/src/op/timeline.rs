@@ -6,7 +6,7 @@ use super::{adopt, chunk_reservation, join_token, member};
 use crate::key;
 use crate::reply::Reply;
 use crate::tables::Tables;
-use crate::timeline::{ISSUED_MAX, Issued, Mark, Restore, Start, Timeline};
+use crate::timeline::{ISSUED_MAX, Issued, Mark, Restore, Start, Timeline, clear_of_unmerged};
 
 /// More versions than a lost history can have given to a chunk.
 const VERSIONS_SKIPPED: u64 = 1 << 24;
@@ -53,6 +53,10 @@ pub(crate) fn begin(
     if start.is_rollback() {
         t.timeline.generation = t.timeline.generation.max(seen.generation) + 1;
         t.timeline.last_rollback = number;
+        if t.supports_integrity() {
+            let [.., floor_max] = ISSUED_MAX;
+            t.timeline.version_floor = clear_of_unmerged(t.timeline.version_floor).min(floor_max);
+        }
         t.distrust_past();
     }
     for &session in ended {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, Command, ContentCommand, MetaState};
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{ChunkId, ChunkVersion};
+use mooseng_types::{ChunkId, ChunkVersion, FsError};
 
 use crate::group::Now;
 use crate::repair::{Inspector, Ledger};
@@ -26,51 +26,62 @@ pub(crate) fn described(cells: &mut Cells, now: Duration, shards: &[pb::Describe
     }
 }
 
-/// Whether a command would lease a chunk that a lost history may have changed. The write would hide that change, or
-/// patch shards that no longer exist.
-pub(crate) fn must_wait(
+/// Refuses a command that would lease a chunk which a lost history may have changed. The write would hide that change,
+/// or patch shards that no longer exist. The client repeats the request after [`FsError::LeaseHeld`].
+pub(crate) fn check_grant(
     cluster: &Cluster,
     ledger: &Ledger,
     state: &MetaState,
     now: Now,
     command: &Command,
-) -> bool {
+) -> Result<(), FsError> {
     let Command::Content(
         ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
     ) = *command
     else {
-        return false;
+        return Ok(());
     };
-    if !state.timeline().holds_deletions {
-        return false;
-    }
-    let Some((_, top, row)) = state.locate(inode, index, 1).unwrap_or_default().pop() else { return false };
-    let registry = &cluster.registry;
+    let placed = state.was_restored().then(|| state.placed_chunk((inode, index))).flatten();
+    let Some((top, view)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
+    let (registry, is_unconfirmed) = (&cluster.registry, state.timeline().holds_deletions);
     let inspector = Inspector { state, registry, ledger, now: now.wall };
     let will_report = |(id, _)| {
         registry.get(id).is_some_and(|it| {
             !it.has_reported(state.cell()) && (it.is_up(now.mono) || cluster.is_young(now.mono))
         })
     };
-    let is_open = |chunk: ChunkId| {
-        state.chunk(chunk).filter(|row| !state.lost_versions(chunk, row).is_empty()).is_some_and(|row| {
-            row.layout.replicas(chunk).any(will_report)
-                || ledger.sought.contains(chunk) && ledger.is_missing(chunk)
-                || inspector.search(chunk, &row).is_some()
-        })
+    let is_open = |(chunk, row): (ChunkId, ChunkRow)| {
+        (is_unconfirmed || inspector.is_displaced(chunk, &row)) && inspector.search(chunk, &row).is_some()
+            || is_unconfirmed && row.layout.replicas(chunk).any(will_report)
+            || ledger.sought.contains(chunk) && inspector.is_displaced(chunk, &row)
     };
-    let mut chunks = std::iter::once(top).chain(row.below.as_ref().map(|it| it.chunk));
-    row.lease.is_none() && (chunks.any(is_open) || may_be_found(inspector, top, &row))
+    let is_missing = restored_chunks(state, top, &view).any(|(chunk, row)| {
+        (is_unconfirmed || ledger.is_missing(chunk)) && inspector.is_displaced(chunk, &row)
+    });
+    let may_appear = || ledger.availabilities.away() > 0 || !ledger.has_reports || !ledger.is_counted();
+    if restored_chunks(state, top, &view).any(is_open) || is_missing && may_appear() {
+        return Err(FsError::LeaseHeld);
+    }
+    if is_missing && is_unconfirmed { Err(FsError::Io) } else { Ok(()) }
+}
+
+/// Returns those chunks at a file's position that have not been written since a restore.
+fn restored_chunks(
+    state: &MetaState,
+    top: ChunkId,
+    view: &ChunkRow,
+) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
+    std::iter::once(top)
+        .chain(view.below.as_ref().map(|it| it.chunk))
+        .filter_map(|chunk| Some((chunk, state.chunk(chunk)?)))
+        .filter(|(chunk, row)| !state.lost_versions(*chunk, row).is_empty())
 }
 
 /// Whether the chunks at a file's position are not where their rows say, and the search for them has not ended. A
 /// reader would take them for lost.
 pub(crate) fn may_be_found(inspector: Inspector<'_>, top: ChunkId, view: &ChunkRow) -> bool {
     let Inspector { state, ledger, .. } = inspector;
-    let chunks = || {
-        let ids = std::iter::once(top).chain(view.below.as_ref().map(|it| it.chunk));
-        ids.filter_map(|chunk| Some((chunk, state.chunk(chunk)?)))
-    };
+    let chunks = || restored_chunks(state, top, view);
     let is_sought = |(chunk, row): (ChunkId, ChunkRow)| {
         ledger.sought.contains(chunk) || inspector.search(chunk, &row).is_some()
     };

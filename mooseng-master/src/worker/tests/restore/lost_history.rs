@@ -155,6 +155,11 @@ fn encode_and_patch(leader: &mut Leader, inode: u64, chunk: u64) {
 }
 
 fn clone_and_patch(leader: &mut Leader, inode: u64, _: u64) {
+    clone(leader, inode);
+    patch(leader, inode);
+}
+
+fn clone(leader: &mut Leader, inode: u64) {
     let meta = Some(pb::RequestMeta { session: leader.open(3), seq: 1, acked_below: 1 });
     let create = pb::CreateRequest { meta, parent: 1, name: "clone".into(), kind: 8, ..Default::default() };
     let clone = leader.call(3, &create).unwrap().attr.unwrap().inode;
@@ -162,7 +167,6 @@ fn clone_and_patch(leader: &mut Leader, inode: u64, _: u64) {
     let command = ContentCommand::Share(ShareChunks { from, to, length: LENGTH.into() }).into();
     leader.core.groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
     leader.pass(SECOND / 10);
-    patch(leader, inode);
 }
 
 fn patch(leader: &mut Leader, inode: u64) {
@@ -244,6 +248,30 @@ fn patch_that_still_exists_stays_over_a_converted_chunk() {
         let found = restored.locate().unwrap();
         assert_eq!((found.chunk, found.below.map(|it| it.chunk.unwrap().version)), (patch, Some(version)));
         assert_eq!(mooseng_meta::check(restored.leader.core.state()), []);
+    }
+}
+
+#[test]
+fn patch_that_was_deleted_without_a_merge_is_missing() {
+    let (mut lost, inode, grant) = with_a_chunk();
+    encode_and_patch(&mut lost, inode, grant.chunk);
+    clone(&mut lost, inode);
+    let decoded = lost.core.state().chunk(ChunkId::from_raw(grant.chunk)).unwrap().granted.next().raw();
+    let mut restored = Restored::after(encode_and_patch, &ALL, &[(2, 0, decoded), (3, 0, decoded)]);
+    restored.pass(20);
+    assert_eq!(restored.locate().unwrap().chunk, grant.chunk + 1);
+    assert_eq!(restored.report(pb::RestoreList::Missing).files.len(), 1);
+}
+
+#[test]
+fn missing_chunk_is_not_leased() {
+    for (servers, expected) in [(&ALL[1..], FsError::LeaseHeld), (&ALL, FsError::Io)] {
+        let mut restored = Restored::after(|_, _, _| {}, servers, &[(3, 1, 2)]);
+        restored.pass(50);
+        let meta = Some(pb::RequestMeta { session: restored.leader.open(5), seq: 1, acked_below: 1 });
+        let request = pb::GrantWriteRequest { meta, inode: restored.inode, ..Default::default() };
+        let refused = restored.leader.call(5, &request);
+        assert!(matches!(refused, Err(CallError::Refused(error)) if error == expected), "{refused:?}");
     }
 }
 
