@@ -107,6 +107,9 @@ pub(super) fn check_replaceable(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
         job.options.delete || !item.copy.is_some_and(|copy| copy.is_dir() && copy.size > 0),
         "the destination has a directory of this name; --delete replaces it"
     );
+    if item.copy.is_some_and(|copy| copy.is_dir()) {
+        super::pairing::release_mount_points(job, &item.level.path.join(&item.name))?;
+    }
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Refuses a pass whose source or destination is probably not the intended one.
 
+use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,8 +10,10 @@ use anyhow::{Result, bail, ensure};
 use mooseng_admin::escape;
 use mooseng_client::FileSystem;
 use prost::Message;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 
 use super::destination::if_found;
+use super::item::Level;
 use super::job::Job;
 use super::state::{Table, as_bytes, as_path};
 use crate::mount::mount_point;
@@ -98,24 +101,43 @@ fn first_deletion(copy: &FileSystem, source: &Path) -> Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Refuses a directory of the source on which another file system is mounted. With `--delete` it also refuses one on
-/// which an earlier pass has seen one, because a separate import may have filled its copy.
-pub(super) fn check_directory(job: &Job<'_>, path: &Path, stat: &Metadata) -> Result<()> {
-    let key = as_bytes(path);
-    if stat.dev() != job.device {
-        job.state.put(Table::MountPoints, key, &())?;
-        bail!("another file system is mounted here: import it separately");
+/// Records a mount point in the source, and refuses it unless it binds a part of the same file system. With `--delete`
+/// it also refuses a former one, whose copy has what was mounted there.
+pub(super) fn check_directory(job: &Job<'_>, level: &Level, name: &OsStr, stat: &Metadata) -> Result<()> {
+    let (path, is_foreign) = (level.path.join(name), stat.dev() != job.device);
+    if name != "." && (is_foreign || is_mount_root(&level.source.entry(name))) {
+        job.state.put(Table::MountPoints, &mount_key(&path), &())?;
+    } else if job.options.delete && job.state.get::<()>(Table::MountPoints, &mount_key(&path))?.is_some() {
+        release_mount_points(job, &path)?;
     }
-    if job.options.delete && job.state.get::<()>(Table::MountPoints, key)?.is_some() {
+    ensure!(!is_foreign, "another file system is mounted here: import it separately");
+    Ok(())
+}
+
+/// Must precede a deletion in the copy of a tree. Only `--force` gives up the mounts that passes have seen in it.
+pub(super) fn release_mount_points(job: &Job<'_>, tree: &Path) -> Result<()> {
+    for row in job.state.scan::<()>(Table::MountPoints, &mount_key(tree)) {
+        let (key, ()) = row?;
         ensure!(
             job.options.force,
-            "another file system was mounted here: mount it again, or use --force to delete its copy"
+            "a file system was mounted on {}: mount it again, or use --force to delete its copy",
+            escape::path(&job.source.join(as_path(&key)).components().collect::<PathBuf>())
         );
         if !job.options.dry_run {
-            job.state.remove(Table::MountPoints, key)?;
+            job.state.remove(Table::MountPoints, &key)?;
         }
     }
     Ok(())
+}
+
+/// The final slash makes it a prefix of exactly the keys below it.
+fn mount_key(path: &Path) -> Vec<u8> {
+    [as_bytes(path), b"/"].concat()
+}
+
+fn is_mount_root(path: &Path) -> bool {
+    rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())
+        .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<String> {

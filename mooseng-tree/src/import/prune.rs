@@ -8,11 +8,11 @@ use mooseng_admin::escape;
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::Metadata;
 
-use super::attributes;
 use super::destination::if_found;
 use super::item::Level;
 use super::job::Job;
 use super::state::{Table, as_bytes, as_path};
+use super::{attributes, pairing};
 
 /// Examines a directory in which `present` entries are known to be copies.
 pub(super) fn find(job: &Job<'_>, level: &Level, present: u64, verifies: bool) -> Result<()> {
@@ -62,6 +62,7 @@ fn delete(job: &Job<'_>, path: &Path) -> Result<()> {
     // Step by step, so that no symbolic link is followed.
     let fs = parent.iter().try_fold(job.destination.tree()?.clone(), |fs, name| fs.with_root(name))?;
     let Some(copy) = if_found(fs.metadata(name))? else { return Ok(()) };
+    pairing::release_mount_points(job, path)?;
     let before = fs.metadata(".")?;
     attributes::make_writable(&fs, ".".as_ref(), &before)?;
     let removed = remove(&fs, name.as_ref(), &copy).map(|()| job.report.count(|totals| totals.deleted += 1));

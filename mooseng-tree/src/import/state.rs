@@ -33,7 +33,7 @@ pub(super) enum Table {
     Running = 7,
     /// Has one row, which identifies the source and the destination.
     Pairing = 8,
-    /// A path in the source on which another file system was mounted.
+    /// A path in the source on which a file system was mounted.
     MountPoints = 9,
 }
 

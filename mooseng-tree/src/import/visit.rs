@@ -104,7 +104,7 @@ impl<V: Visitor> Walk<'_, V> {
         job.check()?;
         let stat = source.symlink_metadata()?;
         if stat.is_dir() {
-            pairing::check_directory(job, &level.path.join(name), &stat)?;
+            pairing::check_directory(job, level, name, &stat)?;
         }
         let copy = level.copy.as_ref().map(|fs| if_found(fs.metadata(name))).transpose()?.flatten();
         let is_reserved = copy.is_some_and(|copy| is_in_snapshot(copy.inode.raw()));

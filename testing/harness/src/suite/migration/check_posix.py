@@ -65,7 +65,13 @@ for _ in range(2):
     assert "home/kept" in imported(f"--delete --state {source}-lost {inner}", 1)["error"]
     imported(f"--state {source}-lost {inner}", extra=1)
 assert "was mounted" in imported(f"--delete {outer}", 1, deleted=0)["failures"][0]["error"]
-imported(f"--delete --force {outer}", deleted=1)
+sh(".", "rm -r outer/disk; mkdir outer/bound; mount --bind disk outer/bound")
+try:
+    imported(f"--delete {outer}", 1, failed=1, deleted=0)
+finally:
+    sh(".", "umount outer/bound")
+imported(f"--delete {outer}", 1, failed=2, deleted=0)
+imported(f"--delete --force {outer}", deleted=2)
 imported(f"--delete {outer}")
 
 # Directories of hard links rotate, as in a backup scheme. The names in `kept` stay.
