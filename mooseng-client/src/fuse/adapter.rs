@@ -31,7 +31,7 @@ use super::files::Write;
 use super::flags::Ioctl;
 use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
-use super::{FuseFs, Router, pinned, short_read};
+use super::{FuseFs, Router, pinned};
 use crate::Result;
 use crate::posix::Scope;
 use crate::posix::{OpenMode, check_same_cell};
@@ -114,13 +114,13 @@ impl Filesystem for Adapter {
         );
     }
 
-    fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let thread = req.pid();
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let ids = self.0.ids(req);
         self.0.query(
             self.on(req, Kind::Query, ino),
             reply,
             [],
-            move |fs, call, []| fs.getattr(fs.id(ino), thread, call),
+            move |fs, call, []| fs.getattr(fs.id(ino), ids, fh, call),
             pinned::attr,
             Router::send_pinned_attr,
         );
@@ -434,6 +434,7 @@ impl Filesystem for Adapter {
             None if u64::from(size) <= page_size() => Kind::ReadPage,
             None => Kind::ReadPages(offset..offset.saturating_add(size.into())),
         };
+        let thread = req.pid();
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
         self.0.serve(
             calls::Request { is_direct, ..self.on(req, kind, ino) },
@@ -447,13 +448,8 @@ impl Filesystem for Adapter {
                 // A kernel that caches writes knows the length better than we do.
                 let may_be_stale = lock_owner.is_none() && !fs.features.writes_back;
                 call.finish(read, |reply, data| {
-                    if may_be_stale && data.len() < size as usize {
-                        fs.kernel.record_end(fs.id(ino), offset + data.len() as u64);
-                    }
-                    if may_be_stale
-                        && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
-                    {
-                        reply.error(Errno::EIO);
+                    if may_be_stale {
+                        fs.reply_pages(reply, (fs.id(ino), thread), (offset, size), &data);
                     } else {
                         reply.data(&data);
                     }
@@ -479,7 +475,10 @@ impl Filesystem for Adapter {
         let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
         let write = Write { handle: fh, offset, write_flags, flags, ids: self.0.ids(req) };
         let request = calls::Request { is_direct, ..self.on(req, kind, ino) };
-        self.0.serve(request, reply, [data], move |fs, call, [data]| fs.write(call, write, data));
+        self.0.serve(request, reply, [data], move |fs, call, [data]| {
+            fs.kernel.record_pages(fs.id(ino));
+            fs.write(call, write, data);
+        });
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {

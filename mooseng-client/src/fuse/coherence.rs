@@ -6,10 +6,12 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use fuser::{Errno, ReplyData};
+use mooseng_env::disk::page_size;
 use mooseng_types::{Attributes, FileKind, InodeId};
 
-use super::FuseFs;
 use super::invalidate::{GROWING, Reception};
+use super::{FuseFs, short_read};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::{OpenFile, Result};
@@ -68,11 +70,31 @@ impl FuseFs {
         let Some(old_end) = self.kernel.end_to_raise(attr, reception) else { return };
         let follows = self.client.inodes.pages_follow(attr);
         if follows || self.client.inodes.opens().is_open(attr.inode) {
-            if reception == Reception::MayDiscard {
+            if reception != Reception::Applies {
                 self.settling.wait(attr.inode, &*self.client.clock);
             }
             self.kernel.invalidate_pages(attr.inode, if follows { old_end } else { 0 }..attr.size);
             self.kernel.extend(attr.inode, attr.size);
+        }
+    }
+
+    /// Answers a thread's read of `size` bytes into the page cache.
+    pub(super) fn reply_pages(
+        &self,
+        reply: ReplyData,
+        (inode, thread): (InodeId, u32),
+        (offset, size): (u64, u32),
+        data: &[u8],
+    ) {
+        let (length, size) = (data.len() as u64, u64::from(size));
+        if short_read::is_stale_read_ahead(size, length, page_size()) {
+            self.kernel.record_end(inode, offset + length);
+            reply.error(Errno::EIO);
+        } else if length < size {
+            self.kernel.answer_short_read(inode, offset + length, thread, || reply.data(data));
+        } else {
+            self.kernel.record_pages(inode);
+            reply.data(data);
         }
     }
 

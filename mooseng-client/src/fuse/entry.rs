@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
+use fuser::{Errno, FileHandle, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 use mooseng_types::permission::SEARCH;
 use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId, SetAttr};
 
@@ -36,8 +36,12 @@ pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attributes) -> fuser::FileAttr {
-        self.prepare_length(attr, Reception::MayDiscard);
-        self.record_prepared_attr(attr)
+        self.record_reply(attr, Reception::MayDiscard)
+    }
+
+    fn record_reply(&self, attr: &Attributes, reception: Reception) -> fuser::FileAttr {
+        self.prepare_length(attr, reception);
+        self.record_prepared_attr(attr, reception)
     }
 
     /// Answers a thread's `SETATTR`.
@@ -61,14 +65,14 @@ impl FuseFs {
             if change.size.is_none() {
                 self.prepare_length(&attr, Reception::Applies);
             }
-            let converted = self.record_prepared_attr(&attr);
+            let converted = self.record_prepared_attr(&attr, Reception::Applies);
             self.kernel.record_length(attr.inode, attr.size);
             reply.attr(&self.timeouts(&attr, None, Duration::MAX).0, &converted);
         });
     }
 
-    fn record_prepared_attr(&self, attr: &Attributes) -> fuser::FileAttr {
-        self.kernel.record_attr(attr, self.client.clock.monotonic());
+    fn record_prepared_attr(&self, attr: &Attributes, reception: Reception) -> fuser::FileAttr {
+        self.kernel.record_reply(attr, reception, self.client.clock.monotonic());
         self.junctions.record_attr(attr);
         let atime = system_time(self.client.access_times.access_time(attr));
         fuser::FileAttr { blocks: self.blocks(attr), atime, ..file_attr(attr) }
@@ -134,16 +138,38 @@ impl FuseFs {
     }
 
     /// Replies to a request for attributes.
-    pub(super) fn getattr(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyAttr>) {
-        call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
-            reply.attr(&ttl, &self.record_attr(&attr))
+    pub(super) fn getattr(
+        &self,
+        inode: InodeId,
+        ids: Ids,
+        handle: Option<FileHandle>,
+        call: &Call<'_, ReplyAttr>,
+    ) {
+        call.finish(self.stat(inode, ids.thread), |reply, (attr, ttl)| {
+            // A permission check sends the same request as `stat`, without a handle.
+            let can_miss_mode = |(mode, owner, _): (u16, u32, u32)| {
+                let keeps_rights =
+                    [owner, attr.uid].map(Some) == [ids.uid; 2] && (mode ^ attr.mode) & 0o7700 == 0;
+                handle.is_some()
+                    || keeps_rights
+                    || caller::stats_path(ids.thread, &*self.client.clock).is_some()
+            };
+            let reception = match self.kernel.access_before_raise(&attr).is_some_and(can_miss_mode) {
+                true => Reception::NeedsLength,
+                false => Reception::MayDiscard,
+            };
+            reply.attr(&ttl, &self.record_reply(&attr, reception));
         });
     }
 
     /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
     pub(super) fn statx(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyStatx>) {
         call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
-            reply.statx(&ttl, &statx_attr(self.record_attr(&attr)));
+            let reception = self
+                .kernel
+                .access_before_raise(&attr)
+                .map_or(Reception::MayDiscard, |_| Reception::NeedsLength);
+            reply.statx(&ttl, &statx_attr(self.record_reply(&attr, reception)));
         });
     }
 
@@ -168,6 +194,8 @@ impl FuseFs {
     fn await_stat(&self, inode: InodeId, thread: u32) -> Result<(Attributes, Duration)> {
         let (attr, ttl) = self.client.attrs.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
+            // The end of a kernel lease is an invalidation, which could make the kernel miss the lower length.
+            let ttl = if self.is_shrinking(&attr) { Duration::ZERO } else { ttl };
             Ok((attr, self.timeouts(&attr, None, ttl).0))
         })?;
         self.junctions.notice(&attr);
@@ -257,6 +285,14 @@ impl FuseFs {
             false => choose(kernel_lease.attributes, self.attr_timeout),
         };
         (attr_ttl.max(at_least), choose(kernel_lease.name, self.entry_timeout))
+    }
+
+    /// Whether the kernel may take an open file for longer than these attributes say.
+    fn is_shrinking(&self, attr: &Attributes) -> bool {
+        attr.kind == FileKind::File
+            && !self.features.writes_back
+            && self.client.inodes.opens().is_open(attr.inode)
+            && self.kernel.note_shrinking(attr)
     }
 
     pub(super) fn kernel_lease(&self, attr: &Attributes, name: Option<(InodeId, &[u8])>) -> KernelLease {

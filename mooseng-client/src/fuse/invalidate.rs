@@ -8,6 +8,7 @@
 //! ends at the old length. An open therefore raises the length by itself. Nothing lowers it, so a file that has
 //! just shrunk is read with direct I/O, which ignores the cached length.
 
+mod lowering;
 pub(crate) mod notify;
 pub(crate) mod pages;
 
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 
 use self::notify::InvalidationScope;
 use super::Root;
+use super::settling::Settling;
 use crate::file::Pages;
 use crate::posix::STICKY;
 use crate::runtime::kernel_leases::KernelCache;
@@ -60,7 +62,11 @@ struct SentAttr {
     longest: u64,
     /// The last two times at which another client had extended the file.
     grown_at: [Option<Duration>; 2],
-    /// The mode and the owners.
+    /// The length before another client's truncation, while the kernel may still have it. Otherwise 0.
+    shrunk_from: u64,
+    /// Whether the kernel may have got pages since all were last dropped.
+    has_pages: bool,
+    /// The mode and the owners in the last attributes that no raise has voided.
     access: (u16, u32, u32),
     until: Duration,
     has_acl: bool,
@@ -74,6 +80,8 @@ struct SentAttr {
 pub(super) enum Reception {
     /// It discards them if the object was invalidated or extended since the request.
     MayDiscard,
+    /// The same, for a caller that needs the length and not the new permissions.
+    NeedsLength,
     /// It applies them in any case, as for `SETATTR`.
     Applies,
 }
@@ -84,13 +92,22 @@ pub(crate) struct Kernel {
     device: OnceLock<OwnedFd>,
     root: Root,
     shards: [Mutex<Shard>; SHARDS],
+    /// The short reads that lower a length.
+    lowering: Settling,
     timeout: Duration,
     clock: Arc<dyn Clock>,
 }
 
 impl Kernel {
     pub(super) fn new(root: Root, timeout: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self { device: OnceLock::new(), root, shards: Default::default(), timeout, clock }
+        Self {
+            device: OnceLock::new(),
+            root,
+            shards: Default::default(),
+            lowering: Settling::default(),
+            timeout,
+            clock,
+        }
     }
 
     /// Sets the FUSE device; called once, after the mount.
@@ -111,6 +128,11 @@ impl Kernel {
 
     /// Records attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attributes, now: Duration) {
+        self.record_reply(attr, Reception::MayDiscard, now);
+    }
+
+    /// Like `record_attr`, for any kind of reply.
+    pub(super) fn record_reply(&self, attr: &Attributes, reception: Reception, now: Duration) {
         let mut shard = self.shard(attr.inode).lock();
         if shard.sent.len() >= TRACKED_MAX {
             shard.sent.clear();
@@ -119,14 +141,18 @@ impl Kernel {
         let until = now + self.timeout;
         let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
         let unknown = if now < shard.unknown_until { u64::MAX } else { 0 };
-        let longest = shard.sent.get(&attr.inode).map_or(unknown, |sent| sent.longest).max(attr.size);
+        let last = shard.sent.get(&attr.inode);
         let sent = SentAttr {
             content_version,
             size: attr.size,
-            shortest: shard.sent.get(&attr.inode).map_or(attr.size, |sent| sent.shortest.min(attr.size)),
-            longest,
-            grown_at: shard.sent.get(&attr.inode).map_or([None; 2], |sent| sent.grown_at),
-            access: (attr.mode, attr.uid, attr.gid),
+            shortest: last.map_or(attr.size, |sent| sent.shortest.min(attr.size)),
+            longest: last.map_or(unknown, |sent| sent.longest).max(attr.size),
+            grown_at: last.map_or([None; 2], |sent| sent.grown_at),
+            shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
+            has_pages: last.is_none_or(|sent| sent.has_pages),
+            access: last
+                .filter(|_| reception == Reception::NeedsLength)
+                .map_or((attr.mode, attr.uid, attr.gid), |sent| sent.access),
             until,
             has_acl,
             is_sticky: attr.mode & STICKY != 0,
@@ -194,8 +220,16 @@ impl Kernel {
     pub(super) fn end_to_raise(&self, attr: &Attributes, reception: Reception) -> Option<u64> {
         let shard = self.shard(attr.inode).lock();
         let sent = shard.sent.get(&attr.inode).filter(|sent| sent.shortest < attr.size)?;
-        let is_harmless = reception == Reception::Applies || sent.access == (attr.mode, attr.uid, attr.gid);
+        let is_harmless =
+            reception != Reception::MayDiscard || sent.access == (attr.mode, attr.uid, attr.gid);
         is_harmless.then_some(sent.size.min(sent.shortest))
+    }
+
+    /// Returns the mode and the owners that the kernel has, if other ones would keep its length from being raised.
+    pub(super) fn access_before_raise(&self, attr: &Attributes) -> Option<(u16, u32, u32)> {
+        let shard = self.shard(attr.inode).lock();
+        let sent = shard.sent.get(&attr.inode).filter(|sent| sent.shortest < attr.size)?;
+        Some(sent.access).filter(|access| *access != (attr.mode, attr.uid, attr.gid))
     }
 
     /// Whether another client keeps extending a file.
@@ -380,6 +414,13 @@ mod tests {
         let private = attr(9, 20).with(|it| it.mode ^= 0o4);
         assert_eq!(kernel.end_to_raise(&private, Reception::MayDiscard), None);
         assert_eq!(kernel.end_to_raise(&private, Reception::Applies), Some(4));
+        assert_eq!(kernel.end_to_raise(&private, Reception::NeedsLength), Some(4));
+        kernel.record_reply(&private, Reception::NeedsLength, SECOND);
+        assert_eq!(
+            kernel.end_to_raise(&private, Reception::MayDiscard),
+            None,
+            "the raise has voided the mode"
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Keeps a file's length from rising while the kernel applies the reply to a `SETATTR` (docs/design/reading.md).
+//! Waits until the kernel has applied a reply that sets a file's length: that to a `SETATTR`, or a short read
+//! (docs/design/reading.md).
 //!
-//! The kernel takes the length in that reply as it is, and zeroes the rest of the last page. It does not report when it is done,
-//! so the caller's thread is watched.
+//! The kernel does not report when it is done, so the caller's thread is watched.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ enum Stage {
     Answered { thread: u32 },
 }
 
-/// The last `SETATTR` of each file that had one recently, with its time.
+/// The last such reply of each file that had one recently, with its time.
 #[derive(Debug, Default)]
 pub(super) struct Settling(Mutex<HashMap<InodeId, (Stage, Duration)>>);
 
@@ -43,7 +43,7 @@ impl Settling {
         files.insert(inode, (stage, now));
     }
 
-    /// Waits until the kernel has applied the file's last `SETATTR`.
+    /// Waits until the kernel has applied the file's last reply.
     pub(super) fn wait(&self, inode: InodeId, clock: &dyn Clock) {
         let (until, mut first_cpu_ns) = (clock.monotonic() + WAIT_MAX, None);
         let last = || self.0.lock().get(&inode).copied();

@@ -25,7 +25,7 @@ pub(crate) fn run_invalidator(
         if calls.await_reads(inode) {
             match written {
                 Some(ranges) => ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range)),
-                None => kernel.invalidate_content(inode),
+                None => kernel.drop_stale_pages(inode),
             }
             kernel.mark_suspect(inode, clock.monotonic());
         } else if kernel.defer(inode) {

@@ -22,6 +22,7 @@ mod reopened;
 mod replaced;
 mod stalled;
 mod storm;
+mod turns;
 mod write_back;
 
 use std::path::Path;
@@ -74,6 +75,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("races", &|| races::races(points)),
         ("access", &|| access::changed_with_content(points)),
         ("length", &|| length::extended(points, false)),
+        ("turns", &|| turns::beside_mode_changes(points, rounds(context), seed)),
         ("storm", &|| storm::storm(&cluster, points)),
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),
