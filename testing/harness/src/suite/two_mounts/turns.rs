@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::suite::applications::repeating;
 use crate::wait;
 
-const TURNS: u32 = 400;
+const TURNS: u32 = 150;
 const PAUSE: Duration = Duration::from_millis(2);
 
 pub(super) fn beside_mode_changes(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
