@@ -2,7 +2,7 @@
 
 use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, FsError, SessionId};
 
-use super::{adopt, chunk_reservation, join_token, member};
+use super::{adopt, chunk_reservation, join_token, member, tree_snapshot};
 use crate::key;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -54,6 +54,7 @@ pub(crate) fn begin(
         t.timeline.generation = t.timeline.generation.max(seen.generation) + 1;
         t.timeline.last_rollback = number;
         if t.supports_integrity() {
+            tree_snapshot::skip_numbers(t, id);
             let [.., floor_max] = ISSUED_MAX;
             t.timeline.version_floor = clear_of_unmerged(t.timeline.version_floor).min(floor_max);
         }
@@ -89,6 +90,7 @@ pub(crate) fn force_recover(t: &mut Tables, first_lost: u64) {
         for session in t.windows.keys().copied().collect::<Vec<_>>() {
             adopt::note_writer(t, session);
         }
+        tree_snapshot::skip_numbers(t, 0);
         let [.., floor_max] = ISSUED_MAX;
         t.timeline.first_chunk = t.counters.next_chunk;
         t.timeline.version_floor = (t.timeline.version_floor + VERSIONS_SKIPPED).min(floor_max);

@@ -114,6 +114,12 @@ pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result
     Ok(Reply::Done)
 }
 
+/// Skips the inode numbers of a lost history's snapshots, which mounts may still cache.
+pub(super) fn skip_numbers(t: &mut Tables, random: u64) {
+    t.rows.trees.counters.skip(random);
+    t.rows.put(tree::COUNTERS, t.rows.trees.counters.to_row());
+}
+
 /// Removes the snapshots that a new one makes surplus. So nothing expires while snapshots fail.
 fn prune(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
     let retention = match (new.origin, t.rows.trees.schedules.get(&new.root).cloned()) {

@@ -26,6 +26,15 @@ pub(crate) struct Counters {
     pub(crate) next_portal: u64,
 }
 
+impl Counters {
+    /// Skips between an eighth and three eighths of the pages and of the portals.
+    pub(crate) fn skip(&mut self, random: u64) {
+        let ahead = |next: u64, count: u64| (next + count / 8 + random % (count / 4)) % count;
+        self.next_page = ahead(self.next_page, PAGES.end);
+        self.next_portal = ahead(self.next_portal, PAGE_MASK + 1);
+    }
+}
+
 /// Mirrors row `Vc`, and tables `Vs`, `Vd`, `Vp` and `Vt`.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {

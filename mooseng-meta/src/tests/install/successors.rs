@@ -95,6 +95,19 @@ fn restored_chunk_is_not_shared_before_the_confirmation() {
 }
 
 #[test]
+fn snapshot_after_a_restore_has_no_inode_number_of_a_lost_one() {
+    let ((lost, file), (mut restored, _)) = (with_mergeable_patch(), with_mergeable_patch());
+    restored.state.restore_backup(9, Membership { epoch: 1, members: Vec::new() });
+    let [old, new] = [lost, restored].map(|mut world| {
+        world.done(create(PRIMARY.root(), "s", Origin::Manual));
+        assert_clean(&world);
+        let portal = world.state.snapshot_directory(PRIMARY.root(), false).unwrap().inode;
+        [portal, world.state.tree_snapshots()[&1].shown(file).unwrap()]
+    });
+    assert!(old.iter().all(|inode| !new.contains(inode)), "{old:?} and {new:?}");
+}
+
+#[test]
 fn holders_are_listed_in_pages() {
     let (world, files) = with_clone(FormatVersion::INTEGRITY);
     let (chunk, _) = placed(&world, files[0]);
