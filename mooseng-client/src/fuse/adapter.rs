@@ -441,15 +441,22 @@ impl Filesystem for Adapter {
             reply,
             [],
             move |fs, call, []| {
-                let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
+                let read =
+                    fs.files.get(fh).and_then(|file| Ok((fs.client.read(&file, offset, size.into())?, file)));
                 if read.is_ok() {
                     fs.record_read(ino, flags);
                 }
                 // A kernel that caches writes knows the length better than we do.
                 let may_be_stale = lock_owner.is_none() && !fs.features.writes_back;
-                call.finish(read, |reply, data| {
+                call.finish(read, |reply, (data, file)| {
                     if may_be_stale {
-                        fs.reply_pages(reply, (fs.id(ino), thread), (offset, size), &data);
+                        fs.reply_pages(
+                            reply,
+                            &file,
+                            thread,
+                            offset..offset.saturating_add(size.into()),
+                            &data,
+                        );
                     } else {
                         reply.data(&data);
                     }

@@ -78,24 +78,30 @@ impl FuseFs {
         }
     }
 
-    /// Answers a thread's read of `size` bytes into the page cache.
+    /// Answers a thread's read of a range into the page cache.
     pub(super) fn reply_pages(
         &self,
         reply: ReplyData,
-        (inode, thread): (InodeId, u32),
-        (offset, size): (u64, u32),
+        file: &OpenFile,
+        thread: u32,
+        range: Range<u64>,
         data: &[u8],
     ) {
-        let (length, size) = (data.len() as u64, u64::from(size));
-        if short_read::is_stale_read_ahead(size, length, page_size()) {
-            self.kernel.record_end(inode, offset + length);
-            reply.error(Errno::EIO);
-        } else if length < size {
-            self.kernel.answer_short_read(inode, offset + length, thread, || reply.data(data));
-        } else {
+        let (inode, size) = (file.inode(), file.inode.lock().file.size());
+        let end = range.start + data.len() as u64;
+        self.kernel.answer_read(inode, size, thread, || {
+            if end < range.end {
+                self.kernel.record_end(inode, end);
+            }
+            if short_read::is_stale_read_ahead(range.end - range.start, data.len() as u64, page_size()) {
+                return reply.error(Errno::EIO);
+            }
             self.kernel.record_pages(inode);
+            if end < range.end && end == size {
+                self.kernel.record_lowered(inode, size);
+            }
             reply.data(data);
-        }
+        });
     }
 
     /// Shows readers of the page cache the direct writes in flight, up to `length`.

@@ -66,6 +66,8 @@ struct SentAttr {
     shrunk_from: u64,
     /// Whether the kernel may have got pages since all were last dropped.
     has_pages: bool,
+    /// Whether a read was answered under too great a length, and no invalidation has waited for its thread yet.
+    has_reader: bool,
     /// The mode and the owners in the last attributes that no raise has voided.
     access: (u16, u32, u32),
     until: Duration,
@@ -92,7 +94,7 @@ pub(crate) struct Kernel {
     device: OnceLock<OwnedFd>,
     root: Root,
     shards: [Mutex<Shard>; SHARDS],
-    /// The short reads that lower a length.
+    /// The reads that may lower a length.
     lowering: Settling,
     timeout: Duration,
     clock: Arc<dyn Clock>,
@@ -150,6 +152,7 @@ impl Kernel {
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
             has_pages: last.is_none_or(|sent| sent.has_pages),
+            has_reader: last.is_some_and(|sent| sent.has_reader),
             access: last
                 .filter(|_| reception == Reception::NeedsLength)
                 .map_or((attr.mode, attr.uid, attr.gid), |sent| sent.access),

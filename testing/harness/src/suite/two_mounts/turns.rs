@@ -37,10 +37,13 @@ pub(super) fn beside_mode_changes(points: [&Path; 2], rounds: u32, seed: u64) ->
                 writer.set_len(content.len() as u64)?;
             }
             writer.sync_data()?;
-            let (read, length) = (reader.read_at(&mut buffer, 0)?, content.len());
+            // A read that ends below the kernel's length asks for no attributes.
+            let length = content.len();
+            let (start, count) = [(0, buffer.len()), (length.saturating_sub(50), 100)][random.index(2)];
+            let read = reader.read_at(&mut buffer[..count], start as u64)?;
             ensure!(
-                buffer[..read] == content,
-                "turn {turn}: {read} wrong bytes after a change from {before} to {length}"
+                buffer[..read] == content[start..],
+                "turn {turn}: wrong read of {read} bytes at {start}, after a change from {before} to {length}"
             );
         }
         Ok(())
