@@ -52,6 +52,8 @@ pub(crate) struct Content {
     attr: Option<Attributes>,
     /// The client's stamp of the reply that carried the attributes.
     reply_stamp: u64,
+    /// Whether they are from a lost session. Restored masters may have an older content version, or repeat this one.
+    is_doubted: bool,
     layout: Layout,
     located: BTreeMap<ChunkIndex, Location>,
     /// Incremented whenever cached locations may be stale.
@@ -74,6 +76,7 @@ impl Content {
         Self {
             attr: None,
             reply_stamp: 0,
+            is_doubted: false,
             layout: Layout::Chunks,
             located: BTreeMap::new(),
             location_generation: 0,
@@ -103,6 +106,12 @@ impl Content {
 
     pub(crate) fn cache_key(&self) -> u64 {
         self.cache_key
+    }
+
+    /// Stops relying on the content version, until the masters send attributes again.
+    pub(crate) fn doubt(&mut self) {
+        (self.is_doubted, self.pages) = (true, None);
+        self.invalidate_locations();
     }
 
     /// Records a local change of the content.
@@ -198,9 +207,13 @@ impl Content {
         reply_stamp: u64,
         is_local: bool,
     ) -> bool {
+        let state = |it: Attributes| (it.content_version, it.size, it.mtime);
+        let has_diverged = request_stamp > self.reply_stamp
+            && std::mem::take(&mut self.is_doubted)
+            && self.attr.map(state) != Some(state(attr));
         let known = self.attr.map(|known| known.content_version);
         let newer = known.is_none_or(|known| attr.content_version > known);
-        let older = known.is_some_and(|known| attr.content_version < known);
+        let older = !has_diverged && known.is_some_and(|known| attr.content_version < known);
         // The stamps cannot order overlapping requests, such as a `chmod` during write-back.
         let is_later = self.attr.is_some_and(|known| attr.ctime > known.ctime);
         if older || (!newer && !is_local && !is_later && self.reply_stamp > request_stamp) {
@@ -209,6 +222,7 @@ impl Content {
         let expected = known;
         let (known, same) = match expected {
             None => (false, false),
+            Some(_) if has_diverged => (true, false),
             Some(version) => {
                 let next = attr.content_version == version.wrapping_add(1);
                 (true, attr.content_version == version || (is_local && next))
@@ -269,5 +283,29 @@ impl Content {
     /// Whether another client has changed the content since the last call.
     pub(crate) fn take_foreign(&mut self) -> bool {
         std::mem::take(&mut self.foreign)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{FileKind, InodeId, TimeNs};
+
+    use super::*;
+
+    #[test]
+    fn version_of_a_lost_session_neither_hides_older_content_nor_vouches_for_other() {
+        let attr = |version, mtime| {
+            Attributes::new(InodeId::from_raw(7), FileKind::File)
+                .with(|it| (it.content_version, it.mtime) = (version, TimeNs::from_raw(mtime)))
+        };
+        for (restored, is_changed) in [(attr(3, 30), true), (attr(5, 90), true), (attr(5, 50), false)] {
+            let mut content = Content::new(0);
+            content.apply_attr(attr(5, 50), 1, 2, false);
+            content.opened(None);
+            content.doubt();
+            assert!(content.apply_attr(restored, 3, 4, false));
+            assert_eq!((content.take_foreign(), content.opened(None)), (is_changed, Pages::Unknown));
+            assert!(!content.apply_attr(attr(2, 20), 5, 6, false), "the doubt has ended");
+        }
     }
 }

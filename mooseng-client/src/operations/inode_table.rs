@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mooseng_env::{BufferPool, Clock};
 use mooseng_types::{Attributes, InodeId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::Resources;
 use super::inode::{Inode, InodeContext};
@@ -34,7 +34,8 @@ pub(crate) struct InodeTable {
     files: Mutex<HashMap<InodeId, Arc<Inode>>>,
     /// Write-back errors of evicted files; locked after a file.
     kept_losses: Mutex<KeptLosses>,
-    remembered: Mutex<HashMap<InodeId, PageVersion>>,
+    /// The versions of evicted files' pages, and the number of sessions that were lost before.
+    remembered: Mutex<(HashMap<InodeId, PageVersion>, u64)>,
     context: Arc<InodeContext>,
     write_budget: Arc<SharedBudget>,
     /// Buffers for dirty data.
@@ -184,7 +185,7 @@ impl InodeTable {
         self.meta_cache.evict(id, attr);
         inodes.remove(&id);
         drop((inodes, opens));
-        let mut remembered = self.remembered.lock();
+        let mut remembered = self.page_versions();
         if remembered.len() >= REMEMBERED_MAX {
             remembered.clear();
         }
@@ -193,9 +194,20 @@ impl InodeTable {
         }
     }
 
+    /// Locks the versions of evicted files' pages. They end with their session, because restored masters repeat versions.
+    fn page_versions(&self) -> MappedMutexGuard<'_, HashMap<InodeId, PageVersion>> {
+        MutexGuard::map(self.remembered.lock(), |(versions, lost)| {
+            let now = self.masters.sessions_lost();
+            if std::mem::replace(lost, now) != now {
+                versions.clear();
+            }
+            versions
+        })
+    }
+
     /// Returns the content version of the kernel's cached pages for a previously open file.
     pub(crate) fn remembered(&self, inode: InodeId) -> Option<u64> {
-        self.remembered.lock().get(&inode).map(|pages| pages.version)
+        self.page_versions().get(&inode).map(|pages| pages.version)
     }
 
     /// Whether the kernel's pages of a file follow other clients' commits up to these attributes, or will.
@@ -279,7 +291,7 @@ impl RecalledFiles for InodeTable {
             // The kernel of an exclusive mount keeps its own length.
             _ if self.config.exclusive || self.meta_cache.kernel_leases().is_none() => false,
             Some(inode) => inode.lock().file.page_version().is_some_and(follow),
-            None => self.remembered.lock().get_mut(&id).is_some_and(follow),
+            None => self.page_versions().get_mut(&id).is_some_and(follow),
         }
     }
 }

@@ -75,6 +75,7 @@ impl File {
             return;
         }
         self.drop_uncommitted(Loss::SessionExpired);
+        self.content.doubt();
     }
 
     /// Handles the revocation of the file's locks, which ends its write leases. Uncommitted data is lost and reported.
