@@ -182,6 +182,12 @@ impl Filesystem for Adapter {
                 return call.fail(error);
             }
             let inode = fs.id(ino);
+            if size.is_some()
+                && fh.is_none()
+                && let Err(error) = fs.recheck_access(ids, inode, WRITE)
+            {
+                return call.fail(error);
+            }
             let result = match is_write_back {
                 true => fs.write_back_time(inode, change),
                 false => {

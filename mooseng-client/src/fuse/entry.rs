@@ -10,7 +10,7 @@ use super::FuseFs;
 use super::caller::{self, Ids};
 use super::calls::Call;
 use super::convert::{file_attr, file_name};
-use super::invalidate::Reception;
+use super::invalidate::{Access, Reception};
 use super::pinned::reply_cell_root;
 use super::stale::RetryPath;
 use crate::cache::KernelLease;
@@ -147,7 +147,7 @@ impl FuseFs {
     ) {
         call.finish(self.stat(inode, ids.thread), |reply, (attr, ttl)| {
             // A permission check sends the same request as `stat`, without a handle.
-            let can_miss_mode = |(mode, owner, _): (u16, u32, u32)| {
+            let can_miss_mode = |(mode, owner, _): Access| {
                 let keeps_rights =
                     [owner, attr.uid].map(Some) == [ids.uid; 2] && (mode ^ attr.mode) & 0o7700 == 0;
                 handle.is_some()

@@ -48,6 +48,15 @@ impl FuseFs {
         })
     }
 
+    /// Repeats the kernel's permission check, if that may have missed another client's change.
+    pub(super) fn recheck_access(&self, ids: Ids, inode: InodeId, wanted: u16) -> Result<()> {
+        if self.kernel.may_have_old_access(inode) {
+            self.posix.confirm_access(ids, inode, wanted)
+        } else {
+            Ok(())
+        }
+    }
+
     pub(super) fn open_file(
         &self,
         ino: INodeNo,
@@ -61,6 +70,7 @@ impl FuseFs {
         }
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
+        self.recheck_access(ids, self.id(ino), OpenMode(flags.0).wanted())?;
         let open = || self.open_current(ino, only_reads, ids.thread);
         let file = self.posix.open(ids, self.id(ino), OpenMode(flags.0), open)?;
         let mut open_flags = self.cache_flags(self.id(ino), flags);

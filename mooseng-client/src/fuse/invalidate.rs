@@ -31,6 +31,8 @@ use crate::runtime::kernel_leases::KernelCache;
 
 /// A file counts as growing for this long.
 pub(super) const GROWING: Duration = Duration::from_secs(1);
+/// The replies that carry a new mode or owner without a raise. Any one of them may overlap another invalidation.
+const ACCESS_REPLIES: u8 = 8;
 const SHARDS: usize = 16;
 /// Maximum number of tracked files per shard.
 const TRACKED_MAX: usize = 8192;
@@ -68,13 +70,42 @@ struct SentAttr {
     has_pages: bool,
     /// Whether a read was answered under too great a length, and no invalidation has waited for its thread yet.
     has_reader: bool,
-    /// The mode and the owners in the last attributes that no raise has voided.
-    access: (u16, u32, u32),
+    /// The mode and the owners.
+    access: Access,
+    /// Set if another client has changed them, so that the kernel may have missed that.
+    access_change: Option<AccessChange>,
     until: Duration,
     has_acl: bool,
     is_sticky: bool,
     /// The object has changed, or may have, since.
     is_distrusted: bool,
+}
+
+/// A mode, an owner and a group.
+pub(super) type Access = (u16, u32, u32);
+
+fn access_of(attr: &Attributes) -> Access {
+    (attr.mode, attr.uid, attr.gid)
+}
+
+/// Permissions that are on their way to the kernel.
+#[derive(Debug, Clone, Copy)]
+struct AccessChange {
+    before: Access,
+    replies_left: u8,
+}
+
+impl SentAttr {
+    /// Returns the last change of permissions, including one that these attributes bring.
+    fn access_change_with(&self, attr: &Attributes) -> Option<AccessChange> {
+        let new = AccessChange { before: self.access, replies_left: ACCESS_REPLIES };
+        if self.access == access_of(attr) { self.access_change } else { Some(new) }
+    }
+
+    /// Returns the former permissions, while replies must carry the new ones.
+    fn former_access(&self, attr: &Attributes) -> Option<Access> {
+        self.access_change_with(attr).filter(|it| it.replies_left > 0).map(|it| it.before)
+    }
 }
 
 /// What the kernel does with the attributes in a reply.
@@ -153,9 +184,16 @@ impl Kernel {
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
             has_pages: last.is_none_or(|sent| sent.has_pages),
             has_reader: last.is_some_and(|sent| sent.has_reader),
-            access: last
-                .filter(|_| reception == Reception::NeedsLength)
-                .map_or((attr.mode, attr.uid, attr.gid), |sent| sent.access),
+            access: access_of(attr),
+            access_change: last.and_then(|sent| sent.access_change_with(attr)).and_then(
+                |it| match reception {
+                    Reception::MayDiscard => {
+                        Some(AccessChange { replies_left: it.replies_left.saturating_sub(1), ..it })
+                    }
+                    Reception::NeedsLength => Some(it),
+                    Reception::Applies => None,
+                },
+            ),
             until,
             has_acl,
             is_sticky: attr.mode & STICKY != 0,
@@ -223,16 +261,20 @@ impl Kernel {
     pub(super) fn end_to_raise(&self, attr: &Attributes, reception: Reception) -> Option<u64> {
         let shard = self.shard(attr.inode).lock();
         let sent = shard.sent.get(&attr.inode).filter(|sent| sent.shortest < attr.size)?;
-        let is_harmless =
-            reception != Reception::MayDiscard || sent.access == (attr.mode, attr.uid, attr.gid);
+        let is_harmless = reception != Reception::MayDiscard || sent.former_access(attr).is_none();
         is_harmless.then_some(sent.size.min(sent.shortest))
     }
 
     /// Returns the mode and the owners that the kernel has, if other ones would keep its length from being raised.
-    pub(super) fn access_before_raise(&self, attr: &Attributes) -> Option<(u16, u32, u32)> {
+    pub(super) fn access_before_raise(&self, attr: &Attributes) -> Option<Access> {
         let shard = self.shard(attr.inode).lock();
         let sent = shard.sent.get(&attr.inode).filter(|sent| sent.shortest < attr.size)?;
-        Some(sent.access).filter(|access| *access != (attr.mode, attr.uid, attr.gid))
+        sent.former_access(attr)
+    }
+
+    /// Whether the kernel may check an object's permissions against a former mode or owner.
+    pub(super) fn may_have_old_access(&self, inode: InodeId) -> bool {
+        self.shard(inode).lock().sent.get(&inode).is_some_and(|sent| sent.access_change.is_some())
     }
 
     /// Whether another client keeps extending a file.
@@ -424,6 +466,11 @@ mod tests {
             None,
             "the raise has voided the mode"
         );
+        (0..ACCESS_REPLIES).for_each(|_| kernel.record_attr(&private, SECOND));
+        assert_eq!(kernel.end_to_raise(&private, Reception::MayDiscard), Some(4));
+        assert!(kernel.may_have_old_access(inode));
+        kernel.record_reply(&private, Reception::Applies, SECOND);
+        assert!(!kernel.may_have_old_access(inode));
     }
 
     #[test]

@@ -38,6 +38,27 @@ fn judge_open(
 }
 
 impl CellFs {
+    /// Refuses an access that the kernel has allowed and the current attributes forbid. The kernel's verdict stands for a
+    /// caller whose credentials `/proc` does not show.
+    pub(crate) fn confirm_access(&self, ids: Ids<'_>, inode: InodeId, wanted: u16) -> Result<()> {
+        let real = ids.unsquashed();
+        let Some(uid) = real.uid.filter(|uid| self.duties.kernel_checks && *uid != 0) else { return Ok(()) };
+        // The operation itself reports an object that is gone.
+        let Ok(attr) = self.client.attrs.current_attr(inode) else { return Ok(()) };
+        let heeds_acl = self.duties.has_acls && attr.mode & 0o070 != 0;
+        let acl = self.client.attrs.acl(&attr, AclKind::Access)?.filter(|_| heeds_acl);
+        match judge_open(
+            Accessor { uid, groups: &real.groups() },
+            real.privilege(),
+            &attr,
+            acl.as_ref(),
+            wanted,
+        ) {
+            Err(FsError::Stale) => Ok(()),
+            verdict => Ok(verdict?),
+        }
+    }
+
     /// Checks and truncates an existing file that a create has opened, and returns its attributes.
     pub(super) fn open_existing(
         &self,

@@ -3,9 +3,11 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::time::SystemTime;
 
 use anyhow::{Result, anyhow, ensure};
 
+use crate::suite::applications::repeating;
 use crate::suite::differential::become_user;
 
 const ROUNDS: u64 = 40;
@@ -27,18 +29,29 @@ pub(super) fn changed_with_content(points: [&Path; 2]) -> Result<()> {
                 .is_ok(),
         )
     };
+    let opens = || {
+        std::thread::scope(|scope| scope.spawn(may_open).join()).map_err(|_| anyhow!("a thread panicked"))?
+    };
     for round in 0..ROUNDS {
         fs::read(&there)?;
         let (writer, mode) = (File::options().write(true).open(&here)?, [0o600, 0o666][round as usize % 2]);
         writer.write_all_at(&[2; 100], round % 3 * 150_000 + round * 100)?;
         writer.sync_data()?;
         fs::set_permissions(&here, Permissions::from_mode(mode))?;
-        let is_open = std::thread::scope(|scope| scope.spawn(may_open).join())
-            .map_err(|_| anyhow!("a thread panicked"))??;
+        let is_open = opens()?;
         ensure!(
             is_open == (mode == 0o666),
             "round {round}: with mode {mode:o}, another user's open succeeds: {is_open}"
         );
     }
-    Ok(())
+    // Beside constant changes the kernel misses some modes, and the mount must refuse in its place.
+    let (writer, _reader) = (File::open(&here)?, File::open(&there)?);
+    let touch = || Ok(writer.set_modified(SystemTime::now())?);
+    repeating(touch, || {
+        for mode in [0o666, 0o600].repeat(3 * ROUNDS as usize) {
+            writer.set_permissions(Permissions::from_mode(mode))?;
+            ensure!(!opens()? || mode == 0o666, "another user has opened a busy private file");
+        }
+        Ok(())
+    })
 }
