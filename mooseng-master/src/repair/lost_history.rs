@@ -147,15 +147,18 @@ impl Inspector<'_> {
         if self.may_return(chunk, row) {
             return Some(Search::Waiting);
         }
-        self.secure_patch(chunk, row).or(Some(Search::Next(step)))
+        match self.secure_patch(chunk, row) {
+            // The chunk stays missing until the upgrade, rather than lose the patch's bytes.
+            Some(Search::Next(_)) if self.state.format_version() < FormatVersion::INTEGRITY => None,
+            first => first.or(Some(Search::Next(step))),
+        }
     }
 
     /// Returns what must precede the adoption of a converted chunk, which would replace its patch. A chunk that a lost
     /// history has shared was converted without the patch, which its versions show.
     fn secure_patch(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
-        let can_keep =
-            self.state.format_version() >= FormatVersion::INTEGRITY && !self.state.has_new_patch(chunk, row);
-        let (patch, over) = self.state.patch_over(chunk, row).filter(|_| can_keep)?;
+        let (patch, over) =
+            self.state.patch_over(chunk, row).filter(|_| !self.state.has_new_patch(chunk, row))?;
         if self.present(chunk).any(|(.., copy)| is_unmerged(copy.version)) || self.exists(patch, &over) {
             return Some(Search::Next(Step::KeepPatch));
         }

@@ -7,7 +7,7 @@ use mooseng_protocol::{convert, pb};
 use mooseng_types::{ChunkId, ChunkVersion, FsError};
 
 use crate::group::Now;
-use crate::repair::{Inspector, Ledger};
+use crate::repair::{Availability, Inspector, Ledger};
 use crate::service::cells::Cells;
 use crate::service::cluster::Cluster;
 
@@ -55,14 +55,20 @@ pub(crate) fn check_grant(
             || is_unconfirmed && row.layout.replicas(chunk).any(will_report)
             || ledger.sought.contains(chunk) && inspector.is_displaced(chunk, &row)
     };
-    let is_missing = restored_chunks(state, top, &view).any(|(chunk, row)| {
-        (is_unconfirmed || ledger.is_missing(chunk)) && inspector.is_displaced(chunk, &row)
-    });
-    let may_appear = || ledger.availabilities.away() > 0 || !ledger.has_reports || !ledger.is_counted();
-    if restored_chunks(state, top, &view).any(is_open) || is_missing && may_appear() {
+    if restored_chunks(state, top, &view).any(is_open) {
         return Err(FsError::LeaseHeld);
     }
-    if is_missing && is_unconfirmed { Err(FsError::Io) } else { Ok(()) }
+    // Damaged copies may yet be salvaged, as in any cluster.
+    let is_missing = |(chunk, row): &(ChunkId, ChunkRow)| {
+        (is_unconfirmed || ledger.is_missing(*chunk) && registry.damaged(*chunk).next().is_none())
+            && inspector.is_displaced(*chunk, row)
+    };
+    let Some((chunk, row)) = restored_chunks(state, top, &view).find(is_missing) else { return Ok(()) };
+    let is_absent = |(server, _)| ledger.availabilities.of(server) != Availability::Serving;
+    let may_appear = !(ledger.has_reports && ledger.is_counted())
+        || is_unconfirmed && ledger.availabilities.away() > 0
+        || row.layout.replicas(chunk).any(is_absent);
+    Err(if may_appear { FsError::LeaseHeld } else { FsError::Io })
 }
 
 /// Returns those chunks at a file's position that have not been written since a restore.

@@ -272,6 +272,10 @@ fn missing_chunk_is_not_leased() {
         let request = pb::GrantWriteRequest { meta, inode: restored.inode, ..Default::default() };
         let refused = restored.leader.call(5, &request);
         assert!(matches!(refused, Err(CallError::Refused(error)) if error == expected), "{refused:?}");
+        restored.leader.call(99, &pb::ConfirmRestoreRequest {}).unwrap();
+        restored.pass(2);
+        let refused = restored.leader.call(5, &request);
+        assert!(matches!(refused, Err(CallError::Refused(error)) if error == expected), "{refused:?}");
     }
 }
 
