@@ -162,8 +162,9 @@ fn inherit_access(place: &Place<'_>, file: &File) -> io::Result<()> {
     };
     let mut mode = old.mode & 0o777;
     if new.gid != old.gid && !gives(None, Some(old.gid))? {
-        // The writer's group gets nothing that all others lack.
-        mode &= 0o707 | mode << 3;
+        // The writer's group gets nothing that all others lack, and the old group nothing as one of the others.
+        let common = mode & (mode >> 3) & 0o7;
+        mode = (mode & 0o700) | (common * 0o11);
     }
     if new.uid != old.uid && !gives(Some(old.uid), None)? {
         mode |= 0o600;
