@@ -454,19 +454,18 @@ impl Filesystem for Adapter {
                 }
                 // A kernel that caches writes knows the length better than we do.
                 let may_be_stale = lock_owner.is_none() && !fs.features.writes_back;
-                call.finish(read, |reply, (data, file)| {
-                    if may_be_stale {
+                match read {
+                    Ok((data, file)) if may_be_stale => {
                         fs.reply_pages(
-                            reply,
+                            call,
                             &file,
                             thread,
                             offset..offset.saturating_add(size.into()),
                             &data,
                         );
-                    } else {
-                        reply.data(&data);
                     }
-                });
+                    read => call.finish(read, |reply, (data, _)| reply.data(&data)),
+                }
             },
         );
     }

@@ -10,6 +10,7 @@ use fuser::{Errno, ReplyData};
 use mooseng_env::disk::page_size;
 use mooseng_types::{Attributes, FileKind, InodeId};
 
+use super::calls::Call;
 use super::invalidate::{GROWING, Reception};
 use super::{FuseFs, short_read};
 use crate::file::Pages;
@@ -81,7 +82,7 @@ impl FuseFs {
     /// Answers a thread's read of a range into the page cache.
     pub(super) fn reply_pages(
         &self,
-        reply: ReplyData,
+        call: &Call<'_, ReplyData>,
         file: &OpenFile,
         thread: u32,
         range: Range<u64>,
@@ -90,6 +91,8 @@ impl FuseFs {
         let (inode, size) = (file.inode(), file.inode.lock().file.size());
         let end = range.start + data.len() as u64;
         self.kernel.answer_read(inode, size, thread, || {
+            // An invalidation that waits for the call must find the reader recorded.
+            let Some(reply) = call.take() else { return };
             if end < range.end {
                 self.kernel.record_end(inode, end);
             }
