@@ -80,7 +80,8 @@ impl Store {
     }
 }
 
-/// Reads and verifies blocks. The inner error is the first bad block; a truncated block or checksum counts as bad.
+/// Reads and verifies blocks. The inner error is the first bad block; a truncated checksum counts as bad.
+/// Bytes beyond the end of the file are tried as zeros, because release 0.2.0 left out the final hole of some shards.
 fn read_blocks(
     disk: &ChunkDisk,
     replica: ReplicaId,
@@ -99,10 +100,14 @@ fn read_blocks(
     let (data, meta) = (open(DATA)?, open(META)?);
     let (start, end) = (from / BLOCK_SIZE * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
     let mut buffer = buffers.take((end - start) as usize);
-    let mut checksums = Vec::new();
+    let (mut checksums, file_length) = (Vec::new(), data.len()?);
     for (block, bytes) in ((start / BLOCK_SIZE) as u32..).zip(buffer.chunks_mut(BLOCK_SIZE as usize)) {
         let mut stored = [0; 4];
-        let read = data.read_exact_at(bytes, u64::from(block) * BLOCK_SIZE);
+        let offset = u64::from(block) * BLOCK_SIZE;
+        let (stored_bytes, hole) =
+            bytes.split_at_mut(bytes.len().min(file_length.saturating_sub(offset) as usize));
+        hole.fill(0);
+        let read = data.read_exact_at(stored_bytes, offset);
         match read.and_then(|()| meta.read_exact_at(&mut stored, TABLE_OFFSET + 4 * u64::from(block))) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Err(block)),
             read => read?,

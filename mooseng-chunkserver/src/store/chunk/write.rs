@@ -121,7 +121,10 @@ impl Chunk {
         self.make_dirty(state, token.version)?;
         let copy = self.opened(state, now)?;
         copy.write_running_checksums(&table);
-        let written = if is_hole {
+        let written = if bytes.is_empty() && end > copy.length {
+            // A shard gets no bytes of a short last row, which may follow a hole.
+            copy.data.set_len(end)
+        } else if is_hole {
             copy.data.punch_hole(offset, bytes.len())
         } else if bytes.len() >= BULK_MIN {
             copy.data.write_bulk_at(bytes, offset)

@@ -4,11 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_env::BufferPool;
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
-use mooseng_types::ReplicaId;
+use mooseng_types::{BLOCK_SIZE, ReplicaId};
 
-use super::{ROOT, check_content, get, id, memory, open, pattern, put, token, verified_event, version};
+use super::{
+    ROOT, check_content, get, id, memory, open, pattern, put, request, token, verified, verified_event,
+    version,
+};
 use crate::copy_events::{CopyEvent, PendingReport};
 use crate::store::{CopyInfo, StagedCopy, Store, StoreError};
 
@@ -165,4 +169,20 @@ fn file_with_invalid_shard_name_is_ignored() {
     assert!(store.list().is_empty());
     assert_eq!(events.take(9), PendingReport::Incremental(vec![]));
     assert!(strange.iter().all(|path| disk.open(path, OpenMode::Read).is_ok()));
+}
+
+#[test]
+fn empty_write_after_a_hole_extends_the_shard() {
+    let ((_, disk, store, _), writer) = (memory(1 << 30), token(shard(2), 0, 1, true));
+    let (chunk, end) = (store.find_or_place(shard(2)).unwrap(), 2 * BLOCK_SIZE);
+    put(&chunk, &writer, 0, b"data").unwrap();
+    put(&chunk, &writer, end, &[]).unwrap();
+    let expected = [&b"data"[..], &vec![0; end as usize - 4]].concat();
+    assert!(get(&chunk, 0, end).unwrap() == expected);
+
+    // An earlier release has left the file at its old length.
+    disk.open(&chunk.disk.data_path(shard(2)), OpenMode::Write).unwrap().set_len(4).unwrap();
+    assert!(matches!(get(&chunk, 0, end), Err(StoreError::Broken { .. })));
+    let salvaged = store.read_salvaged(&chunk, &request(0, 0, end), &BufferPool::new(1 << 20));
+    assert!(verified(shard(2), salvaged.unwrap().unwrap()) == (0, expected));
 }

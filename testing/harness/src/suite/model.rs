@@ -55,6 +55,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
                 record.note_finding(&format!("{error:#}"));
             }
             wait::check_interrupt()?;
+            if let Some(line) = damaged_copy(&options) {
+                record.note_finding(&format!("damaged copy: {line}"));
+            }
             println!("model: seed {seed}: {swarm}: {record} in {} s", started.elapsed().as_secs());
             coverage.lock().add(&record.exercised);
             if !record.findings.is_empty() {
@@ -69,6 +72,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     println!("model: {}", coverage.lock());
     ensure!(failed.lock().is_empty(), "repeat with --rounds 1 --seed N, for N in {:?}", failed.lock());
     Ok(Outcome::Passed)
+}
+
+/// Returns a server's report of a damaged copy. No fault of the test damages one, and repair would hide it.
+fn damaged_copy(options: &Options) -> Option<String> {
+    fs::read_dir(options.data.join("log")).ok()?.find_map(|entry| {
+        let log = fs::read_to_string(entry.ok()?.path()).ok()?;
+        log.lines().find(|line| line.contains("copy is damaged")).map(str::to_owned)
+    })
 }
 
 /// Frees a cluster's directory for the next seed. It keeps the logs and the history of one that has failed.

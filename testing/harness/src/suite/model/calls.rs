@@ -74,6 +74,12 @@ impl<'a> Run<'a> {
         handle.flags = OFlags::RDWR;
         let length = self.length_for(kind);
         self.write(&handle, 0, length)?;
+        // New chunks have write paths of their own, which later steps do not reach.
+        if self.sometimes(Element::Holes, 50) {
+            let (_, more) = self.range(handle.id);
+            let alignment = self.pick(&[PAGE, 64 << 10, 1 << 20]);
+            self.write(&handle, (length + 1).next_multiple_of(alignment), more)?;
+        }
         let id = handle.id;
         self.publish(handle)?;
         if self.sometimes(Element::Holding, 50) {
