@@ -28,6 +28,8 @@ const NAMES_FEW: usize = 64;
 /// A deadlock is suspected once a request has waited this long for the masters and an acknowledgement as long for the
 /// kernel.
 const DEADLOCKED: Duration = Duration::from_millis(5);
+/// The same for pages, in multiples of that time. They seldom cause a deadlock, and stale ones give wrong bytes.
+const PAGES_PATIENCE: u32 = 40;
 /// Longest delay of an acknowledgement; beyond it, the masters would give up on this client.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of acknowledgements waiting for the kernel. Further ones are dropped, and the masters resend.
@@ -127,8 +129,14 @@ impl KernelLeases {
         let early_ack = Arc::clone(&self.early_ack);
         // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
-            while !(meta_cache.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
-                let is_deadlocked = longest_wait() >= DEADLOCKED;
+            for round in 1.. {
+                let has_names = !meta_cache.await_pass(pass, DEADLOCKED);
+                let patience = match pages.await_dropped(&open, DEADLOCKED) {
+                    true if !has_names => break,
+                    true => 1,
+                    false => PAGES_PATIENCE,
+                };
+                let is_deadlocked = round >= patience && longest_wait() >= patience * DEADLOCKED;
                 if is_deadlocked || meta_cache.now() >= until {
                     if !is_deadlocked {
                         tracing::warn!("a kernel invalidation timed out; acknowledging it early");
@@ -275,6 +283,28 @@ mod tests {
         let mut order = order(Duration::ZERO, "waits");
         order.retain(|word| *word != "waits");
         assert_eq!(order, ["name", "confirmed"]);
+    }
+
+    #[test]
+    fn ack_waits_longer_for_pages() {
+        let (clock, pages, file) =
+            (Arc::<StoppableClock>::default(), Arc::<StalePages>::default(), InodeId::from_raw(7));
+        let meta_cache = Arc::new(SharedCache::new(IN_FLIGHT, Arc::clone(&clock) as _));
+        let (ack, events) = sync_channel(1000);
+        let kernel = Locked { unlocked: Mutex::new(sync_channel(1).1), ack: ack.clone() };
+        pages.listen();
+        pages.note(file);
+        let (kernel_leases, sender) = (KernelLeases::start(Arc::new(kernel), pages).unwrap(), ack.clone());
+        let waits = Mutex::new(vec![PAGES_PATIENCE * DEADLOCKED, DEADLOCKED]);
+        let longest_wait =
+            Box::new(move || sender.send("waits").map(|()| waits.lock().pop().unwrap()).unwrap());
+        let recalled = RecalledInodes { inodes: vec![file], open: vec![file], longest_wait };
+        let order: Vec<_> = clock.while_stopped(|| {
+            kernel_leases.queue_ack(recalled, &meta_cache, move || ack.send("confirmed").unwrap());
+            events.iter().take_while(|word| *word != "confirmed").collect()
+        });
+        kernel_leases.close();
+        assert_eq!(order, ["waits", "waits", "attributes"]);
     }
 
     #[test]
