@@ -15,6 +15,7 @@ use prost::Message as _;
 use super::dispatch::{self, Action, Context, Envelope};
 use super::leases::delegation_conflicts;
 use super::pending::Proposer;
+use super::restore::chunks::check_grant;
 use super::trace::request_span;
 use super::{Service, audit, confine, join, security, storage};
 use crate::conn::ConnId;
@@ -73,9 +74,7 @@ impl Service {
                 let checked = match stalled {
                     Some(inode) if tails.is_unreadable(inode) => Err(FsError::Io),
                     Some(_) => Err(FsError::LeaseHeld),
-                    None => {
-                        super::restore::chunks::check_grant(&self.cluster, &here.ledger, state, now, &command)
-                    }
+                    None => check_grant(&self.cluster, &here.ledger, state, now, &command),
                 };
                 if let Err(error) = checked {
                     self.out.reply(conn, header, Err(&CallError::Refused(error)));

@@ -314,6 +314,6 @@ fn snapshot_just_after_another_voids_the_tokens_in_between() {
     it.lease = it.leader.call(1, &grant(1, 5, it.inode)).unwrap();
     it.commit(6, true);
     let lease = EndedLease { chunk: it.lease.chunk, version: it.lease.version };
-    let told = snapshot(&mut it, b"second").into_iter().filter(|ended| ended.contains(&lease));
-    assert_eq!(told.count(), it.lease.servers.len());
+    let commands = snapshot(&mut it, b"second").into_iter().filter(|ended| ended.contains(&lease));
+    assert_eq!(commands.count(), it.lease.servers.len());
 }

@@ -12,9 +12,7 @@ use crate::worker::{Fetch, Round, ServerCommand, Source};
 
 /// Starts the jobs of a plan.
 pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
-    for chunk in plan.stale {
-        round.ledger.mark(chunk, round.now);
-    }
+    plan.stale.into_iter().for_each(|chunk| round.ledger.mark(chunk, round.now));
     let mut server_commands = CommandBatches::default();
     for (chunk, job) in plan.jobs {
         let (replica, replica_at) = (ReplicaId::full_copy(chunk), |index| ReplicaId::new(chunk, index));
@@ -68,8 +66,6 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
             Job::FollowMerge(servers) => round.propose(TreeCommand::FollowMerge(chunk, servers)),
             Job::KeepPatch => round.propose(TreeCommand::KeepPatch(chunk)),
             Job::Describe { server, index } => {
-                // The planner may be ahead of the assessment, and only the answers about sought chunks are kept.
-                round.ledger.sought.insert(chunk);
                 server_commands.describe.entry(server).or_default().extend(replica_at(index));
             }
             Job::Verify { server, index } => {
@@ -102,6 +98,10 @@ impl CommandBatches {
             .into_iter()
             .for_each(|(server, replicas)| round.send_command(ServerCommand::Verify(server, replicas)));
         for (server, shards) in self.describe {
+            // The planner may be ahead of the assessment, and only the answers about sought chunks are kept.
+            for shard in &shards {
+                round.ledger.sought.insert(shard.chunk());
+            }
             round.send_command(ServerCommand::Describe(server, shards));
         }
         for ((server, keep_s), copies) in self.quarantine {
