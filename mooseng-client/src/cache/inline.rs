@@ -43,7 +43,7 @@ impl Kept {
 
     fn is_of(&self, attr: &Attributes) -> bool {
         let own = &self.content.0.attr;
-        (own.content_version, own.size, own.mtime) == (attr.content_version, attr.size, attr.mtime)
+        (own.content_version, own.size, own.ctime) == (attr.content_version, attr.size, attr.ctime)
     }
 }
 
