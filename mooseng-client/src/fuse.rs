@@ -24,6 +24,7 @@ mod listings;
 mod locks;
 mod lost_root;
 mod pinned;
+mod recheck;
 mod reply;
 mod roles;
 mod root;

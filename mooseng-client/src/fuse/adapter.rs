@@ -182,10 +182,7 @@ impl Filesystem for Adapter {
                 return call.fail(error);
             }
             let inode = fs.id(ino);
-            if size.is_some()
-                && fh.is_none()
-                && let Err(error) = fs.recheck_access(ids, inode, WRITE)
-            {
+            if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {
                 return call.fail(error);
             }
             let result = match is_write_back {

@@ -48,15 +48,6 @@ impl FuseFs {
         })
     }
 
-    /// Repeats the kernel's permission check, if that may have missed another client's change.
-    pub(super) fn recheck_access(&self, ids: Ids, inode: InodeId, wanted: u16) -> Result<()> {
-        if self.kernel.may_have_old_access(inode) {
-            self.posix.confirm_access(ids, inode, wanted)
-        } else {
-            Ok(())
-        }
-    }
-
     pub(super) fn open_file(
         &self,
         ino: INodeNo,

@@ -277,6 +277,15 @@ impl Kernel {
         self.shard(inode).lock().sent.get(&inode).is_some_and(|sent| sent.access_change.is_some())
     }
 
+    /// The same for the checks before which the kernel fetches no attributes.
+    pub(super) fn may_have_old_owner(&self, inode: InodeId) -> bool {
+        self.shard(inode)
+            .lock()
+            .sent
+            .get(&inode)
+            .is_none_or(|sent| sent.is_distrusted || sent.access_change.is_some())
+    }
+
     /// Whether another client keeps extending a file.
     pub(super) fn is_growing(&self, inode: InodeId, now: Duration) -> bool {
         self.shard(inode)

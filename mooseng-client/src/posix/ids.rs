@@ -133,7 +133,7 @@ impl<'a> Ids<'a> {
     }
 
     /// Capabilities in another user namespace do not count here.
-    fn shares_user_namespace(self) -> bool {
+    pub(super) fn shares_user_namespace(self) -> bool {
         let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
         namespace(&self.thread.to_string()) == namespace("self")
     }

@@ -5,7 +5,7 @@ use mooseng_types::permission::{Actor, WRITE};
 use mooseng_types::{Accessor, Acl, AclKind, Attributes, FileKind, FsError, InodeId, SetAttr};
 
 use super::ids::Privilege;
-use super::{Cause, CellFs, Ids, Name, OpenMode, STICKY};
+use super::{Cause, CellFs, Ids, Name, OpenMode, STICKY, require};
 use crate::operations::inode::OpenFile;
 use crate::types::RenameMode;
 use crate::{ClientError, Result};
@@ -39,7 +39,7 @@ fn judge_open(
 
 impl CellFs {
     /// Refuses an access that the kernel has allowed and the current attributes forbid. The kernel's verdict stands for a
-    /// caller whose credentials `/proc` does not show.
+    /// caller whose credentials `/proc` does not show, as in a user namespace, where an overlay lends those of its mounter.
     pub(crate) fn confirm_access(&self, ids: Ids<'_>, inode: InodeId, wanted: u16) -> Result<()> {
         let real = ids.unsquashed();
         let Some(uid) = real.uid.filter(|uid| self.duties.kernel_checks && *uid != 0) else { return Ok(()) };
@@ -54,9 +54,25 @@ impl CellFs {
             acl.as_ref(),
             wanted,
         ) {
-            Err(FsError::Stale) => Ok(()),
-            verdict => Ok(verdict?),
+            Err(refusal @ FsError::AccessDenied) if real.shares_user_namespace() => Err(refusal.into()),
+            _ => Ok(()),
         }
+    }
+
+    /// Like `confirm_access`, for a change that only the owner may make if `needs_owner` says so.
+    pub(crate) fn confirm_owner(
+        &self,
+        ids: Ids<'_>,
+        inode: InodeId,
+        needs_owner: impl FnOnce(&Attributes) -> bool,
+    ) -> Result<()> {
+        let real = ids.unsquashed();
+        let Some(uid) = real.uid.filter(|uid| self.duties.kernel_checks && *uid != 0) else { return Ok(()) };
+        let is_foreign =
+            self.client.attrs.current_attr(inode).is_ok_and(|attr| attr.uid != uid && needs_owner(&attr));
+        let is_refused =
+            is_foreign && matches!(real.privilege(), Privilege::None) && real.shares_user_namespace();
+        require(!is_refused, FsError::NotPermitted)
     }
 
     /// Checks and truncates an existing file that a create has opened, and returns its attributes.

@@ -127,7 +127,10 @@ impl Adapter {
     fn set_acl(&self, req: &Request, ino: INodeNo, kind: AclKind, value: &[u8], reply: ReplyEmpty) {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [value], move |fs, call, [value]| {
-            empty(fs.stale_if_gone(ids.thread, fs.set_acl(fs.id(ino), kind, value, ids)), call);
+            let set = fs
+                .recheck_owner(ids, fs.id(ino), |_| true)
+                .and_then(|()| fs.set_acl(fs.id(ino), kind, value, ids));
+            empty(fs.stale_if_gone(ids.thread, set), call);
         });
     }
 

@@ -1,7 +1,7 @@
 //! One mount writes a file and changes its mode. The other must check the next open against the new mode.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -44,6 +44,7 @@ pub(super) fn changed_with_content(points: [&Path; 2]) -> Result<()> {
             "round {round}: with mode {mode:o}, another user's open succeeds: {is_open}"
         );
     }
+    former_owner_is_refused(&here, &there, &directory)?;
     // Beside constant changes the kernel misses some modes, and the mount must refuse in its place.
     let (writer, _reader) = (File::open(&here)?, File::open(&there)?);
     let touch = || Ok(writer.set_modified(SystemTime::now())?);
@@ -54,4 +55,24 @@ pub(super) fn changed_with_content(points: [&Path; 2]) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// The kernel checks a `chmod` against the owner that it has cached.
+fn former_owner_is_refused(here: &Path, there: &Path, directory: &File) -> Result<()> {
+    chown(here, Some(USER), None)?;
+    (0..2).try_for_each(|_| fs::metadata(there).map(drop))?;
+    chown(here, Some(0), None)?;
+    let chmod = || {
+        become_user(USER)?;
+        anyhow::Ok(rustix::fs::chmodat(
+            directory,
+            "access",
+            rustix::fs::Mode::RWXO,
+            rustix::fs::AtFlags::empty(),
+        ))
+    };
+    let result =
+        std::thread::scope(|scope| scope.spawn(chmod).join()).map_err(|_| anyhow!("a thread panicked"))??;
+    ensure!(result == Err(rustix::io::Errno::PERM), "the former owner's chmod gives {result:?}");
+    Ok(())
 }

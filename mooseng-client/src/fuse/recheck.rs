@@ -1,0 +1,53 @@
+//! Repeats the permission checks in which the kernel may have missed another client's change (docs/design/reading.md).
+
+use fuser::FileHandle;
+use mooseng_types::permission::{SET_GID, SET_UID, WRITE};
+use mooseng_types::{Attributes, InodeId, SetAttr, SetTime};
+
+use super::FuseFs;
+use super::caller::Ids;
+use crate::Result;
+
+impl FuseFs {
+    pub(super) fn recheck_access(&self, ids: Ids, inode: InodeId, wanted: u16) -> Result<()> {
+        if self.kernel.may_have_old_access(inode) {
+            self.posix.confirm_access(ids, inode, wanted)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn recheck_change(
+        &self,
+        ids: Ids,
+        inode: InodeId,
+        change: &SetAttr,
+        handle: Option<FileHandle>,
+    ) -> Result<()> {
+        match (change.size, handle) {
+            (Some(_), Some(_)) => Ok(()),
+            (Some(_), None) => self.recheck_access(ids, inode, WRITE),
+            (None, _) => self.recheck_owner(ids, inode, |attr| {
+                // The kernel clears set-ID bits in the name of any writer.
+                let only_clears =
+                    |mode: u16| mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0;
+                change.uid.or(change.gid).is_some()
+                    || !change.mode.is_none_or(only_clears)
+                    || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))
+            }),
+        }
+    }
+
+    /// The kernel compares the caller with the owner that it has cached, even if the attributes are invalid.
+    pub(super) fn recheck_owner(
+        &self,
+        ids: Ids,
+        inode: InodeId,
+        needs_owner: impl FnOnce(&Attributes) -> bool,
+    ) -> Result<()> {
+        if self.features.writes_back || !self.kernel.may_have_old_owner(inode) {
+            return Ok(());
+        }
+        self.posix.confirm_owner(ids, inode, needs_owner)
+    }
+}
