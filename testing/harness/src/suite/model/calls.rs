@@ -8,7 +8,7 @@ use mooseng_types::{CHUNK_SIZE, INLINE_MAX};
 use rustix::fs::{FlockOperation, OFlags, RenameFlags};
 use rustix::io::Errno;
 
-use super::access::{Handle, Lock, TOP};
+use super::access::{Handle, Lock, TOP, Via};
 use super::run::{NAMES, Run, USERS};
 use super::state::{self, Id, Object, WINDOW, is_live};
 use super::swarm::Element;
@@ -57,6 +57,15 @@ impl<'a> Run<'a> {
         self.tree.objects[id].changes += 1;
     }
 
+    pub(super) fn create_empty(&mut self, via: Via, name: &str) -> Result<Handle<'a>> {
+        let owner = self.user();
+        let id = self.tree.create(name, Object { owner, mode: 0o666, ..Object::default() });
+        self.note(format_args!("create {name} #{id} via {via:?} as {owner}"));
+        let handle =
+            self.access.open(via, owner, (name, id), OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+        Ok(Handle { flags: OFlags::RDWR, ..handle })
+    }
+
     /// Writes a whole file, which is new or is truncated first.
     pub(super) fn create(&mut self, kind: Element) -> Result<bool> {
         let vacant = self.vacant_name().filter(|_| self.chance(80));
@@ -66,10 +75,7 @@ impl<'a> Run<'a> {
             self.resized(id, 0);
             handle
         } else {
-            let owner = self.user();
-            let id = self.tree.create(name, Object { owner, mode: 0o666, ..Object::default() });
-            self.note(format_args!("create {name} #{id} via {via:?} as {owner}"));
-            self.access.open(via, owner, (name, id), OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?
+            self.create_empty(via, name)?
         };
         handle.flags = OFlags::RDWR;
         let length = self.length_for(kind);
@@ -199,17 +205,21 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn remove(&mut self) -> Result<bool> {
-        let (via, mount, (path, id)) = (self.via(), self.mount(), self.file(is_live));
+        let (via, (path, id)) = (self.via(), self.file(is_live));
+        self.unlink(via, (&path, id))?;
+        self.publish_names(via, "").map(|()| true)
+    }
+
+    pub(super) fn unlink(&mut self, via: Via, (path, id): (&str, Id)) -> Result<()> {
+        let mount = self.mount();
         self.note(format_args!("unlink {path} #{id} via {via:?}"));
-        let inode = self
-            .has(Element::Trash)
-            .then(|| std::fs::metadata(self.access.path(mount, &path)))
-            .transpose()?;
-        self.access.call(via, &path, PathCall::Unlink)?;
-        let removed = self.tree.unlink(&path).filter(|id| self.tree.objects[*id].content.size() > 0);
+        let inode =
+            self.has(Element::Trash).then(|| std::fs::metadata(self.access.path(mount, path))).transpose()?;
+        self.access.call(via, path, PathCall::Unlink)?;
+        let removed = self.tree.unlink(path).filter(|id| self.tree.objects[*id].content.size() > 0);
         let name = NAMES.into_iter().find(|name| *name == path);
         self.trash.extend(name.zip(removed.zip(inode.map(|it| it.ino()))));
-        self.publish_names(via, "").map(|()| true)
+        Ok(())
     }
 
     pub(super) fn change_access(&mut self) -> Result<bool> {

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 use rustix::fs::OFlags;
 
 use super::access::{Handle, Via};
-use super::run::{Run, Weather};
+use super::run::{NAMES, Run, Weather};
 use super::state::{self, Id, is_live};
 use crate::suite::differential::FileCall;
 
@@ -24,6 +24,23 @@ impl<'a> Run<'a> {
         let held = self.take_held(|it| it.id == file.1 && it.flags.contains(OFlags::RDWR));
         let (via, flags) = (self.via(), self.pick(&[OFlags::RDWR, OFlags::RDWR | OFlags::APPEND]));
         held.map_or_else(|| self.open(via, file, flags), Ok)
+    }
+
+    /// One program begins a new log and keeps it open. Only a file without other users has an open tail.
+    pub(super) fn rotate_log(&mut self) -> Result<bool> {
+        let (via, name) = (self.mount(), self.vacant_name().unwrap_or(self.pick(&NAMES)));
+        if let Some(&old) = self.tree.names.get(name) {
+            self.unlink(via, (name, old))?;
+        }
+        let writer = self.create_empty(via, name)?;
+        self.access.sync_names(via, "")?;
+        for _ in 0..self.pick(&[8, 20]) {
+            let (size, length) = (self.tree.objects[writer.id].content.size(), 1 + self.random.below(9000));
+            self.write(&writer, size, length)?;
+            writer.sync_data()?;
+        }
+        self.held.push(writer);
+        Ok(true)
     }
 
     /// Up to four writers append and sync in a random order. Some read back.

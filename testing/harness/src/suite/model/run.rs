@@ -109,7 +109,9 @@ impl<'a> Run<'a> {
         let writes: Vec<_> =
             [Element::Append, Element::Overwrite].into_iter().filter(|it| self.has(*it)).collect();
         writes.iter().cycle().take(4 * writes.len()).try_for_each(|element| self.perform(*element))?;
-        self.sync_mounts()
+        self.sync_mounts()?;
+        let logs = if self.has(Element::Append) { 2 } else { 0 };
+        (0..logs).try_for_each(|_| self.rotate_log().map(drop))
     }
 
     fn perform(&mut self, element: Element) -> Result<()> {
@@ -124,6 +126,7 @@ impl<'a> Run<'a> {
             Element::S3 => self.use_s3(),
             Element::Users => self.change_access(),
             Element::Overwrite => self.overwrite(),
+            Element::Append if self.chance(10) => self.rotate_log(),
             Element::Append => self.append(),
             Element::Follow => self.follow(),
             Element::Truncate => self.truncate(),
