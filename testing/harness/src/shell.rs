@@ -222,6 +222,12 @@ fn all_of(file: &mut File) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Whether Linux has at least this major and minor version.
+pub(crate) fn kernel_is_at_least(version: [u32; 2]) -> bool {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    release.split(['.', '-']).take(2).map(|number| number.parse().unwrap_or(0)).ge(version)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -76,6 +76,18 @@ const LIMITS: [Limit; 24] = [
     limit("open, lock, close", 4.0, 0.0),
 ];
 
+/// The operations whose limits assume that the kernel keeps a directory's permissions when a name in it changes.
+const CHANGES_OF_NAMES: [&str; 6] = ["mkdir", "rmdir", "create", "rename", "unlink", "4 KiB file"];
+
+/// Returns the requests per operation that no file system can avoid on an older kernel. Linux 6.18 invalidates all of a
+/// changed directory's attributes, and fetches them for the next permission check. Linux 7.3 does not.
+fn forced_requests(name: &str, costs: &Costs) -> f64 {
+    if shell::kernel_is_at_least([7, 3]) || !CHANGES_OF_NAMES.contains(&name) {
+        return 0.0;
+    }
+    costs.fuse.as_ref().and_then(|fuse| fuse.get("GETATTR")).map_or(0.0, |count| count.min(1.0))
+}
+
 const fn limit(name: &'static str, fuse: f64, round_trips: f64) -> Limit {
     Limit { name, fuse: fuse + SLACK, round_trips: round_trips + SLACK }
 }
@@ -122,7 +134,8 @@ impl Table<'_> {
         print(name, &costs);
         let limit =
             LIMITS.iter().find(|limit| limit.name == name).with_context(|| format!("no limit for {name}"))?;
-        self.limit(name, "FUSE requests", costs.fuse_requests().unwrap_or(0.0), limit.fuse);
+        let most = limit.fuse + forced_requests(name, &costs);
+        self.limit(name, "FUSE requests", costs.fuse_requests().unwrap_or(0.0), most);
         self.limit(name, "round trips", costs.awaited_round_trips(), limit.round_trips);
         Ok(costs)
     }

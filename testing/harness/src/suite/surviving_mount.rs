@@ -49,8 +49,7 @@ struct Site {
 
 /// Whether the kernel can resend requests.
 pub(super) fn can_resend() -> bool {
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    release.split(['.', '-']).take(2).map(|number| number.parse().unwrap_or(0)).ge([6, 9])
+    shell::kernel_is_at_least([6, 9])
 }
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
