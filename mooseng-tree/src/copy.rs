@@ -5,6 +5,7 @@ use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::Path;
+use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use anyhow::{Context as _, Result, ensure};
@@ -153,9 +154,7 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
         if stat.len() > 0 {
             let (source, mut left) = (File::open(original.path)?, stat.len());
             while left > 0 {
-                let copied =
-                    rustix::fs::copy_file_range(&source, None, &target, None, CALL_BYTES.min(left as usize))
-                        .map_err(io::Error::from)?;
+                let copied = copy_range(&source, &target, CALL_BYTES.min(left as usize))?;
                 ensure!(copied > 0, "the file has shrunk");
                 left -= copied as u64;
             }
@@ -164,4 +163,14 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
         return original.complete(copy, &made);
     }
     original.apply_to(copy)
+}
+
+/// Calls `copy_file_range`. The first call runs alone, because Linux 6.18 stops passing the call to a mount whose first
+/// two overlap (docs/design/server-side-copy.md).
+fn copy_range(source: &File, target: &File, length: usize) -> io::Result<usize> {
+    static FIRST_CALL: Once = Once::new();
+    let copy = || rustix::fs::copy_file_range(source, None, target, None, length);
+    let mut first = None;
+    FIRST_CALL.call_once(|| first = Some(copy()));
+    Ok(first.unwrap_or_else(copy)?)
 }

@@ -60,6 +60,18 @@ kinds() {
     rmdir t
 }
 
+# A clone takes no space, also if it makes the first copies on its mount.
+first_copies() {
+    mkdir -p f/tree
+    local file before
+    for file in {1..32}; do overwrite "f/tree/$file" 0 30000; done
+    mooseng sync .
+    before=$(chunks)
+    mooseng clone "$OTHER/f/tree" "$OTHER/f/clone"
+    (($(chunks) <= before))
+    rm -r f
+}
+
 # A snapshot has what another mount has only closed, and gives no user more rights.
 access() {
     mkdir -m 777 a

@@ -51,7 +51,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let script = Script { mooseng: cluster.mooseng(&[]), mounts, local: tempfile::tempdir()? };
     fs::write(script.local.path().join("script"), SCRIPT)?;
     fs::set_permissions(script.local.path(), fs::Permissions::from_mode(0o1777))?;
-    for function in ["kinds", "access", "restore", "limited_memory", "schedule", "backup"] {
+    for function in ["first_copies", "kinds", "access", "restore", "limited_memory", "schedule", "backup"] {
         script.call(function, LIMIT)?;
     }
     let rounds = if context.full { 20 } else { 3 };
