@@ -24,8 +24,18 @@ struct Restored {
 impl Restored {
     /// Restores a backup that was taken after `prepare`.
     fn after(prepare: fn(&mut Leader, u64, u64), servers: &[u8], replicas: &[(u8, u32, u32)]) -> Self {
+        Self::of_format(SUPPORTED.highest(), prepare, servers, replicas)
+    }
+
+    fn of_format(
+        format: FormatVersion,
+        prepare: fn(&mut Leader, u64, u64),
+        servers: &[u8],
+        replicas: &[(u8, u32, u32)],
+    ) -> Self {
         let [(mut lost, ..), (backup, inode, grant)] = [(); 2].map(|()| {
-            let (mut leader, inode, grant) = with_a_chunk();
+            let (mut leader, inode, grant) =
+                with_a_chunk_of(Leader::bootstrapped_by(SUPPORTED.up_to(format).unwrap()));
             prepare(&mut leader, inode, grant.chunk);
             (leader, inode, grant)
         });
@@ -249,6 +259,17 @@ fn patch_that_still_exists_stays_over_a_converted_chunk() {
         assert_eq!((found.chunk, found.below.map(|it| it.chunk.unwrap().version)), (patch, Some(version)));
         assert_eq!(mooseng_meta::check(restored.leader.core.state()), []);
     }
+}
+
+#[test]
+fn backup_of_format_20_leaves_a_chunk_missing_rather_than_drop_its_patch() {
+    let decoded = [(2, 0, 3), (3, 0, 3)];
+    let mut restored = Restored::of_format(FormatVersion::RESILIENCE, encode_and_patch, &ALL, &decoded);
+    let patch = restored.chunk + 1;
+    restored.add(patch, (1, 0, 1));
+    restored.pass(20);
+    assert_eq!(restored.locate().unwrap().chunk, patch);
+    assert_eq!(restored.report(pb::RestoreList::Missing).files.len(), 1);
 }
 
 #[test]

@@ -25,6 +25,9 @@ for writer, name in (b, "own/f"), (root, "data/own/given"), (root, "data/own/acl
 assert sh("getfacl -n team/data/own/*") == before
 b.put_object("own/given", b"taken")
 assert sh("stat -c '%u %g %a' team/data/own/given") == "1234 1234 600\n"
+sh("cd team/data/own; chown 77:78 given; chmod 604 given")
+b.put_object("own/given", b"not for group 78")
+assert sh("stat -c '%g %a' team/data/own/given") == "1234 600\n"
 for call in b.read, b.put_object, b.delete_object, b.create_multipart_upload:
     fails("AccessDenied", call, "private/f")
 for call in b.put_object, b.delete_object:
