@@ -93,11 +93,11 @@ impl FuseFs {
         self.kernel.answer_read(inode, size, thread, || {
             // An invalidation that waits for the call must find the reader recorded.
             let Some(reply) = call.take() else { return };
-            if end < range.end {
-                self.kernel.record_end(inode, end);
-            }
             if short_read::is_stale_read_ahead(range.end - range.start, data.len() as u64, page_size()) {
                 return reply.error(Errno::EIO);
+            }
+            if end < range.end {
+                self.kernel.record_end(inode, end);
             }
             self.kernel.record_pages(inode);
             if end < range.end && end == size {

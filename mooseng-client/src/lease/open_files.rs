@@ -32,8 +32,8 @@ struct Entry {
     /// The number of known changes by other clients, and its value at the last revalidation.
     changes: u64,
     revalidated: u64,
-    /// The kernel drops its pages for the last of these changes, and has read none since.
-    has_no_pages: bool,
+    /// The change count for which the kernel drops its pages, if it has read none since.
+    no_pages_since: Option<u64>,
     /// The leader pushes the ranges of further commits.
     is_watched: bool,
     /// The change count at the last local write.
@@ -116,7 +116,7 @@ impl OpenFiles {
         for inode in inodes.clone() {
             if let Some(entry) = self.open.get_mut(&inode) {
                 entry.changes += 1;
-                entry.has_no_pages = entry.handles > 0;
+                entry.no_pages_since = (entry.handles > 0).then_some(entry.changes);
                 entry.is_watched = false;
             }
         }
@@ -145,7 +145,7 @@ impl OpenFiles {
     /// Records that the kernel keeps pages of a recalled file, because the leader goes on pushing its changes.
     pub(crate) fn watch(&mut self, inode: InodeId) {
         if let Some(entry) = self.open.get_mut(&inode) {
-            (entry.is_watched, entry.has_no_pages) = (true, false);
+            (entry.is_watched, entry.no_pages_since) = (true, None);
         }
     }
 
@@ -175,13 +175,18 @@ impl OpenFiles {
     /// Whether the kernel may have pages from before a newly observed change.
     #[must_use]
     pub fn may_have_pages(&self, inode: InodeId) -> bool {
-        self.open.get(&inode).is_none_or(|entry| !entry.has_no_pages)
+        self.open.get(&inode).is_none_or(|entry| entry.no_pages_since.is_none())
     }
 
     /// Records that the kernel is about to get pages of the file.
     pub fn gets_pages(&mut self, inode: InodeId) {
+        self.gets_pages_as_of(inode, u64::MAX);
+    }
+
+    /// The same for a call that began at this change count. A later recall drops that call's pages too.
+    pub(crate) fn gets_pages_as_of(&mut self, inode: InodeId, changes: u64) {
         if let Some(entry) = self.open.get_mut(&inode) {
-            entry.has_no_pages = false;
+            entry.no_pages_since.take_if(|since| *since <= changes);
         }
     }
 
@@ -379,6 +384,22 @@ mod tests {
         files.begin(asked);
         files.begin_local(local);
         assert_eq!((files.begin_removal(None), files.begin_removal(Some(asked))), (vec![local], vec![asked]));
+    }
+
+    #[test]
+    fn read_that_a_recall_overtakes_leaves_no_pages() {
+        let (mut files, file) = (OpenFiles::default(), inode(5));
+        files.begin(file);
+        files.end(file, true);
+        let [first, second] = [(); 2].map(|()| {
+            files.recalled([file]);
+            files.changes(file).unwrap()
+        });
+        files.gets_pages_as_of(file, first);
+        assert!(!files.may_have_pages(file));
+        files.mark_stale(file);
+        files.gets_pages_as_of(file, second);
+        assert!(files.may_have_pages(file), "only a recall drops pages");
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl AttrReader {
                 tracing::debug!(inode = %inode.id, %error, "revalidation failed; reading with the cached state")
             }
         }
-        self.inodes.opens().gets_pages(inode.id);
+        self.inodes.opens().gets_pages_as_of(inode.id, changes);
         result.map(drop).map_err(|error| error.stale_in_snapshot(inode.id))
     }
 

@@ -276,7 +276,11 @@ impl RecalledFiles for InodeTable {
     }
 
     fn drop_pages(&self, inode: InodeId) {
-        self.stale_pages.note(inode);
+        match self.meta_cache.kernel_leases() {
+            // The acknowledgement awaits the pages after the attributes.
+            Some(_) => self.stale_pages.note_later(inode),
+            None => self.stale_pages.note(inode),
+        }
     }
 
     fn follow(&self, id: InodeId, version: u64, written: Written) -> bool {

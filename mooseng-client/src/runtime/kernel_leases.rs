@@ -129,6 +129,9 @@ impl KernelLeases {
         let early_ack = Arc::clone(&self.early_ack);
         // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
+            // The pages go last. The kernel would keep one from a short read whose length the pass makes it ignore.
+            let is_patient = || longest_wait() < DEADLOCKED && meta_cache.now() < until;
+            while !open.is_empty() && !meta_cache.await_pass(pass, DEADLOCKED) && is_patient() {}
             for round in 1.. {
                 let has_names = !meta_cache.await_pass(pass, DEADLOCKED);
                 let patience = match pages.await_dropped(&open, DEADLOCKED) {

@@ -58,7 +58,7 @@ impl StalePages {
         self.note_written(inode, None);
     }
 
-    /// Queues a file once the kernel has taken the attributes that are on their way.
+    /// Queues a file once it is awaited, or once the kernel has taken the attributes that are on their way.
     pub(crate) fn note_later(&self, inode: InodeId) {
         let mut state = self.state.lock();
         if state.listening {
