@@ -485,8 +485,7 @@ impl Filesystem for Adapter {
         let write = Write { handle: fh, offset, write_flags, flags, ids: self.0.ids(req) };
         let request = calls::Request { is_direct, ..self.on(req, kind, ino) };
         self.0.serve(request, reply, [data], move |fs, call, [data]| {
-            fs.kernel.record_pages(fs.id(ino));
-            fs.write(call, write, data);
+            fs.write(call, fs.id(ino), write, data);
         });
     }
 

@@ -10,9 +10,10 @@ use fuser::{Errno, ReplyData};
 use mooseng_env::disk::page_size;
 use mooseng_types::{Attributes, FileKind, InodeId};
 
+use super::FuseFs;
 use super::calls::Call;
 use super::invalidate::{GROWING, Reception};
-use super::{FuseFs, short_read};
+use super::short_read::{Answer, PageRead};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::{OpenFile, Result};
@@ -88,22 +89,17 @@ impl FuseFs {
         range: Range<u64>,
         data: &[u8],
     ) {
-        let (inode, size) = (file.inode(), file.inode.lock().file.size());
-        let end = range.start + data.len() as u64;
-        self.kernel.answer_read(inode, size, thread, || {
-            // An invalidation that waits for the call must find the reader recorded.
-            let Some(reply) = call.take() else { return };
-            if short_read::is_stale_read_ahead(range.end - range.start, data.len() as u64, page_size()) {
-                return reply.error(Errno::EIO);
-            }
-            if end < range.end {
-                self.kernel.record_end(inode, end);
-            }
-            self.kernel.record_pages(inode);
-            if end < range.end && end == size {
-                self.kernel.record_lowered(inode, size);
-            }
-            reply.data(data);
+        let (inode, size) = (file.inode(), || file.inode.lock().file.size());
+        // An invalidation that waits for the call must find the pages recorded.
+        self.kernel.record_read_pages(inode, size());
+        let Some(reply) = call.take() else { return };
+        let read = PageRead { thread, range, returned: data.len() as u64, page_size: page_size() };
+        if read.end() == read.range.end {
+            return reply.data(data);
+        }
+        self.kernel.answer_short_read(inode, &read, size, |answer| match answer {
+            Answer::Data => reply.data(data),
+            Answer::Refusal => reply.error(Errno::EIO),
         });
     }
 

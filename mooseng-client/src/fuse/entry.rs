@@ -40,6 +40,8 @@ impl FuseFs {
     }
 
     fn record_reply(&self, attr: &Attributes, reception: Reception) -> fuser::FileAttr {
+        // Afterwards the record no longer has the greater length, although the kernel may.
+        self.note_shrinking(attr);
         self.prepare_length(attr, reception);
         self.record_prepared_attr(attr, reception)
     }
@@ -195,7 +197,7 @@ impl FuseFs {
         let (attr, ttl) = self.client.attrs.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
             // The end of a kernel lease is an invalidation, which could make the kernel miss the lower length.
-            let ttl = if self.is_shrinking(&attr) { Duration::ZERO } else { ttl };
+            let ttl = if self.note_shrinking(&attr) { Duration::ZERO } else { ttl };
             Ok((attr, self.timeouts(&attr, None, ttl).0))
         })?;
         self.junctions.notice(&attr);
@@ -287,8 +289,8 @@ impl FuseFs {
         (attr_ttl.max(at_least), choose(kernel_lease.name, self.entry_timeout))
     }
 
-    /// Whether the kernel may take an open file for longer than these attributes say.
-    fn is_shrinking(&self, attr: &Attributes) -> bool {
+    /// Records that the kernel may take an open file for longer than these attributes say, if so, and returns whether it may.
+    fn note_shrinking(&self, attr: &Attributes) -> bool {
         attr.kind == FileKind::File
             && !self.features.writes_back
             && self.client.inodes.opens().is_open(attr.inode)

@@ -221,7 +221,8 @@ impl FuseFs {
         }
     }
 
-    pub(super) fn write(&self, call: &Call<'_, ReplyWrite>, write: Write, data: &[u8]) {
+    pub(super) fn write(&self, call: &Call<'_, ReplyWrite>, inode: InodeId, write: Write, data: &[u8]) {
+        self.kernel.record_written_pages(inode);
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
         let range = write.offset..write.offset.saturating_add(data.len() as u64);
@@ -265,7 +266,11 @@ impl FuseFs {
             self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
         }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        if let Some(Ok(())) = call.deliver(written, |reply, ()| reply.written(length))
+        let answer = |reply: ReplyWrite, ()| match is_write_back {
+            true => reply.written(length),
+            false => self.kernel.answer_write(inode, write.ids.thread, || reply.written(length)),
+        };
+        if let Some(Ok(())) = call.deliver(written, answer)
             && appends
             && self.features.intr
         {

@@ -11,6 +11,7 @@
 mod lowering;
 pub(crate) mod notify;
 pub(crate) mod pages;
+mod turns;
 
 use std::collections::HashMap;
 use std::io;
@@ -23,8 +24,8 @@ use mooseng_types::{Attributes, InodeFlags, InodeId};
 use parking_lot::Mutex;
 
 use self::notify::InvalidationScope;
+use self::turns::{Disturbance, Turns};
 use super::Root;
-use super::settling::Settling;
 use crate::file::Pages;
 use crate::posix::STICKY;
 use crate::runtime::kernel_leases::KernelCache;
@@ -52,6 +53,14 @@ struct Shard {
     deferred: HashMap<InodeId, bool>,
     /// Until this time the kernel may still cache attributes dropped from the map.
     unknown_until: Duration,
+    /// The threads of the mount that are touching the kernel's attributes of an object.
+    disturbers: Vec<(InodeId, u32)>,
+}
+
+impl Shard {
+    fn change(&mut self, inode: InodeId, change: impl FnOnce(&mut SentAttr)) {
+        self.sent.entry(inode).and_modify(change);
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -68,8 +77,7 @@ struct SentAttr {
     shrunk_from: u64,
     /// Whether the kernel may have got pages since all were last dropped.
     has_pages: bool,
-    /// Whether a read was answered under too great a length, and no invalidation has waited for its thread yet.
-    has_reader: bool,
+    turns: Turns,
     /// The mode and the owners.
     access: Access,
     /// Set if another client has changed them, so that the kernel may have missed that.
@@ -125,22 +133,13 @@ pub(crate) struct Kernel {
     device: OnceLock<OwnedFd>,
     root: Root,
     shards: [Mutex<Shard>; SHARDS],
-    /// The reads that may lower a length.
-    lowering: Settling,
     timeout: Duration,
     clock: Arc<dyn Clock>,
 }
 
 impl Kernel {
     pub(super) fn new(root: Root, timeout: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self {
-            device: OnceLock::new(),
-            root,
-            shards: Default::default(),
-            lowering: Settling::default(),
-            timeout,
-            clock,
-        }
+        Self { device: OnceLock::new(), root, shards: Default::default(), timeout, clock }
     }
 
     /// Sets the FUSE device; called once, after the mount.
@@ -183,7 +182,7 @@ impl Kernel {
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
             has_pages: last.is_none_or(|sent| sent.has_pages),
-            has_reader: last.is_some_and(|sent| sent.has_reader),
+            turns: last.map(|sent| sent.turns).unwrap_or_default(),
             access: access_of(attr),
             access_change: last.and_then(|sent| sent.access_change_with(attr)).and_then(
                 |it| match reception {
@@ -386,7 +385,10 @@ impl Kernel {
         self.distrust_sent(inode);
         // The kernel may first wait for one of our replies.
         waits::begin();
-        self.root.nodes(inode).filter(|node| notify::invalidate(device, *node, scope).is_ok()).count() > 0
+        let is_known = |node: &_| notify::invalidate(device, *node, scope).is_ok();
+        self.disturb(inode, Disturbance::Invalidation(scope), || {
+            self.root.nodes(inode).filter(is_known).count() > 0
+        })
     }
 }
 

@@ -11,10 +11,12 @@ use mooseng_types::InodeId;
 use parking_lot::Mutex;
 
 /// The longest wait for a thread that does not get to run.
-const WAIT_MAX: Duration = Duration::from_millis(200);
-const PAUSE: Duration = Duration::from_micros(200);
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(200);
+pub(super) const PAUSE: Duration = Duration::from_micros(200);
 /// A thread that has run for this long has left the kernel.
 const ENOUGH_CPU_NS: u64 = 1_000_000;
+/// The kernel's functions that wait for the lock of a page, from Linux 5.16 and before.
+const PAGE_WAITS: [&str; 2] = ["folio_wait_bit", "wait_on_page_bit"];
 const TRACKED_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,7 @@ enum Stage {
     Answered { thread: u32 },
 }
 
-/// The last such reply of each file that had one recently, with its time.
+/// The last reply to a `SETATTR` of each file that had one recently, with its time.
 #[derive(Debug, Default)]
 pub(super) struct Settling(Mutex<HashMap<InodeId, (Stage, Duration)>>);
 
@@ -45,19 +47,49 @@ impl Settling {
 
     /// Waits until the kernel has applied the file's last reply.
     pub(super) fn wait(&self, inode: InodeId, clock: &dyn Clock) {
-        let (until, mut first_cpu_ns) = (clock.monotonic() + WAIT_MAX, None);
-        let last = || self.0.lock().get(&inode).copied();
-        while let Some((stage, _)) = last().filter(|(_, at)| clock.monotonic() < until.min(*at + WAIT_MAX)) {
+        let deadline = clock.monotonic() + WAIT_MAX;
+        let last = || self.0.lock().get(&inode).map(|(stage, at)| (*stage, deadline.min(*at + WAIT_MAX)));
+        while let Some(seen @ (stage, until)) = last().filter(|(_, until)| clock.monotonic() < *until) {
             if let Stage::Answered { thread } = stage {
-                // The reply has woken the thread, and it sleeps uninterruptibly for the lock of a page.
-                let (Some('R' | 'D'), Some(cpu_ns)) = (procfs::state(thread), cpu_ns(thread)) else { return };
-                if cpu_ns >= *first_cpu_ns.get_or_insert(cpu_ns) + ENOUGH_CPU_NS {
+                await_return(thread, until, clock);
+                if last() == Some(seen) {
                     return;
                 }
             }
             waits::begin();
             clock.sleep(PAUSE);
         }
+    }
+}
+
+/// Waits until a thread has applied the reply that it got.
+pub(super) fn await_return(thread: u32, until: Duration, clock: &dyn Clock) {
+    // The reply has woken the thread, and it sleeps uninterruptibly for the lock of a page.
+    watch(thread, until, clock, |state| matches!(state, 'R' | 'D'));
+}
+
+/// Waits until a thread sleeps, or has left the kernel.
+pub(super) fn await_sleep(thread: u32, clock: &dyn Clock) {
+    watch(thread, clock.monotonic() + WAIT_MAX, clock, |state| state == 'R');
+}
+
+/// Whether a thread is certainly waiting for a page, and so not for the reply to a synchronous request.
+pub(super) fn waits_for_page(thread: u32, clock: &dyn Clock) -> bool {
+    await_sleep(thread, clock);
+    let function = procfs::read(thread, "wchan");
+    PAGE_WAITS.iter().any(|name| function.starts_with(name))
+}
+
+/// Waits while a thread's state `is_busy`, unless it runs for long enough to have left the kernel.
+fn watch(thread: u32, until: Duration, clock: &dyn Clock, is_busy: fn(char) -> bool) {
+    let mut first_cpu_ns = None;
+    while clock.monotonic() < until && procfs::state(thread).is_some_and(is_busy) {
+        let Some(cpu_ns) = cpu_ns(thread) else { return };
+        if cpu_ns >= *first_cpu_ns.get_or_insert(cpu_ns) + ENOUGH_CPU_NS {
+            return;
+        }
+        waits::begin();
+        clock.sleep(PAUSE);
     }
 }
 

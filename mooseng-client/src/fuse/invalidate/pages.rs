@@ -10,11 +10,7 @@ use mooseng_types::InodeId;
 
 use super::Kernel;
 use crate::fuse::Calls;
-
 use crate::runtime::stale_pages::StalePages;
-
-/// The requests in which a reader may reach the new end of a truncated file before an invalidation interrupts it.
-const LOWERING_READS_MAX: usize = 32;
 
 /// Runs until the mount ends. It starts at most one thread for each stalled read.
 pub(crate) fn run_invalidator(
@@ -25,7 +21,7 @@ pub(crate) fn run_invalidator(
 ) {
     let threads = Threads::default();
     while let Some((inode, written)) = changes.next() {
-        if await_readers(inode, kernel, calls) {
+        if calls.await_reads(inode) {
             match written {
                 Some(ranges) => ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range)),
                 None if kernel.begin_drop(inode) => kernel.invalidate_content(inode),
@@ -42,18 +38,6 @@ pub(crate) fn run_invalidator(
             }
         }
     }
-}
-
-/// Waits for the reads of a file's pages. Returns `false` if one is stalled.
-fn await_readers(inode: InodeId, kernel: &Kernel, calls: &Calls) -> bool {
-    let mut left = LOWERING_READS_MAX;
-    while calls.await_reads(inode) {
-        if left == 0 || !kernel.await_reader(inode) {
-            return true;
-        }
-        left -= 1;
-    }
-    false
 }
 
 fn invalidate_deferred(kernel: &Kernel, inode: InodeId, clock: &dyn Clock) {

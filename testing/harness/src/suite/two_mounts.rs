@@ -75,7 +75,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("races", &|| races::races(points)),
         ("access", &|| access::changed_with_content(points)),
         ("length", &|| length::extended(points, false)),
-        ("turns", &|| turns::beside_mode_changes(points, rounds(context), seed)),
+        ("turns", &|| turns::beside_bystanders(points, rounds(context), seed)),
         ("storm", &|| storm::storm(&cluster, points)),
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),

@@ -1,45 +1,67 @@
-//! One mount resizes an open file and the other reads it, in turns, while a bystander keeps changing its mode. Each
-//! change is an invalidation, which makes the kernel discard a length that is on its way.
+//! One mount resizes an open file and the other reads it, in turns, beside a bystander. The bystander's calls make the
+//! kernel discard a length that is on its way.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use crate::random::Random;
 use crate::suite::applications::repeating;
 use crate::wait;
 
-const TURNS: u32 = 150;
+const TURNS: u32 = 80;
 const PAUSE: Duration = Duration::from_millis(2);
+/// The start of the file, which no truncation removes.
+const HEADER: &[u8] = b"H";
 
-pub(super) fn beside_mode_changes(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
-    let writer = File::create_new(points[0].join("turns"))?;
+#[derive(Clone, Copy, Debug)]
+enum Bystander {
+    /// On the writer's mount. Each change is an invalidation for the reader.
+    ChangesMode,
+    /// On the reader's mount.
+    RewritesHeader,
+}
+
+pub(super) fn beside_bystanders(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
+    [Bystander::ChangesMode, Bystander::RewritesHeader].into_iter().try_for_each(|bystander| {
+        beside(bystander, points, rounds * TURNS, seed).with_context(|| format!("{bystander:?}"))
+    })
+}
+
+fn beside(bystander: Bystander, points: [&Path; 2], turns: u32, seed: u64) -> Result<()> {
+    let name = format!("turns-{bystander:?}");
+    let writer = File::create_new(points[0].join(&name))?;
+    writer.write_all_at(HEADER, 0)?;
     writer.sync_all()?;
-    let reader = File::open(points[1].join("turns"))?;
-    let change_mode = || {
+    let reader = File::options().read(true).write(true).open(points[1].join(name))?;
+    let disturb = || {
         [0o600, 0o644].into_iter().try_for_each(|mode| {
-            writer.set_permissions(Permissions::from_mode(mode))?;
+            match bystander {
+                Bystander::ChangesMode => writer.set_permissions(Permissions::from_mode(mode))?,
+                Bystander::RewritesHeader => reader.write_all_at(HEADER, 0)?,
+            }
             wait::sleep(PAUSE)
         })
     };
-    let (mut random, mut content, mut buffer) = (Random::seeded(seed), Vec::new(), vec![0; 1 << 20]);
-    repeating(change_mode, || {
-        for turn in 0..rounds * TURNS {
+    let (mut random, mut content, mut buffer) = (Random::seeded(seed), HEADER.to_vec(), vec![0; 1 << 20]);
+    repeating(disturb, || {
+        for turn in 0..turns {
             let before = content.len();
             if random.below(2) == 0 {
-                content.resize(before + 1 + random.index(9000), turn as u8 | 1);
+                content.resize(before + 1 + random.index(20_000), turn as u8 | 1);
                 writer.write_all_at(&content[before..], before as u64)?;
             } else {
-                content.truncate(random.index(before + 1));
+                content.truncate(HEADER.len() + random.index(before));
                 writer.set_len(content.len() as u64)?;
             }
             writer.sync_data()?;
             // A read that ends below the kernel's length asks for no attributes.
             let length = content.len();
-            let (start, count) = [(0, buffer.len()), (length.saturating_sub(50), 100)][random.index(2)];
+            let reads = [(0, buffer.len()), (0, before.max(length)), (length.saturating_sub(50), 100)];
+            let (start, count) = reads[random.index(reads.len())];
             let read = reader.read_at(&mut buffer[..count], start as u64)?;
             ensure!(
                 buffer[..read] == content[start..],
