@@ -2,7 +2,7 @@
 
 use fuser::FileHandle;
 use mooseng_types::permission::{SET_GID, SET_UID, WRITE};
-use mooseng_types::{Attributes, InodeId, SetAttr, SetTime};
+use mooseng_types::{Attributes, FileKind, InodeId, SetAttr, SetTime};
 
 use super::FuseFs;
 use super::caller::Ids;
@@ -28,9 +28,11 @@ impl FuseFs {
             (Some(_), Some(_)) => Ok(()),
             (Some(_), None) => self.recheck_access(ids, inode, WRITE),
             (None, _) => self.recheck_owner(ids, inode, |attr| {
-                // The kernel clears set-ID bits in the name of any writer.
-                let only_clears =
-                    |mode: u16| mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0;
+                // An old kernel clears set-ID bits in the name of any writer.
+                let only_clears = |mode: u16| {
+                    let is_possible = !self.features.drops_privileges && attr.kind == FileKind::File;
+                    is_possible && mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0
+                };
                 change.uid.or(change.gid).is_some()
                     || !change.mode.is_none_or(only_clears)
                     || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))

@@ -44,7 +44,8 @@ pub(super) fn changed_with_content(points: [&Path; 2]) -> Result<()> {
             "round {round}: with mode {mode:o}, another user's open succeeds: {is_open}"
         );
     }
-    former_owner_is_refused(&here, &there, &directory)?;
+    former_owner_is_refused(&here, &there, &directory, [0o600, 0o007])?;
+    former_owner_is_refused(&here, &there, &directory, [0o4755, 0o755])?;
     // Beside constant changes the kernel misses some modes, and the mount must refuse in its place.
     let (writer, _reader) = (File::open(&here)?, File::open(&there)?);
     let touch = || Ok(writer.set_modified(SystemTime::now())?);
@@ -58,21 +59,23 @@ pub(super) fn changed_with_content(points: [&Path; 2]) -> Result<()> {
 }
 
 /// The kernel checks a `chmod` against the owner that it has cached.
-fn former_owner_is_refused(here: &Path, there: &Path, directory: &File) -> Result<()> {
+fn former_owner_is_refused(here: &Path, there: &Path, directory: &File, [old, new]: [u32; 2]) -> Result<()> {
+    let _reader = File::open(there)?;
     chown(here, Some(USER), None)?;
     (0..2).try_for_each(|_| fs::metadata(there).map(drop))?;
     chown(here, Some(0), None)?;
+    fs::set_permissions(here, Permissions::from_mode(old))?;
     let chmod = || {
         become_user(USER)?;
         anyhow::Ok(rustix::fs::chmodat(
             directory,
             "access",
-            rustix::fs::Mode::RWXO,
+            rustix::fs::Mode::from_raw_mode(new),
             rustix::fs::AtFlags::empty(),
         ))
     };
     let result =
         std::thread::scope(|scope| scope.spawn(chmod).join()).map_err(|_| anyhow!("a thread panicked"))??;
-    ensure!(result == Err(rustix::io::Errno::PERM), "the former owner's chmod gives {result:?}");
+    ensure!(result == Err(rustix::io::Errno::PERM), "the former owner's chmod to {new:o} gives {result:?}");
     Ok(())
 }
