@@ -12,7 +12,7 @@ use mooseng_types::{Attributes, FileKind, InodeId};
 
 use super::FuseFs;
 use super::calls::Call;
-use super::invalidate::{GROWING, Reception};
+use super::invalidate::{GROWING, Reception, Sequel};
 use super::short_read::{Answer, PageRead};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
@@ -63,10 +63,12 @@ impl FuseFs {
             return;
         }
         self.publish_writes(attr.inode, attr.size);
-        if !self.kernel.has_seen(attr.inode) && self.client.inodes.opens().is_open(attr.inode) {
-            // The record of the file was evicted, or belonged to an earlier process.
-            self.kernel.record_attr(attr, self.now());
-            self.kernel.record_end(attr.inode, 0);
+        // A new file is open before the kernel sees it.
+        if attr.size > 0
+            && !self.kernel.has_seen(attr.inode)
+            && self.client.inodes.opens().is_open(attr.inode)
+        {
+            self.kernel.adopt(attr, self.now());
         }
         self.kernel.note_growth(attr, self.now());
         let Some(old_end) = self.kernel.end_to_raise(attr, reception) else { return };
@@ -90,17 +92,23 @@ impl FuseFs {
         data: &[u8],
     ) {
         let (inode, size) = (file.inode(), || file.inode.lock().file.size());
-        // An invalidation that waits for the call must find the pages recorded.
-        self.kernel.record_read_pages(inode, size());
-        let Some(reply) = call.take() else { return };
         let read = PageRead { thread, range, returned: data.len() as u64, page_size: page_size() };
+        if let Some(attr) = (!self.kernel.has_seen(inode)).then(|| file.inode.lock().visible()).flatten() {
+            self.kernel.adopt(&attr, self.now());
+        }
+        // An invalidation that waits for the call must find the pages recorded.
+        self.kernel.record_read_pages(inode, &read, size());
+        let Some(reply) = call.take() else { return };
         if read.end() == read.range.end {
             return reply.data(data);
         }
-        self.kernel.answer_short_read(inode, &read, size, |answer| match answer {
+        let sequel = self.kernel.answer_short_read(inode, &read, size, |answer| match answer {
             Answer::Data => reply.data(data),
             Answer::Refusal => reply.error(Errno::EIO),
         });
+        if sequel == Sequel::DropPages {
+            self.client.stale_pages.note(inode);
+        }
     }
 
     /// Shows readers of the page cache the direct writes in flight, up to `length`.
@@ -139,6 +147,7 @@ impl FuseFs {
         range: Range<u64>,
         data: &[u8],
     ) -> Result<()> {
+        let range = if self.features.writes_back { range } else { self.clip_to_length(file, range) };
         let newer: rangemap::RangeSet<u64> =
             self.bypass.lock().overtaken(file.inode(), range.end).into_iter().collect();
         newer.gaps(&range).try_for_each(|part| {
@@ -148,5 +157,14 @@ impl FuseFs {
                 &data[(part.start - range.start) as usize..(part.end - range.start) as usize],
             )
         })
+    }
+
+    /// A mapping never extends a file, but the kernel writes back up to a length that may predate a truncation.
+    fn clip_to_length(&self, file: &OpenFile, range: Range<u64>) -> Range<u64> {
+        let size = || file.inode.lock().file.size();
+        if range.end > size() {
+            self.client.attrs.revalidate(&file.inode);
+        }
+        range.start..size().clamp(range.start, range.end)
     }
 }

@@ -23,6 +23,7 @@ use mooseng_env::{Clock, waits};
 use mooseng_types::{Attributes, InodeFlags, InodeId};
 use parking_lot::Mutex;
 
+pub(super) use self::lowering::Sequel;
 use self::notify::InvalidationScope;
 use self::turns::{Disturbance, Turns};
 use super::Root;
@@ -34,6 +35,8 @@ use crate::runtime::kernel_leases::KernelCache;
 pub(super) const GROWING: Duration = Duration::from_secs(1);
 /// The replies that carry a new mode or owner without a raise. Any one of them may overlap another invalidation.
 const ACCESS_REPLIES: u8 = 8;
+/// The upper bound of a length that the kernel got from an earlier process, or whose record was evicted.
+const UNKNOWN_LENGTH: u64 = u64::MAX;
 const SHARDS: usize = 16;
 /// Maximum number of tracked files per shard.
 const TRACKED_MAX: usize = 8192;
@@ -172,7 +175,7 @@ impl Kernel {
         }
         let until = now + self.timeout;
         let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
-        let unknown = if now < shard.unknown_until { u64::MAX } else { 0 };
+        let unknown = if now < shard.unknown_until { UNKNOWN_LENGTH } else { 0 };
         let last = shard.sent.get(&attr.inode);
         let sent = SentAttr {
             content_version,
@@ -241,11 +244,13 @@ impl Kernel {
         })
     }
 
-    /// Records that the kernel may take this for the end of the file, as it does after a short read.
-    pub(super) fn record_end(&self, inode: InodeId, end: u64) {
-        if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
-            sent.shortest = sent.shortest.min(end);
-        }
+    /// Begins the record of an open file, after it was evicted or has ended with an earlier process.
+    pub(super) fn adopt(&self, attr: &Attributes, now: Duration) {
+        self.record_attr(attr, now);
+        self.shard(attr.inode).lock().change(attr.inode, |sent| {
+            (sent.shortest, sent.longest) = (0, UNKNOWN_LENGTH);
+            sent.turns.note_disturbance();
+        });
     }
 
     /// Records that another client has extended a file, if so, and returns whether it has.
@@ -429,6 +434,7 @@ mod tests {
     use mooseng_types::FileKind;
 
     use super::*;
+    use crate::fuse::short_read::PageRead;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -465,7 +471,8 @@ mod tests {
         assert!(!kernel.note_growth(&attr(3, 12), SECOND));
         kernel.record_length(inode, 12);
         assert_eq!(end(12), None);
-        kernel.record_end(inode, 4);
+        let short = PageRead { thread: 0, range: 0..9, returned: 4, page_size: 9 };
+        assert_eq!(kernel.answer_short_read(inode, &short, || 12, drop), Sequel::Nothing);
         assert_eq!(end(6), Some(4), "after a short read");
         let private = attr(9, 20).with(|it| it.mode ^= 0o4);
         assert_eq!(kernel.end_to_raise(&private, Reception::MayDiscard), None);

@@ -17,6 +17,8 @@ pub(super) const PAUSE: Duration = Duration::from_micros(200);
 const ENOUGH_CPU_NS: u64 = 1_000_000;
 /// The kernel's functions that wait for the lock of a page, from Linux 5.16 and before.
 const PAGE_WAITS: [&str; 2] = ["folio_wait_bit", "wait_on_page_bit"];
+/// Parts of the names of those that wait for a reply of the mount.
+const REPLY_WAITS: [&str; 2] = ["request_wait", "fuse"];
 const TRACKED_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,25 +70,45 @@ pub(super) fn await_return(thread: u32, until: Duration, clock: &dyn Clock) {
     watch(thread, until, clock, |state| matches!(state, 'R' | 'D'));
 }
 
-/// Waits until a thread sleeps, or has left the kernel.
-pub(super) fn await_sleep(thread: u32, clock: &dyn Clock) {
-    watch(thread, clock.monotonic() + WAIT_MAX, clock, |state| state == 'R');
+/// What a program's thread is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Activity {
+    /// It waits for a page, and so not for the reply to a synchronous request.
+    AwaitsPage,
+    /// It may be in a call on the mount.
+    Unknown,
+    /// It has left the mount, or cannot be seen.
+    Elsewhere,
 }
 
-/// Whether a thread is certainly waiting for a page, and so not for the reply to a synchronous request.
-pub(super) fn waits_for_page(thread: u32, clock: &dyn Clock) -> bool {
-    await_sleep(thread, clock);
+/// Waits until a thread sleeps or has left the kernel, and returns what it does then.
+pub(super) fn await_activity(thread: u32, clock: &dyn Clock) -> Activity {
+    let until = clock.monotonic() + WAIT_MAX;
+    let state = watch(thread, until, clock, |state| state == 'R');
+    // The kernel gives "0" for a running thread, and to a process that may not inspect it.
     let function = procfs::read(thread, "wchan");
-    PAGE_WAITS.iter().any(|name| function.starts_with(name))
+    let is_in = |names: &[&str]| names.iter().any(|name| function.contains(name));
+    match state {
+        None => Activity::Elsewhere,
+        Some(_) if is_in(&PAGE_WAITS) => Activity::AwaitsPage,
+        Some('R' | 'D') => Activity::Unknown,
+        Some(_) if function == "0" || is_in(&REPLY_WAITS) => Activity::Unknown,
+        Some(_) => Activity::Elsewhere,
+    }
 }
 
-/// Waits while a thread's state `is_busy`, unless it runs for long enough to have left the kernel.
-fn watch(thread: u32, until: Duration, clock: &dyn Clock, is_busy: fn(char) -> bool) {
+/// Waits while a thread's state `is_busy`, and returns the last state. Returns `None` if the thread has run for long
+/// enough to have left the kernel, or cannot be seen.
+fn watch(thread: u32, until: Duration, clock: &dyn Clock, is_busy: fn(char) -> bool) -> Option<char> {
     let mut first_cpu_ns = None;
-    while clock.monotonic() < until && procfs::state(thread).is_some_and(is_busy) {
-        let Some(cpu_ns) = cpu_ns(thread) else { return };
+    loop {
+        let state = procfs::state(thread)?;
+        if !is_busy(state) || clock.monotonic() >= until {
+            return Some(state);
+        }
+        let cpu_ns = cpu_ns(thread)?;
         if cpu_ns >= *first_cpu_ns.get_or_insert(cpu_ns) + ENOUGH_CPU_NS {
-            return;
+            return None;
         }
         waits::begin();
         clock.sleep(PAUSE);

@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn only_read_ahead_whose_length_may_be_ignored_fails() {
         for page_size in [4096, 65_536] {
-            let answers = |pages, size: u64, is_read_ahead| {
+            let answers = |pages: u64, size: u64, is_read_ahead| {
                 let read = PageRead {
                     thread: 0,
                     range: page_size..(1 + pages) * page_size,

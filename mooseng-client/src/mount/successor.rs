@@ -59,7 +59,7 @@ pub(super) fn run(
     let cached = memory.entries(Topic::KernelCache);
     let ledger = Ledger::adopt(memory, setup.client_id[..].try_into()?, generation)?;
     setup.protocol.requeue(device.as_fd()).context("have the kernel resend its requests")?;
-    invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
+    let repetition = invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
     let namespace = reconnect(&setup, &options, device.as_fd(), &ledger)?;
     let server = Server::new(&namespace, setup.mounted(), Some(supervisor))?;
     let mut session =
@@ -70,6 +70,7 @@ pub(super) fn run(
         session,
         if message.text.is_empty() { format!("{UPGRADED}{version}") } else { message.text },
     )?;
+    repetition.join(&server.router);
     tracing::info!(version, "took over the mount");
     await_exit(message.predecessor);
     let endpoint = Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);

@@ -5,8 +5,8 @@
 use mooseng_types::{Attributes, InodeId};
 
 use super::turns::Stage;
-use super::{Kernel, SentAttr};
-use crate::fuse::settling;
+use super::{Kernel, SentAttr, UNKNOWN_LENGTH};
+use crate::fuse::settling::{self, Activity};
 use crate::fuse::short_read::{Answer, PageRead, Prospect};
 
 impl SentAttr {
@@ -18,18 +18,49 @@ impl SentAttr {
     /// Records the file's length, and returns whether the kernel may have a greater one.
     fn note_size(&mut self, size: u64) -> bool {
         self.shrunk_from = if size < self.length() { self.length() } else { 0 };
+        if self.shrunk_from == 0 && self.longest != UNKNOWN_LENGTH {
+            self.turns.note_lowered();
+        }
         self.shrunk_from > 0
     }
+
+    /// Records the reply to a short read that ends at `end`, and returns what is left to do.
+    fn note_short_read(&mut self, end: u64, size: u64, prospect: Prospect) -> Sequel {
+        self.shortest = self.shortest.min(end);
+        if end != size {
+            self.turns.note_disturbance();
+        }
+        if matches!(prospect, Prospect::Disturbed | Prospect::Overlapped) && self.turns.note_doubt() {
+            return Sequel::DropPages;
+        }
+        if end == size {
+            (self.shrunk_from, self.size) = (0, self.size.min(size));
+            self.turns.note_lowered();
+            self.longest = if self.longest == UNKNOWN_LENGTH { size } else { self.longest };
+        }
+        Sequel::Nothing
+    }
+}
+
+/// What the reply to a short read leaves to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(in crate::fuse) enum Sequel {
+    Nothing,
+    /// The kernel may have ignored the length, and would serve the padding from its cache.
+    DropPages,
 }
 
 impl Kernel {
     /// Records that these attributes may have to lower the kernel's length, if so, and returns whether they do.
     pub(in crate::fuse) fn note_shrinking(&self, attr: &Attributes) -> bool {
-        self.note_size(attr.inode, attr.size)
+        self.shard(attr.inode).lock().sent.get_mut(&attr.inode).is_some_and(|sent| sent.note_size(attr.size))
     }
 
-    fn note_size(&self, inode: InodeId, size: u64) -> bool {
-        self.shard(inode).lock().sent.get_mut(&inode).is_some_and(|sent| sent.note_size(size))
+    /// Whether a short read may have to lower the kernel's length to this size.
+    fn needs_lowering(&self, inode: InodeId, size: u64) -> bool {
+        let needs = |sent: &mut SentAttr| sent.note_size(size) || sent.longest == UNKNOWN_LENGTH;
+        self.shard(inode).lock().sent.get_mut(&inode).is_some_and(needs)
     }
 
     /// Records that the kernel is writing pages of a file.
@@ -38,11 +69,11 @@ impl Kernel {
     }
 
     /// Records that the kernel is getting pages of a file of this size.
-    pub(in crate::fuse) fn record_read_pages(&self, inode: InodeId, size: u64) {
+    pub(in crate::fuse) fn record_read_pages(&self, inode: InodeId, read: &PageRead, size: u64) {
         self.shard(inode).lock().change(inode, |sent| {
             sent.has_pages = true;
             sent.note_size(size);
-            sent.turns.note_progress(&*self.clock);
+            sent.turns.note_progress(read, &*self.clock);
         });
     }
 
@@ -53,32 +84,31 @@ impl Kernel {
         read: &PageRead,
         size: impl Fn() -> u64,
         reply: impl FnOnce(Answer),
-    ) {
-        let turn = self.note_size(inode, size()).then(|| self.take_turn(inode, read));
+    ) -> Sequel {
+        let turn = self.needs_lowering(inode, size()).then(|| self.take_turn(inode, read)).flatten();
         // Another read may have lowered the length during the wait.
-        let (thread, end, size) = (read.thread, read.end(), size());
-        let prospect = turn.filter(|_| self.note_size(inode, size)).unwrap_or(Prospect::Unneeded);
-        let answer = read.answer(size, prospect, || settling::waits_for_page(thread, &*self.clock));
+        let (thread, size) = (read.thread, size());
+        let prospect = turn.filter(|_| self.needs_lowering(inode, size)).unwrap_or(Prospect::Unneeded);
+        let is_read_ahead = || settling::await_activity(thread, &*self.clock) == Activity::AwaitsPage;
+        let (answer, mut sequel) = (read.answer(size, prospect, is_read_ahead), Sequel::Nothing);
         if answer == Answer::Data {
-            self.shard(inode).lock().change(inode, |sent| {
-                sent.shortest = sent.shortest.min(end);
-                if end != size {
-                    sent.turns.note_disturbance();
-                } else if prospect != Prospect::Overlapped {
-                    (sent.shrunk_from, sent.size) = (0, sent.size.min(size));
-                }
-            });
+            self.shard(inode)
+                .lock()
+                .change(inode, |sent| sequel = sent.note_short_read(read.end(), size, prospect));
         }
         reply(answer);
         let next = match answer {
             _ if prospect == Prospect::Unneeded => None,
             // The kernel applies the reply to read-ahead while it takes it.
             Answer::Data => (!read.has_several_pages()).then_some(Stage::Applying { thread }),
-            Answer::Refusal => Some(Stage::Repeating { thread, last: size.max(read.range.start) }),
+            Answer::Refusal => {
+                Some(Stage::Repeating { thread, first: read.range.start, last: size.max(read.range.start) })
+            }
         };
         if turn.is_some() {
             self.pass_turn(inode, next);
         }
+        sequel
     }
 
     /// Records that all pages of a file are about to be dropped. Returns `false` if there are none, and the
@@ -90,93 +120,4 @@ impl Kernel {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::sync::mpsc::sync_channel;
-    use std::time::Duration;
-
-    use mooseng_env::SystemClock;
-    use mooseng_env::stoppable_clock::StoppableClock;
-    use mooseng_types::FileKind;
-
-    use super::*;
-    use crate::fuse::Root;
-    use crate::fuse::invalidate::notify::InvalidationScope;
-    use crate::fuse::invalidate::turns::Disturbance;
-
-    const INODE: InodeId = InodeId::from_raw(7);
-
-    fn attr(size: u64) -> Attributes {
-        Attributes::new(INODE, FileKind::File).with(|it| it.size = size)
-    }
-
-    fn kernel_with_900_bytes(clock: Arc<dyn mooseng_env::Clock>) -> Kernel {
-        let kernel = Kernel::new(Root(InodeId::ROOT), Duration::ZERO, clock);
-        kernel.record_attr(&attr(900), Duration::ZERO);
-        kernel
-    }
-
-    /// Reads pages of 100 bytes from a file that has shrunk to 10.
-    fn read(kernel: &Kernel, pages: u64) -> Answer {
-        let (read, mut answer) =
-            (PageRead { thread: 0, range: 0..100 * pages, returned: 10, page_size: 100 }, None);
-        kernel.answer_short_read(INODE, &read, || 10, |it| answer = Some(it));
-        answer.unwrap()
-    }
-
-    #[test]
-    fn shrinking_file_is_invalidated_only_if_it_has_pages() {
-        let kernel = kernel_with_900_bytes(Arc::<SystemClock>::default());
-        let drops = || [(); 2].map(|()| kernel.begin_drop(INODE));
-        assert_eq!((kernel.note_shrinking(&attr(900)), drops()), (false, [true; 2]));
-        assert!(kernel.note_shrinking(&attr(10)));
-        kernel.record_attr(&attr(10), Duration::ZERO);
-        assert_eq!((kernel.note_shrinking(&attr(10)), drops()), (true, [false; 2]));
-        kernel.record_read_pages(INODE, 10);
-        assert_eq!(drops(), [true, false]);
-        assert_eq!(read(&kernel, 9), Answer::Data);
-        assert_eq!((kernel.note_shrinking(&attr(10)), drops()), (false, [true; 2]));
-    }
-
-    #[test]
-    fn only_dropping_all_pages_clears_the_way_for_read_ahead() {
-        let answer_after = |scopes: &[InvalidationScope]| {
-            let kernel = kernel_with_900_bytes(Arc::<SystemClock>::default());
-            scopes.iter().for_each(|scope| kernel.disturb(INODE, Disturbance::Invalidation(*scope), || ()));
-            read(&kernel, 9)
-        };
-        let (attributes, everything) = (InvalidationScope::Attributes, InvalidationScope::Everything);
-        assert_eq!(answer_after(&[attributes, everything]), Answer::Data);
-        assert_eq!(answer_after(&[everything, attributes]), Answer::Refusal);
-        assert_eq!(answer_after(&[InvalidationScope::Pages { from: 0, to: 1 }]), Answer::Refusal);
-    }
-
-    #[test]
-    fn read_ahead_beside_an_invalidation_is_repeated_before_the_next() {
-        let clock = Arc::<StoppableClock>::default();
-        let kernel = &kernel_with_900_bytes(Arc::clone(&clock) as _);
-        let ((began, beginnings), (unlock, unlocked)) = (sync_channel(0), sync_channel(0));
-        let invalidate_twice = move || {
-            for _ in 0..2 {
-                kernel.disturb(INODE, Disturbance::Invalidation(InvalidationScope::Everything), || {
-                    began.send(kernel.note_shrinking(&attr(10))).unwrap();
-                    unlocked.recv().unwrap()
-                });
-            }
-        };
-        clock.while_stopped(|| {
-            std::thread::scope(|scope| {
-                scope.spawn(invalidate_twice);
-                assert!(beginnings.recv().unwrap());
-                assert_eq!(read(kernel, 9), Answer::Refusal);
-                unlock.send(()).unwrap();
-                while !kernel.shard(INODE).lock().disturbers.is_empty() {
-                    std::thread::yield_now();
-                }
-                assert_eq!(read(kernel, 1), Answer::Data);
-                assert!(!beginnings.recv().unwrap(), "the length is lowered first");
-                unlock.send(()).unwrap();
-            });
-        });
-    }
-}
+mod tests;

@@ -9,11 +9,13 @@ use parking_lot::MutexGuard;
 
 use super::notify::InvalidationScope;
 use super::{Kernel, Shard};
-use crate::fuse::settling::{self, PAUSE, WAIT_MAX};
+use crate::fuse::settling::{self, Activity, PAUSE, WAIT_MAX};
 use crate::fuse::short_read::{PageRead, Prospect};
 
 /// The longest wait for a turn, which leaves time to acknowledge a recall.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(500);
+/// The short reads with a doubtful effect after which a file's length counts as lowered. Each costs all its pages.
+const DOUBTS_MAX: u8 = 8;
 
 /// The progress of a read that may lower the kernel's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +25,10 @@ pub(super) enum Stage {
     Applying {
         thread: u32,
     },
-    /// The read was refused. If the thread needs the pages, it reads them again, up to the one with offset `last`.
+    /// The read was refused. If the thread needs the pages, it reads those from `first` to `last` again.
     Repeating {
         thread: u32,
+        first: u64,
         last: u64,
     },
 }
@@ -46,27 +49,64 @@ enum Waiter<'a> {
     Disturber(Disturbance),
 }
 
+/// What a waiter does about the read that has the turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Wait,
+    Pass,
+    EndTurn,
+    /// The wait has been in vain.
+    GiveUp,
+}
+
+/// The reads that no ended disturbance can have hit. Only dropping all pages waits for the reads that the kernel has
+/// begun, so any other disturbance may hit one that has not arrived yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Undisturbed {
+    None,
+    /// Those that repeat the last refused read.
+    Repetitions,
+    #[default]
+    All,
+}
+
 /// What the short reads and the disturbances of a file know of each other.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turns {
     /// The read whose turn it is, and until when.
     current: Option<(Stage, Duration)>,
-    /// Whether a disturbance has ended since all pages were last dropped. Only dropping all pages waits for the reads
-    /// that the kernel has begun, so any other event may have hit one that has not arrived yet.
-    is_disturbed: bool,
+    undisturbed: Undisturbed,
     /// The thread of the last write, unless a read has waited for it.
     writer: Option<u32>,
+    /// The short reads with a doubtful effect since the truncation.
+    doubts: u8,
+    /// Whether a repetition was awaited in vain since then. No other is, so that a file delays others only once.
+    has_given_up: bool,
 }
 
 impl Turns {
     pub(super) fn note_disturbance(&mut self) {
-        self.is_disturbed = true;
+        self.undisturbed = Undisturbed::None;
+    }
+
+    /// Records that the kernel has the file's length, or a lower one.
+    pub(super) fn note_lowered(&mut self) {
+        (self.doubts, self.has_given_up) = (0, false);
+    }
+
+    /// Records a short read that the kernel may ignore. Returns whether another attempt is worth its cost.
+    pub(super) fn note_doubt(&mut self) -> bool {
+        self.doubts = self.doubts.saturating_add(1);
+        self.doubts <= DOUBTS_MAX
     }
 
     /// Gives a thread that repeats its read time for the next page.
-    pub(super) fn note_progress(&mut self, clock: &dyn Clock) {
-        if let Some((Stage::Repeating { .. }, until)) = &mut self.current {
-            *until = clock.monotonic() + WAIT_MAX;
+    pub(super) fn note_progress(&mut self, read: &PageRead, clock: &dyn Clock) {
+        if let Some((Stage::Repeating { thread, first, last }, until)) = &mut self.current
+            && *thread == read.thread
+            && (*first..=*last).contains(&read.range.start)
+        {
+            (*first, *until) = (read.range.end, clock.monotonic() + WAIT_MAX);
         }
     }
 }
@@ -89,11 +129,15 @@ impl Kernel {
         let drops_all = kind == Disturbance::Invalidation(InvalidationScope::Everything);
         let mut shard = self.await_turn(inode, Waiter::Disturber(kind));
         shard.disturbers.push(disturber);
-        shard.change(inode, |sent| sent.turns.is_disturbed &= !drops_all);
+        if drops_all {
+            shard.change(inode, |sent| sent.turns.undisturbed = Undisturbed::All);
+        }
         let result = MutexGuard::unlocked(&mut shard, action);
         shard.disturbers.retain(|other| *other != disturber);
         shard.change(inode, |sent| {
-            sent.turns.is_disturbed |= !drops_all;
+            if !drops_all {
+                sent.turns.note_disturbance();
+            }
             if let Disturbance::Write { thread } = kind {
                 sent.turns.writer = Some(thread);
             }
@@ -101,9 +145,17 @@ impl Kernel {
         result
     }
 
-    /// Gives a read the turn, and waits until earlier disturbances can no longer hit its repetition.
-    pub(super) fn take_turn(&self, inode: InodeId, read: &PageRead) -> Prospect {
+    /// Gives a read the turn, and waits until earlier disturbances can no longer hit its repetition. Returns `None` for a
+    /// read beyond an awaited repetition, which keeps the turn.
+    pub(super) fn take_turn(&self, inode: InodeId, read: &PageRead) -> Option<Prospect> {
         let mut shard = self.await_turn(inode, Waiter::Read(read));
+        let needed = match shard.sent.get(&inode)?.turns.current {
+            Some((Stage::Repeating { last, .. }, _)) if read.range.start > last => return None,
+            Some((Stage::Repeating { first, .. }, _)) if read.range.start >= first => {
+                Undisturbed::Repetitions
+            }
+            _ => Undisturbed::All,
+        };
         let until = self.clock.monotonic() + WAIT_MAX;
         shard.change(inode, |sent| sent.turns.current = Some((Stage::Answering, until + WAIT_MAX)));
         drop(shard);
@@ -115,22 +167,29 @@ impl Kernel {
         }
         let writer = self.shard(inode).lock().sent.get_mut(&inode).and_then(|sent| sent.turns.writer.take());
         if let Some(thread) = writer.filter(|thread| *thread != read.thread) {
-            settling::await_sleep(thread, &*self.clock);
+            settling::await_activity(thread, &*self.clock);
         }
         let shard = self.shard(inode).lock();
-        if !shard.disturbers_of(inode).is_empty() {
+        Some(if !shard.disturbers_of(inode).is_empty() {
             Prospect::Overlapped
-        } else if shard.sent.get(&inode).is_none_or(|sent| sent.turns.is_disturbed) {
-            Prospect::Disturbed
-        } else {
+        } else if shard.sent.get(&inode).is_some_and(|sent| sent.turns.undisturbed >= needed) {
             Prospect::Clear
-        }
+        } else {
+            Prospect::Disturbed
+        })
     }
 
     /// Takes an answered read to its next stage, or ends its turn.
     pub(super) fn pass_turn(&self, inode: InodeId, next: Option<Stage>) {
-        let next = next.map(|stage| (stage, self.clock.monotonic() + WAIT_MAX));
-        self.shard(inode).lock().change(inode, |sent| sent.turns.current = next);
+        let (is_refused, until) =
+            (matches!(next, Some(Stage::Repeating { .. })), self.clock.monotonic() + WAIT_MAX);
+        self.shard(inode).lock().change(inode, |sent| {
+            let is_awaited = !(is_refused && sent.turns.has_given_up);
+            sent.turns.current = next.filter(|_| is_awaited).map(|stage| (stage, until));
+            if is_refused {
+                sent.turns.undisturbed = sent.turns.undisturbed.max(Undisturbed::Repetitions);
+            }
+        });
     }
 
     /// Locks a file's shard once no read holds this waiter up, or once the wait has been too long.
@@ -139,43 +198,54 @@ impl Kernel {
         let (mut shard, mut deadline) = (self.shard(inode).lock(), None);
         while let Some(turn @ (stage, until)) = current(&shard) {
             let now = self.clock.monotonic();
-            if now >= until {
-                shard.change(inode, |sent| sent.turns.current = None);
-                break;
-            }
-            let may_pass = now >= *deadline.get_or_insert(now + TURN_WAIT_MAX)
-                || MutexGuard::unlocked(&mut shard, || self.wait_beside(stage, until, waiter));
-            if may_pass && current(&shard) == Some(turn) {
-                if matches!(stage, Stage::Applying { .. }) {
-                    shard.change(inode, |sent| sent.turns.current = None);
-                }
-                break;
+            let step = match deadline {
+                None if now >= until => Step::EndTurn,
+                Some(deadline) if now >= until.min(deadline) => Step::GiveUp,
+                _ => MutexGuard::unlocked(&mut shard, || self.wait_beside(stage, until, waiter)),
+            };
+            deadline.get_or_insert(now + TURN_WAIT_MAX);
+            match step {
+                _ if current(&shard) != Some(turn) => {}
+                Step::Wait => MutexGuard::unlocked(&mut shard, || self.pause()),
+                Step::Pass => break,
+                Step::EndTurn | Step::GiveUp => shard.change(inode, |sent| {
+                    sent.turns.current = None;
+                    sent.turns.has_given_up |= step == Step::GiveUp;
+                }),
             }
         }
         shard
     }
 
-    /// Waits for a read at this stage, at least briefly if it is in the way. Returns whether the waiter may pass it.
-    fn wait_beside(&self, stage: Stage, until: Duration, waiter: Waiter<'_>) -> bool {
-        let may_pass = match (stage, waiter) {
-            (Stage::Applying { thread }, _) => {
+    /// Watches the thread of the read that has the turn.
+    fn wait_beside(&self, stage: Stage, until: Duration, waiter: Waiter<'_>) -> Step {
+        let (thread, last) = match stage {
+            Stage::Answering => return Step::Wait,
+            Stage::Applying { thread } => {
                 settling::await_return(thread, until, &*self.clock);
-                true
+                return Step::EndTurn;
             }
-            // The length from a later page would make the kernel ignore the one that the repetition brings.
-            (Stage::Repeating { thread, last }, Waiter::Read(read)) => {
-                read.thread == thread || read.range.start <= last
-            }
-            // The writer may hold a page that the repetition needs.
-            (Stage::Repeating { thread, .. }, Waiter::Disturber(Disturbance::Write { thread: writer })) => {
-                writer == thread || settling::waits_for_page(thread, &*self.clock)
-            }
-            (Stage::Repeating { .. } | Stage::Answering, _) => false,
+            Stage::Repeating { thread, last, .. } => (thread, last),
         };
-        if !may_pass {
-            self.pause();
+        let writer = match waiter {
+            // Only a single later page gets a length, which would make the kernel ignore that of the repetition.
+            Waiter::Read(read)
+                if read.thread == thread || read.range.start <= last || read.has_several_pages() =>
+            {
+                return Step::Pass;
+            }
+            Waiter::Disturber(Disturbance::Write { thread }) => Some(thread),
+            Waiter::Read(_) | Waiter::Disturber(Disturbance::Invalidation(_)) => None,
+        };
+        if writer == Some(thread) {
+            return Step::EndTurn;
         }
-        may_pass
+        match settling::await_activity(thread, &*self.clock) {
+            Activity::Elsewhere => Step::EndTurn,
+            // The writer may hold that page.
+            Activity::AwaitsPage if writer.is_some() => Step::Pass,
+            Activity::AwaitsPage | Activity::Unknown => Step::Wait,
+        }
     }
 
     fn pause(&self) {

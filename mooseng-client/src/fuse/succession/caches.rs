@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::Generation;
@@ -15,7 +15,7 @@ use mooseng_types::{Attributes, InodeId};
 use super::RESENT;
 use crate::cache::IN_FLIGHT;
 use crate::fuse::invalidate::Kernel;
-use crate::fuse::{FuseFs, Root, convert};
+use crate::fuse::{FuseFs, Root, Router, convert};
 use crate::ledger::{Ledger, Record, Risks, Slot, Topic};
 use crate::runtime::kernel_leases::KernelCache as _;
 
@@ -79,13 +79,24 @@ impl FuseFs {
     }
 }
 
+/// The repetition of [`invalidate_inherited`] that is still to come.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Repetition(Arc<OnceLock<Arc<Kernel>>>);
+
+impl Repetition {
+    /// Makes it take turns with the reads that a running mount answers.
+    pub(crate) fn join(&self, router: &Router) {
+        self.0.get_or_init(|| Arc::clone(&router.kernel));
+    }
+}
+
 /// Invalidates the attributes among `entries` at once, and starts on the names and on the pages of open files.
 pub(crate) fn invalidate_inherited(
     device: BorrowedFd<'_>,
     root: Root,
     ledger: &Ledger,
     entries: Vec<(u64, Vec<u8>)>,
-) -> io::Result<()> {
+) -> io::Result<Repetition> {
     let kernel = Arc::new(Kernel::new(root, Duration::ZERO, Arc::new(SystemClock::default())));
     kernel.connect(device)?;
     let file = |record| if let Record::Handle(handle) = record { Some(handle.inode) } else { None };
@@ -99,17 +110,20 @@ pub(crate) fn invalidate_inherited(
         open.into_iter().for_each(|file| for_pages.invalidate_content(file));
         drop(on_pages);
     })?;
+    let repetition = Repetition::default();
+    let Repetition(serving) = repetition.clone();
     threads.spawn("inval-names", move || {
         invalidate_names(&kernel, &entries);
         drop(working);
         // The kernel may apply the predecessor's last replies late.
         SystemClock::default().sleep(IN_FLIGHT);
+        let kernel = serving.get().unwrap_or(&kernel);
         objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
-        invalidate_names(&kernel, &entries);
+        invalidate_names(kernel, &entries);
         ledger.drop_inherited_entries(Topic::KernelCache);
     })?;
     ended.recv_timeout(WAIT_MAX).ok();
-    Ok(())
+    Ok(repetition)
 }
 
 fn invalidate_names(kernel: &Kernel, entries: &[(u64, Vec<u8>)]) {

@@ -71,6 +71,12 @@ impl Mapping {
         if at + length <= self.length { Ok(range) } else { Err(io::ErrorKind::InvalidInput.into()) }
     }
 
+    /// Makes each fault read its page synchronously.
+    pub(super) fn read_no_pages_ahead(&self) -> io::Result<()> {
+        // SAFETY: start and length are those of a mapping of ours, and the advice changes no content.
+        check(unsafe { libc::madvise(self.start, self.length, libc::MADV_RANDOM) })
+    }
+
     /// `msync(2)`: returns when the stored data is in the file.
     pub(super) fn sync(&self) -> io::Result<()> {
         // SAFETY: start and length are those of a mapping of ours.

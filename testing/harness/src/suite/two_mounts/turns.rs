@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::random::Random;
 use crate::suite::applications::repeating;
+use crate::suite::syscall::Mapping;
 use crate::wait;
 
 const TURNS: u32 = 80;
@@ -60,6 +61,16 @@ fn beside(bystander: Bystander, points: [&Path; 2], turns: u32, seed: u64) -> Re
             writer.sync_data()?;
             // A read that ends below the kernel's length asks for no attributes.
             let length = content.len();
+            if length < before && length > HEADER.len() && random.below(3) == 0 {
+                // The kernel writes the page back up to the length that it knows.
+                content[length - 1] = b'M';
+                let mut mapping = Mapping::shared(&reader, 0, length)?;
+                mapping.read_no_pages_ahead()?;
+                mapping.try_store(length - 1, b"M").and_then(|()| mapping.sync())?;
+                let size = writer.metadata()?.len();
+                ensure!(size == length as u64, "turn {turn}: a store has extended {length} bytes to {size}");
+                continue;
+            }
             let reads = [(0, buffer.len()), (0, before.max(length)), (length.saturating_sub(50), 100)];
             let (start, count) = reads[random.index(reads.len())];
             let read = reader.read_at(&mut buffer[..count], start as u64)?;

@@ -1,0 +1,141 @@
+//! Tests of short reads from a file that has shrunk from 900 bytes to 10. A page has 100 bytes.
+
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use mooseng_env::stoppable_clock::StoppableClock;
+use mooseng_env::{Clock, SystemClock};
+use mooseng_types::FileKind;
+
+use super::*;
+use crate::fuse::Root;
+use crate::fuse::invalidate::notify::InvalidationScope;
+use crate::fuse::invalidate::turns::Disturbance;
+
+const INODE: InodeId = InodeId::from_raw(7);
+const DROP_ALL: Disturbance = Disturbance::Invalidation(InvalidationScope::Everything);
+const ATTRIBUTES: Disturbance = Disturbance::Invalidation(InvalidationScope::Attributes);
+const WRITE: Disturbance = Disturbance::Write { thread: 0 };
+
+fn attr(size: u64) -> Attributes {
+    Attributes::new(INODE, FileKind::File).with(|it| it.size = size)
+}
+
+fn kernel_with(clock: Arc<dyn Clock>) -> Kernel {
+    let kernel = Kernel::new(Root(InodeId::ROOT), Duration::ZERO, clock);
+    kernel.record_attr(&attr(900), Duration::ZERO);
+    kernel
+}
+
+fn kernel_after(disturbances: &[Disturbance]) -> Kernel {
+    let kernel = kernel_with(Arc::<SystemClock>::default());
+    disturbances.iter().for_each(|kind| kernel.disturb(INODE, *kind, || ()));
+    kernel
+}
+
+/// The reader cannot be seen in `/proc`.
+fn pages(count: u64) -> PageRead {
+    PageRead { thread: 0, range: 0..100 * count, returned: 10, page_size: 100 }
+}
+
+fn read(kernel: &Kernel, read: &PageRead) -> (Answer, Sequel) {
+    let mut answer = None;
+    let sequel = kernel.answer_short_read(INODE, read, || 10, |it| answer = Some(it));
+    (answer.unwrap(), sequel)
+}
+
+#[test]
+fn shrinking_file_is_invalidated_only_if_it_has_pages() {
+    let kernel = kernel_after(&[]);
+    let drops = || [(); 2].map(|()| kernel.begin_drop(INODE));
+    assert_eq!((kernel.note_shrinking(&attr(900)), drops()), (false, [true; 2]));
+    assert!(kernel.note_shrinking(&attr(10)));
+    kernel.record_attr(&attr(10), Duration::ZERO);
+    assert_eq!((kernel.note_shrinking(&attr(10)), drops()), (true, [false; 2]));
+    kernel.record_read_pages(INODE, &pages(9), 10);
+    assert_eq!(drops(), [true, false]);
+    assert_eq!(read(&kernel, &pages(9)), (Answer::Data, Sequel::Nothing));
+    assert_eq!((kernel.note_shrinking(&attr(10)), drops()), (false, [true; 2]));
+}
+
+#[test]
+fn only_dropping_all_pages_clears_the_way_for_read_ahead() {
+    let answer_after = |disturbances: &[Disturbance]| read(&kernel_after(disturbances), &pages(9)).0;
+    assert_eq!(answer_after(&[ATTRIBUTES, WRITE, DROP_ALL]), Answer::Data);
+    let one_page = Disturbance::Invalidation(InvalidationScope::Pages { from: 0, to: 1 });
+    for last in [ATTRIBUTES, WRITE, one_page] {
+        assert_eq!(answer_after(&[DROP_ALL, last]), Answer::Refusal, "{last:?}");
+    }
+}
+
+#[test]
+fn repetition_lowers_the_length() {
+    let kernel = kernel_after(&[WRITE]);
+    assert_eq!(read(&kernel, &pages(9)).0, Answer::Refusal);
+    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::Nothing));
+    assert!(!kernel.note_shrinking(&attr(10)));
+}
+
+#[test]
+fn refusal_vouches_only_for_its_own_pages() {
+    let beyond_end = PageRead { range: 500..900, returned: 0, ..pages(0) };
+    let kernel = kernel_after(&[WRITE]);
+    assert_eq!([&beyond_end, &pages(5)].map(|it| read(&kernel, it).0), [Answer::Refusal; 2]);
+    assert_eq!(read(&kernel, &beyond_end).0, Answer::Refusal);
+    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::Nothing), "the lower one keeps its turn");
+}
+
+#[test]
+fn doubtful_page_is_dropped_a_bounded_number_of_times() {
+    let kernel = kernel_after(&[WRITE]);
+    let drops = (0..100).take_while(|_| read(&kernel, &pages(1)) == (Answer::Data, Sequel::DropPages));
+    assert_eq!(drops.count(), 8);
+    assert!(!kernel.note_shrinking(&attr(10)));
+}
+
+#[test]
+fn length_from_an_earlier_process_may_be_greater() {
+    let kernel = Kernel::new(Root(InodeId::ROOT), Duration::ZERO, Arc::<SystemClock>::default());
+    kernel.adopt(&attr(10), Duration::ZERO);
+    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::DropPages));
+    kernel.disturb(INODE, DROP_ALL, || ());
+    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::Nothing));
+    kernel.disturb(INODE, WRITE, || ());
+    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::Nothing));
+}
+
+#[test]
+fn read_ahead_that_arrives_during_an_invalidation_is_refused() {
+    let kernel = &kernel_after(&[]);
+    let ((begin, begun), (unlock, unlocked)) = (sync_channel(0), sync_channel(0));
+    std::thread::scope(|scope| {
+        scope.spawn(move || kernel.disturb(INODE, DROP_ALL, || (begin.send(()), unlocked.recv())));
+        begun.recv().unwrap();
+        let answer = read(kernel, &pages(9)).0;
+        unlock.send(()).unwrap();
+        assert_eq!(answer, Answer::Refusal);
+    });
+}
+
+#[test]
+fn refused_reader_that_has_moved_on_delays_nobody() {
+    let clock = Arc::<StoppableClock>::default();
+    let kernel = &kernel_with(Arc::clone(&clock) as _);
+    let ((tell, told), (finish, finished)) = (sync_channel(0), sync_channel::<()>(0));
+    std::thread::scope(|scope| {
+        // It stays busy, because not every kernel tells where a thread sleeps.
+        scope.spawn(move || {
+            tell.send(rustix::thread::gettid().as_raw_pid().cast_unsigned()).unwrap();
+            while finished.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {}
+        });
+        let (prefetch, _finish) = (PageRead { thread: told.recv().unwrap(), ..pages(9) }, finish);
+        clock.while_stopped(|| {
+            for kind in [WRITE, ATTRIBUTES, DROP_ALL] {
+                kernel.disturb(INODE, WRITE, || ());
+                assert_eq!(read(kernel, &prefetch).0, Answer::Refusal);
+                kernel.disturb(INODE, kind, || ());
+            }
+        });
+    });
+}
