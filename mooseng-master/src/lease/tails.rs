@@ -22,6 +22,8 @@ pub(crate) enum CopyStatus {
     Away,
     /// Its server runs without it, but has a failed disk, which may return.
     Failed,
+    /// Its server runs and has not reported it. The report may be late, so only the server's denial makes it lost.
+    Unreported,
     Lost,
 }
 
@@ -73,6 +75,8 @@ struct Recovery {
     ask_at: Duration,
     propose_at: Duration,
     lengths: BTreeMap<ServerId, (Trust, u32)>,
+    /// The servers that have answered that they have no current copy.
+    denials: BTreeSet<ServerId>,
     progress: Progress,
     /// An administrator has accepted the committed length.
     is_given_up: bool,
@@ -175,13 +179,28 @@ impl Tails {
         server: ServerId,
         (version, length, is_in_doubt): (ChunkVersion, u32, bool),
     ) {
-        let is_current =
-            version >= row.committed && row.layout.copies().is_ok_and(|listed| listed.contains(&server));
-        if let Some(recovery) = self.recoveries.get_mut(&(row.inode, opened)).filter(|_| is_current) {
-            let trust = if is_in_doubt { Trust::InDoubt } else { Trust::Intact };
-            recovery
-                .lengths
-                .insert(server, (if length < row.valid_length { Trust::Short } else { trust }, length));
+        let is_listed = row.layout.copies().is_ok_and(|listed| listed.contains(&server));
+        let Some(recovery) = self.recoveries.get_mut(&(row.inode, opened)).filter(|_| is_listed) else {
+            return;
+        };
+        if version < row.committed {
+            recovery.denials.insert(server);
+            return;
+        }
+        let trust = if is_in_doubt { Trust::InDoubt } else { Trust::Intact };
+        recovery
+            .lengths
+            .insert(server, (if length < row.valid_length { Trust::Short } else { trust }, length));
+    }
+
+    /// Records that a server has no copy of a chunk.
+    pub(crate) fn denied(&mut self, state: &MetaState, chunk: ChunkId, server: ServerId) {
+        let is_of_chunk =
+            |(inode, _): &TailId| state.tails().get(inode).is_some_and(|tail| tail.chunk == chunk);
+        // Most reports of lost copies confirm deletions, and need no lookup.
+        let Some(row) = (!self.recoveries.is_empty()).then(|| state.chunk(chunk)).flatten() else { return };
+        for (tail, recovery) in self.recoveries.range_mut((row.inode, 0)..=(row.inode, u64::MAX)) {
+            recovery.denials.extend(is_of_chunk(tail).then_some(server));
         }
     }
 }
@@ -232,8 +251,13 @@ impl LeaseTable {
 impl Recovery {
     fn poll(&mut self, chunk: ChunkId, copies: &[(ServerId, CopyStatus)], now: Duration) -> Vec<TailStep> {
         let waited = now.saturating_sub(*self.recalled_at.get_or_insert(now));
-        // A new copy may not be reported yet.
-        let may_answer = |status: &CopyStatus| matches!(status, CopyStatus::Up | CopyStatus::Failed);
+        // A denial holds only until the server reports the copy, leaves, or has a disk that may return.
+        self.denials.retain(|server| copies.contains(&(*server, CopyStatus::Unreported)));
+        let status = |&(it, status): &(ServerId, CopyStatus)| {
+            (it, if self.denials.contains(&it) { CopyStatus::Lost } else { status })
+        };
+        let copies: Vec<_> = copies.iter().map(status).collect();
+        let may_answer = |status: &CopyStatus| !matches!(status, CopyStatus::Away | CopyStatus::Lost);
         let silent =
             copies.iter().filter(|(it, status)| may_answer(status) && !self.lengths.contains_key(it));
         let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
@@ -268,7 +292,7 @@ impl Recovery {
 
 #[cfg(test)]
 mod tests {
-    use super::CopyStatus::{Away, Failed, Lost, Up};
+    use super::CopyStatus::{Away, Failed, Lost, Unreported, Up};
     use super::*;
 
     const CHUNK: ChunkId = ChunkId::from_raw(1);
@@ -302,6 +326,19 @@ mod tests {
         }
         recovery.is_given_up = true;
         assert_eq!(recovery.poll(CHUNK, &[(B, Failed)], 3 * STALLED_AFTER), [TailStep::Close(None)]);
+    }
+
+    #[test]
+    fn unreported_copy_is_lost_only_once_its_server_denies_it() {
+        let (mut recovery, copies) = (Recovery::default(), [(A, Lost), (B, Unreported)]);
+        for step in 0..4 {
+            assert_eq!(recovery.poll(CHUNK, &copies, STALLED_AFTER * step)[0], TailStep::Measure(B, CHUNK));
+        }
+        recovery.denials.insert(B);
+        assert_eq!(recovery.poll(CHUNK, &[(B, Away)], STALLED_AFTER * 4), []);
+        assert_eq!(recovery.poll(CHUNK, &copies, STALLED_AFTER * 5), [TailStep::Measure(B, CHUNK)]);
+        recovery.denials.insert(B);
+        assert_eq!(recovery.poll(CHUNK, &copies, STALLED_AFTER * 6), [TailStep::Close(None)]);
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(in crate::service) fn poll(
         Some(_) if is_current(server, chunk) => CopyStatus::Up,
         Some(it) if !it.has_reported(chunk.cell()) => CopyStatus::Up,
         Some(it) if it.disks.iter().any(|disk| disk.failed) => CopyStatus::Failed,
-        Some(_) => CopyStatus::Lost,
+        Some(_) => CopyStatus::Unreported,
     };
     for ((inode, opened), step) in leases.poll_tails(group.state(), status, now) {
         match step {
@@ -53,8 +53,13 @@ pub(in crate::service) fn poll(
     }
 }
 
-/// Records the lengths in a chunkserver's report.
+/// Records the lengths in a chunkserver's report, and the copies that it lacks.
 pub(in crate::service) fn measured(cells: &mut Cells, groups: &Groups, report: &pb::ChunkReportRequest) {
+    for chunk in report.lost.iter().map(|chunk| ChunkId::from_raw(*chunk)) {
+        if let Some((cell, group)) = cells.led_mut(chunk.cell()).zip(groups.get(chunk.cell())) {
+            cell.leases.tails.denied(group.state(), chunk, ServerId::from_raw(report.server));
+        }
+    }
     for it in &report.tails {
         let chunk = ChunkId::from_raw(it.chunk);
         let row = groups.get(chunk.cell()).and_then(|group| group.state().chunk(chunk));
