@@ -71,12 +71,12 @@ impl FuseFs {
             self.kernel.adopt(attr, self.now());
         }
         self.kernel.note_growth(attr, self.now());
+        if reception != Reception::Applies {
+            self.settling.wait(attr.inode, &*self.client.clock);
+        }
         let Some(old_end) = self.kernel.end_to_raise(attr, reception) else { return };
         let follows = self.client.inodes.pages_follow(attr);
         if follows || self.client.inodes.opens().is_open(attr.inode) {
-            if reception != Reception::Applies {
-                self.settling.wait(attr.inode, &*self.client.clock);
-            }
             self.kernel.invalidate_pages(attr.inode, if follows { old_end } else { 0 }..attr.size);
             self.kernel.extend(attr.inode, attr.size);
         }
@@ -147,7 +147,7 @@ impl FuseFs {
         range: Range<u64>,
         data: &[u8],
     ) -> Result<()> {
-        let range = if self.features.writes_back { range } else { self.clip_to_length(file, range) };
+        let range = if self.features.writes_back { range } else { self.clip_to_length(file, range)? };
         let newer: rangemap::RangeSet<u64> =
             self.bypass.lock().overtaken(file.inode(), range.end).into_iter().collect();
         newer.gaps(&range).try_for_each(|part| {
@@ -160,11 +160,12 @@ impl FuseFs {
     }
 
     /// A mapping never extends a file, but the kernel writes back up to a length that may predate a truncation.
-    fn clip_to_length(&self, file: &OpenFile, range: Range<u64>) -> Range<u64> {
-        let size = || file.inode.lock().file.size();
-        if range.end > size() {
-            self.client.attrs.revalidate(&file.inode);
+    fn clip_to_length(&self, file: &OpenFile, range: Range<u64>) -> Result<Range<u64>> {
+        let (confirmed, size) =
+            (self.client.attrs.try_revalidate(&file.inode), file.inode.lock().file.size());
+        if range.end <= size {
+            return Ok(range);
         }
-        range.start..size().clamp(range.start, range.end)
+        confirmed.map(|()| range.start..size.max(range.start))
     }
 }

@@ -180,6 +180,7 @@ impl FuseFs {
     /// `umount(8)` examines the mount point first, and uses the mount table if that fails. In an outage it therefore
     /// gets an error. Old attributes would not do: the kernel would check other programs' permissions against them.
     fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attributes, Duration)> {
+        self.kernel.note_call(inode, thread);
         if inode == self.root.0
             && self.client.inodes.cached_attr(inode).is_none()
             && caller::is_umount(thread)

@@ -59,6 +59,7 @@ impl FuseFs {
             // The kernel looks the name up again.
             return Err(FsError::Stale.into());
         }
+        self.kernel.note_call(self.id(ino), ids.thread);
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
         self.recheck_access(ids, self.id(ino), OpenMode(flags.0).wanted())?;

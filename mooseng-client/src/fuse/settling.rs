@@ -49,17 +49,25 @@ impl Settling {
 
     /// Waits until the kernel has applied the file's last reply.
     pub(super) fn wait(&self, inode: InodeId, clock: &dyn Clock) {
-        let deadline = clock.monotonic() + WAIT_MAX;
-        let last = || self.0.lock().get(&inode).map(|(stage, at)| (*stage, deadline.min(*at + WAIT_MAX)));
-        while let Some(seen @ (stage, until)) = last().filter(|(_, until)| clock.monotonic() < *until) {
-            if let Stage::Answered { thread } = stage {
-                await_return(thread, until, clock);
-                if last() == Some(seen) {
-                    return;
+        let (last, mut deadline) = (|| self.0.lock().get(&inode).copied(), None);
+        while let Some(reply @ (stage, at)) = last() {
+            let now = clock.monotonic();
+            if now >= *deadline.get_or_insert(now + WAIT_MAX) {
+                return;
+            }
+            match stage {
+                _ if now >= at + WAIT_MAX => {}
+                Stage::Answered { thread } => await_return(thread, at + WAIT_MAX, clock),
+                Stage::Answering => {
+                    waits::begin();
+                    clock.sleep(PAUSE);
+                    continue;
                 }
             }
-            waits::begin();
-            clock.sleep(PAUSE);
+            let mut files = self.0.lock();
+            if files.get(&inode) == Some(&reply) {
+                files.remove(&inode);
+            }
         }
     }
 }

@@ -120,7 +120,16 @@ impl Shard {
 impl Kernel {
     /// Runs `reply`, which answers a thread's write.
     pub(in crate::fuse) fn answer_write(&self, inode: InodeId, thread: u32, reply: impl FnOnce()) {
+        self.note_call(inode, thread);
         self.disturb(inode, Disturbance::Write { thread }, reply);
+    }
+
+    /// Records another call of a thread on a file, which shows that it is not repeating a read.
+    pub(in crate::fuse) fn note_call(&self, inode: InodeId, caller: u32) {
+        let is_own = |(stage, _): &mut (Stage, Duration)| matches!(stage, Stage::Repeating { thread, .. } if *thread == caller);
+        self.shard(inode).lock().change(inode, |sent| {
+            sent.turns.current.take_if(is_own);
+        });
     }
 
     /// Runs `action`, which causes a disturbance, while no read has the turn.
@@ -227,23 +236,18 @@ impl Kernel {
             }
             Stage::Repeating { thread, last, .. } => (thread, last),
         };
-        let writer = match waiter {
-            // Only a single later page gets a length, which would make the kernel ignore that of the repetition.
-            Waiter::Read(read)
-                if read.thread == thread || read.range.start <= last || read.has_several_pages() =>
-            {
-                return Step::Pass;
-            }
-            Waiter::Disturber(Disturbance::Write { thread }) => Some(thread),
-            Waiter::Read(_) | Waiter::Disturber(Disturbance::Invalidation(_)) => None,
-        };
-        if writer == Some(thread) {
-            return Step::EndTurn;
+        // Only a single later page gets a length, which would make the kernel ignore that of the repetition.
+        if let Waiter::Read(read) = waiter
+            && (read.thread == thread || read.range.start <= last || read.has_several_pages())
+        {
+            return Step::Pass;
         }
         match settling::await_activity(thread, &*self.clock) {
             Activity::Elsewhere => Step::EndTurn,
             // The writer may hold that page.
-            Activity::AwaitsPage if writer.is_some() => Step::Pass,
+            Activity::AwaitsPage if matches!(waiter, Waiter::Disturber(Disturbance::Write { .. })) => {
+                Step::Pass
+            }
             Activity::AwaitsPage | Activity::Unknown => Step::Wait,
         }
     }

@@ -76,6 +76,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("access", &|| access::changed_with_content(points)),
         ("length", &|| length::extended(points, false)),
         ("turns", &|| turns::beside_bystanders(points, rounds(context), seed)),
+        ("dirty page", &|| turns::truncated_under_dirty_page(points)),
         ("storm", &|| storm::storm(&cluster, points)),
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),

@@ -119,6 +119,14 @@ fn read_ahead_that_arrives_during_an_invalidation_is_refused() {
 }
 
 #[test]
+fn another_call_of_a_refused_reader_ends_its_turn() {
+    let kernel = kernel_after(&[WRITE]);
+    assert_eq!(read(&kernel, &pages(9)).0, Answer::Refusal);
+    kernel.note_call(INODE, 0);
+    assert_eq!(read(&kernel, &pages(1)).1, Sequel::DropPages, "the read counts as no repetition");
+}
+
+#[test]
 fn refused_reader_that_has_moved_on_delays_nobody() {
     let clock = Arc::<StoppableClock>::default();
     let kernel = &kernel_with(Arc::clone(&clock) as _);

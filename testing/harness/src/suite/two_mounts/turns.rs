@@ -32,6 +32,21 @@ pub(super) fn beside_bystanders(points: [&Path; 2], rounds: u32, seed: u64) -> R
     })
 }
 
+/// The kernel writes a dirty page back when another mount truncates the file within that page.
+pub(super) fn truncated_under_dirty_page(points: [&Path; 2]) -> Result<()> {
+    let cutter = File::create_new(points[0].join("dirty"))?;
+    cutter.write_all_at(&[1; 3000], 0)?;
+    cutter.sync_all()?;
+    let mapped = File::options().read(true).write(true).open(points[1].join("dirty"))?;
+    let mut mapping = Mapping::shared(&mapped, 0, 3000)?;
+    mapping.try_store(9, &[2])?;
+    cutter.set_len(10)?;
+    mapping.sync()?;
+    let content = std::fs::read(points[0].join("dirty"))?;
+    ensure!(content == [1, 1, 1, 1, 1, 1, 1, 1, 1, 2], "the truncated file has {} bytes", content.len());
+    Ok(())
+}
+
 fn beside(bystander: Bystander, points: [&Path; 2], turns: u32, seed: u64) -> Result<()> {
     let name = format!("turns-{bystander:?}");
     let writer = File::create_new(points[0].join(&name))?;
