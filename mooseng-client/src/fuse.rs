@@ -81,6 +81,8 @@ struct FuseFs {
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
     settling: settling::Settling,
+    /// Until when the write-back of mappings does not ask for lengths, because no master has replied.
+    skips_revalidation_until: Mutex<std::time::Duration>,
     page_writers: sparse::PageWriters,
     attr_timeout: Duration,
     entry_timeout: Duration,
@@ -118,6 +120,7 @@ impl FuseFs {
             killable: killable::Killable::default(),
             bypass: Mutex::default(),
             settling: Default::default(),
+            skips_revalidation_until: Mutex::default(),
             page_writers: sparse::PageWriters::default(),
             attr_timeout: Duration::from_millis(client.config().attr_timeout_ms),
             entry_timeout: Duration::from_millis(client.config().entry_timeout_ms),

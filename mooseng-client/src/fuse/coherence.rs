@@ -16,10 +16,13 @@ use super::invalidate::{GROWING, Reception, Sequel};
 use super::short_read::{Answer, PageRead};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
-use crate::{OpenFile, Result};
+use crate::{ClientError, OpenFile, Result, interrupt};
 
 /// How long an open waits for old pages to be dropped. That can take as long as another file's stalled write.
 const PAGES_WAIT: Duration = Duration::from_secs(1);
+/// How long a write-back waits to learn of a truncation, and for how long none does after a wait in vain.
+const REVALIDATION_WAIT: Duration = Duration::from_secs(1);
+const REVALIDATION_PAUSE: Duration = Duration::from_secs(4);
 
 impl FuseFs {
     /// Brings the kernel's length and pages of a file that is being opened up to date. Returns whether the new handle may
@@ -161,11 +164,24 @@ impl FuseFs {
 
     /// A mapping never extends a file, but the kernel writes back up to a length that may predate a truncation.
     fn clip_to_length(&self, file: &OpenFile, range: Range<u64>) -> Result<Range<u64>> {
-        let (confirmed, size) =
-            (self.client.attrs.try_revalidate(&file.inode), file.inode.lock().file.size());
-        if range.end <= size {
-            return Ok(range);
+        let size = || file.inode.lock().file.size();
+        if range.end <= size() {
+            self.revalidate_briefly(file);
         }
-        confirmed.map(|()| range.start..size.max(range.start))
+        if range.end > size() {
+            self.client.attrs.try_revalidate(&file.inode)?;
+        }
+        Ok(range.start..size().clamp(range.start, range.end))
+    }
+
+    /// Write-back that waited out an outage would fill the kernel's background queue, which other files' reads need.
+    fn revalidate_briefly(&self, file: &OpenFile) {
+        if self.now() < *self.skips_revalidation_until.lock() {
+            return;
+        }
+        let result = interrupt::within(REVALIDATION_WAIT, || self.client.attrs.try_revalidate(&file.inode));
+        if matches!(result, Err(ClientError::Interrupted)) {
+            *self.skips_revalidation_until.lock() = self.now() + REVALIDATION_PAUSE;
+        }
     }
 }

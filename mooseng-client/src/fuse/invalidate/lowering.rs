@@ -24,7 +24,7 @@ impl SentAttr {
         self.shrunk_from > 0
     }
 
-    /// Records the reply to a short read that ends at `end`, and returns what is left to do.
+    /// Records the reply to a short read that ends at `end`, and returns what remains to be done.
     fn note_short_read(&mut self, end: u64, size: u64, prospect: Prospect) -> Sequel {
         self.shortest = self.shortest.min(end);
         if end != size {

@@ -59,23 +59,14 @@ enum Step {
     GiveUp,
 }
 
-/// The reads that no ended disturbance can have hit. Only dropping all pages waits for the reads that the kernel has
-/// begun, so any other disturbance may hit one that has not arrived yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Undisturbed {
-    None,
-    /// Those that repeat the last refused read.
-    Repetitions,
-    #[default]
-    All,
-}
-
 /// What the short reads and the disturbances of a file know of each other.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turns {
     /// The read whose turn it is, and until when.
     current: Option<(Stage, Duration)>,
-    undisturbed: Undisturbed,
+    /// Whether a disturbance has ended since all pages were last dropped. Only dropping all pages waits for the reads
+    /// that the kernel has begun, so any other disturbance may have hit one that has not arrived yet.
+    is_disturbed: bool,
     /// The thread of the last write, unless a read has waited for it.
     writer: Option<u32>,
     /// The short reads with a doubtful effect since the truncation.
@@ -86,7 +77,7 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn note_disturbance(&mut self) {
-        self.undisturbed = Undisturbed::None;
+        self.is_disturbed = true;
     }
 
     /// Records that the kernel has the file's length, or a lower one.
@@ -126,7 +117,10 @@ impl Kernel {
 
     /// Records another call of a thread on a file, which shows that it is not repeating a read.
     pub(in crate::fuse) fn note_call(&self, inode: InodeId, caller: u32) {
-        let is_own = |(stage, _): &mut (Stage, Duration)| matches!(stage, Stage::Repeating { thread, .. } if *thread == caller);
+        let is_own = |turn: &mut (Stage, Duration)| match turn.0 {
+            Stage::Repeating { thread, .. } => thread == caller,
+            Stage::Answering | Stage::Applying { .. } => false,
+        };
         self.shard(inode).lock().change(inode, |sent| {
             sent.turns.current.take_if(is_own);
         });
@@ -138,15 +132,11 @@ impl Kernel {
         let drops_all = kind == Disturbance::Invalidation(InvalidationScope::Everything);
         let mut shard = self.await_turn(inode, Waiter::Disturber(kind));
         shard.disturbers.push(disturber);
-        if drops_all {
-            shard.change(inode, |sent| sent.turns.undisturbed = Undisturbed::All);
-        }
+        shard.change(inode, |sent| sent.turns.is_disturbed &= !drops_all);
         let result = MutexGuard::unlocked(&mut shard, action);
         shard.disturbers.retain(|other| *other != disturber);
         shard.change(inode, |sent| {
-            if !drops_all {
-                sent.turns.note_disturbance();
-            }
+            sent.turns.is_disturbed |= !drops_all;
             if let Disturbance::Write { thread } = kind {
                 sent.turns.writer = Some(thread);
             }
@@ -158,13 +148,11 @@ impl Kernel {
     /// read beyond an awaited repetition, which keeps the turn.
     pub(super) fn take_turn(&self, inode: InodeId, read: &PageRead) -> Option<Prospect> {
         let mut shard = self.await_turn(inode, Waiter::Read(read));
-        let needed = match shard.sent.get(&inode)?.turns.current {
-            Some((Stage::Repeating { last, .. }, _)) if read.range.start > last => return None,
-            Some((Stage::Repeating { first, .. }, _)) if read.range.start >= first => {
-                Undisturbed::Repetitions
-            }
-            _ => Undisturbed::All,
-        };
+        if let Some((Stage::Repeating { last, .. }, _)) = shard.sent.get(&inode)?.turns.current
+            && read.range.start > last
+        {
+            return None;
+        }
         let until = self.clock.monotonic() + WAIT_MAX;
         shard.change(inode, |sent| sent.turns.current = Some((Stage::Answering, until + WAIT_MAX)));
         drop(shard);
@@ -181,7 +169,7 @@ impl Kernel {
         let shard = self.shard(inode).lock();
         Some(if !shard.disturbers_of(inode).is_empty() {
             Prospect::Overlapped
-        } else if shard.sent.get(&inode).is_some_and(|sent| sent.turns.undisturbed >= needed) {
+        } else if shard.sent.get(&inode).is_some_and(|sent| !sent.turns.is_disturbed) {
             Prospect::Clear
         } else {
             Prospect::Disturbed
@@ -195,9 +183,6 @@ impl Kernel {
         self.shard(inode).lock().change(inode, |sent| {
             let is_awaited = !(is_refused && sent.turns.has_given_up);
             sent.turns.current = next.filter(|_| is_awaited).map(|stage| (stage, until));
-            if is_refused {
-                sent.turns.undisturbed = sent.turns.undisturbed.max(Undisturbed::Repetitions);
-            }
         });
     }
 

@@ -70,20 +70,10 @@ fn only_dropping_all_pages_clears_the_way_for_read_ahead() {
 }
 
 #[test]
-fn repetition_lowers_the_length() {
-    let kernel = kernel_after(&[WRITE]);
-    assert_eq!(read(&kernel, &pages(9)).0, Answer::Refusal);
-    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::Nothing));
-    assert!(!kernel.note_shrinking(&attr(10)));
-}
-
-#[test]
-fn refusal_vouches_only_for_its_own_pages() {
-    let beyond_end = PageRead { range: 500..900, returned: 0, ..pages(0) };
-    let kernel = kernel_after(&[WRITE]);
+fn refusal_vouches_for_no_other_read() {
+    let (kernel, beyond_end) =
+        (kernel_after(&[WRITE]), PageRead { range: 500..900, returned: 0, ..pages(0) });
     assert_eq!([&beyond_end, &pages(5)].map(|it| read(&kernel, it).0), [Answer::Refusal; 2]);
-    assert_eq!(read(&kernel, &beyond_end).0, Answer::Refusal);
-    assert_eq!(read(&kernel, &pages(1)), (Answer::Data, Sequel::Nothing), "the lower one keeps its turn");
 }
 
 #[test]
@@ -119,25 +109,31 @@ fn read_ahead_that_arrives_during_an_invalidation_is_refused() {
 }
 
 #[test]
-fn another_call_of_a_refused_reader_ends_its_turn() {
-    let kernel = kernel_after(&[WRITE]);
-    assert_eq!(read(&kernel, &pages(9)).0, Answer::Refusal);
-    kernel.note_call(INODE, 0);
-    assert_eq!(read(&kernel, &pages(1)).1, Sequel::DropPages, "the read counts as no repetition");
+fn repetition_keeps_its_turn_until_its_thread_makes_another_call() {
+    let clock = Arc::<StoppableClock>::default();
+    let kernel = kernel_with(Arc::clone(&clock) as _);
+    let beyond_end = PageRead { range: 500..900, returned: 0, ..pages(0) };
+    kernel.disturb(INODE, WRITE, || ());
+    clock.while_stopped(|| {
+        assert_eq!(read(&kernel, &pages(5)).0, Answer::Refusal);
+        assert_eq!(kernel.take_turn(INODE, &beyond_end), None);
+        kernel.note_call(INODE, 0);
+        assert_eq!(kernel.take_turn(INODE, &beyond_end), Some(Prospect::Disturbed));
+    });
 }
 
 #[test]
-fn refused_reader_that_has_moved_on_delays_nobody() {
+fn refused_reader_that_has_moved_on_delays_no_change() {
     let clock = Arc::<StoppableClock>::default();
     let kernel = &kernel_with(Arc::clone(&clock) as _);
-    let ((tell, told), (finish, finished)) = (sync_channel(0), sync_channel::<()>(0));
+    let ((send_id, ids), (finish, finished)) = (sync_channel(0), sync_channel::<()>(0));
     std::thread::scope(|scope| {
         // It stays busy, because not every kernel tells where a thread sleeps.
         scope.spawn(move || {
-            tell.send(rustix::thread::gettid().as_raw_pid().cast_unsigned()).unwrap();
+            send_id.send(rustix::thread::gettid().as_raw_pid().cast_unsigned()).unwrap();
             while finished.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {}
         });
-        let (prefetch, _finish) = (PageRead { thread: told.recv().unwrap(), ..pages(9) }, finish);
+        let (prefetch, _finish) = (PageRead { thread: ids.recv().unwrap(), ..pages(9) }, finish);
         clock.while_stopped(|| {
             for kind in [WRITE, ATTRIBUTES, DROP_ALL] {
                 kernel.disturb(INODE, WRITE, || ());
