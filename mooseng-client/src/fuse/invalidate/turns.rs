@@ -164,7 +164,9 @@ impl Kernel {
         }
         let writer = self.shard(inode).lock().sent.get_mut(&inode).and_then(|sent| sent.turns.writer.take());
         if let Some(thread) = writer.filter(|thread| *thread != read.thread) {
+            // It may have taken its reply only after the pages were dropped.
             settling::await_activity(thread, &*self.clock);
+            self.shard(inode).lock().change(inode, |sent| sent.turns.note_disturbance());
         }
         let shard = self.shard(inode).lock();
         Some(if !shard.disturbers_of(inode).is_empty() {

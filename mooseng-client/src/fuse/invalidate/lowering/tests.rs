@@ -63,6 +63,7 @@ fn shrinking_file_is_invalidated_only_if_it_has_pages() {
 fn only_dropping_all_pages_clears_the_way_for_read_ahead() {
     let answer_after = |disturbances: &[Disturbance]| read(&kernel_after(disturbances), &pages(9)).0;
     assert_eq!(answer_after(&[ATTRIBUTES, WRITE, DROP_ALL]), Answer::Data);
+    assert_eq!(answer_after(&[Disturbance::Write { thread: u32::MAX }, DROP_ALL]), Answer::Refusal);
     let one_page = Disturbance::Invalidation(InvalidationScope::Pages { from: 0, to: 1 });
     for last in [ATTRIBUTES, WRITE, one_page] {
         assert_eq!(answer_after(&[DROP_ALL, last]), Answer::Refusal, "{last:?}");
