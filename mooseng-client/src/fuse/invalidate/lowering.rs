@@ -18,9 +18,7 @@ impl SentAttr {
     /// Records the file's length, and returns whether the kernel may have a greater one.
     fn note_size(&mut self, size: u64) -> bool {
         self.shrunk_from = if size < self.length() { self.length() } else { 0 };
-        if self.shrunk_from == 0 && self.longest != UNKNOWN_LENGTH {
-            self.turns.note_lowered();
-        }
+        self.turns.note_size(size);
         self.shrunk_from > 0
     }
 
@@ -35,7 +33,6 @@ impl SentAttr {
         }
         if end == size {
             (self.shrunk_from, self.size) = (0, self.size.min(size));
-            self.turns.note_lowered();
             self.longest = if self.longest == UNKNOWN_LENGTH { size } else { self.longest };
         }
         Sequel::Nothing

@@ -69,7 +69,9 @@ pub(super) struct Turns {
     is_disturbed: bool,
     /// The thread of the last write, unless a read has waited for it.
     writer: Option<u32>,
-    /// The short reads with a doubtful effect since the truncation.
+    /// The file's last known length.
+    size: u64,
+    /// The short reads with a doubtful effect since its last truncation.
     doubts: u8,
     /// Whether a repetition was awaited in vain since then. No other is, so that a file delays others only once.
     has_given_up: bool,
@@ -80,9 +82,11 @@ impl Turns {
         self.is_disturbed = true;
     }
 
-    /// Records that the kernel has the file's length, or a lower one.
-    pub(super) fn note_lowered(&mut self) {
-        (self.doubts, self.has_given_up) = (0, false);
+    /// Records the file's length. Each truncation gets all attempts.
+    pub(super) fn note_size(&mut self, size: u64) {
+        if size < std::mem::replace(&mut self.size, size) {
+            (self.doubts, self.has_given_up) = (0, false);
+        }
     }
 
     /// Records a short read that the kernel may ignore. Returns whether another attempt is worth its cost.

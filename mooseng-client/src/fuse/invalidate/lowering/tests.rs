@@ -83,6 +83,9 @@ fn doubtful_page_is_dropped_a_bounded_number_of_times() {
     let drops = (0..100).take_while(|_| read(&kernel, &pages(1)) == (Answer::Data, Sequel::DropPages));
     assert_eq!(drops.count(), 8);
     assert!(!kernel.note_shrinking(&attr(10)));
+    kernel.record_attr(&attr(900), Duration::ZERO);
+    assert!(!kernel.note_shrinking(&attr(900)));
+    assert_eq!(read(&kernel, &pages(1)).1, Sequel::DropPages, "after another truncation");
 }
 
 #[test]
