@@ -3,7 +3,8 @@
 //!
 //! Pacing is by copies, not bytes: the remaining time is divided among the remaining copies. A pass therefore stays on
 //! schedule as copies come and go, and a server that was down for days catches up, limited by [`SPEEDUP_MAX`].
-//! A pass that an administrator has started is paced by bytes instead.
+//! The copies are always read at that highest speed, and the time that this saves is spent in long rests, in which the
+//! disk can spin down. A pass that an administrator has started is paced by bytes instead.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use crate::time::Now;
 
 /// Maximum speed-up of a late pass.
 const SPEEDUP_MAX: u32 = 4;
+/// A rest lasts at least the period divided by this: 18 hours of 30 days, after 6 hours of reading.
+const RESTS_MAX: u32 = 40;
 /// Maximum delay from a busy disk that is made up by shortening later pauses.
 const MISSED_MAX: Duration = Duration::from_secs(2);
 /// Interval between checkpoints.
@@ -70,7 +73,10 @@ pub(crate) struct ScrubSchedule {
     batch: VecDeque<ReplicaId>,
     /// The earliest time to read the next copy.
     next_read_at: Duration,
-    saved: Option<Duration>,
+    /// The time that reading ahead of the schedule has saved for the next rest.
+    ahead: Duration,
+    /// The last checkpoint with its time; `None` if the next is due at once.
+    saved: Option<(Duration, Progress)>,
     /// The read rate of a pass that an administrator has started; 0 for unlimited.
     bytes_per_s: Option<u64>,
 }
@@ -84,6 +90,7 @@ impl ScrubSchedule {
             progress,
             batch: VecDeque::new(),
             next_read_at: Duration::ZERO,
+            ahead: Duration::ZERO,
             saved: None,
             bytes_per_s: None,
         }
@@ -142,7 +149,7 @@ impl ScrubSchedule {
             ..Progress::default()
         };
         self.batch.clear();
-        (self.next_read_at, self.saved) = (Duration::ZERO, None);
+        (self.next_read_at, self.ahead, self.saved) = (Duration::ZERO, Duration::ZERO, None);
     }
 
     /// Pauses scrubbing until [`Self::resume`].
@@ -185,7 +192,8 @@ impl ScrubSchedule {
         }
         // The next listing shows whether this was the last copy.
         if progress.remaining > 0 && self.bytes_per_s.is_none() {
-            self.delay(now, self.interval(now));
+            let pause = self.next_pause(now);
+            self.delay(now, pause);
         }
     }
 
@@ -202,27 +210,31 @@ impl ScrubSchedule {
         self.next_read_at = self.next_read_at.max(now.mono.saturating_sub(MISSED_MAX)) + pause;
     }
 
-    /// Returns the pause between two copies.
-    fn interval(&self, now: Now) -> Duration {
+    /// Returns the pause before the next copy: the shortest one, or a rest.
+    fn next_pause(&mut self, now: Now) -> Duration {
         let Progress { started_unix_s, done, remaining, .. } = self.progress;
         // A tenth of the period is slack for interruptions.
         let period = self.period.unwrap_or_default() * 9 / 10;
         let divided = |time: Duration, by: u64| time / u32::try_from(by.max(1)).unwrap_or(u32::MAX);
         let evenly = divided(period, done + remaining);
         let time_left = period.saturating_sub(Duration::from_secs(now.unix_s.saturating_sub(started_unix_s)));
-        // The pause also has an upper bound, in case the clock was wrong.
-        divided(time_left, remaining).clamp(evenly / SPEEDUP_MAX, evenly * 2)
+        let shortest = evenly / SPEEDUP_MAX;
+        // The share also has an upper bound, in case the clock was wrong.
+        let share = divided(time_left.saturating_sub(self.ahead), remaining).clamp(shortest, evenly * 2);
+        self.ahead += share.saturating_sub(shortest);
+        let is_rest_due = self.ahead >= self.period.unwrap_or_default() / RESTS_MAX;
+        shortest + if is_rest_due { std::mem::take(&mut self.ahead) } else { Duration::ZERO }
     }
 
     /// Returns the progress for the caller to write if a checkpoint is due. `stopping` forces one.
     pub(crate) fn save_due(&mut self, now: Duration, stopping: bool) -> Option<Progress> {
-        let due = self.saved.is_none_or(|saved| now.saturating_sub(saved) >= SAVE_EVERY);
+        let due = self.saved.is_none_or(|(at, saved)| saved != self.progress && now >= at + SAVE_EVERY);
         // No file is needed before the first pass or pause.
         let worth = self.progress.started_unix_s != 0 || self.progress.paused;
         if !worth || !(due || stopping) {
             return None;
         }
-        self.saved = Some(now);
+        self.saved = Some((now, self.progress));
         Some(self.progress)
     }
 }
@@ -302,6 +314,18 @@ mod tests {
         scrub.listed(now(0), (0..10_000).map(replica).collect(), 100_000_000);
         let read = run(&mut scrub, &BTreeSet::new(), 0, 101).len() as u64;
         assert!(read * period.as_secs() / 100 > 100_000_000, "{read} in 100 s");
+    }
+
+    #[test]
+    fn disk_is_left_alone_for_most_of_a_pass() {
+        let copies: BTreeSet<_> = (0..3000).map(replica).collect();
+        let mut scrub = ScrubSchedule::new(Some(Duration::from_secs(30 * DAY)), Progress::default());
+        let is_used = |hour: &u64| {
+            let has_read = !run(&mut scrub, &copies, hour * 3600, (hour + 1) * 3600).is_empty();
+            has_read | scrub.save_due(now((hour + 1) * 3600).mono, false).is_some()
+        };
+        let hours = (0..30 * 24).filter(is_used).count();
+        assert!(hours < 30 * 24 / 3 && scrub.progress().done == 3000, "{hours} hours");
     }
 
     #[test]
