@@ -71,6 +71,10 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn volume(&self, _path: &Path) -> Option<u64> {
         None
     }
+    /// Returns the inode number of `path`, which tells it from a copy; `None` if it cannot be determined.
+    fn inode(&self, _path: &Path) -> Option<u64> {
+        None
+    }
     /// Identifies the period in which all writes to the file system of `path` have been kept, except for failed
     /// write-backs. Each boot and each mount starts a new one. `None` if it cannot be determined.
     fn kept_since(&self, path: &Path) -> Option<String>;

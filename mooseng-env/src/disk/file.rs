@@ -72,6 +72,10 @@ impl Disk for FsDisk {
         Some((boot >> 64) as u64 ^ boot as u64 ^ self.device(path).ok()?)
     }
 
+    fn inode(&self, path: &Path) -> Option<u64> {
+        Some(fs::metadata(path).ok()?.ino())
+    }
+
     fn kept_since(&self, path: &Path) -> Option<String> {
         super::mounted::name(path)
     }

@@ -127,6 +127,10 @@ impl Disk for AnchoredDisk {
         self.disk.volume(path)
     }
 
+    fn inode(&self, path: &Path) -> Option<u64> {
+        self.disk.inode(path)
+    }
+
     fn kept_since(&self, path: &Path) -> Option<String> {
         self.disk.kept_since(path)
     }

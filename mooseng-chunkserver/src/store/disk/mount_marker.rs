@@ -14,12 +14,19 @@ use super::ChunkDisk;
 const MARKER_FILE: &str = "mount";
 
 impl ChunkDisk {
+    /// Names the directory too, because a copy of it on the same file system lacks the later writes.
+    fn marker(&self, mount: &str) -> String {
+        let inode = self.disk.inode(self.root());
+        inode.map_or_else(|| mount.to_owned(), |inode| format!("{mount} directory {inode}"))
+    }
+
     /// Whether all data written before this start is intact, and now durable. If not, later starts get the same answer
     /// until [`Self::write_mount_marker`].
     pub(in crate::store) fn kept_all_writes(&self) -> bool {
         let Some(mount) = self.disk.kept_since(self.root()) else { return false };
-        let marker_matches =
-            self.read_small_file(MARKER_FILE).is_some_and(|marker| marker == mount.as_bytes());
+        // Earlier releases name only the mount.
+        let accepted = [self.marker(&mount), mount].map(String::into_bytes);
+        let marker_matches = self.read_small_file(MARKER_FILE).is_some_and(|it| accepted.contains(&it));
         // Always sync: an error not collected now would be reported after the next kill.
         match self.remove_mount_marker().and_then(|()| self.disk.sync_all(self.root())) {
             Ok(()) if !marker_matches => false,
@@ -37,7 +44,7 @@ impl ChunkDisk {
 
     /// Records the current mount. Call once every copy that may have lost data is marked so in its sidecar.
     pub(in crate::store) fn write_mount_marker(&self) {
-        let Some(mount) = self.disk.kept_since(self.root()) else { return };
+        let Some(mount) = self.disk.kept_since(self.root()).map(|it| self.marker(&it)) else { return };
         if self.read_small_file(MARKER_FILE).is_none_or(|marker| marker != mount.as_bytes()) {
             self.write_small_file(MARKER_FILE, mount.as_bytes());
         }

@@ -219,3 +219,15 @@ proptest! {
         check_content(&store.find(id(1)).unwrap(), &remaining);
     }
 }
+
+#[test]
+fn duplicate_of_a_disk_on_the_same_file_system_is_in_doubt() {
+    let (directory, disk) = (tempfile::tempdir().unwrap(), Arc::new(mooseng_env::FsDisk) as _);
+    let [original, duplicate] = ["original", "duplicate"].map(|name| directory.path().join(name));
+    std::fs::create_dir(&original).unwrap();
+    let (store, _) = open(&disk, &original);
+    put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"overwritten later").unwrap();
+    let copied = std::process::Command::new("cp").arg("-a").args([&original, &duplicate]).status();
+    assert!(copied.unwrap().success());
+    assert!(open(&disk, &duplicate).0.list()[0].in_doubt);
+}
