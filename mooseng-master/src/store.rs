@@ -11,6 +11,7 @@ mod reclaim;
 mod scrub;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fjall::{Readable as _, Snapshot};
 use mooseng_env::restart::pause_before_retry;
 use mooseng_meta::{Batch, MetaStore, StoreView};
 use parking_lot::{Mutex, MutexGuard};
@@ -28,10 +28,15 @@ use rustix::io::Errno;
 
 use self::damage::stop_on;
 use self::engine::{Compaction, Engine};
+use self::view::FjallView;
 
 pub use incoming::{IncomingError, IncomingStore};
 pub use place::StorePlace;
 pub(crate) use scrub::ScrubCursor;
+
+/// The error of a reader whose view the store has revoked.
+pub(crate) const REVOKED: &str =
+    "this master has ended the read, because its disk is short of space: free some, and try again";
 
 /// The first and the longest pause between two attempts.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
@@ -98,11 +103,12 @@ impl FjallStore {
         stop_on(&self.dir, self.lock().clone().ok_or(fjall::Error::Unrecoverable))
     }
 
-    /// Closes and opens the engine, which frees the space of partial tables. Returns `false`, and does
-    /// nothing, while a view or a read uses the engine.
+    /// Closes and opens the engine, which frees the space of partial tables and revokes all views. Returns `false`, and
+    /// does nothing, while a read uses the engine.
     fn reopen(&self, compaction: Compaction) -> bool {
         let mut slot = self.lock();
         let Some(unused) = slot.take_if(|engine| Arc::strong_count(engine) == 1) else { return false };
+        unused.views.revoke_all();
         drop(unused);
         *slot = Some(Arc::new(stop_on(&self.dir, Engine::open(&self.dir, compaction))));
         true
@@ -178,38 +184,6 @@ impl MetaStore for FjallStore {
     }
 
     fn view(&self) -> Box<dyn StoreView> {
-        let engine = self.engine();
-        Box::new(FjallView { snapshot: engine.database.snapshot(), engine, dir: self.dir.clone() })
-    }
-}
-
-/// The rows as of one engine sequence number. Compaction retains them while the view exists.
-struct FjallView {
-    snapshot: Snapshot,
-    /// Keeps the engine open while the view exists.
-    engine: Arc<Engine>,
-    dir: PathBuf,
-}
-
-impl FjallView {
-    fn try_scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), fjall::Error> {
-        for row in self.snapshot.range(&self.engine.rows, from..) {
-            let (key, value) = row.into_inner()?;
-            if !visit(&key, &value) {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl StoreView for FjallView {
-    fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        stop_on(&self.dir, self.try_scan(from, visit));
-    }
-
-    fn get(&self, key: &[u8]) -> Option<Bytes> {
-        stop_on(&self.dir, self.snapshot.get(&self.engine.rows, key))
-            .map(|value| Bytes::copy_from_slice(&value))
+        Box::new(FjallView::new(self))
     }
 }

@@ -81,6 +81,12 @@ pub trait StoreView: Send + Sync {
 
     /// The value of a row.
     fn get(&self, key: &[u8]) -> Option<Bytes>;
+
+    /// Whether the store has ended the view to regain its space. It then appears empty, so a reader must ask this
+    /// after its last read, and discard what it has read.
+    fn is_revoked(&self) -> bool {
+        false
+    }
 }
 
 /// The last entry whose changes are in the view; 0 for an empty one.

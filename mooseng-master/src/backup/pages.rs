@@ -33,6 +33,12 @@ impl Pages {
         &self,
         request: &pb::ExportMetadataRequest,
     ) -> anyhow::Result<pb::ExportMetadataReply> {
+        let page = self.build(request);
+        anyhow::ensure!(!self.view.is_revoked(), crate::store::REVOKED);
+        page
+    }
+
+    fn build(&self, request: &pb::ExportMetadataRequest) -> anyhow::Result<pb::ExportMetadataReply> {
         let mut reply = pb::ExportMetadataReply::default();
         if request.number == 0 {
             let state = MetaState::of_view(Arc::clone(&self.view), self.cell)?;

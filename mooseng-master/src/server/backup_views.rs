@@ -89,9 +89,7 @@ impl Server {
                 self.send(token, &reply_frame(header, Err(&error)));
             }
         }
-        // A store that has run out of space is reopened, which a view would prevent.
-        let is_full = self.maintenance.space().is_full;
-        let has_ended = |_: &_, view: &mut (_, Duration)| is_full || now.mono > view.1 + IDLE_MAX;
+        let has_ended = |_: &_, view: &mut (_, Duration)| now.mono > view.1 + IDLE_MAX;
         let ended: Vec<_> = self.backup_views.views.lock().extract_if(.., has_ended).collect();
         if !ended.is_empty() {
             // The last user of a replaced store closes it, which blocks.
@@ -143,9 +141,6 @@ impl Server {
         now: Now,
         PageRequest { token, header, cell, body }: PageRequest,
     ) -> Result<(), CallError> {
-        if self.maintenance.space().is_full {
-            return Err(rejected("the disk of this master is full: free some space, and repeat the backup"));
-        }
         if Arc::strong_count(&self.backup_views.views) > REQUESTS_MAX {
             return Err(busy());
         }

@@ -87,6 +87,7 @@ impl Worker {
             let (now, mut stores) = (Instant::now(), FjallStore::open_below(&self.data));
             stores.retain(FjallStore::is_current);
             stores.iter().for_each(FjallStore::clean_up_failure);
+            self.revoke_views(&stores);
             self.damaged.lock().retain(|dir| stores.iter().any(|store| store.dir() == dir));
             stores.retain(|store| !self.damaged.lock().contains(store.dir()));
             if request.is_ok() || (now >= next_pass && self.passes.is_empty()) {
@@ -101,6 +102,16 @@ impl Worker {
             if now >= next_compaction {
                 let pause = self.compact(&stores);
                 next_compaction = Instant::now() + pause.max(now.elapsed() * RECLAIM_PAUSE_FACTOR);
+            }
+        }
+    }
+
+    /// Ends the slow reads that keep replaced tables on a disk which is running short of space.
+    fn revoke_views(&self, stores: &[FjallStore]) {
+        for store in stores.iter().filter(|_| !self.space.latest().has_spare()) {
+            let views = store.revoke_costly_views();
+            if views > 0 {
+                tracing::warn!(dir = %store.dir().display(), views, "the disk is short of space; ended slow backups, checks or snapshot transfers");
             }
         }
     }

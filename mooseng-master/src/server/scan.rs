@@ -11,6 +11,7 @@ use mooseng_types::CellId;
 
 use super::Inbox;
 use crate::service::Scan;
+use crate::store::REVOKED;
 
 /// Scans the current rows of this cell's `store` and sends the result to the inbox.
 pub(super) fn start(
@@ -23,10 +24,11 @@ pub(super) fn start(
 ) {
     let to = Arc::clone(inbox);
     let started = threads.spawn("scan", move || {
-        let view = UntilStopped { view: store.view(), inbox: Arc::clone(&to), rows };
-        let found = scan.read(Arc::new(view), cell);
+        let view = Arc::new(UntilStopped { view: store.view(), inbox: Arc::clone(&to), rows });
+        let found = scan.read(Arc::clone(&view) as Arc<dyn StoreView>, cell);
         to.scanned(match found {
             _ if to.stopping() => Err(CallError::Unavailable { message: "this master is stopping".into() }),
+            _ if view.is_revoked() => Err(CallError::Rejected { message: REVOKED.into() }),
             found => found.map_err(|error| CallError::Rejected { message: error.to_string() }),
         });
     });
@@ -54,5 +56,9 @@ impl StoreView for UntilStopped {
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.view.get(key)
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.view.is_revoked()
     }
 }

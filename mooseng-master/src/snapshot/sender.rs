@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_meta::{BASE, StoreProperty, StoreView, store_property};
+use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 
 use super::rows_hash::RowsHash;
@@ -59,6 +60,10 @@ pub fn frames(
         outcome.is_ok()
     });
     outcome?;
+    if view.is_revoked() {
+        let source = CallError::Unavailable { message: crate::store::REVOKED.into() };
+        return Err(SnapshotError::Call { rows: out.sent.rows, source });
+    }
     out.flush()?;
     let Outgoing { take, hash, sent, .. } = out;
     take(SnapshotFrame::End(Ending { rows: sent.rows, hash: hash.value() }))?;

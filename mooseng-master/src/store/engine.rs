@@ -14,6 +14,8 @@ use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use mooseng_env::{Clock as _, Disk as _, FsDisk, SystemClock};
 
+use super::view::Views;
+
 /// The limits of the engine's block cache, which fills on demand. Rows are cached in a higher layer, so it mainly holds
 /// partitions of filters and indexes: about 1.5 bytes per row.
 const BLOCK_CACHE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
@@ -41,6 +43,7 @@ pub(super) struct Engine {
     pub(super) compaction: Compaction,
     /// Whether a major compaction has failed, and left partial tables.
     pub(super) has_partial_tables: AtomicBool,
+    pub(super) views: Views,
 }
 
 fn strategy() -> Arc<Leveled> {
@@ -76,7 +79,13 @@ impl Engine {
             .worker_threads_unchecked(workers)
             .open()?;
         let rows = database.keyspace("rows", options)?;
-        Ok(Self { database, rows, compaction, has_partial_tables: AtomicBool::new(false) })
+        Ok(Self {
+            database,
+            rows,
+            compaction,
+            has_partial_tables: AtomicBool::new(false),
+            views: Views::default(),
+        })
     }
 
     /// Writes sorted rows as one durable table; a value of `None` deletes the row. After an error, the engine must be reopened.
@@ -87,7 +96,7 @@ impl Engine {
         self.check_poison()?;
         while self.rows.tree.l0_run_count() >= L0_RUNS_MAX {
             // The worker runs one compaction per ingestion, and may have spent them all on other levels. Watermark 0 keeps every
-            // version of a row, which is safe for all views.
+            // version of a row, which is safe for all readers.
             self.rows.tree.compact(strategy(), 0)?;
             SystemClock::default().sleep(COMPACTION_POLL);
             self.check_poison()?;

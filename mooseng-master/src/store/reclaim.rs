@@ -23,6 +23,12 @@ impl FjallStore {
         self.engine().rows.tree.disk_space()
     }
 
+    /// Revokes the views that keep more than one table's worth of replaced rows on the disk. Returns how many.
+    pub(crate) fn revoke_costly_views(&self) -> usize {
+        let engine = self.engine();
+        engine.views.revoke_retaining(&engine, TABLE_BYTES as u64)
+    }
+
     /// Deletes what a failed compaction has left, and suspends compaction.
     pub(crate) fn clean_up_failure(&self) {
         let has_failed =
@@ -39,7 +45,7 @@ impl FjallStore {
     }
 
     /// Deletes replaced tables, and rewrites the store without its deleted rows if the rest seems to fit into
-    /// `free_bytes`. Does nothing while a view exists.
+    /// `free_bytes`. A view keeps its tables.
     pub(crate) fn reclaim(&self, free_bytes: u64) -> Result<(), fjall::Error> {
         let Some(watermark) = self.delete_replaced_tables()? else { return Ok(()) };
         let engine = self.engine();

@@ -59,16 +59,22 @@ fn writes_continue_after_failed_compaction() {
 }
 
 #[test]
-fn view_prevents_engine_reopen() {
+fn view_is_revoked_so_that_writes_recover() {
     let data = tempfile::tempdir().unwrap();
     let store = FjallStore::open(&data.path().join("store")).unwrap();
-    fail_a_compaction(&store);
+    let written = fail_a_compaction(&store);
     let view = store.view();
-    assert!(!store.reopen(Compaction::Running));
-    assert_eq!(view.get(b"k0001"), store.get(b"k0001"));
-    drop(view);
-    assert!(store.reopen(Compaction::Running));
-    assert!(store.get(b"k0001").is_some());
+    assert!(view.get(b"k0001").is_some() && !view.is_revoked());
+    // The reader is stuck in the middle of a scan, as behind a slow link.
+    let mut rows = 0;
+    view.scan(b"", &mut |_, _| {
+        if std::mem::replace(&mut rows, 1) == 0 {
+            store.write(&batch(written));
+        }
+        true
+    });
+    assert!(view.is_revoked() && view.get(b"k0001").is_none());
+    assert!(store.get(b"k0001").is_some() && !store.view().is_revoked());
 }
 
 /// An engine whose worker never runs, as after a failed compaction.

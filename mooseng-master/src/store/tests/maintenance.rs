@@ -83,3 +83,25 @@ fn deleted_rows_return_their_space_once_no_view_needs_them() {
     assert!(store.resume_compaction());
     batch.rows.iter().for_each(|(key, value)| assert_eq!(store.get(key), *value));
 }
+
+#[test]
+fn view_retains_one_copy_of_the_store_until_it_is_revoked() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = FjallStore::open(dir.path()).unwrap();
+    let on_disk = || tables(&store).iter().map(|it| it.metadata().unwrap().len()).sum::<u64>();
+    let rewrite = |round: u8| {
+        let row = |key: u8| (vec![key], Some(Bytes::from(vec![round; 1 << 16])));
+        store.write(&Batch { applied_index: round.into(), rows: (0..160).map(row).collect() });
+        store.engine().rows.major_compact().unwrap();
+        store.reclaim(u64::MAX).unwrap();
+    };
+    rewrite(0);
+    let (view, one_copy) = (store.view(), on_disk());
+    assert_eq!(store.revoke_costly_views(), 0, "it retains nothing yet");
+    (1..6).for_each(rewrite);
+    assert!(on_disk() < 4 * one_copy, "{} bytes for a store of {one_copy}", on_disk());
+    assert!(all(&*view, |_| {}).iter().filter(|(_, value)| value[0] == 0).count() == 160);
+    let retained = on_disk();
+    assert_eq!(store.revoke_costly_views(), 1);
+    assert!(view.is_revoked() && on_disk() <= retained - one_copy);
+}
