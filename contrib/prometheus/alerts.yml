@@ -167,6 +167,20 @@ groups:
         annotations:
           summary: "The servers cannot meet the goal of a storage class."
           runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGServerCloned
+        expr: max by (cluster) (mooseng_health_conditions{id="SERVER_CLONED"}) > 0
+        for: 1m
+        labels: {severity: warning, health_id: SERVER_CLONED}
+        annotations:
+          summary: "A cloned chunkserver was refused."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGRepairStuck
+        expr: max by (cluster) (mooseng_health_conditions{id="REPAIR_STUCK"}) > 0
+        for: 15m
+        labels: {severity: warning, health_id: REPAIR_STUCK}
+        annotations:
+          summary: "Chunks cannot be repaired or moved."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - alert: MooseNGWriteBackFailed
         expr: max by (cluster) (mooseng_health_conditions{id="WRITE_BACK_FAILED"}) > 0
         for: 1m

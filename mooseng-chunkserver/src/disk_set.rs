@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use self::mount_points::MountPoints;
 use crate::error::StartError;
+use crate::identity::owner::Stranger;
 use crate::identity::{Identity, read_disk_id};
 use crate::store::{DiskState, IDENTITY_FILE};
 
@@ -92,6 +93,10 @@ impl DiskSet {
             missing: BTreeMap::new(),
         };
         let set = Self { disk, path, inner: Mutex::new(state) };
+        // A server that has only another cluster's disks is misconfigured as a whole.
+        if roots.iter().all(|root| set.stranger(root) == Some(Stranger::Cluster)) {
+            roots.iter().try_for_each(|root| set.lock(entropy, root))?;
+        }
         let states = roots.iter().map(|root| set.open_disk(entropy, root)).collect::<Result<_, _>>()?;
         Ok((set, states))
     }
@@ -105,7 +110,8 @@ impl DiskSet {
         if self.inner.lock().records.iter().any(is_removed) {
             return Ok(DiskState::Removed);
         }
-        let reason = match self.why_absent(root) {
+        let foreign = self.stranger(root).map(|stranger| format!("the disk {}", stranger.advice()));
+        let reason = match foreign.or_else(|| self.why_absent(root)) {
             Some(reason) => reason,
             None => match self.lock(entropy, root) {
                 Ok(()) => return Ok(self.state_of(id)),
@@ -190,11 +196,22 @@ impl DiskSet {
         })
     }
 
+    fn identity(&self) -> Result<Arc<Identity>, StartError> {
+        self.inner.lock().identity.clone().ok_or_else(|| StartError::named("the server is stopping".into()))
+    }
+
+    fn stranger(&self, root: &Path) -> Option<Stranger> {
+        self.identity().ok()?.stranger(&*self.disk, root)
+    }
+
+    /// Makes the disk at `root` this server's, if it belongs to another server of the cluster.
+    pub(crate) fn adopt(&self, root: &Path) -> Result<(), StartError> {
+        self.identity()?.adopt_disk(&*self.disk, root)
+    }
+
     /// Claims a directory. The disk may hang, so the state stays unlocked meanwhile.
     fn lock(&self, entropy: &dyn Entropy, root: &Path) -> Result<(), StartError> {
-        let identity = self.inner.lock().identity.clone();
-        let identity = identity.ok_or_else(|| StartError::named("the server is stopping".into()))?;
-        let lock = identity.claim_disk(&*self.disk, entropy, root)?;
+        let lock = self.identity()?.claim_disk(&*self.disk, entropy, root)?;
         let mut inner = self.inner.lock();
         inner.locks.push((root.to_owned(), lock));
         inner.mount_points.record(&*self.disk, root);

@@ -1,6 +1,7 @@
 //! Stores the identity of the server and the ownership of its disks. Both are written once and checked at every start,
 //! so that two servers or clusters never share a disk.
 
+pub(crate) mod clones;
 pub(crate) mod first_start;
 mod legacy;
 pub(crate) mod owner;
@@ -12,6 +13,7 @@ use mooseng_env::daemon::DirLock;
 use mooseng_env::{Disk, Entropy, excerpt};
 use mooseng_types::ClusterId;
 
+use self::owner::Stranger;
 use crate::error::StartError;
 use crate::store::IDENTITY_FILE;
 
@@ -73,6 +75,29 @@ impl Identity {
         mark_disk(disk, entropy, root, self.cluster, self.uuid)?;
         Ok(lock)
     }
+
+    /// Returns whose disk a directory is, unless it is this server's or unmarked.
+    pub(crate) fn stranger(&self, disk: &dyn Disk, root: &Path) -> Option<Stranger> {
+        Stranger::of(disk, root, self.cluster, self.uuid)
+    }
+
+    /// Makes a disk of another server of the cluster this server's. Leaves any other directory alone.
+    pub(crate) fn adopt_disk(&self, disk: &dyn Disk, root: &Path) -> Result<(), StartError> {
+        if self.stranger(disk, root) != Some(Stranger::Server) {
+            return Ok(());
+        }
+        let _lock = lock_disk(disk, root)?;
+        tracing::warn!(disk = %root.display(), "adopting the disk of another server");
+        owner::adopt(disk, root, self.uuid)
+    }
+}
+
+/// Fails unless the server with this data directory could adopt another server's disk.
+pub(crate) fn check_adoptable(disk: &dyn Disk, data: &Path, root: &Path) -> Result<(), StartError> {
+    if owner::marked_id(disk, root, "cluster") != read_id(disk, &data.join(CLUSTER_ID_FILE))? {
+        return Err(StartError::named(format!("{} {}", root.display(), Stranger::Cluster.advice())));
+    }
+    lock_disk(disk, root).map(drop)
 }
 
 /// Returns the server's cluster, given the id stored in `data` and the one in the configuration.
@@ -108,8 +133,9 @@ pub(crate) fn mark_disk(
     server: ServerUuid,
 ) -> Result<(), StartError> {
     let path = root.join(IDENTITY_FILE);
-    let owner = format!("mooseng chunks, format 1\ncluster {cluster}\nserver {server}\n");
-    let mine = format!("{owner}disk ");
+    let mark_of =
+        |server: ServerUuid| format!("mooseng chunks, format 1\ncluster {cluster}\nserver {server}\n");
+    let mine = format!("{}disk ", mark_of(server));
     let write_mark = || {
         let mut number = [0; 16];
         entropy.fill(&mut number);
@@ -118,13 +144,6 @@ pub(crate) fn mark_disk(
     };
     let shown = root.display();
     match disk.read_whole(&path) {
-        Ok(found) if found.starts_with(mine.as_bytes()) => Ok(()),
-        // Release 113c388 wrote no disk id. Adding one completes the conversion.
-        Ok(found) if found == owner.as_bytes() => {
-            tracing::info!(disk = %shown, "converting the disk from the format of release 113c388");
-            legacy::convert_sidecars(disk, root).map_err(StartError::io(&format!("convert {shown}")))?;
-            write_mark()
-        }
         Ok(found) => {
             let found = String::from_utf8_lossy(&found);
             let format = found.lines().next().and_then(|line| line.strip_prefix("mooseng chunks, format "));
@@ -133,16 +152,23 @@ pub(crate) fn mark_disk(
                     "disks: {shown} has format {format}, this release supports format 1: run the release that wrote it"
                 )));
             }
-            let problem = if !found.starts_with("mooseng chunks, format 1\n") {
-                "is not a chunk directory that this release supports"
-            } else if found.contains(&format!("cluster {cluster}\n")) {
-                "belongs to another server"
-            } else {
-                "belongs to another cluster"
-            };
-            Err(StartError::named(format!(
-                "disks: {shown} {problem}: mount the right disk, or correct the path"
-            )))
+            if let Some(stranger) = Stranger::of(disk, root, cluster, server) {
+                return Err(StartError::named(format!("disks: {shown} {}", stranger.advice())));
+            }
+            let first = found.lines().find_map(|line| ServerUuid::parse(line.strip_prefix("server ")?));
+            match first.and_then(|first| found.strip_prefix(&mark_of(first))) {
+                Some(rest) if rest.starts_with("disk ") => Ok(()),
+                // Release 113c388 wrote no disk id. Adding one completes the conversion.
+                Some("") => {
+                    tracing::info!(disk = %shown, "converting the disk from the format of release 113c388");
+                    legacy::convert_sidecars(disk, root)
+                        .map_err(StartError::io(&format!("convert {shown}")))?;
+                    write_mark()
+                }
+                _ => Err(StartError::named(format!(
+                    "disks: {shown} is not a chunk directory that this release supports: mount the right disk, or correct the path"
+                ))),
+            }
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             owner::check_empty(disk, root)?;
@@ -240,6 +266,12 @@ mod tests {
         let claim = |identity: &Identity| claim(identity).unwrap_err().to_string();
         assert!(claim(&other).contains("belongs to another server"));
         assert!(claim(&foreign).contains("belongs to another cluster"));
+        [&foreign, &other].iter().for_each(|identity| identity.adopt_disk(&FsDisk, disk).unwrap());
+        drop(other.claim_disk(&FsDisk, &SystemEntropy, disk).unwrap());
+        assert!(
+            claim(&mine).contains("belongs to another server") && claim(&foreign).contains("another cluster")
+        );
+        assert_eq!(std::fs::read(disk.join(IDENTITY_FILE)).unwrap(), mark, "an adoption keeps the mark");
         let non_empty = tempfile::tempdir().unwrap();
         std::fs::write(non_empty.path().join("holiday.jpg"), b"x").unwrap();
         let error = mine.claim_disk(&FsDisk, &SystemEntropy, non_empty.path()).unwrap_err().to_string();

@@ -34,7 +34,7 @@ pub enum Action {
     List = 0,
     /// Refuse a directory that cannot be added, regardless of its owner.
     Check = 1,
-    /// Take it into full service.
+    /// Take it into full service, even if it has belonged to another server of the cluster.
     Add = 2,
     /// Move its copies away.
     Drain = 3,
@@ -96,6 +96,12 @@ pub fn owner_of(roots: &[PathBuf]) -> Result<Option<(ClusterId, ClusterId)>, Sta
     unmarked.try_for_each(|root| check_empty(&FsDisk, root))?;
     let found = common_server(&FsDisk, roots)?;
     Ok(found.and_then(|(root, server)| Some((marked_id(&FsDisk, root, "cluster")?, server))))
+}
+
+/// Fails unless the server with this data directory could adopt another server's disk: the disk must belong to its
+/// cluster, and no process may use it.
+pub fn check_adoptable(data: &Path, root: &Path) -> Result<(), StartError> {
+    crate::identity::check_adoptable(&FsDisk, data, root)
 }
 
 /// Fails if `/etc/fstab` has a file system for this directory that is not mounted.

@@ -6,6 +6,7 @@
 mod capacity;
 mod cells;
 mod chunkserver;
+pub(crate) mod clones;
 mod congestion;
 mod copies;
 mod invariants;
@@ -18,6 +19,7 @@ mod reports;
 pub(crate) mod security;
 pub mod sessions;
 mod sources;
+mod usable;
 pub(crate) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,6 +171,9 @@ impl Registry {
     pub fn upsert(&mut self, row: &ServerRow) {
         let is_known = self.servers.contains_key(&row.server);
         let server = self.servers.entry(row.server).or_default();
+        if server.address != row.address {
+            server.claims.forget_process();
+        }
         server.name.clone_from(&row.name);
         server.address.clone_from(&row.address);
         let ip = server.host().trim_matches(['[', ']']).parse().ok();
@@ -203,7 +208,8 @@ impl Registry {
         self.placement_version
     }
 
-    /// Records contact with a server over `conn`. Returns `None` if it is unknown, or is up over a newer connection.
+    /// Records contact with a server over `conn`. Returns `None` if it is unknown, or is up over a newer connection or
+    /// as another process.
     pub fn heartbeat(
         &mut self,
         id: ServerId,
@@ -213,10 +219,11 @@ impl Registry {
     ) -> Option<&mut KnownServer> {
         let server = self.servers.get_mut(&id)?;
         // After a partition, the last heartbeat of an abandoned connection may still arrive, followed by its close.
-        if server.is_up(now) && server.conn > Some(conn) {
+        if server.is_up(now) && (server.conn > Some(conn) || server.claims.is_rival(conn)) {
             return None;
         }
         if server.conn != Some(conn) {
+            server.claims.forget_process();
             // A new connection may be a new process, which must report its copies again.
             server.conn = Some(conn);
             server.has_placed = false;

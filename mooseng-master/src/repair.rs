@@ -2,6 +2,9 @@
 //!
 //! - `chunk_state` and `view`: a chunk's row combined with its servers' reports; `moves`: misplaced copies; `assess`: its
 //!   condition and the next step toward its goal.
+//! - `demand`: the goals that meet all holders of a chunk; `holder_scans`: the classes of those with many.
+//! - `report_lag`: copies that look old only because their reports are on the way.
+//! - `stuck`: chunks whose next step cannot be taken.
 //! - `shards`: the same for chunks that are or should be erasure-coded.
 //! - `lost_history`: finds what became of a chunk after the backup from which its row was restored.
 //! - `regions`: which chunks depend on one region, and the moves that end that.
@@ -18,6 +21,8 @@ mod assess;
 mod availability;
 mod balance;
 mod chunk_state;
+mod demand;
+mod holder_scans;
 mod ledger;
 mod limits;
 mod load;
@@ -27,7 +32,10 @@ mod plan;
 mod quiesce;
 mod readability;
 mod regions;
+mod report_lag;
+mod returned;
 mod shards;
+mod stuck;
 mod sweeps;
 #[cfg(test)]
 mod tests;
@@ -38,19 +46,22 @@ pub(crate) use self::assess::{Condition, Step, Tally, Urgency, assess};
 pub(crate) use self::availability::{Availabilities, Availability, Seen};
 pub(crate) use self::balance::{Fill, Fills, Transfer};
 pub(crate) use self::chunk_state::{ChunkState, Inspector};
+pub(crate) use self::holder_scans::HolderScans;
 pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion};
 pub use self::limits::Limits;
 pub(crate) use self::limits::is_small;
 pub(crate) use self::lost_history::{Encoding, Search};
 #[cfg(test)]
 pub(crate) use self::moves::Moves;
-pub(crate) use self::moves::{is_no_worse, is_shard_no_worse};
+pub(crate) use self::moves::{contributing, copies_wanted, is_no_worse, is_shard_no_worse};
 pub(crate) use self::plan::{ClusterView, Job, Jobs, Plan};
 pub(crate) use self::quiesce::Quiescer;
 pub(crate) use self::readability::Readability;
 pub(crate) use self::regions::is_dependent;
+pub(crate) use self::report_lag::Expectations;
 pub(crate) use self::shards::{
     Build, Origin, ShardView, assess_shards, group_by_requirement, next_encoding_step,
 };
+pub(crate) use self::stuck::{Obstacle, Stuck};
 pub(crate) use self::sweeps::{Pace, Scope, Sweep, Sweeps};
 pub(crate) use self::view::{ChunkView, CopyState};

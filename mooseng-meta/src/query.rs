@@ -9,6 +9,7 @@ mod conflict;
 mod directory;
 mod event;
 mod export;
+mod holder_classes;
 mod holders;
 mod inherit;
 mod lease;

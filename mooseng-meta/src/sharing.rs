@@ -1,6 +1,8 @@
 //! Shared chunks: immutable chunks that files, snapshots and the pins of mirrors refer to (docs/design/snapshots.md).
 
-use mooseng_types::{ByteRanges, ChunkId, ChunkIndex, ChunkVersion, ClassId, InodeId};
+use std::collections::BTreeSet;
+
+use mooseng_types::{ByteRanges, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, InodeId};
 
 use crate::chunk::ChunkRow;
 use crate::key::{self, tree};
@@ -54,6 +56,24 @@ impl Reference {
     pub(crate) fn view(self, mut row: ChunkRow, (inode, index): (InodeId, ChunkIndex)) -> ChunkRow {
         row.below.iter_mut().for_each(|below| below.patched.remove(self.valid_length..u32::MAX));
         ChunkRow { inode, index, valid_length: self.valid_length, holes: self.holes, ..row }
+    }
+}
+
+/// The storage classes of the files and snapshots that hold a chunk.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[doc(hidden)]
+pub struct HolderClasses {
+    /// Each class, with the states in which its holders are.
+    pub(crate) states: BTreeSet<(ClassId, ClassState)>,
+    /// The class of a mirror's pin. It counts only if there is no other holder.
+    pub(crate) pinned: Option<ClassId>,
+}
+
+impl HolderClasses {
+    /// Adds the classes of further holders.
+    pub fn extend(&mut self, other: &Self) {
+        self.states.extend(&other.states);
+        self.pinned = self.pinned.or(other.pinned);
     }
 }
 

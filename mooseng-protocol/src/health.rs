@@ -12,6 +12,7 @@ mod members;
 mod mirrors;
 mod nodes;
 mod probes;
+mod repair;
 
 pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
 #[doc(hidden)]
@@ -23,7 +24,7 @@ pub use self::nodes::is_scrub_overdue;
 #[doc(hidden)]
 pub use self::probes::ProbeSeries;
 
-use crate::pb;
+use crate::{pb, schema};
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -103,6 +104,13 @@ pub struct Replies<'a> {
 /// Returns all problems, errors first.
 #[must_use]
 pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
+    findings_with(replies, None)
+}
+
+/// Like [`findings`], and includes those that follow from the later fields of the root cell's chunk totals.
+#[must_use]
+#[doc(hidden)]
+pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthReply>) -> Vec<Finding> {
     let status = replies.status;
     let wall_s = status.wall_ns.and_then(|ns| u64::try_from(ns / 1_000_000_000).ok());
     let mut found = nodes::masters(&status.masters);
@@ -119,6 +127,7 @@ pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
     let classes = replies.classes.filter(|_| !status.servers.iter().any(is_awaited));
     found.extend(classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
     found.extend(replies.chunks.into_iter().flat_map(data::chunks));
+    found.extend(totals.into_iter().flat_map(repair::findings));
     found.extend(replies.chunks.into_iter().flat_map(data::clients));
     found.extend(replies.cells.into_iter().flat_map(cells::cells));
     found.extend(

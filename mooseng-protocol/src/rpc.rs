@@ -79,7 +79,7 @@ macro_rules! with_requests {
             0x010f RemoveXattrRequest [Client] => Empty as operation,
             0x0110 GetXattrRequest [Client] => GetXattrReply as operation,
             0x0111 ListXattrRequest [Client] => ListXattrReply as operation,
-            0x0112 StatFsRequest [Client] => StatFsReply,
+            0x0112 StatFsRequest [Client] => StatFsReply as operation,
             0x0113 OpenRequest [Client] => OpenReply as operation,
             0x0114 ReleaseRequest [Client] => Empty as operation,
             0x0115 LocateRequest [Client] => LocateReply as operation,

@@ -20,6 +20,7 @@
 //! Spaces are allowed between tokens. The expressions after a code select the servers for all shards, or for data and
 //! parity shards separately.
 
+mod combine;
 mod distinguish;
 mod error;
 mod expression;

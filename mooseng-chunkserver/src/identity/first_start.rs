@@ -32,6 +32,7 @@ pub(crate) fn open(
 ) -> Result<Identity, StartError> {
     let configured = ClusterId::parse(&config.cluster_id);
     let locked = lock(disk, &config.data)?;
+    super::clones::check(disk, &config.data)?;
     match read_id(disk, &config.data.join(SERVER_UUID_FILE))? {
         None => {
             // Cloned machines, and the servers of one machine, have the same host name.
@@ -96,6 +97,7 @@ pub(crate) fn preview(disk: &dyn Disk, config: &mut Config) -> Result<(), StartE
     if disk.list(&config.data).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         return Ok(());
     }
+    super::clones::check(disk, &config.data)?;
     let server = read_id(disk, &config.data.join(SERVER_UUID_FILE))?;
     let known = read_id(disk, &config.data.join(CLUSTER_ID_FILE))?;
     let configured = ClusterId::parse(&config.cluster_id);

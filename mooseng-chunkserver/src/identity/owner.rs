@@ -1,4 +1,4 @@
-//! Reads from a disk's mark whom it belongs to, for a server that has lost its own directory and for the command line.
+//! Reads from a disk's mark whom it belongs to, and gives a disk to another server of its cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,12 +13,54 @@ use crate::store::IDENTITY_FILE;
 /// What a new file system, or an interrupted first use, leaves in a directory.
 const LEFTOVERS: [&str; 3] = ["lock", "lost+found", "identity.tmp"];
 
-/// Returns the id that a disk's mark gives under `key`; `None` if the disk is unmarked or unreadable.
+/// The file that names the server which has adopted a disk. The mark itself never changes, because the checksums of the
+/// disk's containers derive from it.
+const ADOPTER_FILE: &str = "adopter";
+
+/// Whose disk a server has been given in place of its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stranger {
+    /// Another server of its cluster.
+    Server,
+    Cluster,
+}
+
+impl Stranger {
+    /// Returns `None` if the disk belongs to this server, or is unmarked.
+    pub(crate) fn of(disk: &dyn Disk, root: &Path, cluster: ClusterId, server: ServerUuid) -> Option<Self> {
+        if marked_id(disk, root, "cluster")? != cluster {
+            return Some(Self::Cluster);
+        }
+        (marked_id(disk, root, "server")? != server).then_some(Self::Server)
+    }
+
+    /// Says what is wrong with the disk, and what to do.
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::Server => {
+                "belongs to another server: run `mooseng disk add` to adopt it, or mount the right disk"
+            }
+            Self::Cluster => "belongs to another cluster: mount the right disk, or correct the path",
+        }
+    }
+}
+
+/// Returns the id that a disk's mark gives under `key`; `None` if the disk is unmarked or unreadable. An adopter takes
+/// the place of the first server.
 pub(crate) fn marked_id(disk: &dyn Disk, root: &Path, key: &str) -> Option<ClusterId> {
-    let mark = disk.read_whole(&root.join(IDENTITY_FILE)).ok()?;
-    let line =
-        str::from_utf8(&mark).ok()?.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
-    ClusterId::parse(line)
+    let id_in = |file: &str| {
+        let text = disk.read_whole(&root.join(file)).ok()?;
+        let mut lines = str::from_utf8(&text).ok()?.lines();
+        ClusterId::parse(lines.find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?)
+    };
+    let marked = id_in(IDENTITY_FILE)?;
+    Some(id_in(ADOPTER_FILE).unwrap_or(marked))
+}
+
+/// Gives a disk to this server. The caller holds its lock.
+pub(super) fn adopt(disk: &dyn Disk, root: &Path, server: ServerUuid) -> Result<(), StartError> {
+    disk.write_whole(&root.join(ADOPTER_FILE), format!("server {server}\n").as_bytes())
+        .map_err(disk_error(root))
 }
 
 /// Returns the one server that the marked ones among these disks belong to, with the first of them.

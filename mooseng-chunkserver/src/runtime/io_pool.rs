@@ -60,6 +60,8 @@ struct Queue {
     /// Ordered jobs by copy. A copy listed here is either in `ready` or running, never both.
     ordered: HashMap<ReplicaId, VecDeque<Job>>,
     waiting: usize,
+    /// The jobs for clients and peers so far.
+    requests: u64,
     background: VecDeque<Job>,
     background_running: usize,
     /// Maximum number of concurrent background jobs.
@@ -104,8 +106,14 @@ impl IoPool {
     ) -> Result<(), QueueError> {
         let full = |queue: &mut Queue| queue.waiting >= QUEUE_MAX && !queue.stopping;
         let mut queue = self.shared.lock();
+        queue.requests += 1;
         self.shared.not_full.wait_while(&mut queue, full);
         self.shared.add(queue, replica, Box::new(job))
+    }
+
+    /// Returns how many jobs [`Self::submit`] has been given. The server's own tasks use the other methods.
+    pub(crate) fn requests(&self) -> u64 {
+        self.shared.lock().requests
     }
 
     /// Queues a job unless the queue is full.

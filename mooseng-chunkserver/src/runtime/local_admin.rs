@@ -139,6 +139,7 @@ impl LocalAdmin {
             Action::Check => self.check(request).map(|()| None),
             Action::Add => {
                 self.check(request)?;
+                self.service().disk_set.adopt(root).map_err(rejection)?;
                 let disk = self.find_or_append(root)?;
                 let added = changes.set(disk, DiskState::ReadWrite, request.force);
                 disk.set_retired(disk.is_retired() && disk.failed());

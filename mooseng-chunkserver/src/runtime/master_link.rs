@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_env::{FsDisk, Threads};
 use mooseng_protocol::handshake::Caller;
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Agent;
 use mooseng_protocol::transport::{FrameStream, Mux};
+use mooseng_protocol::{pb, schema};
 use parking_lot::Mutex;
 
 use crate::control::cell_epochs::{CellEpochs, StatedEpochs};
@@ -21,6 +21,8 @@ use crate::control::heartbeat::{HeartbeatState, MasterMessage, Reporter};
 use crate::control::marks::MarkFile;
 use crate::control::master_list::MasterList;
 use crate::control::reconnect::Reconnect;
+use crate::error::StartError;
+use crate::identity::clones;
 use crate::runtime::connection::Service;
 use crate::runtime::dispatch::Dispatcher;
 
@@ -50,11 +52,22 @@ pub(crate) struct LinkContext {
     pub(crate) cell_epochs: Arc<CellEpochs>,
     /// The data directory.
     pub(crate) data: PathBuf,
+    /// Tells this process from a clone of it. It is not 0.
+    pub(crate) instance: u64,
+    /// Why the server has stopped by itself.
+    pub(crate) refusal: Arc<Mutex<Option<StartError>>>,
 }
 
 impl LinkContext {
     fn wanted(&self) -> BTreeSet<String> {
         &self.configured | &self.discovered.lock().addresses()
+    }
+
+    fn stop_as_clone(&self, reason: &str) {
+        let error = clones::record(&FsDisk, &self.data, reason);
+        tracing::error!(%error, "stopping");
+        *self.refusal.lock() = Some(error);
+        self.reporter.events.stop();
     }
 
     /// Returns the masters, the leader first.
@@ -189,11 +202,17 @@ fn exchange(
     while !reporter.events.stopping() && !heartbeat_state.must_reconnect() {
         match heartbeat_state.next(reporter) {
             MasterMessage::Register(request) => {
+                let request = schema::RegisterServerRequest { instance: context.instance, ..request.into() };
                 let reply = mux.call(&request, &[], CALL_TIMEOUT);
-                if let Err(CallError::NotLeader { leader }) = &reply {
-                    context.discovered.lock().hint(leader.as_slice());
+                match &reply {
+                    Err(CallError::NotLeader { leader }) => context.discovered.lock().hint(leader.as_slice()),
+                    Ok(reply) if !reply.refusal.is_empty() => {
+                        context.stop_as_clone(&reply.refusal);
+                        break;
+                    }
+                    _ => {}
                 }
-                heartbeat_state.on_register_reply(reporter, reply)?;
+                heartbeat_state.on_register_reply(reporter, reply.map(Into::into))?;
             }
             MasterMessage::Beat(mut request) => {
                 request.clock_skew_ms = cluster_clock.skew_ms();

@@ -92,7 +92,12 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
     endpoint.rename(&monitor.service.greeting.name);
     endpoint.attach(monitor);
     mooseng_env::daemon::notify("READY=1");
-    restart::wait_for_shutdown(signals.forever());
-    server.stop();
+    let (server, handle) = (&server, signals.handle());
+    std::thread::scope(|scope| {
+        let ended = scope.spawn(move || server.wait().inspect_err(|_| handle.close()));
+        restart::wait_for_shutdown(signals.forever());
+        server.stop();
+        ended.join().unwrap_or(Ok(()))
+    })?;
     restart::finish().map_err(StartError::io("restart"))
 }

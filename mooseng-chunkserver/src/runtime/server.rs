@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
-use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
+use mooseng_env::{Clock, Disk, Entropy as _, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
 use mooseng_protocol::grpc::{CHUNKSERVER_ADMIN, Gateway, Relay};
+use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
@@ -65,6 +66,7 @@ pub struct ChunkServer {
     heartbeat: Duration,
     threads: Threads,
     stopped: AtomicBool,
+    refusal: Arc<Mutex<Option<StartError>>>,
 }
 
 /// Raises the limit on open files, and divides it.
@@ -126,18 +128,10 @@ impl ChunkServer {
             balance_percent: AtomicU64::new(0),
         });
         let fetcher = Fetcher::new(Arc::clone(&service), caller, config.fetches, config.fetch_bytes_per_s);
-        let context = Arc::new(LinkContext {
-            reporter: reporter(&service, &config, uuid, address),
-            data: config.data.clone(),
-            dispatcher: Dispatcher::new(Arc::clone(&service), Arc::clone(&fetcher)),
-            caller: service.credentials.caller(hello, Role::Master).enrolling(&host_of(&config, address)),
-            leader: Mutex::default(),
-            heartbeat: Duration::from_millis(config.heartbeat_ms),
-            configured: config.masters.iter().cloned().collect(),
-            discovered: Mutex::new(MasterList::load(Arc::clone(&disk), &config.data, &config.masters)),
-            cell_epochs: Arc::clone(&service.backups.cell_epochs),
-            epoch: Arc::clone(&service.backups.epoch),
-        });
+        let (reporter, masters) =
+            (reporter(&service, &config, uuid, address), service.credentials.caller(hello, Role::Master));
+        let masters = masters.enrolling(&host_of(&config, address));
+        let context = Arc::new(link_context(&service, &fetcher, &config, reporter, masters));
         let server = Self {
             service,
             events,
@@ -149,6 +143,7 @@ impl ChunkServer {
             heartbeat: context.heartbeat,
             threads: Threads::default(),
             stopped: AtomicBool::new(false),
+            refusal: Arc::clone(&context.refusal),
         };
         server.spawn_all(&context, config.fetches).map_err(StartError::io("start threads"))?;
         tracing::info!(name = config.name, %address, copies = server.service.store.copies(), "serving");
@@ -165,6 +160,14 @@ impl ChunkServer {
     pub(crate) fn monitor(&self) -> Arc<Monitor> {
         let (service, fetcher) = (Arc::clone(&self.service), Arc::clone(&self.fetcher));
         Arc::new(Monitor { service, fetcher, heartbeat: self.heartbeat })
+    }
+
+    /// Waits until the server stops. Fails if it does so by itself, because the leader has refused it.
+    pub(crate) fn wait(&self) -> Result<(), StartError> {
+        while !self.events.stopping() {
+            self.events.wait_for_stop(Duration::from_secs(3600));
+        }
+        self.refusal.lock().take().map_or(Ok(()), Err)
     }
 
     /// Returns the listen address.
@@ -281,6 +284,29 @@ fn reporter(service: &Service, config: &Config, uuid: ServerUuid, address: Socke
         number: AtomicU32::new(0),
         marks: Marks::default(),
         rpc_metrics: Arc::clone(&service.rpc_metrics),
+    }
+}
+
+fn link_context(
+    service: &Arc<Service>,
+    fetcher: &Arc<Fetcher>,
+    config: &Config,
+    reporter: Reporter,
+    caller: Caller,
+) -> LinkContext {
+    LinkContext {
+        reporter,
+        caller,
+        data: config.data.clone(),
+        instance: SystemEntropy.next_u64().max(1),
+        refusal: Arc::default(),
+        dispatcher: Dispatcher::new(Arc::clone(service), Arc::clone(fetcher)),
+        leader: Mutex::default(),
+        heartbeat: Duration::from_millis(config.heartbeat_ms),
+        configured: config.masters.iter().cloned().collect(),
+        discovered: Mutex::new(MasterList::load(Arc::new(FsDisk), &config.data, &config.masters)),
+        cell_epochs: Arc::clone(&service.backups.cell_epochs),
+        epoch: Arc::clone(&service.backups.epoch),
     }
 }
 

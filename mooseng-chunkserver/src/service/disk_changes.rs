@@ -12,6 +12,8 @@ use crate::store::{ChunkDisk, DiskState, Store};
 
 /// How long a change waits for an earlier one, and a removal for the last open file.
 const WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long the duplicates on an added disk stay in quarantine: as long as surplus copies do by default.
+const DUPLICATES_KEPT_S: u64 = 24 * 3600;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parts of a server that know its disks.
@@ -105,15 +107,16 @@ impl DiskChanges<'_> {
     /// Brings the disk that is mounted at this directory now into service. If that fails, a failed disk stays failed.
     fn enable(self, disk: &Arc<ChunkDisk>, state: DiskState) -> Result<(), CallError> {
         let before = disk.state();
-        let added =
-            self.disk_set.claim(&SystemEntropy, disk.root()).map_err(|error| error.to_string()).and_then(
-                |()| {
-                    self.store.remove_disk(disk, true).map_err(|error| error.to_string())?;
-                    self.store
-                        .add_disk(disk, state)
-                        .map_err(|error| format!("{}: {error}", disk.root().display()))
-                },
-            );
+        let added = self
+            .disk_set
+            .claim(&SystemEntropy, disk.root())
+            .map_err(|error| error.to_string())
+            .and_then(|()| {
+                self.store.remove_disk(disk, true).map_err(|error| error.to_string())?;
+                self.store
+                    .add_disk(disk, state, self.clock.wall().timespec().0.unsigned_abs() + DUPLICATES_KEPT_S)
+                    .map_err(|error| format!("{}: {error}", disk.root().display()))
+            });
         if let Err(reason) = added {
             disk.set_unusable(before, &reason);
             self.close(disk);

@@ -116,9 +116,14 @@ impl Store {
         self.disks.push(disk);
     }
 
-    /// Returns a removed disk and its copies to service. A duplicate of a copy in use on another local disk is moved
-    /// aside.
-    pub(crate) fn add_disk(&self, disk: &Arc<ChunkDisk>, state: DiskState) -> io::Result<()> {
+    /// Returns a removed disk and its copies to service. Of two copies of a chunk, the older or else the added one is
+    /// quarantined until `until_unix_s`.
+    pub(crate) fn add_disk(
+        &self,
+        disk: &Arc<ChunkDisk>,
+        state: DiskState,
+        until_unix_s: u64,
+    ) -> io::Result<()> {
         disk.reset_copy_count();
         let mut found = Index::new(&Vec::from_iter(self.disks.iter().cloned()), &self.open_copies);
         let scanned = disk.prepare().and_then(|()| {
@@ -138,7 +143,7 @@ impl Store {
         }
         while let page @ [_, ..] = &found.ids_after(self.number(disk), None, WALK_STEP)[..] {
             for replica in page {
-                found.get(*replica).into_iter().for_each(|chunk| self.adopt(chunk));
+                found.get(*replica).into_iter().for_each(|chunk| self.adopt(chunk, until_unix_s));
                 found.remove(*replica);
             }
         }
@@ -150,13 +155,16 @@ impl Store {
         Ok(())
     }
 
-    /// Indexes and reports a copy of an added disk, or moves it aside if another is in use.
-    fn adopt(&self, chunk: Arc<Chunk>) {
+    /// Indexes and reports a copy of an added disk, unless the server has one that is at least as new.
+    fn adopt(&self, chunk: Arc<Chunk>, until_unix_s: u64) {
+        if let Some((other, (version, _))) = self.find(chunk.id()).zip(chunk.published()) {
+            other.quarantine_duplicate(|own| own < version, until_unix_s);
+        }
         let mut index = self.lock();
         if index.get(chunk.id()).is_some_and(|other| other.published().is_some()) {
             // This costs several syncs, and every request needs the index.
             drop(index);
-            return chunk.move_duplicate_aside();
+            return chunk.quarantine_duplicate(|_| true, until_unix_s);
         }
         if let Some((version, in_doubt)) = chunk.published() {
             self.events.record(chunk.id(), CopyEvent::Present { version, in_doubt, verified: false });

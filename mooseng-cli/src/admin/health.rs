@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_env::{Clock as _, SystemClock};
-use mooseng_protocol::{health, pb};
+use mooseng_protocol::{health, pb, schema};
 use mooseng_types::FormatVersion;
 use serde::Serialize;
 
@@ -53,10 +53,10 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         "a client of an export sees no health: ask on a master"
     );
     let has = |version: FormatVersion| status.level >= u32::from(version.raw());
-    let (mut chunks, mut classes, mut regions) = (None, None, None);
+    let (mut totals, mut classes, mut regions) = (None, None, None);
     if status.leader().is_some() {
         let masters = &super::with_discovered(masters.clone(), status);
-        chunks = Some(call_leader(masters, &pb::ChunkHealthRequest {})?);
+        totals = Some(call_leader(masters, &schema::ChunkHealthRequest {})?);
         if has(FormatVersion::CLASSES) {
             classes = Some(call_leader(masters, &pb::ListClassesRequest::default())?);
         }
@@ -78,6 +78,7 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         Err(_) if status.leader().is_none() => None,
         map => Some(map?),
     };
+    let chunks = totals.clone().map(pb::ChunkHealthReply::from);
     let replies = health::Replies {
         status: &reply,
         chunks: chunks.as_ref(),
@@ -86,7 +87,7 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         cells: cells.as_ref(),
         now_unix_s: status.now_unix_s(),
     };
-    Ok(health::findings(&replies).into_iter().map(Finding::from).collect())
+    Ok(health::findings_with(&replies, totals.as_ref()).into_iter().map(Finding::from).collect())
 }
 
 impl ClusterStatus {

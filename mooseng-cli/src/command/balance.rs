@@ -138,9 +138,7 @@ impl Status {
             false => "balancing is off; start it with: mooseng balance start".into(),
         });
         if self.on && self.waits {
-            output::line(
-                "balancing is waiting for repair, or for the leader to check all chunks (see mooseng health)",
-            );
+            output::line("balancing is waiting for the leader to check all chunks");
         }
         if self.copies_in_flight > 0 {
             output::line(&format!("{} copies are being moved", self.copies_in_flight));

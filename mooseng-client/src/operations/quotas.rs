@@ -275,7 +275,7 @@ impl Quotas {
 
     /// Returns the statistics as the tightest quotas around an object limit them, and the free inodes if those are limited.
     pub(crate) fn stat_fs(&self, inode: InodeId) -> Result<(FsStats, Option<u64>)> {
-        let mut stats = self.masters.stat_fs()?;
+        let mut stats = self.masters.stat_fs(Some(inode))?;
         let has_directories = self.masters.credits.lock().summary().has_directories;
         let quotas = match has_directories.then(|| self.masters.directory_quotas(inode)) {
             Some(Err(error)) if error.is(FsError::NotFound) => Vec::new(),

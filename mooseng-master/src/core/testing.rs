@@ -8,11 +8,11 @@ use mooseng_env::{Entropy, SystemEntropy};
 use mooseng_meta::{MemoryStore, MetaState};
 use mooseng_protocol::frame::{self, FLAG_ERROR, Header};
 use mooseng_protocol::health::{self, Finding, Replies};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, ClusterId, FormatVersions, TimeNs};
 use prost::Message as _;
 
@@ -213,7 +213,7 @@ impl Leader {
     /// Returns what `mooseng health` would report.
     pub(crate) fn health(&mut self) -> Vec<Finding> {
         let status = self.call(99, &pb::ClusterStatusRequest {}).unwrap();
-        let chunks = self.call(99, &pb::ChunkHealthRequest {}).unwrap();
+        let chunks = self.call(99, &schema::ChunkHealthRequest {}).unwrap();
         findings(&status, &chunks, &self.call(99, &pb::ListRegionsRequest {}).unwrap())
     }
 
@@ -245,17 +245,19 @@ impl Leader {
 /// Returns what `mooseng health` makes of a leader's replies.
 pub(crate) fn findings(
     status: &pb::ClusterStatusReply,
-    chunks: &pb::ChunkHealthReply,
+    totals: &schema::ChunkHealthReply,
     regions: &pb::RegionsReply,
 ) -> Vec<Finding> {
-    health::findings(&Replies {
+    let chunks = &totals.clone().into();
+    let replies = Replies {
         status,
         chunks: Some(chunks),
         classes: None,
         cells: None,
         regions: Some(regions),
         now_unix_s: 0,
-    })
+    };
+    health::findings_with(&replies, Some(totals))
 }
 
 /// Asserts that a condition has appeared. The suite `health` counts the conditions that are named in calls of this

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Disk, KnownServer, Registry};
 
 /// A silent server's space counts for this long, so that a restart does not make programs see a full file system.
-const RESTART_GRACE: Duration = Duration::from_secs(20);
+pub(super) const RESTART_GRACE: Duration = Duration::from_secs(20);
 
 impl Registry {
     /// Returns the total and the free bytes of the working disks of all live servers.
@@ -51,7 +51,7 @@ impl KnownServer {
 
 /// Sums disks, each with whether its report is current. Of those that share a file system, the one with the most free
 /// space counts, because the others' reserves or modes only keep them from using it.
-fn sum<'a>(disks: impl Iterator<Item = (bool, &'a Disk)>) -> (u64, u64) {
+pub(super) fn sum<'a>(disks: impl Iterator<Item = (bool, &'a Disk)>) -> (u64, u64) {
     let mut volumes = BTreeMap::new();
     for (position, (is_current, disk)) in disks.enumerate().filter(|(_, (_, disk))| !disk.failed) {
         let report = (is_current, disk.free_bytes, disk.total_bytes);

@@ -67,6 +67,7 @@ pub struct KnownServer {
     pub(crate) is_freeing: bool,
     /// Whether one of its disks hangs.
     pub(crate) has_stalled_disk: bool,
+    pub(super) claims: super::clones::Claims,
     pub(super) coverage: super::cells::Coverage,
     pub(super) probes: super::problems::Probes,
     pub(super) recently_given: u64,

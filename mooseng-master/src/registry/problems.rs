@@ -1,6 +1,7 @@
 //! The problems of chunkservers that are up: slow links, and disks that are slow, full or partly loaded.
 //!
-//! Each server probes its own disks, and the links to the next servers of its region. Clients have no say.
+//! Each server probes its own disks, and the links to the next servers of its region. Clients have no say. Probes pause
+//! while there is nothing to protect: those of a disk while it is idle, and those of links while all disks are.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -32,8 +33,9 @@ pub(super) struct Probes {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct DiskProbe {
-    /// 0 if unknown.
+    /// The last known time, with which the other disks are compared; 0 if there is none.
     ms: u32,
+    is_in_use: bool,
     verdict: Verdict,
     skipped_containers: u32,
 }
@@ -67,7 +69,8 @@ impl KnownServer {
         for (known, disk) in self.probes.disks.iter_mut().zip(disks) {
             // A disk may hang on some files, and still complete its probes.
             let ms = disk.probe_ms.max(if disk.stalled { STALLED_MS } else { 0 });
-            let probe = DiskProbe { ms, skipped_containers: disk.skipped_containers, ..*known };
+            let (ms, is_in_use) = if ms > 0 { (ms, true) } else { (known.ms, false) };
+            let probe = DiskProbe { ms, is_in_use, skipped_containers: disk.skipped_containers, ..*known };
             *known = if disk.failed { DiskProbe::default() } else { probe };
         }
     }
@@ -105,8 +108,11 @@ impl Registry {
     pub(crate) fn probe_peers(&self, id: ServerId, now: Duration) -> Vec<(ServerId, String)> {
         let ring = self.servers.range((Excluded(id), Unbounded)).chain(self.servers.range(..id));
         let region = self.region_of(id);
+        let needs_probes =
+            |server: &KnownServer| server.is_slow() || server.probes.disks.iter().any(|it| it.is_in_use);
+        let witnesses = if self.servers.values().any(needs_probes) { WITNESSES } else { 0 };
         ring.filter(|(_, peer)| peer.is_up(now) && peer.place.region == region)
-            .take(WITNESSES)
+            .take(witnesses)
             .map(|(id, peer)| (*id, peer.address.clone()))
             .collect()
     }

@@ -203,6 +203,7 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
     let urgency = |step: &Step| match step {
         Step::Remove { .. } | Step::Quarantine { .. } => Urgency::TooMany,
         Step::Fetch { .. } | Step::Add { .. } if view.moves.is_exposed => Urgency::TooFew,
+        Step::Verify { .. } if tally.live >= tally.wanted && view.differs => Urgency::Doubt,
         Step::Verify { .. } if tally.live >= tally.wanted => Urgency::TooMany,
         Step::Fetch { .. } | Step::Add { .. } if tally.live >= tally.wanted => Urgency::Misplaced,
         Step::Refetch { server, .. } if view.moves.inside.contains(server) => Urgency::Misplaced,
@@ -255,7 +256,11 @@ fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
 /// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data.
 fn adopt(view: &ChunkView) -> Option<Step> {
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
-    let is_hope = view.listed.iter().any(|(_, state)| state.may_return() || has_more(state));
+    // An absent copy of a quiet chunk has nothing that another copy of its version lacks.
+    let is_awaited = |state: &CopyState| {
+        state.may_return() && !(view.is_quiet() && *state == CopyState::Away(Availability::Missed))
+    };
+    let is_hope = view.listed.iter().any(|(_, state)| is_awaited(state) || has_more(state));
     if is_hope { None } else { add_unlisted(view, |_| true).or_else(|| add_dropped(view)) }
 }
 
@@ -399,6 +404,10 @@ fn good(copies: &[(ServerId, CopyState)]) -> Vec<(ServerId, ChunkVersion)> {
     copies.iter().filter_map(good).collect()
 }
 
+fn newest(sources: &[(ServerId, ChunkVersion)]) -> Option<ChunkVersion> {
+    sources.iter().map(|(_, version)| *version).max()
+}
+
 impl Step {
     /// Whether it changes the row.
     pub(crate) fn is_change(&self) -> bool {
@@ -449,8 +458,10 @@ impl Step {
             (Self::Quarantine { copies }, Self::Quarantine { copies: left }) => {
                 left.iter().all(|copy| copies.contains(copy))
             }
-            (Self::Fetch { .. }, Self::Fetch { .. }) => true,
-            (Self::Refetch { server, .. }, Self::Refetch { server: other, .. }) => server == other,
+            (Self::Fetch { sources }, Self::Fetch { sources: now }) => newest(sources) >= newest(now),
+            (Self::Refetch { server, sources }, Self::Refetch { server: other, sources: now }) => {
+                server == other && newest(sources) >= newest(now)
+            }
             _ => self == now,
         }
     }

@@ -1,13 +1,15 @@
 //! Combines a chunk's row with the servers' reports.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, TimeNs};
 
-use super::moves::Moves;
+use super::moves::{Moves, copies_wanted};
 use super::view::Salvage;
 use super::{Availability, ChunkView, CopyState, Ledger, ShardView, Transfer};
+use crate::group::Now;
 use crate::registry::{Copy, KnownServer, Registry};
 
 /// The current state of a chunk.
@@ -45,38 +47,39 @@ pub(crate) struct Inspector<'a> {
     pub(crate) ledger: &'a Ledger,
     /// The wall-clock time, on which the goal of a chunk depends.
     pub(crate) now: TimeNs,
+    /// The monotonic time, by which reports are due.
+    pub(crate) mono: Duration,
 }
 
-impl Inspector<'_> {
+impl<'a> Inspector<'a> {
+    pub(crate) fn new(state: &'a MetaState, registry: &'a Registry, ledger: &'a Ledger, now: Now) -> Self {
+        Self { state, registry, ledger, now: now.wall, mono: now.mono }
+    }
+
     /// Returns the current state of a chunk.
     pub(crate) fn chunk_state(self, chunk: ChunkId) -> ChunkState {
         self.chunk_state_of(chunk, self.state.chunk(chunk), None)
     }
 
-    /// Like [`Self::chunk_state`], given the chunk's row and the result of [`MetaState::common_goal`].
+    /// Like [`Self::chunk_state`], given the chunk's row, and its goals if those are known.
     pub(crate) fn chunk_state_of(
         self,
         chunk: ChunkId,
         row: Option<ChunkRow>,
-        common: Option<&Goal>,
+        goals: Option<&[Goal]>,
     ) -> ChunkState {
-        let Self { state, registry, ledger, now } = self;
+        let Self { state, registry, ledger, now, .. } = self;
         let availabilities = &ledger.availabilities;
         let replicas = registry.replicas(chunk);
         let Some(row) = row else { return self.without_row(chunk, replicas) };
-        let goal = match common.filter(|_| !row.is_detached() && !row.is_shared()) {
-            Some(goal) => Cow::Borrowed(goal),
-            None => {
-                Cow::Owned(state.goal_of(chunk, &row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal))
-            }
-        };
-        let code = row.layout.code();
+        let goals = goals.map_or_else(|| Cow::Owned(self.demand(chunk, &row).goals), Cow::Borrowed);
+        let (goal, code) = (&goals[0], row.layout.code());
         let has_shards =
             code.is_some() || goal.code().is_some() || replicas.iter().any(|(_, index, _)| *index > 0);
         let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
         let rule = state.regions().protection();
         let shards = || {
-            let mut view = shard_view(registry, state.home_region(), ledger, chunk, &row, &goal, &replicas);
+            let mut view = shard_view(registry, state.home_region(), ledger, chunk, &row, goal, &replicas);
             if let Some(rule) = rule {
                 view.apply_protection(rule, registry);
             }
@@ -96,6 +99,7 @@ impl Inspector<'_> {
             // Only the writer knows the state of an uncommitted chunk.
             let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return ChunkState::Nothing };
             let mut view = Box::new(shards());
+            self.hide_badly_placed_shards(goal, code, &mut view);
             let listed = (1..).zip(&view.listed);
             let good = listed.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
             let good: Vec<u8> = good.map(|(index, _)| index).collect();
@@ -107,25 +111,45 @@ impl Inspector<'_> {
             .filter(|(_, index, _)| *index == 0)
             .map(|(server, _, copy)| (*server, *copy))
             .collect();
-        let full = goal.while_written();
-        let (wanted, reserved) = (full.copies().len(), ledger.reserved(chunk));
+        let full: Vec<Goal> = goals.iter().map(Goal::while_written).collect();
+        let (wanted, reserved) = (full[0].copies().len(), ledger.reserved(chunk));
         let mut view =
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
+        self.allow_for_reports(chunk, &mut view);
+        self.hide_badly_placed_copies(&full, &mut view);
         view.accepted = ledger.accepted(chunk);
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
-        let leaving: Vec<_> =
-            reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
-        view.find_moves(|listed, unlisted| {
-            let moves = Moves::of(&full, listed, unlisted, &leaving, registry, state.home_region());
-            let moves =
-                moves.or_transfer(transfer(registry, ledger, chunk, &replicas), wanted, listed, unlisted);
-            rule.into_iter()
-                .fold(moves, |moves, rule| moves.across_regions(rule, registry, &full, listed, unlisted))
-        });
+        self.apply_goals(&full, &reported, transfer(registry, ledger, chunk, &replicas), &mut view);
         distrust_lost_writes(state, chunk, &mut view);
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }
+    }
+
+    /// Determines how many full copies a chunk needs, and which must move.
+    fn apply_goals(
+        self,
+        goals: &[Goal],
+        reported: &[(ServerId, Copy)],
+        transfer: Option<&Transfer>,
+        view: &mut ChunkView,
+    ) {
+        let (registry, home, rule) =
+            (self.registry, self.state.home_region(), self.state.regions().protection());
+        let drained: Vec<_> =
+            reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
+        if goals.len() > 1 {
+            let good = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. }));
+            let good: Vec<ServerId> = good.map(|(server, _)| *server).collect();
+            view.wanted = copies_wanted(goals, &good, &drained, registry, home);
+        }
+        let wanted = view.wanted;
+        view.find_moves(|listed, unlisted| {
+            let moves = Moves::of(goals, listed, unlisted, &drained, registry, home);
+            let moves = moves.or_transfer(transfer, wanted, listed, unlisted);
+            rule.into_iter()
+                .fold(moves, |moves, rule| moves.across_regions(rule, registry, goals, listed, unlisted))
+        });
     }
 
     /// Returns the state of a chunk that has these reported replicas, but no row.
@@ -249,7 +273,7 @@ fn shard_view(
         let is_drained = copy.leaving || mode(server) == Some(ServerMode::Draining);
         is_drained && !stays(server) && !servers.contains(server)
     });
-    let drained = drained.chain(unwelcome.map(|(server, ..)| *server));
+    let drained = drained.chain(unwelcome.map(|(server, ..)| *server)).chain(crowded(&listed));
     let transfer = transfer(registry, ledger, chunk, replicas)
         .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));
     ShardView {
@@ -275,4 +299,15 @@ fn shard_view(
         places,
         salvage: Salvage::default(),
     }
+}
+
+/// Returns the servers with two good shards of a chunk. Repair accepts that only to make the chunk readable.
+fn crowded(listed: &[(ServerId, CopyState)]) -> impl Iterator<Item = ServerId> {
+    let good = || {
+        listed.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. })).map(|(server, _)| *server)
+    };
+    good()
+        .enumerate()
+        .filter(move |(at, server)| good().take(*at).any(|it| it == *server))
+        .map(|(_, server)| server)
 }

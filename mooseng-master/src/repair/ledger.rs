@@ -9,7 +9,10 @@ use std::time::Duration;
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId, invariant};
 
-use super::{Availabilities, Condition, Encoding, Pace, Quiescer, Scope, Sweeps, Tally, Transfer, Urgency};
+use super::{
+    Availabilities, Condition, Encoding, Expectations, HolderScans, Obstacle, Pace, Quiescer, Scope, Stuck,
+    Sweeps, Tally, Transfer, Urgency,
+};
 use crate::chunk_table::{ChunkSet, ChunkTable};
 use crate::invariants::sample;
 use crate::multiregion::failover::Failover;
@@ -67,6 +70,11 @@ pub(crate) struct Ledger {
     /// How many servers take new copies of this cell, at the last check.
     pub(crate) places: usize,
     pub(crate) sweeps: Sweeps,
+    /// The chunks whose holders have different goals.
+    pub(crate) mixed: ChunkSet,
+    pub(crate) holder_scans: HolderScans,
+    pub(crate) expectations: Expectations,
+    pub(crate) stuck: Stuck,
     tallies: ChunkTable<Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,
@@ -101,17 +109,13 @@ pub(crate) struct ReservedVersion {
 impl Ledger {
     /// Empties the ledger when a term begins or ends. Returns an iterator that frees the old tables piece by piece.
     pub(crate) fn reset(&mut self) -> impl Iterator<Item = ()> + use<> {
-        let Self { tallies, dependent, by_condition, unknown, sought, todo, due, by_time, .. } =
-            std::mem::take(self);
-        let sets = by_condition.into_values().chain(todo.into_values()).chain([dependent, unknown, sought]);
+        let Self {
+            tallies, dependent, by_condition, unknown, sought, todo, due, by_time, mixed, stuck, ..
+        } = std::mem::take(self);
+        let sets = by_condition.into_values().chain(todo.into_values()).chain(stuck.into_lists());
+        let sets = sets.chain([dependent, unknown, sought, mixed]);
         let marks = due.into_iter().map(drop).chain(by_time.into_iter().map(drop));
         tallies.into_debris().chain(sets.flat_map(ChunkSet::into_debris)).chain(marks)
-    }
-
-    /// Whether some chunk needs, or may need, repair before copies move for any other reason.
-    pub(crate) fn needs_repair(&self) -> bool {
-        let urgent = [Condition::Missing, Condition::Endangered, Condition::UnderGoal, Condition::InDoubt];
-        !self.is_complete() || urgent.into_iter().any(|condition| self.count(condition) > 0)
     }
 
     /// Schedules an assessment of a chunk, not before `at`. The later of two marks applies, but the delay is bounded.
@@ -246,6 +250,7 @@ impl Ledger {
                 }
             }
         }
+        self.stuck.set(chunk, None);
         for (_, list) in self.todo.iter_mut().filter(|(other, _)| Some(**other) != urgency) {
             list.remove(chunk);
         }
@@ -253,6 +258,21 @@ impl Ledger {
             self.todo.entry(urgency).or_default().insert(chunk);
         }
         self.unknown.remove(chunk);
+    }
+
+    /// Takes a chunk off the planner's lists until it is assessed again.
+    pub(crate) fn note_stuck(&mut self, chunk: ChunkId, obstacle: Obstacle) {
+        self.todo.values_mut().for_each(|list| list.remove(chunk));
+        self.stuck.set(chunk, Some(obstacle));
+        self.quiescer.end(chunk);
+    }
+
+    /// Has a chunk quiesced that is leased while it needs work. Its writers may void every attempt otherwise, even
+    /// if no assessment ever meets one of them.
+    pub(crate) fn note_write(&mut self, chunk: ChunkId, now: Duration) {
+        if let Some((urgency, _)) = self.todo.iter().find(|(_, list)| list.contains(chunk)) {
+            self.quiescer.need(chunk, *urgency, now);
+        }
     }
 
     /// Records a chunk that servers have but that has no row.
@@ -289,7 +309,7 @@ impl Ledger {
 
     /// Returns the number of chunks that need work.
     pub(crate) fn todo_len(&self) -> usize {
-        self.todo.values().map(ChunkSet::len).sum()
+        self.todo.values().map(ChunkSet::len).sum::<usize>() + self.stuck.len()
     }
 
     /// Chunks by copies wanted and live.
@@ -328,7 +348,9 @@ impl Ledger {
 
     /// Whether every row has been assessed under this leader, and only periodic sweeps are pending.
     pub(crate) fn is_complete(&self) -> bool {
-        self.sweeps.has_counted() && !self.sweeps.is_due(Pace::SpareTime { awaits_reports: false })
+        self.sweeps.has_counted()
+            && !self.sweeps.is_due(Pace::SpareTime { awaits_reports: false })
+            && !self.holder_scans.has_unknown()
     }
 
     /// Whether the missing chunks are known. Sweeps for changed goals find no others.
@@ -343,7 +365,10 @@ impl Ledger {
 
     /// Whether an assessment is due.
     pub(crate) fn is_due(&self, now: Duration) -> bool {
-        self.is_mark_due(now) || self.sweeps.is_due(Pace::Round) || self.quiescer.is_holding()
+        self.is_mark_due(now)
+            || self.sweeps.is_due(Pace::Round)
+            || self.quiescer.is_holding()
+            || self.holder_scans.is_due()
     }
 
     /// Whether a marked chunk is due.

@@ -9,6 +9,9 @@ use super::Transfer;
 use crate::multiregion::placement::{Candidate, PlacementRequest, choose};
 use crate::registry::{KnownServer, Registry};
 
+/// The most copies of a chunk whose holders need different servers.
+const COMBINED_MAX: usize = 32;
+
 /// Copies that are not where they should be.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Moves {
@@ -37,7 +40,7 @@ impl Moves {
     /// `drained` are on draining disks. Copies stay in the region `home`, if it is not empty. Liveness is ignored,
     /// because it changes constantly and a move waits for its target.
     pub(crate) fn of(
-        goal: &Goal,
+        goals: &[Goal],
         listed: &[ServerId],
         unlisted: &[ServerId],
         drained: &[ServerId],
@@ -47,35 +50,35 @@ impl Moves {
         let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode_for(home));
         let is_drained =
             |server: &ServerId| mode(server) == Some(ServerMode::Draining) || drained.contains(server);
-        // The cheapest move is to another disk of the same server.
-        let stays = |server: &ServerId| {
-            mode(server) != Some(ServerMode::Draining)
-                && registry.get(*server).is_some_and(KnownServer::has_space_for_chunk)
-        };
-        let inside =
-            drained.iter().copied().filter(|server| listed.contains(server) && stays(server)).collect();
+        let leaves = |server: &ServerId| must_leave(*server, drained, registry, home);
+        let inside = drained.iter().copied().filter(|it| listed.contains(it) && !leaves(it)).collect();
         let mut moves = Self { inside, ..Self::default() };
-        let leaves = |server: &ServerId| is_drained(server) && !moves.inside.contains(server);
         let (mut leaving, staying): (Vec<ServerId>, Vec<ServerId>) =
             listed.iter().partition(|server| leaves(server));
         let only_matching = leaving.is_empty();
-        let can_be_wrong =
-            goal.distinguish().is_some() || goal.copies().iter().any(|copy| *copy != LabelExpression::ANY);
+        let has_rules = |goal: &Goal| {
+            goal.distinguish().is_some() || goal.copies().iter().any(|copy| *copy != LabelExpression::ANY)
+        };
+        let can_be_wrong = goals.iter().any(has_rules);
         let mut right = staying.clone();
-        if can_be_wrong || listed.len() > goal.copies().len() {
-            right = kept(goal, &staying, registry);
-            moves.spare = staying.iter().copied().filter(|server| !right.contains(server)).collect();
+        if can_be_wrong || goals.iter().all(|goal| listed.len() > goal.copies().len()) {
+            right = needed(goals, &staying, registry);
         }
-        if can_be_wrong && !moves.spare.is_empty() {
+        let mut better = 0;
+        if can_be_wrong && right.len() < staying.len() {
             let others = registry.iter().map(|(server, _)| server);
-            let others =
-                others.filter(|server| !listed.contains(server) && mode(server) == Some(ServerMode::Normal));
-            let better = placed(goal, &right, &others.collect::<Vec<_>>(), registry);
-            leaving.extend(moves.spare.iter().take(better));
+            let others: Vec<ServerId> =
+                others.filter(|it| !listed.contains(it) && mode(it) == Some(ServerMode::Normal)).collect();
+            if let [goal] = goals {
+                right = contributing(goal, &staying, &others, registry);
+            }
+            better = placed(goals, &right, &others, registry);
         }
+        moves.spare = staying.iter().copied().filter(|server| !right.contains(server)).collect();
+        leaving.extend(moves.spare.iter().take(better));
         if !leaving.is_empty() {
             let is_accepted = |server: &&ServerId| {
-                let suits = || placed(goal, &right, &[**server], registry) > 0;
+                let suits = || placed(goals, &right, &[**server], registry) > 0;
                 mode(server) == Some(ServerMode::Normal) && !is_drained(server) && (!only_matching || suits())
             };
             moves.welcome = unlisted.iter().filter(is_accepted).copied().collect();
@@ -108,10 +111,45 @@ impl Moves {
     }
 }
 
-/// Whether moving a copy `from` one server `to` another keeps the goal and the failure domain spread of a chunk on
+/// Whether a copy must move to another server. The cheapest move off a draining disk is to another of the same server.
+fn must_leave(server: ServerId, drained: &[ServerId], registry: &Registry, home: &str) -> bool {
+    let known = registry.get(server);
+    known.is_some_and(|it| it.mode_for(home) == ServerMode::Draining)
+        || drained.contains(&server) && !known.is_some_and(KnownServer::has_space_for_chunk)
+}
+
+/// Returns how many full copies a chunk needs that has good ones on `listed`. With several goals, that depends on how
+/// many of them each copy serves.
+pub(crate) fn copies_wanted(
+    goals: &[Goal],
+    listed: &[ServerId],
+    drained: &[ServerId],
+    registry: &Registry,
+    home: &str,
+) -> usize {
+    let most = goals.iter().map(|goal| goal.copies().len()).max().unwrap_or(0);
+    if goals.len() == 1 {
+        return most;
+    }
+    let staying = listed.iter().copied().filter(|it| !must_leave(*it, drained, registry, home));
+    let mut servers = needed(goals, &Vec::from_iter(staying), registry);
+    let lacking =
+        |goal: &Goal, servers: &[ServerId]| goal.copies().len() - kept(goal, servers, registry).len();
+    if goals.iter().any(|goal| lacking(goal, &servers) > 0) {
+        let others = registry.iter().map(|(server, _)| server);
+        let others = others.filter(|it| !listed.contains(it) && !must_leave(*it, &[], registry, home));
+        servers = completed(goals, &servers, &Vec::from_iter(others), registry);
+    }
+    // The other goals' copies stand in for those that no server matches, unless the goal is strict.
+    let strict = goals.iter().filter(|goal| goal.strictness() == Some(Strictness::Strict));
+    let impossible = strict.map(|goal| lacking(goal, &servers)).max().unwrap_or(0);
+    (servers.len() + impossible).clamp(most, COMBINED_MAX)
+}
+
+/// Whether moving a copy `from` one server `to` another keeps the goals and the failure domain spread of a chunk on
 /// `listed` at least as good.
 pub(crate) fn is_no_worse(
-    goal: &Goal,
+    goals: &[Goal],
     listed: &[ServerId],
     from: ServerId,
     to: ServerId,
@@ -127,7 +165,7 @@ pub(crate) fn is_no_worse(
         [regions.len(), racks.len(), hosts.len()]
     };
     let is_spread = spread(&after).into_iter().zip(spread(listed)).all(|(after, before)| after >= before);
-    is_spread && kept(goal, &after, registry).len() >= kept(goal, listed, registry).len()
+    is_spread && goals.iter().all(|it| kept(it, &after, registry).len() >= kept(it, listed, registry).len())
 }
 
 /// Whether moving the shard with this index keeps the placement at least as good: losing a region, rack or host loses
@@ -187,21 +225,80 @@ fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId>
         writer: None,
         seed: 0,
     };
-    choose(&ask).kept.iter().map(|kept| kept.server).collect()
+    // A goal may have a strictness of its own, which admits substitutes.
+    choose(&ask).kept.iter().filter(|kept| kept.is_right).map(|kept| kept.server).collect()
 }
 
-/// Returns how many more copies find a matching server among `others`.
-pub(super) fn placed(goal: &Goal, taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
-    let (taken, others) = (candidates(taken, registry), candidates(others, registry));
+/// Returns those of `servers` that count toward the goal once it is completed with `others`. Under a rule such as
+/// `/[RACK]`, a copy that counts now may occupy the only domain of one that is lacking.
+pub(crate) fn contributing(
+    goal: &Goal,
+    servers: &[ServerId],
+    others: &[ServerId],
+    registry: &Registry,
+) -> Vec<ServerId> {
+    let now = kept(goal, servers, registry);
+    if goal.distinguish().is_none() || now.len() == goal.copies().len() {
+        return now;
+    }
+    // Placement takes a nearly full server only if it must.
+    let others = candidates(others, registry).into_iter().filter(|it| !servers.contains(&it.server));
+    let mut all = candidates(servers, registry);
+    all.extend(others.map(|it| Candidate { free_bytes: 1, ..it }));
     let ask = PlacementRequest {
         goal,
         strictness: Strictness::Strict,
-        candidates: &others,
-        taken: &taken,
+        candidates: &all,
+        taken: &[],
         writer: None,
         seed: 0,
     };
-    choose(&ask).placed.iter().filter(|placed| placed.is_right).count()
+    let best = choose(&ask).placed;
+    servers
+        .iter()
+        .copied()
+        .filter(|server| best.iter().any(|it| it.is_right && it.server == *server))
+        .collect()
+}
+
+/// Returns servers that serve the goals as well as all of `servers` do, and of which none can be spared.
+fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
+    if let [goal] = goals {
+        return kept(goal, servers, registry);
+    }
+    let served =
+        |servers: &[ServerId]| goals.iter().map(|it| kept(it, servers, registry).len()).sum::<usize>();
+    let (best, mut needed) = (served(servers), servers.to_vec());
+    for spare in servers.iter().rev() {
+        let rest: Vec<ServerId> = needed.iter().copied().filter(|server| server != spare).collect();
+        if served(&rest) == best {
+            needed = rest;
+        }
+    }
+    needed
+}
+
+/// Returns how many more copies find a matching server among `others`.
+pub(super) fn placed(goals: &[Goal], taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
+    completed(goals, taken, others, registry).len() - taken.len()
+}
+
+/// Returns `taken`, and matching servers among `others` for the copies that the goals lack.
+fn completed(goals: &[Goal], taken: &[ServerId], others: &[ServerId], registry: &Registry) -> Vec<ServerId> {
+    let mut servers = taken.to_vec();
+    for goal in goals {
+        let others: Vec<ServerId> = others.iter().copied().filter(|it| !servers.contains(it)).collect();
+        let ask = PlacementRequest {
+            goal,
+            strictness: Strictness::Strict,
+            candidates: &candidates(&others, registry),
+            taken: &candidates(&contributing(goal, &servers, &others, registry), registry),
+            writer: None,
+            seed: 0,
+        };
+        servers.extend(choose(&ask).placed.iter().filter(|it| it.is_right).map(|it| it.server));
+    }
+    servers
 }
 
 #[cfg(test)]
@@ -239,7 +336,7 @@ mod tests {
         let all = registry(&[("A", ServerMode::Draining), ("A", NORMAL), ("B", NORMAL), ("A", NORMAL)]);
         let moves = |goal: &str, listed: &[u32], unlisted: &[u32]| {
             let moves =
-                Moves::of(&goal.parse().unwrap(), &servers(listed), &servers(unlisted), &[], &all, "");
+                Moves::of(&[goal.parse().unwrap()], &servers(listed), &servers(unlisted), &[], &all, "");
             (moves.leaving, moves.welcome, moves.only_matching)
         };
         let none = Vec::new;
@@ -247,16 +344,35 @@ mod tests {
         assert_eq!(moves("2", &[1, 3], &[4]), (servers(&[1]), servers(&[4]), false));
         assert_eq!(moves("2A", &[2, 4], &[3]), (none(), none(), true));
         assert_eq!(moves("2A", &[2, 3], &[4]), (servers(&[3]), servers(&[4]), true));
+        assert_eq!(moves("2A:loose", &[2, 3], &[4]), (servers(&[3]), servers(&[4]), true));
         assert_eq!(moves("2A", &[3, 2], &[1]), (servers(&[3]), none(), true), "it is drained");
         assert_eq!(moves("2C", &[2, 3], &[4]), (none(), none(), true), "no other server matches");
         assert_eq!(moves("3A", &[2, 4, 3], &[]), (none(), none(), true));
     }
 
     #[test]
+    fn copy_leaves_the_only_domain_of_a_lacking_one() {
+        let all = registry(&[("A", NORMAL), ("B", NORMAL), ("C", NORMAL), ("B", NORMAL)]);
+        let mut rows = Vec::from_iter(all.iter().map(|(server, known)| ServerRow {
+            server,
+            uuid: [0; 16],
+            name: String::new(),
+            address: known.address.clone(),
+            place: known.place.clone(),
+            mode: NORMAL,
+        }));
+        (rows[3].place.labels, rows[3].address) = (rows[0].place.labels.clone(), "h2:2".into());
+        let (all, goal) = (Registry::of(&rows), ["2A,*/[IP]".parse().unwrap()]);
+        for listed in [[1, 2, 3], [1, 3, 2], [3, 2, 1], [2, 1, 3]] {
+            assert_eq!(Moves::of(&goal, &servers(&listed), &[], &[], &all, "").leaving, servers(&[2]));
+        }
+    }
+
+    #[test]
     fn copy_leaves_drained_disk() {
         let all = registry(&[("A", NORMAL), ("A", NORMAL), ("B", NORMAL), ("B", NORMAL)]);
         let moves = Moves::of(
-            &"A,B".parse().unwrap(),
+            &["A,B".parse().unwrap()],
             &servers(&[1, 3]),
             &servers(&[2, 4]),
             &servers(&[1, 4]),
@@ -271,7 +387,7 @@ mod tests {
     fn balancing_respects_labels_and_hosts() {
         let all = registry(&[("A", NORMAL), ("B", NORMAL), ("A", NORMAL), ("B", NORMAL)]);
         let suits = |goal: &str, to: u32| {
-            is_no_worse(&goal.parse().unwrap(), &servers(&[1, 2]), server(1), server(to), &all)
+            is_no_worse(&[goal.parse().unwrap()], &servers(&[1, 2]), server(1), server(to), &all)
         };
         assert_eq!([suits("2", 3), suits("2", 4)], [true, true]);
         assert_eq!([suits("A,B", 3), suits("A,B", 4)], [true, false]);
@@ -287,7 +403,7 @@ mod tests {
             });
         }
         let all = Registry::of(&rows);
-        let suits = |to| is_no_worse(&"2".parse().unwrap(), &servers(&[1, 2]), server(1), server(to), &all);
+        let suits = |to| is_no_worse(&["2".parse().unwrap()], &servers(&[1, 2]), server(1), server(to), &all);
         assert_eq!([suits(3), suits(4)], [false, true]);
     }
 
@@ -316,7 +432,7 @@ mod tests {
         let all = registry(&[("B", NORMAL), ("A", NORMAL), ("A", NORMAL), ("A", ServerMode::Draining)]);
         let first = |goal: &str, good: &[u32]| {
             let good = servers(good);
-            Moves::of(&goal.parse().unwrap(), &good, &[], &[], &all, "").first_to_remove(&good)
+            Moves::of(&[goal.parse().unwrap()], &good, &[], &[], &all, "").first_to_remove(&good)
         };
         assert_eq!(first("2A", &[1, 2, 3]), Some(server(1)));
         assert_eq!(first("2A", &[4, 1, 2, 3]), Some(server(4)));

@@ -184,6 +184,21 @@ impl Jobs {
         }
     }
 
+    /// Ends a chunk's job, so that its step is planned anew.
+    pub(crate) fn forget(&mut self, chunk: ChunkId) {
+        self.end(chunk);
+    }
+
+    /// Whether a server is fetching a replica of a chunk.
+    pub(crate) fn is_fetching(&self, chunk: ChunkId) -> bool {
+        self.running.get(&chunk).is_some_and(|job| is_transfer(&job.tasks))
+    }
+
+    /// Continues the round with all urgencies, because stuck chunks have used up its last pass.
+    pub(crate) fn reopen(&mut self) {
+        self.open = Urgency::ALL.to_vec();
+    }
+
     /// Ends the jobs of a server that has restarted or changed its standing.
     pub(crate) fn forget_server(&mut self, server: ServerId) {
         let concerns = |job: &RunningJob| job.tasks.iter().any(|(other, _)| *other == server);

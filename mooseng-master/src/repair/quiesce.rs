@@ -12,12 +12,16 @@ use mooseng_types::ChunkId;
 
 use super::Urgency;
 
-/// How long a chunk that lacks copies, or has doubtful ones, waits for a pause of its writer.
-const WAIT_IF_DEGRADED: Duration = Duration::from_secs(5);
-/// The same wait for a chunk with enough copies, some of them misplaced or surplus.
-const WAIT_IF_REDUNDANT: Duration = Duration::from_secs(30);
-/// The maximum time that writers wait.
+/// How long a chunk waits for a pause of its writer.
+const WAIT: Duration = Duration::from_secs(5);
+/// The same wait for a chunk that only has surplus copies.
+const WAIT_IF_SURPLUS: Duration = Duration::from_secs(30);
+/// The maximum time that writers wait at the first attempt.
 const HELD_MAX: Duration = Duration::from_secs(10);
+/// The same at later attempts while a copy is being fetched. On a slow link, it would otherwise never be complete.
+const HELD_WHILE_FETCHING_MAX: Duration = Duration::from_secs(60);
+/// The time for adding a fetched copy to the row.
+const HELD_AFTER_FETCH: Duration = Duration::from_secs(2);
 /// The pause after the first failed attempt. Each further pause is twice as long.
 const PAUSE: Duration = Duration::from_secs(30);
 /// The maximum number of times that the pause doubles.
@@ -31,7 +35,7 @@ pub(crate) struct Quiescer(BTreeMap<ChunkId, Need>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Need {
-    /// When it is to be held.
+    /// When it is to be held, or since when it is.
     due: Duration,
     /// If the chunk is held, the time limit.
     held: Option<Duration>,
@@ -43,10 +47,20 @@ impl Quiescer {
     /// Records that a chunk being written needs work of this urgency once writing stops.
     pub(crate) fn need(&mut self, chunk: ChunkId, urgency: Urgency, now: Duration) {
         let patience = match urgency {
-            Urgency::LastCopy | Urgency::TooFew | Urgency::Doubt => WAIT_IF_DEGRADED,
-            Urgency::Misplaced | Urgency::TooMany => WAIT_IF_REDUNDANT,
+            Urgency::LastCopy | Urgency::TooFew | Urgency::Doubt | Urgency::Misplaced => WAIT,
+            Urgency::TooMany => WAIT_IF_SURPLUS,
         };
-        self.0.entry(chunk).or_insert(Need { due: now + patience, held: None, failed: 0 });
+        let need = self.0.entry(chunk).or_insert(Need { due: now + patience, held: None, failed: 0 });
+        if need.failed == 0 {
+            need.due = need.due.min(now + patience);
+        }
+    }
+
+    /// Records that a copy of a held chunk is being fetched, for which a repeated attempt waits.
+    pub(crate) fn await_fetch(&mut self, chunk: ChunkId, now: Duration) {
+        if let Some(Need { due, held: Some(until), failed: 1.. }) = self.0.get_mut(&chunk) {
+            *until = (now + HELD_AFTER_FETCH).min(*due + HELD_WHILE_FETCHING_MAX).max(*until);
+        }
     }
 
     /// Removes a chunk that needs no work or is no longer written.
@@ -74,21 +88,23 @@ impl Quiescer {
         self.0.iter().filter(|(_, need)| need.held.is_some()).map(|(chunk, _)| *chunk)
     }
 
-    /// Releases the chunks whose hold has expired, and holds those that are due, longest waiting first.
-    pub(crate) fn turn(&mut self, now: Duration) {
+    /// Releases the chunks whose hold has expired, and holds those that are due, longest waiting first. Returns
+    /// the latter.
+    pub(crate) fn turn(&mut self, now: Duration) -> Vec<ChunkId> {
         for need in self.0.values_mut() {
             if need.held.take_if(|until| *until <= now).is_some() {
                 need.due = now + PAUSE * 2u32.pow(need.failed.min(DOUBLINGS_MAX));
                 need.failed += 1;
             }
         }
-        let mut slots = HELD_AT_ONCE.saturating_sub(self.held().count());
-        while slots > 0 {
-            let waiting = self.0.values_mut().filter(|need| need.held.is_none() && need.due <= now);
-            let Some(next) = waiting.min_by_key(|need| need.due) else { return };
-            next.held = Some(now + HELD_MAX);
-            slots -= 1;
+        let mut begun = Vec::new();
+        for _ in self.held().count()..HELD_AT_ONCE {
+            let waiting = self.0.iter_mut().filter(|(_, need)| need.held.is_none() && need.due <= now);
+            let Some((chunk, next)) = waiting.min_by_key(|(_, need)| need.due) else { break };
+            (next.due, next.held) = (now, Some(now + HELD_MAX));
+            begun.push(*chunk);
         }
+        begun
     }
 }
 
@@ -108,7 +124,7 @@ mod tests {
     fn chunk_is_held_after_wait_and_released() {
         let (mut quiescer, chunk, other) = (Quiescer::default(), ChunkId::from_raw(1), ChunkId::from_raw(2));
         quiescer.need(chunk, Urgency::TooFew, at(0));
-        quiescer.need(other, Urgency::Misplaced, at(0));
+        quiescer.need(other, Urgency::TooMany, at(0));
         quiescer.need(chunk, Urgency::TooFew, at(4));
         quiescer.turn(at(4));
         assert!(!quiescer.is_holding());
@@ -136,6 +152,18 @@ mod tests {
             times.iter().copied().filter(|second| *second == 0 || !times.contains(&(second - 1))).collect();
         assert_eq!(begins, [5, 45, 115, 245, 495, 985, 1955, 2925, 3895]);
         assert_eq!(times.iter().filter(|second| **second < 45).count(), 10);
+    }
+
+    #[test]
+    fn repeated_hold_outlasts_a_slow_fetch_but_not_an_endless_one() {
+        let (mut quiescer, chunk) = (Quiescer::default(), ChunkId::from_raw(1));
+        quiescer.need(chunk, Urgency::LastCopy, at(0));
+        let is_held = |second: &u64| {
+            quiescer.turn(at(*second));
+            quiescer.await_fetch(chunk, at(*second));
+            quiescer.is_held(chunk)
+        };
+        assert_eq!(Vec::from_iter((0..150).filter(is_held)), Vec::from_iter((5..15).chain(45..105)));
     }
 
     #[test]

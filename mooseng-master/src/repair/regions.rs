@@ -44,7 +44,7 @@ impl Moves {
         mut self,
         rule: Protection<'_>,
         registry: &Registry,
-        goal: &Goal,
+        goals: &[Goal],
         listed: &[ServerId],
         unlisted: &[ServerId],
     ) -> Self {
@@ -60,7 +60,7 @@ impl Moves {
         if self.only_matching && !self.leaving.is_empty() && registry.span(rule, &staying) < 2 {
             let is_other = |server: &ServerId| !listed.contains(server) && widens(&staying, server);
             let others: Vec<ServerId> = in_service(registry).filter(is_other).collect();
-            if placed(goal, &staying, &others, registry) == 0 {
+            if placed(goals, &staying, &others, registry) == 0 {
                 self.leaving.clear();
             }
         }

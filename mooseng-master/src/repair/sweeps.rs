@@ -24,6 +24,10 @@ pub(crate) enum Scope {
     Degraded,
     /// Those that depend on one region.
     Dependent,
+    /// Those whose next step could not be taken, because the servers may have changed.
+    Stuck,
+    /// Those whose holders have different goals, because a snapshot is being removed.
+    Mixed,
     /// Those of the queued files.
     Files,
     /// All that have a row or a reported replica.
@@ -51,8 +55,8 @@ impl Sweep {
             Scope::Server(_) if self.standing >= Some(Availability::Missed) => 0,
             Scope::Degraded | Scope::Dependent => 1,
             Scope::Server(_) | Scope::Files => 2,
-            Scope::All => 3,
-            Scope::Ageing => 4,
+            Scope::All | Scope::Stuck => 3,
+            Scope::Ageing | Scope::Mixed => 4,
         }
     }
 }
@@ -72,7 +76,8 @@ impl Pace {
         match self {
             Self::Round => true,
             Self::SpareTime { awaits_reports } => {
-                scope != Scope::Ageing && !(awaits_reports && scope == Scope::All)
+                let is_routine = matches!(scope, Scope::Ageing | Scope::Stuck | Scope::Mixed);
+                !(is_routine || awaits_reports && scope == Scope::All)
             }
         }
     }

@@ -461,6 +461,7 @@ fn conditions_match_copy_counts() {
             reserved: None,
             accepted: None,
             listed: copies(listed, 1),
+            unreported: Vec::new(),
             unlisted: copies(unlisted, 10),
             moves: Moves::default(),
             salvage: Default::default(),

@@ -24,7 +24,7 @@ impl Inspector<'_> {
 
     /// Like [`Self::uncommitted`], given the chunk's row.
     pub(crate) fn uncommitted_of(self, chunk: ChunkId, row: &ChunkRow) -> Option<Uncommitted> {
-        let Self { state, registry, ledger, now } = self;
+        let Self { state, registry, ledger, now, .. } = self;
         let row = (row.is_uncommitted() && row.lease.is_some()).then(|| row.clone())?;
         let good = CopyState::Good { version: row.granted, verified: false };
         let state_on = |server| good.or_away(ledger.availabilities.of(server));

@@ -57,6 +57,8 @@ pub(crate) struct ChunkView {
     pub(crate) accepted: Option<ServerId>,
     /// The copies listed in the row, in its order.
     pub(crate) listed: Vec<(ServerId, CopyState)>,
+    /// The servers of the listed copies that count as good although their reports have yet to show it.
+    pub(crate) unreported: Vec<ServerId>,
     /// The unlisted copies that servers have.
     pub(crate) unlisted: Vec<(ServerId, CopyState)>,
     /// The copies that are in the wrong place.
@@ -131,6 +133,7 @@ impl ChunkView {
             reserved,
             accepted: None,
             listed: servers.iter().map(listed).collect(),
+            unreported: Vec::new(),
             unlisted: unlisted.collect(),
             moves: Moves::default(),
             salvage: Salvage::default(),
@@ -153,18 +156,6 @@ impl ChunkView {
     /// Returns the view as if the writer had committed and released the lease.
     pub(crate) fn as_if_idle(&self) -> Self {
         Self { leased: false, granted: self.committed, ..self.clone() }
-    }
-
-    /// Returns the view as if the servers had reported the latest commit. They do so with their next heartbeat; until
-    /// then a copy appears lost or stale.
-    pub(crate) fn as_if_reported(&self) -> Self {
-        let reported = |&(server, state): &(ServerId, CopyState)| match state {
-            CopyState::Lost | CopyState::Stale { .. } => {
-                (server, CopyState::Good { version: self.committed, verified: false })
-            }
-            state => (server, state),
-        };
-        Self { listed: self.listed.iter().map(reported).collect(), ..self.clone() }
     }
 
     /// Whether all good copies are identical and stay so: nothing was written since the commit, and no client can

@@ -1,95 +1,27 @@
 //! Handlers of chunkserver requests.
 
 pub(super) mod commands;
+pub(super) mod registration;
 
 use std::time::Duration;
 
 use mooseng_erasure::Sketch;
-use mooseng_meta::{ClusterCommand, ServerPlace};
-use mooseng_protocol::convert::{id16, replica};
+use mooseng_protocol::convert::replica;
 use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, Labels, ReplicaId, ServerId};
-use prost::Message as _;
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
 
 use super::audit::AuditState;
 use super::cluster::Cluster;
-use super::dispatch::{Action, Context, at_most, respond};
+use super::dispatch::{Action, at_most, respond};
 use super::reply::{addresses, master_addresses, region_map};
 use super::restore::Timelines;
 use crate::conn::ConnId;
-use crate::group::{Group, Groups, Now};
+use crate::group::{Groups, Now};
 use crate::registry::problems::DiskReading;
 use crate::registry::{Copy, Disk, DiskLabel, Registry, Report, Scrubbed};
-
-/// Registers a server, or recognizes one that is already registered.
-pub(super) fn register(
-    registry: &mut Registry,
-    group: &Group,
-    now: Duration,
-    conn: ConnId,
-    it: pb::RegisterServerRequest,
-) -> Result<Action, CallError> {
-    let uuid = id16(&it.uuid, "uuid")?;
-    at_most(it.name.len(), TEXT_MAX, "name")?;
-    at_most(it.address.len(), TEXT_MAX, "address")?;
-    at_most(it.disks.len(), DISKS_MAX, "disks")?;
-    let place = place(&it)?;
-    // The location cannot be stored below the format version of storage classes.
-    let place = (group.state().format_version() >= FormatVersion::CLASSES).then_some(place);
-    let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
-    if let Some(row) = &known
-        && row.name == it.name
-        && row.address == it.address
-        && place.as_ref().is_none_or(|place| *place == row.place)
-    {
-        return Ok(Action::Reply(registered(registry, group, now, conn, &it, row.server)));
-    }
-    group.must_lead()?;
-    // A new server takes its id from its disks, which may be only some of those of a server that still runs.
-    if let Some(row) = known.filter(|row| row.name != it.name && row.address != it.address)
-        && registry.get(row.server).is_some_and(|other| other.is_up(now) && other.conn != Some(conn))
-    {
-        let (name, address) = (row.name, row.address);
-        let message =
-            format!("its disks belong to {name}, which runs at {address}: stop one of the two servers");
-        return Err(CallError::Rejected { message });
-    }
-    let (name, address) = (it.name.clone(), it.address.clone());
-    let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
-    let (command, context) = (Box::new(command), Context::Registered(Box::new(it)));
-    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
-}
-
-/// Returns the labels, region and rack that a server reports.
-fn place(it: &pb::RegisterServerRequest) -> Result<ServerPlace, CallError> {
-    at_most(it.region.len(), TEXT_MAX, "region")?;
-    at_most(it.rack.len(), TEXT_MAX, "rack")?;
-    let labels = Labels::parse(&it.labels);
-    let labels = labels.map_err(|error| CallError::Rejected { message: format!("labels: {error}") })?;
-    Ok(ServerPlace { labels, region: it.region.clone(), rack: it.rack.clone() })
-}
-
-/// Completes the registration of a server that has been assigned its number.
-pub(super) fn registered(
-    registry: &mut Registry,
-    group: &Group,
-    now: Duration,
-    conn: ConnId,
-    it: &pb::RegisterServerRequest,
-    server: ServerId,
-) -> Vec<u8> {
-    // The format version may have risen since a registration without the location was proposed.
-    let row = group.state().servers().into_iter().find(|row| row.server == server);
-    let is_stored = row.is_some_and(|row| place(it).is_ok_and(|place| place == row.place));
-    if let Some(server) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
-        server.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
-        server.scrubbed = scrubbed(&it.disks);
-    }
-    pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
-}
 
 /// Handles a chunkserver's heartbeat.
 pub(super) fn heartbeat(

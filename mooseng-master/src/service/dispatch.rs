@@ -7,16 +7,17 @@ use mooseng_meta::event::Event;
 use mooseng_meta::{Command, Member, MetaState, Request};
 use mooseng_protocol::convert::{BadMessage, request_id};
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::quota::Account;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId};
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
 use super::binding::must_host;
+use super::chunkserver::registration;
 use super::join::{self, TokenReply};
 use super::locks::{self, LockAttempt};
 use super::metadata::call::Call;
@@ -93,7 +94,7 @@ pub(crate) enum Context {
     /// The end of a session.
     ClosedSession(SessionId),
     /// A chunkserver's number.
-    Registered(Box<pb::RegisterServerRequest>),
+    Registered(Box<schema::RegisterServerRequest>),
     /// The membership of the master group changed.
     Changed(String),
     /// A storage class was created or changed.
@@ -233,9 +234,9 @@ pub(super) fn dispatch(
         }
         pb::ChunkReportRequest::KIND => receive_report(service, groups, now, &decode(body)?),
         pb::RegisterServerRequest::KIND => {
-            let it: pb::RegisterServerRequest = decode(body)?;
+            let it: schema::RegisterServerRequest = decode(body)?;
             service.timelines.witness(conn, &it.marks)?;
-            chunkserver::register(&mut service.cluster.registry, groups.root(), now.mono, conn, it)
+            registration::register(&mut service.cluster, groups.root(), now.mono, conn, it)
         }
         0x0100..=0x01ff => {
             let Service { cluster, cells, pending, out, metrics, .. } = service;

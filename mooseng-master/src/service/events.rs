@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::command::QuotaCommand;
+use mooseng_meta::command::{QuotaCommand, TreeCommand};
 use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Reply};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, FormatVersion};
@@ -17,7 +17,7 @@ use super::{Service, audit, eviction};
 use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
 use crate::lease::{Reservations, WaitingRequest, Waits, Written};
 use crate::registry::lag::CommitHistory;
-use crate::repair::ReservedVersion;
+use crate::repair::{Inspector, Ledger, ReservedVersion, Scope};
 
 impl Service {
     /// Handles an event of the group.
@@ -120,10 +120,10 @@ impl Service {
             }
             // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
             Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Reply::Done => {
-                let (state, cell) = (group.state(), self.cell(group.cell()));
+                let (state, cell) = (group.state(), self.cells.state(group.cell()));
                 if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
-                    let goal = state.goal_of(*chunk, &row, now.wall);
-                    let code = goal.and_then(|(goal, _)| goal.code());
+                    let inspector = Inspector::new(state, &self.cluster.registry, &cell.ledger, now);
+                    let code = inspector.demand(*chunk, &row).goal().code();
                     let length_bytes = state.copy_length(&row);
                     let version = state.next_version(*chunk, *granted);
                     let reserved = ReservedVersion { version, length_bytes, code, chosen: None };
@@ -150,16 +150,6 @@ impl Service {
                     cell.locks(&mut self.out).lock_applied(group, now.mono, command, response);
                 }
             }
-            Command::Class(ClassCommand::Create { .. }) => {}
-            Command::Class(ClassCommand::Set { inodes, .. }) => {
-                if let Some(cell) = self.cells.led_mut(group.cell()) {
-                    cell.ledger.sweeps.request_files(inodes);
-                }
-            }
-            // The goals of chunks may have changed.
-            Command::Class(_) | Command::Cluster(ClusterCommand::Inherit(_)) => {
-                self.cell(group.cell()).ledger.sweep_rows()
-            }
             _ => {}
         }
         // Track a session that an earlier leader opened and that was applied only now.
@@ -169,6 +159,9 @@ impl Service {
         {
             cell.sessions.known(*session, *client, now.mono);
             cell.leases.inherit(*session);
+        }
+        if cell.leads {
+            follow_in_ledger(&mut cell.ledger, command, response, now.mono);
         }
         let mut snapshots = cell.snapshot_handler(&mut self.cluster, &mut self.out);
         snapshots.snapshot_applied(&self.timelines, group, now, command, response);
@@ -324,5 +317,22 @@ impl Service {
         cell.log_probes = Default::default();
         let leader_address = group.config().address.clone();
         self.out.announce(group.cell(), &pb::LeaderChanged { leader_address });
+    }
+}
+
+/// Tells repair of an applied command that changes goals, or voids its work.
+fn follow_in_ledger(ledger: &mut Ledger, command: &Command, response: &Reply, now: Duration) {
+    match (command, response) {
+        (_, Reply::Grant(grant)) => ledger.note_write(grant.chunk, now),
+        (Command::Class(ClassCommand::Create { .. }), _) => {}
+        (Command::Class(ClassCommand::Set { inodes, .. }), _) => ledger.sweeps.request_files(inodes),
+        (Command::Class(_) | Command::Cluster(ClusterCommand::Inherit(_)), _) => ledger.sweep_rows(),
+        // A class may have lost its last holder of some chunks.
+        (Command::Cluster(ClusterCommand::Tree(it)), _)
+            if matches!(**it, TreeCommand::Sweep(_)) && !ledger.mixed.is_empty() =>
+        {
+            ledger.sweeps.request(Scope::Mixed);
+        }
+        _ => {}
     }
 }

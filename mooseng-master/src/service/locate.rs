@@ -16,6 +16,9 @@ use crate::group::Now;
 use crate::multiregion::placement::Place;
 use crate::repair::{Availability, Inspector, Ledger};
 
+/// Servers with their addresses, and how many of the first are better than the rest.
+type Ranked = (Vec<(ServerId, String)>, u32);
+
 /// Locates a cell's chunks for one session.
 pub(super) struct Locator<'a> {
     pub(super) cluster: &'a Cluster,
@@ -26,12 +29,15 @@ pub(super) struct Locator<'a> {
 }
 
 impl Locator<'_> {
+    fn inspector(&self) -> Inspector<'_> {
+        Inspector::new(self.state, &self.cluster.registry, self.ledger, self.now)
+    }
+
     pub(super) fn locate(&self, conn: ConnId, it: &pb::LocateRequest) -> Result<pb::LocateReply, CallError> {
         let (state, target) = (self.state, inode(it.inode));
         let attr = state.attributes(target)?;
         let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
-        let (registry, ledger) = (&self.cluster.registry, self.ledger);
-        let inspector = Inspector { state, registry, ledger, now: self.now.wall };
+        let inspector = self.inspector();
         if found.iter().any(|(_, chunk, row)| may_be_found(inspector, *chunk, row)) {
             // The clients of all releases repeat the request.
             return Err(FsError::LeaseHeld.into());
@@ -91,6 +97,7 @@ impl Locator<'_> {
         if servers.iter().all(|(_, address)| address.is_empty()) {
             return Err(unknown_servers());
         }
+        let (servers, nearest) = self.own_copies_first(*chunk, row, (servers, nearest));
         let (servers, nearest) = match self.substitute(*chunk, row) {
             Some(server) => ([cluster.registry.in_order(&[server]), servers].concat(), 1),
             None => (servers, nearest),
@@ -115,6 +122,28 @@ impl Locator<'_> {
             data_parts: code.map_or(0, |code| code.data().into()),
             below: self.below(row)?.map(Box::new),
         })
+    }
+
+    /// Puts the copies first that a chunk has for the class of this file, and keeps the order otherwise.
+    fn own_copies_first(&self, chunk: ChunkId, row: &ChunkRow, (servers, nearest): Ranked) -> Ranked {
+        if !self.ledger.mixed.contains(chunk) || !row.is_quiet() || row.layout.code().is_some() {
+            return (servers, nearest);
+        }
+        let is_sound = |id: &ServerId| {
+            let registry = &self.cluster.registry;
+            registry.get(*id).is_some_and(|it| it.is_up(self.now.mono) && !it.is_slow())
+                && !registry.has_in_doubt(*id, chunk)
+        };
+        let sound: Vec<ServerId> = servers.iter().map(|(id, _)| *id).filter(is_sound).collect();
+        let own =
+            self.inspector().own_copies(chunk, row.inode, &sound).map(|(own, _)| own).unwrap_or_default();
+        if own.is_empty() {
+            return (servers, nearest);
+        }
+        let near = servers.iter().take(nearest as usize).filter(|(id, _)| own.contains(id)).count();
+        let nearest = u32::try_from(if near > 0 { near } else { own.len() }).unwrap_or(0);
+        let (first, rest): (Vec<_>, Vec<_>) = servers.into_iter().partition(|(id, _)| own.contains(id));
+        ([first, rest].concat(), nearest)
     }
 
     /// Returns a server outside the row that has all committed data, if those in it have been absent for a while.

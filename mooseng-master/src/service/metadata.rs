@@ -34,7 +34,6 @@ macro_rules! routes {
             match kind {
                 $($($kind => $operation::<schema::$request>(call, body),)?)*
                 pb::OpenSessionRequest::KIND => sessions::open_session(call, decode(body)?),
-                pb::StatFsRequest::KIND => reads::statfs(call),
                 _ => rejected(format!("unknown request {} ({kind:#x})", rpc::name(kind))),
             }
         }
@@ -51,10 +50,7 @@ mooseng_protocol::with_requests!(routes);
 /// Whether a request must be an [`Operation`]. The exceptions need no session, and `confine` treats each by itself.
 const fn is_operation<R: Rpc>() -> bool {
     match R::KIND {
-        pb::OpenSessionRequest::KIND
-        | pb::StatFsRequest::KIND
-        | pb::GetExportRequest::KIND
-        | pb::FollowerReadRequest::KIND => false,
+        pb::OpenSessionRequest::KIND | pb::GetExportRequest::KIND | pb::FollowerReadRequest::KIND => false,
         kind => kind >> 8 == 1 && !matches!(R::SENDERS, [Role::Master]),
     }
 }

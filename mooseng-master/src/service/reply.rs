@@ -139,9 +139,14 @@ impl Replier<'_> {
             (Context::Revocations(session), _) => locks::revocations(group.state(), session),
             (Context::Upgraded(reply), Reply::Done) => reply.encode_to_vec(),
             (Context::Changed(done), Reply::Done) => pb::MembershipReply { done }.encode_to_vec(),
-            (Context::Registered(request), Reply::Server(server)) => {
-                chunkserver::registered(&mut self.cluster.registry, group, now.mono, conn, &request, server)
-            }
+            (Context::Registered(request), Reply::Server(server)) => chunkserver::registration::registered(
+                &mut self.cluster.registry,
+                group,
+                now.mono,
+                conn,
+                &request,
+                server,
+            ),
             (_, response) => return Err(mismatched(&response)),
         })
     }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use mooseng_meta::LockUsage;
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, MasterId};
 use prost::Message as _;
 
@@ -52,7 +52,7 @@ const REPORTED_LOSSES_MAX: usize = 4;
 /// Returns the encoded chunk totals for the report of a cell that this master leads.
 pub(super) fn chunk_summary(view: Overview<'_>, group: &Group, now: Now) -> Option<Bytes> {
     let Ok(Action::Reply(reply)) = chunk_health(view, group, now) else { return None };
-    let mut totals = pb::ChunkHealthReply::decode(&reply[..]).ok()?;
+    let mut totals = schema::ChunkHealthReply::decode(&reply[..]).ok()?;
     totals.losses.truncate(REPORTED_LOSSES_MAX);
     totals.held.truncate(REPORTED_LOSSES_MAX);
     Some(totals.encode_to_vec().into())

@@ -23,6 +23,13 @@ use crate::raft::{HardState, LogEntry, Recovered};
 use crate::registry::Registry;
 use crate::service;
 
+impl service::Service {
+    /// Has all chunks of the root cell assessed again.
+    pub(crate) fn sweep_rows(&mut self) {
+        self.cell(CellId::ROOT).ledger.sweep_rows();
+    }
+}
+
 #[test]
 fn follower_learns_registered_server_address() {
     let (uuid, name, address) = ([1; 16], "s".to_owned(), "s:1".to_owned());

@@ -1,5 +1,5 @@
-//! Rebalances copies from fuller to emptier servers, while no chunk needs repair. [heal](super::heal)
-//! moves the selected copies by the same rules as any misplaced copy.
+//! Rebalances copies from fuller to emptier servers. [heal](super::heal) moves the selected copies by the same rules as
+//! any misplaced copy, and so after those of chunks that need repair.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use mooseng_types::{ChunkId, FormatVersion, ServerId, Tuning};
 use super::{Round, Worker};
 use crate::registry::chunk_ids;
 use crate::repair::{
-    ChunkState, Fills, Transfer, assess, assess_shards, is_no_worse, is_shard_no_worse, is_small,
+    Availability, ChunkState, Fills, Transfer, assess, assess_shards, copies_wanted, is_no_worse,
+    is_shard_no_worse, is_small,
 };
 
 /// Interval between rounds, except while a scan is going.
@@ -30,6 +31,8 @@ pub(super) struct Balance {
     next: Duration,
     /// The settings of the last round, kept so that a change takes effect immediately.
     tuning: Tuning,
+    /// The number of servers that took copies in the last round, for the same reason.
+    places: usize,
     /// The server being scanned and the next chunk.
     at: Option<(ServerId, ChunkId)>,
     /// When the finished transfers are ended next.
@@ -125,18 +128,17 @@ impl Worker for Balance {
 
     fn work(&mut self, round: &mut Round<'_>) {
         let tuning = round.limits.tuning;
-        if round.now < self.next && tuning == self.tuning {
+        if round.now < self.next && (tuning, round.ledger.places) == (self.tuning, self.places) {
             return;
         }
-        self.tuning = tuning;
+        (self.tuning, self.places) = (tuning, round.ledger.places);
         self.next = round.now + INTERVAL;
         // Transfers in progress complete even if balancing is disabled.
         if round.now >= self.next_ending {
             self.next_ending = self.next;
             end_transfers(round);
         }
-        let is_recovering = round.state().regions().protection().is_some_and(|rule| !rule.is_protected());
-        if !tuning.balance || round.ledger.needs_repair() || is_recovering {
+        if !tuning.balance || !round.ledger.is_complete() {
             return;
         }
         let mut fills = Fills::of(round.state(), round.registry, &round.ledger.availabilities);
@@ -152,7 +154,7 @@ impl Worker for Balance {
 }
 
 /// Ends finished transfers. A transfer is complete when the chunk row no longer lists the old copy. A chunk being
-/// written is not moved.
+/// written is not moved, and a transfer that cannot proceed gives up its place.
 fn end_transfers(round: &mut Round<'_>) {
     let state = round.group.state();
     let is_over = |(chunk, transfer): (&ChunkId, &Transfer)| {
@@ -160,13 +162,15 @@ fn end_transfers(round: &mut Round<'_>) {
         let is_over = row.is_none_or(|row| {
             let has: Vec<ServerId> = row.layout.replicas(*chunk).map(|(server, _)| server).collect();
             let wanted = || {
-                state
-                    .goal_of(*chunk, &row, round.wall)
-                    .map_or(1, |(goal, _)| goal.while_written().copies().len())
+                let goals = round.inspector().demand(*chunk, &row).while_written();
+                copies_wanted(&goals, &has, &[], round.registry, state.home_region())
             };
             transfer.is_over(&has, row.layout.code().map_or_else(wanted, |_| has.len()))
         });
-        (is_over || transfer.until <= round.now).then_some(*chunk)
+        let is_absent = |server| round.ledger.availabilities.of(server) != Availability::Serving;
+        let is_blocked =
+            is_absent(transfer.from) || is_absent(transfer.to) || round.ledger.stuck.contains(*chunk);
+        (is_over || is_blocked || transfer.until <= round.now).then_some(*chunk)
     };
     let over: Vec<ChunkId> = round.ledger.transfers.iter().filter_map(is_over).collect();
     for chunk in over {
@@ -184,11 +188,12 @@ fn target(
     chunk: ChunkId,
     percent: u64,
 ) -> Option<(ServerId, u64)> {
-    if round.ledger.transfers.contains_key(&chunk) {
+    if round.ledger.transfers.contains_key(&chunk) || round.ledger.holder_scans.is_unknown(chunk) {
         return None;
     }
     let registry = &*round.registry;
-    let has_space = |to: ServerId| registry.get(to).is_some_and(|known| known.has_space_for_chunk());
+    let has_space =
+        |to: ServerId| registry.get(to).is_some_and(|known| known.can_fetch() && !known.has_stalled_disk);
     // With regions, a copy stays in its own: that keeps the chunk protected and the links free.
     let has_regions = round.state().regions().protection().is_some();
     let has_space =
@@ -197,14 +202,17 @@ fn target(
         ChunkState::Known { row, view, .. } => {
             let (tally, step) = assess(&view)?;
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
-            let is_at_rest = view.is_quiet() && step.is_none() && tally.conditions().next().is_none();
+            let is_at_rest = view.is_quiet()
+                && view.unreported.is_empty()
+                && step.is_none()
+                && tally.conditions().next().is_none();
             if !is_at_rest || !listed.contains(&from) {
                 return None;
             }
-            let goal = round.state().goal_of(chunk, &row, round.wall)?.0.while_written();
+            let goals = round.inspector().demand(chunk, &row).while_written();
             let bytes = round.state().copy_length(&row);
             let suits = |to| {
-                !listed.contains(&to) && has_space(to) && is_no_worse(&goal, &listed, from, to, registry)
+                !listed.contains(&to) && has_space(to) && is_no_worse(&goals, &listed, from, to, registry)
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }
@@ -215,12 +223,12 @@ fn target(
             }
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
             let index = u8::try_from(listed.iter().position(|server| *server == from)? + 1).ok()?;
-            let goal = round.state().goal_of(chunk, &row, round.wall)?.0;
+            let demand = round.inspector().demand(chunk, &row);
             let bytes = code.shard_length(index, round.state().copy_length(&row));
             let suits = |to| {
                 !listed.contains(&to)
                     && has_space(to)
-                    && is_shard_no_worse(&goal, code, &listed, index, to, registry)
+                    && is_shard_no_worse(demand.goal(), code, &listed, index, to, registry)
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }

@@ -7,6 +7,7 @@ mod examine;
 mod regions;
 mod runs;
 mod sources;
+mod steps;
 mod sweep;
 
 use std::time::Duration;
@@ -19,7 +20,7 @@ use self::examine::Examiner;
 use self::runs::Runs;
 use super::{Round, Worker};
 use crate::registry::KnownServer;
-use crate::repair::{Availability, Jobs, Ledger, Pace, Plan, Scope, Seen};
+use crate::repair::{Availability, ClusterView as _, Jobs, Ledger, Pace, Plan, Scope, Seen};
 
 /// Chunks examined per round; the limit applies separately to marked and swept chunks.
 const EXAMINED_MAX: usize = 512;
@@ -31,6 +32,12 @@ const FOUND_WITHIN: Duration = Duration::from_secs(4);
 const SCANS_PER_DELAY: u32 = 16;
 /// Minimum and maximum interval between those scans.
 const AGEING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+/// The least interval between sweeps of the stuck chunks while the servers stay the same, and what each chunk adds.
+const STUCK_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(1));
+/// A pass looks for obstacles until this many of its unplaced chunks have none: the servers are then merely busy.
+const BUSY_MAX: usize = 4;
+/// Holders read per page, and pages per round.
+const HOLDERS_MAX: (usize, usize) = (256, 4);
 
 /// This leader's record of the commands it issued. A new leader derives its work from rows and reports.
 #[derive(Debug, Default)]
@@ -47,6 +54,10 @@ pub(super) struct Heal {
     /// Time of the next scan for aged files, valid while the encoding delay equals `encode_delay`.
     ageing_due: Duration,
     encode_delay: Duration,
+    /// Time of the next sweep of the stuck chunks, valid while `targets` is current.
+    stuck_due: Duration,
+    /// The servers that are up and take copies, each with whether it has space for a chunk.
+    targets: Vec<(ServerId, bool)>,
 }
 
 impl Heal {
@@ -109,6 +120,33 @@ impl Heal {
         self.ageing_due = round.now + pause;
     }
 
+    /// Schedules sweeps of the stuck chunks. No report on a chunk signals that some server has gained space.
+    fn follow_space(&mut self, round: &mut Round<'_>) {
+        let Some(stuck) = u32::try_from(round.ledger.stuck.len()).ok().filter(|count| *count > 0) else {
+            return;
+        };
+        let takes_copies = |(id, server): &(ServerId, &KnownServer)| {
+            round.ledger.availabilities.of(*id) == Availability::Serving && !server.has_stalled_disk
+        };
+        let targets = round.registry.iter().filter(takes_copies).map(|(id, server)| (id, server.can_fetch()));
+        let targets: Vec<_> = targets.collect();
+        if round.now >= self.stuck_due || targets != self.targets {
+            round.ledger.sweeps.request(Scope::Stuck);
+            (self.stuck_due, self.targets) = (round.now + STUCK_PAUSE.0 + STUCK_PAUSE.1 * stuck, targets);
+        }
+    }
+
+    /// Reads some pages of the holders of widely shared chunks.
+    fn scan_holders(round: &mut Round<'_>, pages: usize) {
+        for _ in 0..pages {
+            if let Some(chunk) =
+                round.ledger.holder_scans.step(round.group.state(), HOLDERS_MAX.0, round.wall)
+            {
+                round.ledger.mark(chunk, round.now);
+            }
+        }
+    }
+
     /// Examines up to `limit` marked chunks, and as many of the sweeps that may run at this pace.
     fn examine_due(&mut self, round: &mut Round<'_>, limit: usize, pace: Pace) {
         if !round.ledger.is_mark_due(round.now) && !round.ledger.sweeps.is_due(pace) {
@@ -116,7 +154,7 @@ impl Heal {
             return;
         }
         let goal = round.state().common_goal();
-        let mut examiner = Examiner { round, jobs: &mut self.jobs, goal };
+        let mut examiner = Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal };
         self.has_marks = examiner.examine_marks(limit);
         if let Some(sweep) = examiner.round.ledger.sweeps.take(pace) {
             let next = examiner.sweep(&sweep, limit);
@@ -130,8 +168,28 @@ impl Heal {
 
     /// Plans jobs with `plan`, and starts them.
     fn issue(&mut self, round: &mut Round<'_>, plan: impl FnOnce(&mut Jobs, &mut RoundView<'_, '_>) -> Plan) {
-        let plan = plan(&mut self.jobs, &mut RoundView::with_runs(round, &mut self.runs));
+        let mut view = RoundView::with_runs(round, &mut self.runs);
+        let plan = plan(&mut self.jobs, &mut view);
+        let unplaced = view.unplaced;
         commands::issue(round, plan);
+        self.set_aside(round, unplaced);
+    }
+
+    /// Takes those of the unplaced chunks off the planner's lists that no server can help.
+    fn set_aside(&mut self, round: &mut Round<'_>, unplaced: Vec<ChunkId>) {
+        let mut busy = 0;
+        for chunk in unplaced {
+            let Some((step, _)) = RoundView::with_runs(round, &mut self.runs).step(chunk) else { continue };
+            let mut examiner = Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal: None };
+            if examiner.find_obstacle(chunk, &step) {
+                self.jobs.reopen();
+            } else {
+                busy += 1;
+            }
+            if busy == BUSY_MAX {
+                return;
+            }
+        }
     }
 }
 
@@ -147,10 +205,12 @@ impl Worker for Heal {
     fn work(&mut self, round: &mut Round<'_>) {
         self.follow_servers(round);
         self.follow_time(round);
+        self.follow_space(round);
+        self.runs = Runs::default();
         round.ledger.expire_write_requests(round.now);
         self.examine_due(round, EXAMINED_MAX, Pace::Round);
-        Examiner { round, jobs: &mut self.jobs, goal: None }.poll_quiesced();
-        self.runs = Runs::default();
+        Self::scan_holders(round, HOLDERS_MAX.1);
+        Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal: None }.poll_quiesced();
         self.issue(round, |jobs, view| {
             jobs.plan(view.round.now, &view.round.limits, view.round.ledger, view)
         });
@@ -158,7 +218,7 @@ impl Worker for Heal {
 
     fn has_spare_work(&self, ledger: &Ledger) -> bool {
         let has_more = self.jobs.has_more() || self.has_marks || ledger.sweeps.is_due(self.spare_time());
-        self.led_since.is_some() && has_more
+        self.led_since.is_some() && (has_more || ledger.holder_scans.has_unknown())
     }
 
     fn catch_up(&mut self, round: &mut Round<'_>) {
@@ -170,6 +230,7 @@ impl Worker for Heal {
             });
         } else {
             self.examine_due(round, STEP_MAX, self.spare_time());
+            Self::scan_holders(round, round.ledger.holder_scans.has_unknown().into());
         }
     }
 

@@ -20,15 +20,18 @@ use crate::group::{Proposal, Ticket};
 mod archive;
 mod balance;
 mod chains;
+mod clones;
 mod disks;
 mod drain;
 mod health;
+mod holders;
 mod packed;
 mod quiesce;
 mod reconcile;
 mod regions;
 mod restore;
 mod scale;
+mod stuck;
 mod trash;
 
 const SERVERS: [u8; 2] = [1, 2];

@@ -135,7 +135,8 @@ impl MetaState {
     #[must_use]
     #[doc(hidden)]
     pub fn common_goal_of(&self, files: &BTreeSet<InodeId>) -> Option<Goal> {
-        let class = self.class_of(*files.first()?).ok()?;
+        // A snapshot may have a file in the class that it had then.
+        let class = self.class_of(*files.first().filter(|_| self.tree_snapshots().is_empty())?).ok()?;
         let (goal, files) = (self.constant_goal(class)?, Vec::from_iter(files.iter().map(|file| file.raw())));
         let mut runs = files.chunk_by(|one, next| next - one <= RUN_GAP_MAX);
         let has_class = |mut run: &[u64]| {

@@ -57,7 +57,7 @@ impl MetaState {
     }
 
     /// Returns the last table before this one with an image of a row, or 0.
-    fn image_before(&self, key: &[u8], table: u64) -> u64 {
+    pub(super) fn image_before(&self, key: &[u8], table: u64) -> u64 {
         self.tables.rows.head(key).0.iter().map(|it| it.0).rfind(|it| *it < table).unwrap_or(0)
     }
 

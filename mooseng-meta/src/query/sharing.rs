@@ -1,18 +1,14 @@
 //! Queries on shared chunks and private copies.
 
-use std::cmp::Reverse;
 use std::ops::Range;
 
-use mooseng_types::{ChunkId, ChunkVersion, ClassState, Goal, InodeId, Strictness, TimeNs};
+use mooseng_types::{ChunkId, ChunkVersion, InodeId, TimeNs};
 
 use crate::chunk::ChunkRow;
 use crate::key::tree as key;
 use crate::pin::ExtentId;
-use crate::sharing::{Holder, PendingCopy, Reference};
+use crate::sharing::{Holder, PendingCopy};
 use crate::state::MetaState;
-
-/// The holders whose classes decide a chunk's goal.
-const HOLDERS_MAX: usize = 256;
 
 #[doc(hidden)]
 impl MetaState {
@@ -53,28 +49,6 @@ impl MetaState {
             [Some(chunk), row.below.map(|it| it.chunk)].map(|it| Some((row.index, it?)))
         };
         self.tables.extents_from(from.0, from.1, limit).into_iter().flat_map(with_base).flatten().collect()
-    }
-
-    /// Like [`Self::goal_for`], also for a shared chunk. That gets the goal of its holders which survives most failures.
-    #[must_use]
-    pub fn goal_of(&self, chunk: ChunkId, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
-        if !row.is_shared() {
-            return self.goal_for(row, now);
-        }
-        let goal = |(Holder { table, at }, reference): (Holder, Reference)| {
-            let (class, state) = match self.tables.inode(at.0) {
-                Some(file) if table == Holder::LIVE_FILE || file.nlink > 0 => self.class_in_use(at.0, now)?,
-                _ => {
-                    let image = self.image_of(Holder { table, at }).and_then(|it| self.tables.inode(it));
-                    (self.class_or_default(image.map_or(reference.class, |it| it.class))?, ClassState::Keep)
-                }
-            };
-            self.goal_in(row, &class, state, now)
-        };
-        let goals = self.tables.references(chunk, HOLDERS_MAX).into_iter().filter_map(goal);
-        let (goal, strictness) =
-            goals.min_by_key(|(goal, _)| Reverse(goal.while_written().copies().len()))?;
-        Some((self.across_regions(goal), strictness))
     }
 
     /// Whether the next lease at a position is that of a new patch, because the chunk must keep its bytes.

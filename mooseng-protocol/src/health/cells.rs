@@ -2,8 +2,8 @@
 
 use prost::Message as _;
 
-use super::{Finding, Member, Mirror, Severity, data};
-use crate::pb;
+use super::{Finding, Member, Mirror, Severity, data, repair};
+use crate::{pb, schema};
 
 /// An older report counts as none. Leaders send two a second.
 const REPORT_AGE_MAX_MS: u64 = 3000;
@@ -130,8 +130,10 @@ fn problems(cell: &pb::CellInfo) -> Vec<Finding> {
         Finding::new("CELL_VOTER_DOWN", Severity::error_if(spare == 0), message)
     });
     // A report without totals gives the default, which is not complete.
-    let chunks = reported_chunks(cell).unwrap_or_default();
-    down.chain(data::chunks(&chunks)).chain(data::clients(&chunks)).collect()
+    let encoded = leading_report(cell).and_then(|report| report.chunk_health.clone());
+    let totals = encoded.and_then(|it| schema::ChunkHealthReply::decode(it).ok()).unwrap_or_default();
+    let (stuck, chunks) = (repair::findings(&totals), pb::ChunkHealthReply::from(totals));
+    down.chain(data::chunks(&chunks)).chain(stuck).chain(data::clients(&chunks)).collect()
 }
 
 #[cfg(test)]

@@ -76,6 +76,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng server list",
     },
     Condition {
+        id: "SERVER_CLONED",
+        meaning: "Within the last hour, a chunkserver tried to register with the identity of one that runs. It has stopped, and does not start again.",
+        remedy: "If the cluster lacks no chunk, empty the refused server's data directory and disks, and join it as a new one. Otherwise it may be the original: see docs/operations.md.",
+        command: "mooseng server list",
+    },
+    Condition {
         id: "DISK_FAILED",
         meaning: "A chunkserver has taken a disk out of service.",
         remedy: "Its copies are re-replicated automatically. Replace the disk, or mount and enable it again.",
@@ -134,6 +140,12 @@ pub const CONDITIONS: &[Condition] = &[
         meaning: "A copy may lack writes, because its server lost power or its writer died, or a chunk's shards are inconsistent.",
         remedy: "The leader replaces such copies. If the condition persists, compare the file with a backup.",
         command: "mooseng chunk list --in-doubt",
+    },
+    Condition {
+        id: "REPAIR_STUCK",
+        meaning: "Chunks need a new or a moved copy, and no server can take it. Repair and balancing of all other chunks continue.",
+        remedy: "Remove the cause that the message names. Repair then resumes within seconds.",
+        command: "mooseng chunk show CHUNK",
     },
     Condition {
         id: "CHUNKS_NOT_COUNTED",

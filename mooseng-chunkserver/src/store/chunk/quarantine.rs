@@ -85,6 +85,21 @@ impl Chunk {
         }
     }
 
+    /// Quarantines a duplicate on this server, if `loses` accepts its version. The other copy has the same name, so
+    /// no loss is reported.
+    pub(in crate::store) fn quarantine_duplicate(
+        &self,
+        loses: impl FnOnce(ChunkVersion) -> bool,
+        until_unix_s: u64,
+    ) {
+        if let Ok(mut state) = self.lock_for_write()
+            && self.check_present(&state).is_ok()
+            && loses(state.version)
+        {
+            self.quarantine_replaced(&mut state, until_unix_s);
+        }
+    }
+
     fn quarantine_and_report(&self, state: &mut State, until_unix_s: u64) -> Result<(), StoreError> {
         self.move_to_quarantine(state, until_unix_s)?;
         self.disk.events.record(self.id(), CopyEvent::Lost);

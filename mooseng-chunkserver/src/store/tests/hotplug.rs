@@ -115,7 +115,7 @@ fn disk_removal_needs_drain_or_force_and_is_reversible() {
     assert!(recreated.is_err(), "{recreated:?}");
     write(&store, 2, b"elsewhere");
 
-    store.add_disk(&disk, DiskState::ReadWrite).unwrap();
+    store.add_disk(&disk, DiskState::ReadWrite, 0).unwrap();
     assert_eq!(
         events.take(9),
         PendingReport::Incremental(vec![(id(1), present_event(1, false)), (id(2), present_event(1, false))])
@@ -126,6 +126,31 @@ fn disk_removal_needs_drain_or_force_and_is_reversible() {
     memory.iter().for_each(|disk| disk.power_cut(|| true));
     let store = start(&memory, &events);
     assert_eq!(store.list().iter().filter(|copy| copy.in_doubt).count(), 1, "the other was made clean");
+}
+
+#[test]
+fn newer_of_two_copies_stays_when_a_disk_is_added() {
+    for (added, own, expected) in [(2, 1, b"added"), (1, 1, b"own.."), (1, 2, b"own..")] {
+        let Server { store, memory, events } = server();
+        let write = |store: &Store, version, bytes: &[u8]| {
+            put(&store.find_or_place(id(1)).unwrap(), &token(id(1), version, version, true), 0, bytes)
+                .unwrap();
+        };
+        write(&store, added, b"added");
+        store.remove_disk(&store.disks()[0], true).unwrap();
+        drop(store);
+        let disks = memory.iter().zip([DiskState::Removed, DiskState::ReadWrite]);
+        let disks = disks.map(|(disk, state)| (Arc::new(disk.clone()) as _, ROOT.into(), state));
+        let store = Store::open_as(disks.collect(), CLUSTER, 0, Arc::clone(&events)).unwrap();
+        write(&store, own, b"own..");
+        store.add_disk(&store.disks()[0], DiskState::ReadWrite, 1000).unwrap();
+        assert_eq!(read(&store, 1), expected);
+        assert_eq!(store.disks().iter().map(|disk| disk.quarantine().totals().1).sum::<u64>(), 1);
+        assert_eq!(
+            events.take(9),
+            PendingReport::Incremental(vec![(id(1), present_event(added.max(own), false))])
+        );
+    }
 }
 
 #[test]
@@ -142,7 +167,7 @@ fn failed_disk_is_replaced_without_restart() {
     {
         memory[0].remove(&path).unwrap();
     }
-    store.add_disk(&disk, DiskState::ReadWrite).unwrap();
+    store.add_disk(&disk, DiskState::ReadWrite, 0).unwrap();
     assert!(!disk.failed() && disk.accepts_new_copies() && disk.copies() == 0);
     let recreated = put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 5, b"x");
     assert!(

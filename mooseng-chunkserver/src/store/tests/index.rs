@@ -64,7 +64,7 @@ fn copy_of_a_removed_disk_stays_broken_until_it_is_fetched() {
     write_packed(&store, 1..=2);
     store.remove_disk(&store.disks()[0], true).unwrap();
     disk.list(&Path::new(ROOT).join("packs")).unwrap().iter().for_each(|path| disk.remove(path).unwrap());
-    store.add_disk(&store.disks()[0], crate::store::DiskState::ReadWrite).unwrap();
+    store.add_disk(&store.disks()[0], crate::store::DiskState::ReadWrite, 0).unwrap();
     let written = put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 0, 1, true), 0, b"x");
     assert!(matches!(written, Err(StoreError::Broken { .. })));
     StagedCopy::begin(store.find_or_place_for_fetch(id(2)).unwrap())

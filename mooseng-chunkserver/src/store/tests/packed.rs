@@ -270,9 +270,9 @@ fn removed_disk_returns_with_its_packed_copies() {
     store.remove_disk(&first, true).unwrap();
     assert!(store.list().is_empty() && read(&store, 1).is_err() && write(&store, [1], 9000).is_err());
     fetch(&store, id(1), 1, &content(1, 9000)).unwrap();
-    store.add_disk(&first, crate::store::DiskState::ReadWrite).unwrap();
+    store.add_disk(&first, crate::store::DiskState::ReadWrite, 0).unwrap();
     assert_eq!(store.disks().iter().map(|disk| disk.copies()).collect::<Vec<_>>(), [1, 1]);
-    assert_eq!((first.pack_totals().copies, names(&disks[0], "damaged").len()), (1, 2));
+    assert_eq!((first.pack_totals().copies, first.quarantine().totals().1), (1, 1));
     (1..=2).for_each(|raw| assert!(read(&store, raw).unwrap() == content(raw, 9000)));
 }
 

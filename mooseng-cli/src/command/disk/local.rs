@@ -37,7 +37,7 @@ struct HostArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Directory of the disk: empty, or an earlier disk of this server
+    /// Directory of the disk: empty, or a disk of this cluster that no running server uses
     dir: PathBuf,
     /// Use the directory even if it looks like a mount point without its disk
     #[arg(long)]
@@ -182,10 +182,10 @@ impl Host {
         let request = Request { disk: dir.into(), force, seen_as, ..Request::default() };
         let uuid = self.call(Action::Check, &request)?.uuid;
         let is_foreign = local::owner_of(&[dir.into()])?.is_some_and(|(_, server)| uuid != server.bytes());
-        ensure!(
-            !is_foreign,
-            "{dir} belongs to another server: return it there, or give it a new file system"
-        );
+        if is_foreign {
+            local::check_adoptable(&self.data, path)?;
+            output::note(&format!("{dir} has belonged to another server; adopting it with its copies"));
+        }
         // Fail now if the configuration cannot be changed.
         self.edited(dir, true)?;
         let user = self.data.metadata().map(|data| Owner { uid: data.uid(), gid: data.gid() })?;

@@ -234,7 +234,7 @@ impl Client {
 
     /// Returns the file system statistics.
     pub fn statfs(&self) -> Result<FsStats> {
-        self.call(|| self.masters.stat_fs())
+        self.call(|| self.masters.stat_fs(None))
     }
 
     /// Returns the export to which the client's certificate confines it. Every method then takes [`InodeId::ROOT`] to

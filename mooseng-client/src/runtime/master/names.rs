@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mooseng_protocol::convert::BadMessage;
-use mooseng_protocol::{convert, pb};
+use mooseng_protocol::{convert, pb, schema};
 use mooseng_types::{Attributes, FileKind, FileName, InodeId, SetAttr};
 
 use super::MasterClient;
@@ -233,8 +233,10 @@ impl MasterClient {
         Ok(self.query("listxattr", |_| pb::ListXattrRequest { inode: inode.raw() })?.names)
     }
 
-    pub(crate) fn stat_fs(&self) -> Result<FsStats> {
-        let reply = self.query("statfs", |_| pb::StatFsRequest {})?;
+    /// Returns the space at the goal of an object's class, or else of the root directory's.
+    pub(crate) fn stat_fs(&self, of: Option<InodeId>) -> Result<FsStats> {
+        let request = schema::StatFsRequest { inode: of.map_or(0, InodeId::raw) };
+        let reply = self.query("statfs", |_| request)?;
         Ok(FsStats {
             total_bytes: reply.total_bytes,
             free_bytes: reply.free_bytes,

@@ -11,7 +11,7 @@ impl Wan {
     fn health(&mut self) -> Vec<Finding> {
         let at = self.serving().unwrap();
         let status = self.call(at, &pb::ClusterStatusRequest {}).unwrap();
-        let chunks = self.call(at, &pb::ChunkHealthRequest {}).unwrap();
+        let chunks = self.call(at, &mooseng_protocol::schema::ChunkHealthRequest {}).unwrap();
         findings(&status, &chunks, &self.call(at, &pb::ListRegionsRequest {}).unwrap())
     }
 

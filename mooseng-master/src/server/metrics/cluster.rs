@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_protocol::health::{self, Severity};
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::metrics::Samples;
 
 use super::decode;
@@ -46,17 +46,19 @@ pub(super) fn export(
     map: &pb::CellMap,
     samples: &mut Samples,
 ) {
-    let Some(mut chunks) = decode::<pb::ChunkHealthReply>(report.chunks.as_deref()) else { return };
+    let Some(totals) = decode::<schema::ChunkHealthReply>(report.chunks.as_deref()) else { return };
+    let mut chunks = pb::ChunkHealthReply::from(totals.clone());
     let classes = decode::<pb::ListClassesReply>(report.classes.as_deref());
     let regions = decode::<pb::RegionsReply>(report.regions.as_deref());
-    let findings = health::findings(&health::Replies {
+    let replies = health::Replies {
         status: &status,
         cells: Some(map),
         chunks: Some(&chunks),
         classes: classes.as_ref(),
         regions: regions.as_ref(),
         now_unix_s: report.now_unix_s,
-    });
+    };
+    let findings = health::findings_with(&replies, Some(&totals));
     for condition in health::CONDITIONS.iter().filter(|condition| condition.id != "NO_LEADER") {
         for severity in [Severity::Warning, Severity::Error] {
             let found = findings.iter().filter(|it| it.id == condition.id && it.severity == severity);

@@ -22,7 +22,7 @@ pub(crate) fn status(
     let mut reply = pb::BalanceStatusReply { on: tuning.balance, percent, ..Default::default() };
     let cell = led(view, group, now.mono)?;
     reply.under_way = cell.ledger.transfers.len() as u64;
-    reply.waits = cell.ledger.needs_repair();
+    reply.waits = !cell.ledger.is_complete();
     let fills = Fills::of(group.state(), &view.cluster.registry, &cell.ledger.availabilities);
     let after = fills.balanced(percent);
     let status = |((server, now), (_, after)): ((ServerId, Fill), (_, Fill))| {

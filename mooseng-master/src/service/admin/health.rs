@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, SessionRow};
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, ChunkIndex, InodeId, ServerId};
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ReplicaId, ServerId};
 
 use crate::group::{Group, Now, Unready};
-use crate::registry::{KnownServer, Registry};
+use crate::registry::KnownServer;
 use crate::repair::{
-    Availability, ChunkState, Condition, CopyState, Inspector, Tally, assess, assess_shards,
+    Availability, ChunkState, Condition, CopyState, Inspector, Obstacle, Tally, assess, assess_shards,
 };
 use crate::service::cells::CellState;
 use crate::service::dispatch::{Action, rejected, respond};
@@ -33,7 +33,7 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
     let all_up = view.cluster.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
-    let mut reply = pb::ChunkHealthReply { provisional, quotas, overdue_snapshots, ..Default::default() };
+    let mut reply = schema::ChunkHealthReply { provisional, quotas, overdue_snapshots, ..Default::default() };
     let cell = led(view, group, now)?;
     reply.lost_and_found = group.state().lost_and_found_entries();
     let losses =
@@ -74,7 +74,28 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.matrix = matrix.into_iter().map(count).collect();
     let count = |(condition, chunks)| pb::ConditionCount { condition: named(condition).into(), chunks };
     reply.conditions = conditions.into_iter().map(count).collect();
+    reply.stuck = ledger.stuck.totals().map(stuck).collect();
+    if group.cell() == CellId::ROOT {
+        reply.clones = view.cluster.registry.iter().flat_map(|(_, server)| clones(server, now)).collect();
+    }
     respond(&reply)
+}
+
+fn stuck((obstacle, chunks, first): (Obstacle, usize, ChunkId)) -> schema::StuckChunks {
+    let obstacle = match obstacle {
+        Obstacle::NoServer => schema::RepairObstacle::NoServer,
+        Obstacle::NoSpace => schema::RepairObstacle::NoSpace,
+        Obstacle::HungDisk => schema::RepairObstacle::HungDisk,
+    };
+    schema::StuckChunks { obstacle: obstacle.into(), chunks: chunks as u64, first_chunk: first.raw() }
+}
+
+fn clones(server: &KnownServer, now: Duration) -> impl Iterator<Item = schema::RefusedClone> {
+    server.refused_clones(now).map(|address| schema::RefusedClone {
+        address: address.into(),
+        original_name: server.name.clone(),
+        original_address: server.address.clone(),
+    })
 }
 
 /// Lists the chunks in a condition, or a single chunk, each with its copies.
@@ -101,14 +122,17 @@ pub(crate) fn list_chunks(
         }
         () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
     };
-    let named = wanted.len();
+    let (named, inspector) = (wanted.len(), Inspector::new(state, &view.cluster.registry, &cell.ledger, now));
     let placed = |(position, chunk): (usize, ChunkId)| {
-        let mut status = status(group, &view.cluster.registry, cell, now, chunk)?;
+        let mut status = status(inspector, chunk)?;
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
             let at = indexes
                 .get(position)
                 .map_or_else(|| state.shown_position(chunk, &row), |(index, _)| (inode, *index));
             (status.inode, status.index) = (at.0.raw(), at.1.raw());
+        }
+        if it.inode != 0 {
+            keep_own_copies(&mut status, inspector, inode);
         }
         Some(status)
     };
@@ -120,14 +144,21 @@ pub(crate) fn list_chunks(
     respond(&pb::ListChunksReply { end: it.only != 0 || named < limit || chunks.is_empty(), chunks })
 }
 
-fn status(
-    group: &Group,
-    registry: &Registry,
-    cell: &CellState,
-    now: Now,
-    chunk: ChunkId,
-) -> Option<pb::ChunkStatus> {
-    let inspector = Inspector { state: group.state(), registry, ledger: &cell.ledger, now: now.wall };
+/// Leaves out the copies that a chunk has only for its other holders, once the file has all of its own.
+fn keep_own_copies(status: &mut pb::ChunkStatus, inspector: Inspector<'_>, file: InodeId) {
+    let good = status.copies.iter().filter(|copy| copy.counted && copy.part == 0 && copy.state == "good");
+    let good: Vec<ServerId> = good.map(|copy| ServerId::from_raw(copy.server)).collect();
+    let Some((own, wanted)) = inspector.own_copies(ChunkId::from_raw(status.chunk), file, &good) else {
+        return;
+    };
+    if own.len() >= wanted {
+        status.copies.retain(|copy| own.contains(&ServerId::from_raw(copy.server)));
+        status.wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
+        status.live = u32::try_from(own.len()).unwrap_or(u32::MAX);
+    }
+}
+
+fn status(inspector: Inspector<'_>, chunk: ChunkId) -> Option<pb::ChunkStatus> {
     if let Some(new) = inspector.uncommitted(chunk) {
         let copies = new.replicas.iter().map(|(server, index, state)| place(*server, *index, *state, true));
         return Some(pb::ChunkStatus {
@@ -142,7 +173,7 @@ fn status(
     let copies = |list: &[(ServerId, CopyState)], listed| -> Vec<pb::CopyPlace> {
         list.iter().map(|(server, state)| place(*server, 0, *state, listed)).collect()
     };
-    let (row, mut view) = match chunk_state {
+    let (row, view) = match chunk_state {
         ChunkState::Known { row, view, .. } => (row, view),
         ChunkState::Encoded { row, view, code } => {
             let (tally, _) = assess_shards(&view, code);
@@ -161,11 +192,9 @@ fn status(
         ChunkState::Unknown(_) | ChunkState::Nothing => return None,
     };
     let mut listed = copies(&view.listed, true);
-    if cell.ledger.awaits_report(chunk, now.mono) && !(view.leased && cell.ledger.is_missing(chunk)) {
-        let reported = view.as_if_reported();
-        let both = view.listed.iter().zip(&reported.listed).zip(&mut listed);
-        both.filter(|((seems, is), _)| seems != is).for_each(|(_, copy)| copy.state = "unreported".into());
-        *view = reported;
+    for copy in listed.iter_mut().filter(|copy| view.unreported.contains(&ServerId::from_raw(copy.server))) {
+        let reported = inspector.registry.copy(ServerId::from_raw(copy.server), ReplicaId::full_copy(chunk));
+        (copy.state, copy.version) = ("unreported".into(), reported.map_or(0, |it| it.version.raw()));
     }
     let tally = assess(&view).map(|(tally, _)| tally);
     Some(pb::ChunkStatus {

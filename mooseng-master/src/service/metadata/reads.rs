@@ -5,7 +5,7 @@ use mooseng_protocol::limits::{CONTENTS_MAX, GROUP_FILES_MAX, LISTING_MAX, RELEA
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::permission::{SEARCH, is_trusted_attribute};
-use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId};
+use mooseng_types::{ChunkIndex, FileKind, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
 
 use super::call::Call;
@@ -391,6 +391,12 @@ impl Operation for pb::LocateRequest {
         let conn = call.conn;
         let state = call.state_of(self.inode)?;
         call.may_use(session(self.session))?;
+        let (cell, at) =
+            (call.cells.state(state.cell()), (inode(self.inode), ChunkIndex::from_raw(self.first_index)));
+        if cell.rounds.delays_reader(&cell.ledger, state, at, call.now.mono) {
+            // The clients of all releases repeat the request.
+            return Err(FsError::LeaseHeld.into());
+        }
         let reply = call.locator(state, self.session).locate(conn, &self)?;
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
     }
@@ -455,18 +461,4 @@ pub(super) fn reply_with_content(
 ) -> Result<Action, CallError> {
     access.object(&state.attributes(inode(raw))?);
     access.reply(reply)
-}
-
-pub(super) fn statfs(call: &Call<'_>) -> Result<Action, CallError> {
-    let state = call.state_in(call.out.cell_of(call.conn))?;
-    let totals = state.totals();
-    let copies = u64::from(state.settings().map_or(1, |settings| settings.copies)).max(1);
-    let region = call.groups.root().state().cell_map().cell(state.cell()).map_or("", |cell| &cell.region);
-    let (total_bytes, free_bytes) = call.cluster.registry.capacity_in(region, call.now.mono);
-    respond(&pb::StatFsReply {
-        total_bytes: total_bytes / copies,
-        free_bytes: free_bytes / copies,
-        inodes: totals.inodes,
-        used_bytes: totals.used_bytes,
-    })
 }

@@ -1,9 +1,9 @@
 //! Handlers for ranges of files: the map of their data, `fallocate` and its check of free space, and shared chunks.
 
 use mooseng_meta::{ContentCommand, Fallocate, ShareChunks};
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkIndex, FormatVersion, FsError};
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{ChunkIndex, ClassState, FormatVersion, FsError, Goal, Strictness};
 
 use super::call::Call;
 use super::changes::{ChangeRequest, inode, session_of};
@@ -104,6 +104,38 @@ impl Operation for pb::CheckSpaceRequest {
 }
 
 impl Screened for pb::CheckSpaceRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(())
+    }
+}
+
+impl Operation for schema::StatFsRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let state = call.state_in(call.out.cell_of(call.conn))?;
+        let class = state.class_for(if self.inode == 0 { state.cell().root() } else { inode(self.inode) });
+        let (goal, strictness) = class.map_or((Goal::any(1), Strictness::default()), |it| {
+            (it.goal(ClassState::Keep).clone(), it.strictness)
+        });
+        let (total_bytes, free_bytes) =
+            call.cluster.registry.space_at(state, goal, strictness, call.now.mono);
+        let totals = state.totals();
+        respond(&pb::StatFsReply {
+            total_bytes,
+            free_bytes,
+            inodes: totals.inodes,
+            used_bytes: totals.used_bytes,
+        })
+    }
+}
+
+impl Screened for schema::StatFsRequest {
     fn session(&self) -> u64 {
         0
     }

@@ -48,6 +48,23 @@ pub(in crate::service) fn blocking_loss(
     search.has_hope((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }
 
+impl Rounds {
+    /// Whether a reader should wait for the chunk at a position, because another cell may be about to supply it.
+    pub(in crate::service) fn delays_reader(
+        &mut self,
+        ledger: &Ledger,
+        state: &MetaState,
+        at: Position,
+        now: Duration,
+    ) -> bool {
+        self.search.as_mut().is_some_and(|search| {
+            missing_at(state, ledger, at).is_some()
+                && state.extent_to_refetch(at).is_some()
+                && search.delays_reader(at, now)
+        })
+    }
+}
+
 /// Finds a cell's lost chunks in other cells, and theirs in this one.
 pub(super) struct Refetcher<'a> {
     pub(super) ledger: &'a mut Ledger,
@@ -62,7 +79,7 @@ impl Refetcher<'_> {
         Readability::of(chunk, state, self.registry, self.ledger, now)
     }
 
-    /// Asks all cells for the chunks that writers wait for, and one cell for the next batch of the others.
+    /// Asks all cells for the chunks that clients wait for, and one cell for the next batch of the others.
     pub(super) fn tick_refetch(
         &mut self,
         rounds: &mut Rounds,
@@ -104,7 +121,8 @@ impl Refetcher<'_> {
         importer.set_rate(limits.find(|limit| *limit != 0).unwrap_or(0));
 
         let mut awaited = BTreeSet::new();
-        for at in parked.requests.iter().map(|it| (it.lease.inode, it.lease.index)) {
+        let writers = parked.requests.iter().map(|it| (it.lease.inode, it.lease.index));
+        for at in writers.chain(search.awaited_by_readers(now)) {
             if let Some(chunk) = missing_at(state, ledger, at).filter(|_| !importer.is_wanted(at)) {
                 // Its server may be back, and the writer must not wait for the sweep.
                 ledger.mark(chunk, now);

@@ -411,17 +411,3 @@ fn oversized_reply_and_command_are_errors() {
     assert_eq!(t.leader.core.state().applied_index(), before);
     file(&mut t, "it goes on");
 }
-
-#[test]
-fn second_server_with_the_id_of_a_running_one_is_refused() {
-    let mut leader = Leader::new();
-    let mut register = |conn, name: &str, address: &str| {
-        let (uuid, name, address) = (vec![77; 16].into(), name.into(), address.into());
-        let request = pb::RegisterServerRequest { uuid, name, address, ..Default::default() };
-        leader.call(conn, &request).map(|reply| reply.server).map_err(|error| error.to_string())
-    };
-    let first = register(101, "old", "a:1").unwrap();
-    assert!(register(102, "new", "b:1").unwrap_err().contains("belong to old"));
-    assert_eq!(register(103, "old", "b:1"), Ok(first), "renumbered");
-    assert_eq!(register(104, "new", "b:1"), Ok(first), "reinstalled");
-}

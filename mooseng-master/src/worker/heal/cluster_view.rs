@@ -4,16 +4,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, Code, FormatVersion, Goal, ServerId, Strictness};
+use mooseng_types::{CHUNK_SIZE, ChunkId, Code, FormatVersion, Goal, ServerId, Strictness};
 
 use super::super::Round;
-use super::examine::next_step;
 use super::regions;
 use super::runs::{Needs, Runs};
+use super::steps::next_step;
 use crate::multiregion::placement::protection::{ShardRoom, choose_across, takes_data};
 use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose};
 use crate::repair::{
-    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, group_by_requirement, is_small,
+    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, contributing,
+    group_by_requirement, is_small,
 };
 
 /// The planner's view of the rows and the registry.
@@ -21,6 +22,17 @@ pub(super) struct RoundView<'a, 'b> {
     pub(super) round: &'a Round<'b>,
     runs: Option<&'a mut Runs>,
     placements: usize,
+    assumed: Assumed,
+    /// The chunks for which a placement has found no server.
+    pub(super) unplaced: Vec<ChunkId>,
+}
+
+/// What a placement assumes of the servers, against their reports. The differences show why it fails.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Assumed {
+    Nothing,
+    Idle,
+    IdleAndEmpty,
 }
 
 /// The shards of a chunk that need servers.
@@ -34,17 +46,41 @@ struct Shards<'a> {
 }
 
 impl<'a, 'b> RoundView<'a, 'b> {
-    pub(super) fn new(round: &'a Round<'b>) -> Self {
-        Self { round, runs: None, placements: 0 }
+    pub(super) fn assuming(round: &'a Round<'b>, assumed: Assumed) -> Self {
+        Self { round, runs: None, placements: 0, assumed, unplaced: Vec::new() }
     }
 
     /// Creates a view in which small chunks share their placements.
     pub(super) fn with_runs(round: &'a Round<'b>, runs: &'a mut Runs) -> Self {
-        Self { runs: Some(runs), ..Self::new(round) }
+        Self { runs: Some(runs), ..Self::assuming(round, Assumed::Nothing) }
+    }
+
+    /// Returns what decides the place of a chunk's next full copy.
+    pub(super) fn needs(&self, chunk: ChunkId) -> Option<Needs> {
+        let (inspector, row) = (self.round.inspector(), self.round.state().chunk(chunk)?);
+        let demand = inspector.demand(chunk, &row);
+        let ChunkState::Known { row, view, .. } =
+            inspector.chunk_state_of(chunk, Some(row), Some(&demand.goals))
+        else {
+            return None;
+        };
+        let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
+        let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
+        let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
+        Some(Needs {
+            goals: demand.while_written(),
+            strictness: demand.strictness,
+            is_small: is_small(self.round.state().copy_length(&row)),
+            has_one: has_one.map(|(server, _)| *server).collect(),
+            staying: view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server).collect(),
+            must_widen: view.moves.must_widen,
+            only_matching: !view.moves.leaving.is_empty() && view.moves.only_matching,
+            to: view.moves.to,
+        })
     }
 
     /// Chooses the server for a new full copy.
-    fn place_copy(
+    pub(super) fn place_copy(
         &self,
         chunk: ChunkId,
         needs: &Needs,
@@ -52,19 +88,95 @@ impl<'a, 'b> RoundView<'a, 'b> {
     ) -> Option<ServerId> {
         let mut candidates = self.candidates(&needs.has_one, usable);
         let taken = self.known(needs.staying.iter().copied());
-        self.keep_widening(&mut candidates, &taken, needs.must_widen);
+        self.keep_widening(&mut candidates, &taken, needs);
         if let Some(to) = needs.to {
-            return candidates.iter().any(|candidate| candidate.server == to).then_some(to);
+            return candidates.iter().any(|it| it.server == to && it.free_bytes > 0).then_some(to);
         }
-        let choice = self.choose(chunk, &needs.goal, needs.strictness, &candidates, &taken);
-        choice
-            .placed
-            .iter()
-            .find(|placed| placed.is_right || !needs.only_matching)
-            .map(|placed| placed.server)
+        let place = |goal: &Goal, taken: &[Candidate<'_>], only_matching: bool| {
+            let placed = self.choose(chunk, goal, needs.strictness, &candidates, taken).placed;
+            placed.iter().find(|it| it.is_right || !only_matching).map(|it| it.server)
+        };
+        // The copies for other goals neither occupy a goal's domains, nor does it need a substitute beside them.
+        let for_own_goal = |goal: &Goal| {
+            let others: Vec<ServerId> = candidates.iter().map(|it| it.server).collect();
+            let own = contributing(goal, &needs.staying, &others, self.round.registry);
+            place(goal, &self.known(own.into_iter()), true)
+        };
+        let matching = needs.goals.iter().filter(|_| needs.goals.len() > 1).find_map(for_own_goal);
+        matching.or_else(|| needs.goals.iter().find_map(|goal| place(goal, &taken, needs.only_matching)))
     }
 
-    /// Returns the eligible target servers, excluding those in `has_one`.
+    /// Chooses the servers for these shards, or for the full copies that replace shards.
+    pub(super) fn place_replicas(
+        &self,
+        chunk: ChunkId,
+        indexes: &[u8],
+        usable: &dyn Fn(ServerId) -> bool,
+    ) -> Vec<(u8, ServerId)> {
+        let (row, view) = match self.round.inspector().chunk_state(chunk) {
+            ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
+                (row, view)
+            }
+            _ => return Vec::new(),
+        };
+        let demand = self.round.inspector().demand(chunk, &row);
+        let (goal, strictness) = (demand.goal(), demand.strictness);
+        let is_shard = |index: u8| index > 0;
+        let builds_shards = indexes.iter().copied().any(is_shard);
+        // A server holds at most one shard, and may also hold a full copy.
+        let listed =
+            view.listed.iter().map(|(server, state)| (*server, u8::from(view.code.is_some()), *state));
+        // Leftovers of a failed attempt have a different version and are replaced.
+        let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
+        // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
+        // another.
+        let unlisted = view.unlisted.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
+        let there = listed.chain(unlisted).filter(|(_, index, state)| {
+            matches!(state, CopyState::Good { version, .. } if *version == made)
+                && is_shard(*index) == builds_shards
+        });
+        let there: Vec<(ServerId, u8)> = match view.code {
+            None if builds_shards => {
+                view.spread(made).into_iter().map(|(index, (server, _))| (server, index)).collect()
+            }
+            _ => there.map(|(server, index, _)| (server, index)).collect(),
+        };
+        let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
+        let candidates = self.candidates(&has_one, usable);
+        // Shards that are leaving and duplicate shards do not occupy a placement slot.
+        let mut seen = BTreeSet::new();
+        let stays = |(server, index): &&(ServerId, u8)| {
+            !view.leaving.contains(server) && (!is_shard(*index) || seen.insert(*index))
+        };
+        let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
+        if !builds_shards {
+            let choice = self.choose(
+                chunk,
+                &goal.while_written(),
+                strictness,
+                &candidates,
+                &self.known(staying.into_iter()),
+            );
+            return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
+        }
+        if let Some(code) =
+            view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some())
+        {
+            let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
+            let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
+            let away = view
+                .listed
+                .iter()
+                .filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
+            let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
+            let shards = Shards { chunk, goal, strictness, indexes, staying: &staying };
+            return self.place_within_limits(shards, code, are_lost, candidates);
+        }
+        self.place_by_group(Shards { chunk, goal, strictness, indexes, staying: &staying }, &candidates)
+    }
+
+    /// Returns the eligible target servers, excluding those in `has_one`. One without space for a whole chunk counts as
+    /// full, because it refuses every fetch.
     fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
         let mut candidates =
             self.round.registry.candidates_for(self.round.group.state(), self.round.now, has_one);
@@ -76,17 +188,20 @@ impl<'a, 'b> RoundView<'a, 'b> {
                 && self.round.registry.get(candidate.server).is_some_and(|server| !server.has_stalled_disk)
                 && rule.is_none_or(|rule| takes_data(rule, candidate.region))
         });
+        for candidate in &mut candidates {
+            candidate.is_overloaded &= self.assumed == Assumed::Nothing;
+            if self.assumed == Assumed::IdleAndEmpty {
+                candidate.free_bytes = CHUNK_SIZE;
+            } else if self.round.registry.get(candidate.server).is_none_or(|server| !server.can_fetch()) {
+                candidate.free_bytes = 0;
+            }
+        }
         candidates
     }
 
     /// Limits the candidates for a copy to regions without one, if the copies that stay are in too few. Without a server
     /// there, any copy is better than none, unless the copy `must_widen`.
-    fn keep_widening(
-        &self,
-        candidates: &mut Vec<Candidate<'a>>,
-        staying: &[Candidate<'_>],
-        must_widen: bool,
-    ) {
+    fn keep_widening(&self, candidates: &mut Vec<Candidate<'a>>, staying: &[Candidate<'_>], needs: &Needs) {
         let Some(rule) = self.round.state().regions().protection() else { return };
         if rule.survives(staying.iter().map(|it| it.region), 1) {
             return;
@@ -94,7 +209,9 @@ impl<'a, 'b> RoundView<'a, 'b> {
         let widens = |it: &Candidate<'_>| {
             rule.layout.holds_data(it.region) && staying.iter().all(|other| other.region != it.region)
         };
-        if must_widen || self.candidates(&[], &|_| true).iter().any(|it| widens(it) && it.free_bytes > 0) {
+        if needs.must_widen
+            || self.candidates(&[], &|_| true).iter().any(|it| widens(it) && it.free_bytes > 0)
+        {
             candidates.retain(widens);
         }
     }
@@ -144,7 +261,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
 
     /// Chooses servers for these shards. Those with the same placement requirements are placed in one selection.
     fn place_by_group(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Vec<(u8, ServerId)> {
-        let Shards { chunk, goal, strictness, indexes, staying } = shards;
+        let Shards { chunk, goal, strictness, indexes, staying, .. } = shards;
         let mut places: Vec<(u8, ServerId)> = Vec::new();
         for (goal, now) in group_by_requirement(goal, indexes.to_vec()) {
             let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));
@@ -202,32 +319,18 @@ impl ClusterView for RoundView<'_, '_> {
     }
 
     fn target(&mut self, chunk: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
-        let ChunkState::Known { row, view, .. } = self.round.inspector().chunk_state(chunk) else {
-            return None;
-        };
-        let (goal, strictness) = self.round.state().goal_of(chunk, &row, self.round.wall)?;
-        let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
-        let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
-        let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
-        let needs = Needs {
-            goal: goal.while_written(),
-            strictness,
-            has_one: has_one.map(|(server, _)| *server).collect(),
-            staying: view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server).collect(),
-            must_widen: view.moves.must_widen,
-            only_matching: !view.moves.leaving.is_empty() && view.moves.only_matching,
-            to: view.moves.to,
-        };
-        let is_batched = self.has_batches() && is_small(self.round.state().copy_length(&row));
+        let needs = self.needs(chunk)?;
+        let is_batched = self.has_batches() && needs.is_small;
         let runs = self.runs.as_mut().filter(|_| is_batched);
-        if let Some(target) = runs.and_then(|runs| runs.reuse(&needs, usable)) {
-            return target;
-        }
-        self.placements += 1;
-        let target = self.place_copy(chunk, &needs, usable);
-        if let Some(runs) = self.runs.as_mut().filter(|_| is_batched) {
-            runs.begin(needs, target);
-        }
+        let target = runs.and_then(|runs| runs.reuse(&needs, usable)).unwrap_or_else(|| {
+            self.placements += 1;
+            let target = self.place_copy(chunk, &needs, usable);
+            if let Some(runs) = self.runs.as_mut().filter(|_| is_batched) {
+                runs.begin(needs, target);
+            }
+            target
+        });
+        self.unplaced.extend(target.is_none().then_some(chunk));
         target
     }
 
@@ -238,70 +341,9 @@ impl ClusterView for RoundView<'_, '_> {
         usable: &dyn Fn(ServerId) -> bool,
     ) -> Vec<(u8, ServerId)> {
         self.placements += 1;
-        let (row, view) = match self.round.inspector().chunk_state(chunk) {
-            ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
-                (row, view)
-            }
-            _ => return Vec::new(),
-        };
-        let Some((goal, strictness)) = self.round.state().goal_of(chunk, &row, self.round.wall) else {
-            return Vec::new();
-        };
-        let is_shard = |index: u8| index > 0;
-        let builds_shards = indexes.iter().copied().any(is_shard);
-        // A server holds at most one shard, and may also hold a full copy.
-        let listed =
-            view.listed.iter().map(|(server, state)| (*server, u8::from(view.code.is_some()), *state));
-        // Leftovers of a failed attempt have a different version and are replaced.
-        let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
-        // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
-        // another.
-        let unlisted = view.unlisted.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
-        let there = listed.chain(unlisted).filter(|(_, index, state)| {
-            matches!(state, CopyState::Good { version, .. } if *version == made)
-                && is_shard(*index) == builds_shards
-        });
-        let there: Vec<(ServerId, u8)> = match view.code {
-            None if builds_shards => {
-                view.spread(made).into_iter().map(|(index, (server, _))| (server, index)).collect()
-            }
-            _ => there.map(|(server, index, _)| (server, index)).collect(),
-        };
-        let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
-        let candidates = self.candidates(&has_one, usable);
-        // Shards that are leaving and duplicate shards do not occupy a placement slot.
-        let mut seen = BTreeSet::new();
-        let stays = |(server, index): &&(ServerId, u8)| {
-            !view.leaving.contains(server) && (!is_shard(*index) || seen.insert(*index))
-        };
-        let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
-        if !builds_shards {
-            let choice = self.choose(
-                chunk,
-                &goal.while_written(),
-                strictness,
-                &candidates,
-                &self.known(staying.into_iter()),
-            );
-            return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
-        }
-        if let Some(code) =
-            view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some())
-        {
-            let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
-            let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
-            let away = view
-                .listed
-                .iter()
-                .filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
-            let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
-            let shards = Shards { chunk, goal: &goal, strictness, indexes, staying: &staying };
-            return self.place_within_limits(shards, code, are_lost, candidates);
-        }
-        self.place_by_group(
-            Shards { chunk, goal: &goal, strictness, indexes, staying: &staying },
-            &candidates,
-        )
+        let places = self.place_replicas(chunk, indexes, usable);
+        self.unplaced.extend(places.is_empty().then_some(chunk));
+        places
     }
 
     fn distance(&self, from: ServerId, to: ServerId) -> Duration {

@@ -1,15 +1,13 @@
 //! Assesses chunks, and records in the ledger their health and what they need.
 
-use std::time::Duration;
-
 use mooseng_meta::ChunkRow;
-use mooseng_types::{ChunkId, FormatVersion, Goal, ServerId};
+use mooseng_types::{ChunkId, Goal};
 
-use super::cluster_view::RoundView;
 use super::regions;
+use super::runs::Runs;
+use super::steps::{has_reported, needed_step, next_step, obstacle};
 use crate::repair::{
-    ChunkState, ChunkView, ClusterView, CopyState, Jobs, Mark, Search, ShardView, Step, Tally, Urgency,
-    assess, assess_shards, next_encoding_step,
+    ChunkState, ChunkView, Condition, Jobs, Mark, Search, ShardView, Step, Tally, Urgency, assess_shards,
 };
 use crate::worker::Round;
 
@@ -17,7 +15,8 @@ use crate::worker::Round;
 pub(super) struct Examiner<'a, 'b> {
     pub(super) round: &'a mut Round<'b>,
     pub(super) jobs: &'a mut Jobs,
-    /// The goal that these chunks have in common, if it is known.
+    pub(super) runs: &'a mut Runs,
+    /// The goal that these chunks have in common, if it is known. It does not apply to shared or detached ones.
     pub(super) goal: Option<Goal>,
 }
 
@@ -30,39 +29,23 @@ impl Examiner<'_, '_> {
         self.round.ledger.is_mark_due(self.round.now)
     }
 
-    /// Examines a marked chunk. If its row has just changed again, only its needs during the write are considered,
-    /// because a copy that its server has not yet reported again would look stale.
+    /// Examines a marked chunk. One whose row keeps changing stays marked, which shows that its reports may lag.
     fn examine_marked(&mut self, chunk: ChunkId, mark: Mark) {
-        let (row, is_settled) = (self.round.state().chunk(chunk), mark.ready_at <= self.round.now);
-        if is_settled || row.as_ref().is_some_and(|row| row.lease.is_some()) {
-            self.assess(chunk, row.clone());
-        } else {
+        if mark.ready_at > self.round.now {
             self.round.ledger.mark(chunk, mark.ready_at);
         }
-        regions::note_dependence(self.round, chunk, row.as_ref(), is_settled);
+        self.examine(chunk, self.round.state().chunk(chunk));
     }
 
     /// Quiesces continuously written chunks that need repair.
     pub(super) fn poll_quiesced(&mut self) {
-        self.round.ledger.quiescer.turn(self.round.now);
+        let now = self.round.now;
+        // A write may have voided a job without ending it.
+        self.round.ledger.quiescer.turn(now).into_iter().for_each(|chunk| self.jobs.forget(chunk));
         for chunk in self.round.ledger.quiescer.held().collect::<Vec<_>>() {
-            let row = self.round.state().chunk(chunk);
-            if self.examine_uncommitted(chunk, row.as_ref()) {
-                continue;
-            }
-            let ChunkState::Known { view, .. } = self.round.inspector().chunk_state(chunk) else {
-                // Erasure-coded chunks are not written.
-                self.round.ledger.quiescer.end(chunk);
-                continue;
-            };
-            // A copy may look stale only because its server has not yet reported the last write. In that case the row's
-            // mark triggers the check.
-            let seems_old = view
-                .listed
-                .iter()
-                .any(|(_, state)| matches!(state, CopyState::Stale { .. } | CopyState::Lost));
-            if view.leased || !seems_old {
-                self.examine(chunk, row);
+            self.examine(chunk, self.round.state().chunk(chunk));
+            if self.jobs.is_fetching(chunk) {
+                self.round.ledger.quiescer.await_fetch(chunk, now);
             }
         }
     }
@@ -112,11 +95,28 @@ impl Examiner<'_, '_> {
         }
     }
 
+    /// Returns the goals of a chunk unless it has the common one, and follows what its holders need.
+    fn own_goals(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) -> Option<Vec<Goal>> {
+        let row = row.filter(|row| self.goal.is_none() || row.is_detached() || row.is_shared());
+        let (demand, ledger) =
+            (row.map(|row| self.round.inspector().demand(chunk, row)), &mut *self.round.ledger);
+        match &demand {
+            Some(demand) if demand.is_mixed => ledger.mixed.insert(chunk),
+            _ => ledger.mixed.remove(chunk),
+        }
+        match &demand {
+            Some(demand) if demand.needs_scan => ledger.holder_scans.request(chunk),
+            _ => ledger.holder_scans.forget(chunk),
+        }
+        demand.map(|demand| demand.goals)
+    }
+
     fn assess(&mut self, chunk: ChunkId, row: Option<ChunkRow>) {
         self.mark_relatives(chunk, row.as_ref());
         if self.examine_uncommitted(chunk, row.as_ref()) {
             return;
         }
+        let goals = self.own_goals(chunk, row.as_ref());
         let round = &mut *self.round;
         let search = row.as_ref().and_then(|row| round.inspector().search(chunk, row));
         if search.is_some() {
@@ -124,137 +124,126 @@ impl Examiner<'_, '_> {
         } else if !round.ledger.awaits_report(chunk, round.now) {
             round.ledger.sought.remove(chunk);
         }
-        let step = match round.inspector().chunk_state_of(chunk, row, self.goal.as_ref()) {
+        let state = round.inspector().chunk_state_of(
+            chunk,
+            row,
+            goals.as_deref().or(self.goal.as_ref().map(std::slice::from_ref)),
+        );
+        self.expect_reports(chunk, &state);
+        let ledger = &mut *self.round.ledger;
+        let step = match state {
             ChunkState::Known { row, view, shards } => {
-                if view.is_quiet() {
-                    round.ledger.release_version(chunk);
-                }
-                let (mut tally, next) = next_step(round, chunk, &view, shards.as_deref());
-                let next = search.map_or(next, Search::step);
-                // The tally is shown to users and allows for pending reports; repair assumes that unreported copies may
-                // be lost.
-                let awaits_report = round.ledger.awaits_report(chunk, round.now);
-                // A writer's retries change the row of a missing chunk, but create no copy.
-                if view.accepted.is_none()
-                    && awaits_report
-                    && !(view.leased && round.ledger.is_missing(chunk))
-                {
-                    tally = next_step(round, chunk, &view.as_if_reported(), shards.as_deref()).0;
-                }
-                follow_writer(round, chunk, &view, next.as_ref());
-                // Health counts the chunks of files. The loss of a detached one only repeats a transfer.
-                let tally = tally.filter(|_| !row.is_detached());
-                round.ledger.note(chunk, tally, next.as_ref().map(|(urgency, _)| *urgency));
-                if !awaits_report && view.listed.iter().any(|copy| !has_reported(round, copy)) {
-                    round.ledger.mark(chunk, round.now + round.limits.report_lag / 2);
-                }
-                next.map(|(_, step)| step)
+                self.assess_copies(chunk, &row, &view, shards.as_deref(), search)
             }
             // The chunk was just encoded and its servers have not reported yet. A waiting writer is not delayed for
             // those reports.
             ChunkState::Encoded { .. }
-                if round.ledger.awaits_report(chunk, round.now) && !round.ledger.is_decode_wanted(chunk) =>
+                if ledger.awaits_report(chunk, self.round.now) && !ledger.is_decode_wanted(chunk) =>
             {
-                return;
+                return ledger.quiescer.end(chunk);
             }
             ChunkState::Encoded { row, view, code } => {
-                round.ledger.quiescer.end(chunk);
+                ledger.quiescer.end(chunk);
                 if view.committed == view.granted {
-                    round.ledger.release_version(chunk);
+                    ledger.release_version(chunk);
                 }
                 let (tally, next) = assess_shards(&view, code);
-                let next = search.map_or(next, Search::step);
-                round.ledger.note(
-                    chunk,
-                    Some(tally).filter(|_| !row.is_detached()),
-                    next.as_ref().map(|(urgency, _)| *urgency),
-                );
-                next.map(|(_, step)| step)
+                self.record(chunk, &row, Some(tally), search.map_or(next, Search::step))
             }
             ChunkState::Unknown(copies) => {
-                round.ledger.note_unknown(chunk, Some(Urgency::TooMany));
+                ledger.quiescer.end(chunk);
+                ledger.note_unknown(chunk, Some(Urgency::TooMany));
                 Some(Step::Quarantine { copies })
             }
             ChunkState::Nothing => {
-                round.ledger.quiescer.end(chunk);
-                round.ledger.release_version(chunk);
-                round.ledger.note(chunk, None, None);
+                ledger.quiescer.end(chunk);
+                ledger.release_version(chunk);
+                ledger.note(chunk, None, None);
                 None
             }
         };
         let is_finding =
             matches!(step, Some(Step::Verify { .. } | Step::Add { .. } | Step::MoveShard { .. }));
-        if is_finding && round.ledger.is_missing(chunk) {
-            round.ledger.sought.insert(chunk);
+        if is_finding && self.round.ledger.is_missing(chunk) {
+            self.round.ledger.sought.insert(chunk);
         }
         self.jobs.follow(chunk, step.as_ref());
     }
-}
 
-/// Has a chunk quiesced while a writer keeps it from a step that is possible. No client is granted the lease until the
-/// step is done.
-fn follow_writer(round: &mut Round<'_>, chunk: ChunkId, view: &ChunkView, next: Option<&(Urgency, Step)>) {
-    if !view.leased && !round.ledger.quiescer.knows(chunk) {
-        return;
+    /// Records which versions the servers of a chunk have yet to report.
+    fn expect_reports(&mut self, chunk: ChunkId, state: &ChunkState) {
+        let expected = match state {
+            ChunkState::Known { view, .. } => {
+                self.round.inspector().expectations(chunk, view, self.round.limits.report_lag)
+            }
+            _ => Vec::new(),
+        };
+        self.round.ledger.expectations.set(chunk, expected);
     }
-    let wanted =
-        if view.leased { next_step(round, chunk, &view.as_if_idle(), None).1 } else { next.cloned() };
-    match wanted.filter(|(_, step)| is_possible(round, chunk, step)) {
-        Some((urgency, _)) if view.leased => round.ledger.quiescer.need(chunk, urgency, round.now),
-        Some(_) => {}
-        None => round.ledger.quiescer.end(chunk),
-    }
-}
 
-/// Returns a chunk's health and its next repair step.
-pub(super) fn next_step(
-    round: &Round<'_>,
-    chunk: ChunkId,
-    view: &ChunkView,
-    shards: Option<&ShardView>,
-) -> (Option<Tally>, Option<(Urgency, Step)>) {
-    let (tally, next) = assess(view).unzip();
-    // A copy that appears lost may be the only one left.
-    let is_early = |copy: &(ServerId, CopyState)| {
-        let seems_lost = matches!(copy.1, CopyState::Lost | CopyState::Stale { .. });
-        seems_lost && (round.ledger.awaits_report(chunk, round.now) || !has_reported(round, copy))
-    };
-    let is_in_time = |step: &Step| match step {
-        Step::Remove { server } => !view.listed.iter().any(|copy| copy.0 == *server && is_early(copy)),
-        _ => true,
-    };
-    // Masters of an earlier release cannot decode these entries.
-    let is_known = |step: &Step| {
-        let settles = matches!(step, Step::BeginReconcile { .. } | Step::EndReconcile { .. });
-        !settles || round.state().format_version() >= FormatVersion::CLASSES
-    };
-    let next = next.flatten().filter(|(_, step)| is_known(step) && is_in_time(step));
-    let is_committed = tally.is_some();
-    let next = match shards {
-        Some(shards) if is_committed && round.state().format_version() >= FormatVersion::CODES => {
-            next_encoding_step(shards, next)
+    fn assess_copies(
+        &mut self,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        view: &ChunkView,
+        shards: Option<&ShardView>,
+        search: Option<Search>,
+    ) -> Option<Step> {
+        if view.is_quiet() {
+            self.round.ledger.release_version(chunk);
         }
-        _ => next,
-    };
-    (tally, next.and_then(|(urgency, step)| Some((urgency, regions::permitted(round, chunk, step)?))))
-}
+        let (tally, next) = next_step(self.round, chunk, view, shards);
+        let step = self.record(chunk, row, tally, search.map_or(next, Search::step));
+        self.follow_writer(chunk, view);
+        let round = &mut *self.round;
+        if !round.ledger.awaits_report(chunk, round.now)
+            && view.listed.iter().any(|copy| !has_reported(round, copy))
+        {
+            round.ledger.mark(chunk, round.now + round.limits.report_lag / 2);
+        }
+        step
+    }
 
-/// Whether a copy's lost or stale state is backed by a recent report. A silent server may hold data written since its
-/// last one.
-fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> bool {
-    let heard = || round.registry.get(*server).filter(|it| !it.is_in_full_report())?.heard;
-    let is_late = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
-    !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_late)
-}
+    /// Records a chunk's health and the urgency of its next step. Returns that step, unless it must wait.
+    fn record(
+        &mut self,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        tally: Option<Tally>,
+        next: Option<(Urgency, Step)>,
+    ) -> Option<Step> {
+        let ledger = &mut *self.round.ledger;
+        // A holder that has not been read yet may need the copies that seem to be surplus.
+        let lacks_copies =
+            || tally.is_some_and(|tally| tally.conditions().any(|it| it <= Condition::UnderGoal));
+        let next = next.filter(|_| !ledger.holder_scans.is_unknown(chunk) || lacks_copies());
+        let was_stuck = ledger.stuck.contains(chunk);
+        // Health counts the chunks of files. The loss of a detached one only repeats a transfer.
+        ledger.note(chunk, tally.filter(|_| !row.is_detached()), next.as_ref().map(|(urgency, _)| *urgency));
+        let (_, step) = next?;
+        (!was_stuck || !self.find_obstacle(chunk, &step)).then_some(step)
+    }
 
-/// Whether a server is available for the step.
-fn is_possible(round: &Round<'_>, chunk: ChunkId, step: &Step) -> bool {
-    let responds = |id: &ServerId| round.registry.get(*id).is_none_or(|server| !server.has_stalled_disk);
-    match step {
-        Step::Fetch { .. } => RoundView::new(round).target(chunk, &|_| true).is_some(),
-        Step::Refetch { server, .. } | Step::Reconcile { server, .. } => responds(server),
-        Step::Verify { copies } => copies.iter().all(|(server, _)| responds(server)),
-        Step::Quarantine { copies } => copies.iter().all(|(server, ..)| responds(server)),
-        _ => true,
+    /// Sets a chunk aside if its step cannot be taken, and returns whether it did.
+    pub(super) fn find_obstacle(&mut self, chunk: ChunkId, step: &Step) -> bool {
+        let obstacle = obstacle(self.round, self.runs, chunk, step);
+        obstacle.inspect(|obstacle| self.round.ledger.note_stuck(chunk, *obstacle)).is_some()
+    }
+
+    /// Has a chunk quiesced while writers keep it from a step that is possible. No client is granted the lease until
+    /// all steps are done.
+    fn follow_writer(&mut self, chunk: ChunkId, view: &ChunkView) {
+        if !view.leased && !self.round.ledger.quiescer.knows(chunk) {
+            return;
+        }
+        let idle = if view.leased { &view.as_if_idle() } else { view };
+        match needed_step(self.round, chunk, idle, None).1 {
+            Some((_, step)) if self.find_obstacle(chunk, &step) => {}
+            Some((urgency, _)) if view.leased => {
+                self.round.ledger.quiescer.need(chunk, urgency, self.round.now)
+            }
+            Some(_) => {}
+            None => self.round.ledger.quiescer.end(chunk),
+        }
     }
 }

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 
 use mooseng_types::{Goal, ServerId, Strictness};
 
+use crate::repair::Obstacle;
+
 /// The chunks that share one placement.
 const RUN_MAX: u32 = 256;
 
 /// Everything about a chunk that decides where its next copy may go.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Needs {
-    pub(super) goal: Goal,
+    pub(super) goals: Vec<Goal>,
     pub(super) strictness: Strictness,
+    /// Whether it may share a placement with others.
+    pub(super) is_small: bool,
     /// The servers that cannot take the copy because they have one.
     pub(super) has_one: Vec<ServerId>,
     /// The servers whose copies stay.
@@ -34,7 +38,10 @@ struct Run {
 
 /// The placements of one round, by the servers that have a copy.
 #[derive(Debug, Default)]
-pub(super) struct Runs(BTreeMap<Vec<ServerId>, Run>);
+pub(super) struct Runs {
+    targets: BTreeMap<Vec<ServerId>, Run>,
+    obstacles: BTreeMap<Vec<ServerId>, (Needs, Option<Obstacle>)>,
+}
 
 impl Runs {
     /// Returns the outcome of an earlier placement for these needs, if it can serve another chunk.
@@ -43,13 +50,28 @@ impl Runs {
         needs: &Needs,
         usable: &dyn Fn(ServerId) -> bool,
     ) -> Option<Option<ServerId>> {
-        let run = self.0.get_mut(&needs.has_one).filter(|run| run.needs == *needs && run.length < RUN_MAX)?;
+        let run =
+            self.targets.get_mut(&needs.has_one).filter(|run| run.needs == *needs && run.length < RUN_MAX)?;
         run.length += 1;
         run.target.is_none_or(usable).then_some(run.target)
     }
 
+    /// Returns the obstacle of these needs, which `find` determines unless it is known.
+    pub(super) fn obstacle(
+        &mut self,
+        needs: Needs,
+        find: impl FnOnce(&Needs) -> Option<Obstacle>,
+    ) -> Option<Obstacle> {
+        if let Some((_, obstacle)) = self.obstacles.get(&needs.has_one).filter(|(known, _)| *known == needs) {
+            return *obstacle;
+        }
+        let obstacle = find(&needs);
+        self.obstacles.insert(needs.has_one.clone(), (needs, obstacle));
+        obstacle
+    }
+
     /// Records the outcome of a placement.
     pub(super) fn begin(&mut self, needs: Needs, target: Option<ServerId>) {
-        self.0.insert(needs.has_one.clone(), Run { needs, target, length: 1 });
+        self.targets.insert(needs.has_one.clone(), Run { needs, target, length: 1 });
     }
 }

@@ -72,6 +72,8 @@ impl Examiner<'_, '_> {
                 }
             }
             Scope::Dependent => batch.add_ids(ledger.dependent.iter_from(from)),
+            Scope::Stuck => ledger.stuck.lists().for_each(|chunks| batch.add_ids(chunks.iter_from(from))),
+            Scope::Mixed => batch.add_ids(ledger.mixed.iter_from(from)),
             Scope::Files => return if self.sweep_files(limit) { sweep.chunks.end } else { from },
         }
         let chunks = batch.chunks.into_iter().take_while(|(chunk, _)| *chunk < batch.covered.end);
@@ -89,7 +91,7 @@ impl Examiner<'_, '_> {
             Some(row.as_ref().filter(|it| !it.is_detached() && !it.is_shared())?.inode)
         });
         let goal = self.goal.clone().or_else(|| self.round.state().common_goal_of(&files.collect()));
-        let mut examiner = Examiner { round: self.round, jobs: self.jobs, goal };
+        let mut examiner = Examiner { round: self.round, jobs: self.jobs, runs: self.runs, goal };
         chunks.into_iter().for_each(|(chunk, row)| examiner.examine(chunk, row));
     }
 

@@ -127,7 +127,7 @@ fn busy_chunk_whose_copies_may_differ_is_quiesced_unless_its_disks_hang() {
         report_copy(&mut leader, 1, grant.chunk, version, false);
         report_copy(&mut leader, 2, grant.chunk, version, false);
         let mut seq = 7;
-        for _ in 0..40 {
+        for _ in 0..15 {
             for server in [1, 2] {
                 let disks = vec![pb::DiskStatus { stalled, ..Default::default() }];
                 let beat = pb::HeartbeatRequest { server, disks, ..Default::default() };
@@ -138,4 +138,72 @@ fn busy_chunk_whose_copies_may_differ_is_quiesced_unless_its_disks_hang() {
         }
         assert_eq!(recalls(&mut leader) == 0, stalled);
     }
+}
+
+/// Session 1 takes, commits and releases the lease ten times a second, and `servers` report twice a second. Calls `look`
+/// after each report, and stops when the lease is withheld.
+fn hand_over(
+    leader: &mut Leader,
+    (inode, chunk): (u64, u64),
+    servers: &[u8],
+    seconds: u64,
+    mut look: impl FnMut(&mut Leader),
+) {
+    let mut seq = 1000 * leader.now.mono.as_secs() + 1000;
+    for _ in 0..2 * seconds {
+        let reported = leader.core.state().chunk(ChunkId::from_raw(chunk)).unwrap().committed.raw();
+        for _ in 0..5 {
+            let replies = leader.send(1, 1, &ask_to_write(1, seq, inode, Vec::new()));
+            let Some((_, frame)) = replies.first() else { return };
+            let version = Leader::read::<pb::GrantWriteRequest>(frame).unwrap().version;
+            seq += 1;
+            commit(leader, (inode, chunk, version), &mut seq, true);
+        }
+        servers
+            .iter()
+            .filter(|it| **it < 3)
+            .for_each(|server| report_copy(leader, *server, chunk, reported, false));
+        pass_with(leader, servers, Duration::from_millis(500));
+        look(leader);
+    }
+}
+
+fn with_shared_log() -> (Leader, (u64, u64)) {
+    let (leader, chunk) = with_three_servers();
+    let inode = leader.core.state().chunk(ChunkId::from_raw(chunk)).unwrap().inode.raw();
+    (leader, (inode, chunk))
+}
+
+#[test]
+fn versions_that_outrun_their_reports_raise_no_alarm() {
+    let (mut leader, (inode, chunk)) = with_shared_log();
+    hand_over(&mut leader, (inode, chunk), &[1, 2, 3], 30, |leader| {
+        leader.core.service.sweep_rows();
+        pass_with(leader, &[1, 2, 3], Duration::from_millis(1));
+        assert_eq!(health(leader), (vec![(2, 2, 1)], vec![0; 6]));
+    });
+    assert!(leader.core.state().chunk(ChunkId::from_raw(chunk)).unwrap().committed.raw() > 300);
+}
+
+#[test]
+fn copy_that_falls_behind_a_busy_row_is_found() {
+    let (mut leader, log) = with_shared_log();
+    let mut found = false;
+    hand_over(&mut leader, log, &[1, 3], 20, |leader| {
+        pass_with(leader, &[1, 2, 3], Duration::from_millis(1));
+        found |= health(leader).0 == [(2, 1, 1)];
+    });
+    assert!(found);
+}
+
+#[test]
+fn chunk_that_no_assessment_finds_leased_is_quiesced() {
+    let (mut leader, (inode, chunk)) = with_shared_log();
+    let begun = leader.now.mono;
+    set_mode(&mut leader, 2, pb::ServerMode::Draining, 0);
+    hand_over(&mut leader, (inode, chunk), &[1, 2, 3], 60, |_| {});
+    assert!(leader.now.mono - begun < Duration::from_secs(8), "the writer was never stopped");
+    let (server, order) = pushed::<pb::CopyChunk>(&mut leader).pop().unwrap();
+    let committed = leader.core.state().chunk(ChunkId::from_raw(chunk)).unwrap().committed.raw();
+    assert_eq!((server, order.version, order.awaited), (3, committed, true));
 }

@@ -23,12 +23,14 @@ const SERVERS: [&str; 3] = ["chunkserver-1", "chunkserver-2", "chunkserver-3"];
 /// The master whose disk is small.
 const SMALL: &str = "master-3";
 /// The tests that provoke conditions in the master's core.
-const CORE_TESTS: [&str; 5] = [
+const CORE_TESTS: [&str; 7] = [
     "worker/tests/restore.rs",
     "core/tests/health.rs",
     "service/security/tests.rs",
+    "worker/tests/clones.rs",
     "worker/tests/health.rs",
     "worker/tests/regions.rs",
+    "worker/tests/stuck.rs",
 ];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {

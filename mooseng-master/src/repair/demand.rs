@@ -1,0 +1,74 @@
+//! Determines the goals that meet the storage classes of all files and snapshots that hold a chunk.
+
+use mooseng_meta::ChunkRow;
+use mooseng_types::{ChunkId, Goal, InodeId, LabelExpression, ServerId, Strictness};
+
+use super::Inspector;
+
+/// The holders that an assessment reads itself. A scan in the background reads any others.
+const HOLDERS_AT_ONCE: usize = 64;
+
+/// What the holders of a chunk ask of it.
+#[derive(Clone, Debug)]
+pub(crate) struct Demand {
+    /// At least one. Several all ask for full copies, and the first for the most.
+    pub(crate) goals: Vec<Goal>,
+    pub(crate) strictness: Strictness,
+    /// Whether their goals differ.
+    pub(crate) is_mixed: bool,
+    /// Whether they are too many to be read at once.
+    pub(crate) needs_scan: bool,
+}
+
+impl Demand {
+    fn of(goals: Vec<(Goal, Strictness)>) -> Self {
+        let is_mixed = goals.len() > 1;
+        let (goals, strictness) =
+            Goal::combined(goals).unwrap_or_else(|| (vec![Goal::any(1)], Strictness::default()));
+        Self { goals, strictness, is_mixed, needs_scan: false }
+    }
+
+    /// Returns the goal that decides the chunk's layout.
+    pub(crate) fn goal(&self) -> &Goal {
+        &self.goals[0]
+    }
+
+    /// Returns the goals for full copies.
+    pub(crate) fn while_written(&self) -> Vec<Goal> {
+        self.goals.iter().map(Goal::while_written).collect()
+    }
+}
+
+impl Inspector<'_> {
+    /// Returns the demand on a chunk.
+    pub(crate) fn demand(self, chunk: ChunkId, row: &ChunkRow) -> Demand {
+        let Self { state, ledger, now, .. } = self;
+        if !state.may_have_other_holders(row) {
+            return Demand::of(Vec::from_iter(state.goal_for(row, now)));
+        }
+        let (mut classes, more) = state.holder_classes(chunk, row, &[], HOLDERS_AT_ONCE, now);
+        let needs_scan = !more.is_empty();
+        if let Some(scanned) = ledger.holder_scans.result(chunk).filter(|_| needs_scan) {
+            classes.extend(scanned);
+        }
+        Demand { needs_scan, ..Demand::of(state.goals_of_holders(row, &classes, now)) }
+    }
+
+    /// Returns those of `servers` that the class of one holder asks for, and its number of copies. Returns `None` unless
+    /// that class has labels, and the chunk has holders with other goals.
+    pub(crate) fn own_copies(
+        self,
+        chunk: ChunkId,
+        file: InodeId,
+        servers: &[ServerId],
+    ) -> Option<(Vec<ServerId>, usize)> {
+        let (class, state) =
+            self.ledger.mixed.contains(chunk).then(|| self.state.class_in_use(file, self.now))??;
+        let goal = Some(class.goal(state).while_written())
+            .filter(|it| !it.copies().iter().any(LabelExpression::is_any))?;
+        let is_wanted = |id: &ServerId| {
+            self.registry.get(*id).is_some_and(|it| goal.wants_in(&it.place.labels, &it.place.region))
+        };
+        Some((servers.iter().copied().filter(is_wanted).collect(), goal.copies().len()))
+    }
+}

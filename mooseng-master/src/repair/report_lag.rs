@@ -1,0 +1,79 @@
+//! Tells a copy that is lost or stale from one whose report is still on its way.
+//!
+//! A server reports a new version with its next heartbeat. The reports on a chunk that changes hands several times a
+//! second are thus always behind its row. Such a copy counts as good while it keeps up: it must reach each version that
+//! an assessment has seen in the row within the report lag.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
+
+use super::{ChunkView, CopyState, Inspector};
+
+/// A version that a server must report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expectation {
+    server: ServerId,
+    version: ChunkVersion,
+    due: Duration,
+}
+
+/// The expectations of the chunks whose rows were still changing at their last assessment.
+#[derive(Debug, Default)]
+pub(crate) struct Expectations(BTreeMap<ChunkId, Vec<Expectation>>);
+
+impl Expectations {
+    /// Replaces the expectations of a chunk.
+    pub(crate) fn set(&mut self, chunk: ChunkId, expected: Vec<Expectation>) {
+        if expected.is_empty() {
+            self.0.remove(&chunk);
+        } else {
+            self.0.insert(chunk, expected);
+        }
+    }
+}
+
+fn seems_old(state: CopyState) -> bool {
+    matches!(state, CopyState::Lost | CopyState::Stale { .. })
+}
+
+impl Inspector<'_> {
+    /// Counts the listed copies as good whose reports may be on their way.
+    pub(super) fn allow_for_reports(self, chunk: ChunkId, view: &mut ChunkView) {
+        for (server, state) in view.listed.iter_mut().filter(|(_, state)| seems_old(*state)) {
+            let is_in_time = || match self.unmet(chunk, *server) {
+                Some(expected) => self.mono < expected.due,
+                None => !self.is_known_lost(chunk),
+            };
+            if self.ledger.awaits_report(chunk, self.mono) && is_in_time() {
+                *state = CopyState::Good { version: view.committed, verified: false };
+                view.unreported.push(*server);
+            }
+        }
+    }
+
+    /// Returns what the servers of a chunk must report, given that they get `lag` for a new version.
+    pub(crate) fn expectations(self, chunk: ChunkId, view: &ChunkView, lag: Duration) -> Vec<Expectation> {
+        if !self.ledger.awaits_report(chunk, self.mono) {
+            return Vec::new();
+        }
+        let due = if self.is_known_lost(chunk) { self.mono } else { self.mono + lag };
+        let old = view.listed.iter().filter(|(_, state)| seems_old(*state)).map(|(server, _)| server);
+        let expect = |&server: &ServerId| {
+            self.unmet(chunk, server).unwrap_or(Expectation { server, version: view.committed, due })
+        };
+        old.chain(&view.unreported).map(expect).collect()
+    }
+
+    /// Whether a chunk was missing before its row began to change. A writer's retries create no copy.
+    fn is_known_lost(self, chunk: ChunkId) -> bool {
+        self.ledger.is_missing(chunk) && !self.ledger.expectations.0.contains_key(&chunk)
+    }
+
+    fn unmet(self, chunk: ChunkId, server: ServerId) -> Option<Expectation> {
+        let expected = self.ledger.expectations.0.get(&chunk)?.iter().find(|it| it.server == server)?;
+        let reported = self.registry.copy(server, ReplicaId::full_copy(chunk));
+        reported.is_none_or(|copy| copy.version < expected.version).then_some(*expected)
+    }
+}

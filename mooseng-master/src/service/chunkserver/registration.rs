@@ -1,0 +1,116 @@
+//! Registers chunkservers, and refuses clones.
+
+use std::time::Duration;
+
+use mooseng_meta::{ClusterCommand, ServerPlace, ServerRow};
+use mooseng_protocol::convert::id16;
+use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{FormatVersion, Labels, ServerId};
+use prost::Message as _;
+
+use super::{disks, scrubbed};
+use crate::conn::ConnId;
+use crate::group::Group;
+use crate::registry::Registry;
+use crate::registry::clones::{Claim, Verdict};
+use crate::service::cluster::Cluster;
+use crate::service::dispatch::{Action, Context, at_most, rejected, respond};
+
+/// Registers a server, or recognizes one that is already registered.
+pub(in crate::service) fn register(
+    cluster: &mut Cluster,
+    group: &Group,
+    now: Duration,
+    conn: ConnId,
+    it: schema::RegisterServerRequest,
+) -> Result<Action, CallError> {
+    let uuid = id16(&it.uuid, "uuid")?;
+    at_most(it.name.len(), TEXT_MAX, "name")?;
+    at_most(it.address.len(), TEXT_MAX, "address")?;
+    at_most(it.disks.len(), DISKS_MAX, "disks")?;
+    let place = place(&it)?;
+    // The location cannot be stored below the format version of storage classes.
+    let place = (group.state().format_version() >= FormatVersion::CLASSES).then_some(place);
+    let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
+    if let Some(row) = &known
+        && let Some(refusal) = refusal(cluster, group, now, conn, row, &it)?
+    {
+        return match instance(&it) {
+            Some(_) => respond(&schema::RegisterServerReply { server: 0, refusal }),
+            None => rejected(refusal),
+        };
+    }
+    if let Some(row) = &known
+        && row.name == it.name
+        && row.address == it.address
+        && place.as_ref().is_none_or(|place| *place == row.place)
+    {
+        return Ok(Action::Reply(registered(&mut cluster.registry, group, now, conn, &it, row.server)));
+    }
+    group.must_lead()?;
+    let (name, address) = (it.name.clone(), it.address.clone());
+    let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
+    let (command, context) = (Box::new(command), Context::Registered(Box::new(it)));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+fn instance(it: &schema::RegisterServerRequest) -> Option<u64> {
+    Some(it.instance).filter(|instance| *instance != 0)
+}
+
+/// Returns why the caller must stop, if it is a clone of a running server. Fails while that is not known.
+fn refusal(
+    cluster: &mut Cluster,
+    group: &Group,
+    now: Duration,
+    conn: ConnId,
+    row: &ServerRow,
+    it: &schema::RegisterServerRequest,
+) -> Result<Option<String>, CallError> {
+    let (is_young, ServerRow { name, address, .. }) = (cluster.is_young(now), row);
+    let Some(server) = cluster.registry.get_mut(row.server) else { return Ok(None) };
+    let undecided = || CallError::Unavailable { message: format!("{name} may still run at {address}") };
+    let is_unheard = is_young && server.heard.is_none() && *address != it.address;
+    match server.judge(Claim { address: it.address.clone(), instance: instance(it) }, conn, now) {
+        Verdict::Granted if !is_unheard => Ok(None),
+        // Two masters could each take another process for the original.
+        Verdict::Cloned if group.must_serve_reads(now).is_ok() => {
+            tracing::error!(clone = it.address, name, address, "refusing a clone of a running chunkserver");
+            Ok(Some(format!("its identity and its disks belong to {name}, which runs at {address}")))
+        }
+        Verdict::Granted | Verdict::Undecided | Verdict::Cloned => {
+            group.must_lead().map_err(Into::into).and(Err(undecided()))
+        }
+    }
+}
+
+/// Returns the labels, region and rack that a server reports.
+fn place(it: &schema::RegisterServerRequest) -> Result<ServerPlace, CallError> {
+    at_most(it.region.len(), TEXT_MAX, "region")?;
+    at_most(it.rack.len(), TEXT_MAX, "rack")?;
+    let labels = Labels::parse(&it.labels);
+    let labels = labels.map_err(|error| CallError::Rejected { message: format!("labels: {error}") })?;
+    Ok(ServerPlace { labels, region: it.region.clone(), rack: it.rack.clone() })
+}
+
+/// Completes the registration of a server that has been assigned its number.
+pub(in crate::service) fn registered(
+    registry: &mut Registry,
+    group: &Group,
+    now: Duration,
+    conn: ConnId,
+    it: &schema::RegisterServerRequest,
+    server: ServerId,
+) -> Vec<u8> {
+    // The format version may have risen since a registration without the location was proposed.
+    let row = group.state().servers().into_iter().find(|row| row.server == server);
+    let is_stored = row.is_some_and(|row| place(it).is_ok_and(|place| place == row.place));
+    if let Some(server) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
+        server.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
+        server.scrubbed = scrubbed(&it.disks);
+        server.identify(instance(it));
+    }
+    pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
+}

@@ -1,0 +1,102 @@
+//! Determines the next step of a chunk in full copies, and what keeps any step from being taken.
+
+use std::time::Duration;
+
+use mooseng_types::{ChunkId, FormatVersion, ServerId};
+
+use super::cluster_view::{Assumed, RoundView};
+use super::regions;
+use super::runs::Runs;
+use crate::repair::{
+    ChunkView, CopyState, Obstacle, ShardView, Step, Tally, Urgency, assess, next_encoding_step,
+};
+use crate::worker::Round;
+
+/// A chunk's health and its next repair step.
+type Assessment = (Option<Tally>, Option<(Urgency, Step)>);
+
+/// Returns a chunk's health, and the step that may be taken now.
+pub(super) fn next_step(
+    round: &Round<'_>,
+    chunk: ChunkId,
+    view: &ChunkView,
+    shards: Option<&ShardView>,
+) -> Assessment {
+    let (tally, next) = needed_step(round, chunk, view, shards);
+    // The copy that is removed may be the only one left, unless the reports on all copies are current.
+    let is_in_time = |step: &Step| match step {
+        Step::Remove { server } => {
+            view.unreported.is_empty()
+                && view.listed.iter().all(|copy| copy.0 != *server || has_reported(round, copy))
+        }
+        _ => true,
+    };
+    (tally, next.filter(|(_, step)| is_in_time(step)))
+}
+
+/// Like [`next_step`], and includes a step that waits for reports.
+pub(super) fn needed_step(
+    round: &Round<'_>,
+    chunk: ChunkId,
+    view: &ChunkView,
+    shards: Option<&ShardView>,
+) -> Assessment {
+    let (tally, next) = assess(view).unzip();
+    // Masters of an earlier release cannot decode these entries.
+    let is_known = |step: &Step| {
+        let settles = matches!(step, Step::BeginReconcile { .. } | Step::EndReconcile { .. });
+        !settles || round.state().format_version() >= FormatVersion::CLASSES
+    };
+    let next = next.flatten().filter(|(_, step)| is_known(step));
+    let is_committed = tally.is_some();
+    let next = match shards {
+        Some(shards) if is_committed && round.state().format_version() >= FormatVersion::CODES => {
+            next_encoding_step(shards, next)
+        }
+        _ => next,
+    };
+    (tally, next.and_then(|(urgency, step)| Some((urgency, regions::permitted(round, chunk, step)?))))
+}
+
+/// Whether a copy's lost or stale state is backed by a recent report. A silent server may hold data written since its
+/// last one.
+pub(super) fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> bool {
+    let heard = || round.registry.get(*server).filter(|it| !it.is_in_full_report())?.heard;
+    let is_late = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
+    !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_late)
+}
+
+/// Returns what keeps a step from being taken. Servers that are merely busy are no obstacle.
+pub(super) fn obstacle(round: &Round<'_>, runs: &mut Runs, chunk: ChunkId, step: &Step) -> Option<Obstacle> {
+    let hangs = |id: &ServerId| round.registry.get(*id).is_some_and(|server| server.has_stalled_disk);
+    let is_hung = match step {
+        Step::Fetch { .. } => {
+            let needs = RoundView::assuming(round, Assumed::Nothing).needs(chunk)?;
+            return runs.obstacle(needs, |needs| {
+                obstacle_to_placing(round, |view| view.place_copy(chunk, needs, &|_| true).is_some())
+            });
+        }
+        Step::Build(build) if build.to.is_none() => {
+            return obstacle_to_placing(round, |view| {
+                !view.place_replicas(chunk, &build.indexes, &|_| true).is_empty()
+            });
+        }
+        Step::Refetch { server, .. } | Step::Reconcile { server, .. } => hangs(server),
+        Step::Verify { copies } => copies.iter().any(|(server, _)| hangs(server)),
+        Step::Quarantine { copies } => copies.iter().any(|(server, ..)| hangs(server)),
+        _ => false,
+    };
+    is_hung.then_some(Obstacle::HungDisk)
+}
+
+fn obstacle_to_placing(
+    round: &Round<'_>,
+    finds_server: impl Fn(&RoundView<'_, '_>) -> bool,
+) -> Option<Obstacle> {
+    let finds_one = |assumed| finds_server(&RoundView::assuming(round, assumed));
+    match () {
+        () if finds_one(Assumed::Idle) => None,
+        () if finds_one(Assumed::IdleAndEmpty) => Some(Obstacle::NoSpace),
+        () => Some(Obstacle::NoServer),
+    }
+}

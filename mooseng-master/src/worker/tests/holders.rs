@@ -1,0 +1,161 @@
+//! Tests that a chunk meets the storage classes of all files and snapshots that hold it.
+
+use std::collections::BTreeSet;
+
+use super::*;
+
+/// Four servers that obey at once, of which the first two have the label `hdd` and the others `ssd`. The last two share
+/// a rack.
+struct Fixture {
+    leader: Leader,
+    file: u64,
+    chunk: u64,
+    seq: u64,
+    copies: BTreeSet<u8>,
+}
+
+impl Fixture {
+    /// The file has this goal, and one chunk.
+    fn new(goal: &str) -> Self {
+        let (mut leader, file, grant) = with_a_chunk();
+        for (number, label) in (1..).zip(["hdd", "hdd", "ssd", "ssd"]) {
+            let (uuid, address, labels) =
+                (vec![number; 16].into(), format!("s{number}:1"), vec![label.into()]);
+            let rack = format!("r{}", number.min(3));
+            let request = pb::RegisterServerRequest { uuid, address, labels, rack, ..Default::default() };
+            let server = leader.call(100 + u64::from(number), &request).unwrap().server;
+            let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
+            leader.call(100 + u64::from(number), &nothing).unwrap();
+        }
+        SERVERS.iter().for_each(|server| report(&mut leader, *server, grant.chunk, false));
+        let mut it = Self { leader, file, chunk: grant.chunk, seq: 3, copies: SERVERS.into() };
+        it.set_goal(&[1, file], goal);
+        it
+    }
+
+    fn set_goal(&mut self, inodes: &[u64], goal: &str) {
+        let name = format!("c{}", goal.replace([':', '!', '/', '[', ']'], "-"));
+        let class = Some(pb::StorageClass { name: name.clone(), keep: goal.into(), ..Default::default() });
+        self.leader.call(9, &pb::PutClassRequest { class, force: true, ..Default::default() }).ok();
+        self.leader.call(9, &pb::SetClassRequest { name, inodes: inodes.into(), dry_run: false }).unwrap();
+    }
+
+    fn meta(&mut self) -> Option<pb::RequestMeta> {
+        self.seq += 1;
+        Some(pb::RequestMeta { session: 1, seq: self.seq, acked_below: self.seq })
+    }
+
+    fn clone_file(&mut self) -> u64 {
+        let (meta, name) = (self.meta(), self.seq.to_string().into());
+        let create = pb::CreateRequest { meta, parent: 1, name, kind: 8, ..Default::default() };
+        let inode = self.leader.call(1, &create).unwrap().attr.unwrap().inode;
+        let share = pb::ShareChunksRequest {
+            meta: self.meta(),
+            inode,
+            source: self.file,
+            length: 10,
+            ..Default::default()
+        };
+        self.leader.call(1, &share).unwrap();
+        inode
+    }
+
+    /// Lets repair run, and returns the servers that have a copy then.
+    fn settle(&mut self) -> Vec<u8> {
+        let (leader, chunk) = (&mut self.leader, self.chunk);
+        for _ in 0..40 {
+            pass_with(leader, &[1, 2, 3, 4], Duration::from_millis(500));
+            leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
+            let fetchers = pushed::<pb::CopyChunk>(leader).into_iter().map(|(server, _)| server);
+            for server in
+                fetchers.chain(pushed::<pb::VerifyChunks>(leader).into_iter().map(|(server, _)| server))
+            {
+                self.copies.insert(server as u8);
+                verified(leader, server as u8, chunk);
+            }
+            for (server, _) in pushed::<pb::QuarantineChunks>(leader) {
+                self.copies.remove(&(server as u8));
+                let lost =
+                    pb::ChunkReportRequest { server: server as u32, lost: vec![chunk], ..Default::default() };
+                leader.call(100 + server, &lost).unwrap();
+            }
+        }
+        assert_eq!(leader.health(), []);
+        self.copies.iter().copied().collect()
+    }
+
+    /// Returns the servers that a file's readers use, and those that `file info` shows.
+    fn used_by(&mut self, inode: u64) -> [BTreeSet<u32>; 2] {
+        let locate = pb::LocateRequest { session: 1, inode, first_index: 0, count: 1 };
+        let location = self.leader.call(1, &locate).unwrap().chunks.remove(0);
+        let shown = self
+            .leader
+            .call(9, &pb::ListChunksRequest { inode, ..Default::default() })
+            .unwrap()
+            .chunks
+            .remove(0);
+        [
+            location.servers.iter().take(location.nearest as usize).map(|it| it.server).collect(),
+            shown.copies.iter().map(|it| it.server).collect(),
+        ]
+    }
+}
+
+#[test]
+fn conflicting_classes_get_separate_copies() {
+    let mut it = Fixture::new("2hdd:strict");
+    let clone = it.clone_file();
+    it.set_goal(&[clone], "2ssd:strict");
+    assert_eq!(it.settle(), [1, 2, 3, 4]);
+    assert_eq!(it.used_by(it.file), [[1, 2]; 2].map(BTreeSet::from));
+    assert_eq!(it.used_by(clone), [[3, 4]; 2].map(BTreeSet::from));
+    it.set_goal(&[it.file], "1");
+    assert_eq!(it.settle(), [3, 4]);
+}
+
+#[test]
+fn classes_share_copies_if_no_further_server_matches() {
+    let mut it = Fixture::new("2hdd");
+    let clone = it.clone_file();
+    it.set_goal(&[clone], "2!ssd");
+    assert_eq!(it.settle(), [1, 2]);
+}
+
+#[test]
+fn rule_of_one_class_does_not_bind_the_copies_of_another() {
+    for [own, other] in [["3/[RACK]", "2ssd:strict"], ["2ssd:strict", "3/[RACK]"]] {
+        let mut it = Fixture::new(own);
+        it.settle();
+        let clone = it.clone_file();
+        it.set_goal(&[clone], other);
+        assert_eq!(it.settle(), [1, 2, 3, 4]);
+    }
+}
+
+#[test]
+fn last_of_many_holders_counts() {
+    let mut it = Fixture::new("1");
+    let last = (0..400).map(|_| it.clone_file()).max().unwrap();
+    assert_eq!(it.settle().len(), 1);
+    it.set_goal(&[last], "3");
+    assert_eq!(it.settle().len(), 3);
+    it.set_goal(&[last], "1");
+    assert_eq!(it.settle().len(), 1);
+}
+
+#[test]
+fn snapshot_keeps_its_class_until_it_is_removed() {
+    let mut it = Fixture::new("3");
+    assert_eq!(it.settle().len(), 3);
+    let create =
+        pb::CreateSnapshotRequest { path: "/".into(), name: "s".into(), token: 1, ..Default::default() };
+    for _ in 0..3 {
+        it.leader.call(9, &create).ok();
+        it.leader.pass(Duration::from_millis(200));
+    }
+    let number = *it.leader.core.state().tree_snapshots().keys().next().unwrap();
+    it.set_goal(&[it.file], "1");
+    assert_eq!(it.settle().len(), 3);
+    it.leader.call(9, &pb::RemoveSnapshotRequest { number }).unwrap();
+    assert_eq!(it.settle().len(), 1);
+}

@@ -1,0 +1,42 @@
+//! Finds repair work that cannot proceed, and chunkservers that were refused as clones.
+
+use super::Finding;
+use crate::schema::{ChunkHealthReply, RefusedClone, RepairObstacle, StuckChunks};
+
+pub(super) fn findings(totals: &ChunkHealthReply) -> Vec<Finding> {
+    // While the leader counts, it does not know all servers that could help.
+    let stuck = totals.stuck.iter().filter(|_| !totals.provisional).map(stuck);
+    stuck.chain(totals.clones.iter().map(clone)).collect()
+}
+
+fn stuck(stuck: &StuckChunks) -> Finding {
+    let (why, action) = match RepairObstacle::try_from(stuck.obstacle) {
+        Ok(RepairObstacle::NoServer) => (
+            "no further running server suits their storage class",
+            "Start or add a server that the class allows, end its drain or maintenance, or change the class.",
+        ),
+        Ok(RepairObstacle::NoSpace) => (
+            "the servers that could take a copy are full",
+            "Wait if balancing is freeing space. Otherwise delete files, or add disks or servers.",
+        ),
+        Ok(RepairObstacle::HungDisk) => (
+            "a disk of one of their servers hangs",
+            "Repair or remove the disk that `mooseng disk list` names.",
+        ),
+        Err(_) => ("of a cause that this release does not know", "Run the masters' release of this command."),
+    };
+    let StuckChunks { chunks, first_chunk, .. } = stuck;
+    let message = format!("{chunks} chunks cannot be repaired or moved, because {why}");
+    Finding {
+        action: action.into(),
+        command: format!("mooseng chunk show {first_chunk:#x}"),
+        ..Finding::warning("REPAIR_STUCK", message)
+    }
+}
+
+fn clone(RefusedClone { address, original_name, original_address }: &RefusedClone) -> Finding {
+    let message = format!(
+        "the chunkserver at {address} was refused: it is a clone of {original_name}, which runs at {original_address}"
+    );
+    Finding::warning("SERVER_CLONED", message)
+}
