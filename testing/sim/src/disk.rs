@@ -127,6 +127,11 @@ impl FusedDisk {
         self.all().for_each(|disk| disk.set_capacity(if full { 0 } else { self.capacity }));
     }
 
+    /// Gives the disks another size, which they keep until [`Self::set_full`].
+    pub(crate) fn resize(&self, capacity: u64) {
+        self.all().for_each(|disk| disk.set_capacity(capacity));
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }

@@ -131,6 +131,8 @@ pub(crate) struct World {
     scripts: BTreeMap<usize, Script>,
     /// Events that a scenario delays.
     delayed: Option<scenario::Delayed>,
+    /// The last chunk totals that the operator has asked for.
+    health: Option<mooseng_protocol::schema::ChunkHealthReply>,
     next_task: u64,
     conns: BTreeMap<u64, Conn>,
     links: BTreeMap<(u64, u64), u64>,
@@ -256,6 +258,7 @@ impl World {
             client_cells: BTreeMap::new(),
             scripts: BTreeMap::new(),
             delayed: None,
+            health: None,
             next_task: 0,
             conns: BTreeMap::new(),
             links: BTreeMap::new(),

@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Returns the time by which the leader ages files: its own, unless most masters contradict it.
-    fn cluster_time(&self) -> Option<TimeNs> {
+    pub(super) fn cluster_time(&self) -> Option<TimeNs> {
         let leader = self.masters.get(&self.leader()?)?;
         let (root, now) =
             (leader.running.as_ref()?.core.groups().get(CellId::ROOT)?, leader.clock.now(self.time));

@@ -163,6 +163,9 @@ impl World {
         let Ok(Some(frame)) = frame::decode(&mut BytesMut::from(bytes)) else { return };
         if frame.header.flags & FLAG_ERROR == 0 {
             self.rolling.ready |= frame.header.kind == pb::UpgradeRequest::KIND;
+            if frame.header.kind == pb::ChunkHealthRequest::KIND {
+                self.health = mooseng_protocol::schema::ChunkHealthReply::decode(frame.body).ok();
+            }
         } else if self.detail
             && let Ok(reply) = pb::ErrorReply::decode(frame.body)
         {

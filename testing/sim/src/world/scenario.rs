@@ -10,6 +10,7 @@ mod consistency;
 mod data;
 mod driver;
 mod leases;
+mod liveness;
 mod locks;
 mod masters;
 mod mirrors;
@@ -55,6 +56,7 @@ impl Scenario {
             tails::ALL,
             locks::ALL,
             repair::ALL,
+            liveness::ALL,
             regions::ALL,
             consistency::ALL,
             cells::ALL,

@@ -137,7 +137,7 @@ fn assert_passes(scenario: &str) {
 
 #[test]
 fn synced_appends_survive_without_their_commit() {
-    for event in ["writer-dies", "power-cut", "chain-breaks", "second-writer"] {
+    for event in ["writer-dies", "power-cut", "chain-breaks", "servers-frozen", "second-writer"] {
         assert_passes(&format!("tail-{event}"));
     }
 }
@@ -255,6 +255,16 @@ fn punched_holes_survive_faults() {
 #[test]
 fn shards_survive_a_destroyed_region() {
     assert_passes("region-destroyed-with-shards");
+}
+
+#[test]
+fn busy_log_heals_whenever_it_can_and_health_is_true() {
+    assert_passes("busy-log-heals");
+}
+
+#[test]
+fn repair_finishes_under_random_obstacles() {
+    assert_passes("busy-under-random-obstacles");
 }
 
 #[test]

@@ -98,6 +98,6 @@ fn stall_next_fetch(driver: &mut Driver<'_>) {
     driver.release();
 }
 
-fn is_chunk_read(event: &Event) -> bool {
+pub(super) fn is_chunk_read(event: &Event) -> bool {
     matches!(event, Event::ToServer { request, .. } if matches!(request.what, Request::Read(_)))
 }

@@ -1,9 +1,12 @@
 //! Scenarios for appends that are synced without a commit. The final audit requires every synced record.
 
+use std::time::Duration;
+
 use super::Scenario;
 use super::driver::Driver;
 use super::leases::boot_with_read_leases;
 use crate::client::Step::{Append, Log};
+use crate::net::NodeAddr;
 use crate::world::{Shape, World};
 
 pub(super) const ALL: &[Scenario] = &[
@@ -24,6 +27,16 @@ pub(super) const ALL: &[Scenario] = &[
         driver.kill_server(driver.holder());
         driver.join(0);
         kill_writer(driver);
+    }),
+    Scenario::new("tail-servers-frozen", Shape::One, |driver| {
+        defer_appends(driver);
+        kill_writer(driver);
+        // The leader may have no report of the new copies, and must not take them for lost.
+        for index in 0..driver.world.shape.servers() {
+            driver.world.freeze(NodeAddr::Server(index), Duration::from_secs(8));
+        }
+        driver.sleep(9000);
+        driver.run(1, [Append]);
     }),
     Scenario::new("tail-second-writer", Shape::One, |driver| {
         defer_appends(driver);
