@@ -20,6 +20,7 @@ mod full_disk;
 mod full_masters;
 mod grpc;
 mod handles;
+mod hardware;
 mod heal;
 mod health;
 mod input;
@@ -241,6 +242,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
     suite("migration", Idle, |context| minutes(context.scale(10, 30)), migration::run),
     suite("s3", Busy, |context| minutes(context.scale(20, 40)), s3::run),
+    suite("hardware", Idle, |_| minutes(8), hardware::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("small_files", Idle, |_| minutes(12), small_files::run),
     suite("health", Idle, |_| minutes(10), health::run),

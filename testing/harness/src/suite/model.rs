@@ -8,6 +8,7 @@ mod driver;
 mod endings;
 mod features;
 mod listings;
+mod liveness;
 mod logs;
 mod run;
 mod stage;

@@ -18,6 +18,8 @@ pub(super) const MASTER: &str = "master-3";
 pub(in crate::suite) struct Site {
     pub(in crate::suite) cluster: Cluster,
     pub(super) server_disks: [LoopDisk; 2],
+    /// The disks of the other chunkservers.
+    other_disks: Vec<LoopDisk>,
     pub(super) master_disk: LoopDisk,
 }
 
@@ -26,18 +28,31 @@ impl Site {
         let disk = |name: &str| LoopDisk::create(&options.data, name);
         let server_disks = [disk(&format!("{SERVER}/disk"))?, disk(&format!("{SERVER}/second"))?];
         // Placement follows free space, so larger disks on the other servers would take nearly all chunks.
-        for number in 2..=options.chunkservers {
-            disk(&format!("chunkserver-{number}/disk"))?;
-        }
+        let others = (2..=options.chunkservers).map(|number| disk(&format!("chunkserver-{number}/disk")));
+        let other_disks = others.collect::<Result<_>>()?;
         let master_disk = disk(MASTER)?;
         let mut cluster = Cluster::start(options)?;
         let config = cluster.config(SERVER);
         let both = format!("disks = [{:?}, ", server_disks[1].point);
         fs::write(&config, fs::read_to_string(&config)?.replace("disks = [", &both))?;
         cluster.replace(SERVER, |_| Ok(()))?;
-        let site = Self { cluster, server_disks, master_disk };
+        let site = Self { cluster, server_disks, other_disks, master_disk };
         site.wait_healthy()?;
         Ok(site)
+    }
+
+    fn disks_of(&self, server: &str) -> impl Iterator<Item = &LoopDisk> {
+        let directory = self.cluster.data().join(server);
+        self.server_disks.iter().chain(&self.other_disks).filter(move |it| it.point.starts_with(&directory))
+    }
+
+    /// Takes all free space of a chunkserver, until [`free`](Self::free).
+    pub(in crate::suite) fn fill(&self, server: &str) -> Result<()> {
+        self.disks_of(server).try_for_each(LoopDisk::fill)
+    }
+
+    pub(in crate::suite) fn free(&self, server: &str) -> Result<()> {
+        self.disks_of(server).try_for_each(LoopDisk::free)
     }
 
     /// Makes this master the leader.
@@ -60,11 +75,16 @@ impl Site {
         self.wait_for_findings(&format!("{id} of {node}"), |findings| findings.iter().any(names_it))
     }
 
+    /// Returns what `health` prints.
+    pub(in crate::suite) fn health(&self) -> Result<Value> {
+        let done = shell::finish(&mut self.cluster.mooseng(&["health", "--json"]), LIMIT)?;
+        Ok(serde_json::from_str(&done.stdout).unwrap_or_else(|_| done.stderr.into()))
+    }
+
     fn wait_for_findings(&self, what: &str, are_wanted: impl Fn(&[Value]) -> bool) -> Result<()> {
         let mut last = Value::Null;
         let waited = wait::until(LIMIT, what, || {
-            let done = shell::finish(&mut self.cluster.mooseng(&["health", "--json"]), LIMIT)?;
-            last = serde_json::from_str(&done.stdout).unwrap_or_else(|_| done.stderr.into());
+            last = self.health()?;
             Ok(last["findings"].as_array().is_some_and(|findings| are_wanted(findings)))
         });
         waited.with_context(|| format!("`health` printed {last}"))

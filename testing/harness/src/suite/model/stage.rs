@@ -11,7 +11,7 @@ use super::access::TOP;
 use super::driver::{Driver, Record, STEP_LIMIT};
 use super::run::{Setup, USERS, Weather};
 use super::swarm::{Element, Swarm};
-use crate::cluster::{Cluster, Options};
+use crate::cluster::Options;
 use crate::extra_mount::ExtraMount;
 use crate::random::Random;
 use crate::regions::{self, AWAY, HOME, Mirrored, Proxied, Stretched as _};
@@ -144,10 +144,14 @@ impl Stage<'_> {
         }
         self.driver.perform(|run| run.close_all())?;
         self.site.wait_healthy().context("redundancy does not return")?;
+        let mounts = self.mounts.each_ref().map(ExtraMount::point);
+        super::liveness::check(self.site, mounts, &mut self.random, self.driver.record)?;
         self.driver.perform(|run| {
             run.audit().and_then(|_| run.remove_everything()).and_then(|()| run.await_space())
         })?;
-        wait::until(STEP_LIMIT, "the servers to delete", || Ok(chunk_files(&self.site.cluster) == 0))
+        let cluster = &self.site.cluster;
+        let is_empty = |number| chunk_files(&cluster.data().join(format!("chunkserver-{number}"))).is_empty();
+        wait::until(STEP_LIMIT, "the servers to delete", || Ok((1..=cluster.chunkservers()).all(is_empty)))
             .context("space does not return")
     }
 
@@ -236,15 +240,13 @@ impl Stage<'_> {
     }
 }
 
-/// Counts the files of chunks on all servers, except those in a quarantine.
-fn chunk_files(cluster: &Cluster) -> usize {
-    let mut paths: Vec<PathBuf> =
-        (1..=cluster.chunkservers()).map(|it| cluster.data().join(format!("chunkserver-{it}"))).collect();
-    let mut count = 0;
+/// Lists the files of chunks below a server's directory, except those in a quarantine.
+pub(super) fn chunk_files(server: &Path) -> Vec<PathBuf> {
+    let (mut paths, mut found) = (vec![server.to_owned()], Vec::new());
     while let Some(path) = paths.pop() {
-        count += usize::from(path.extension().is_some_and(|it| it == "data"));
         let entries = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());
         paths.extend(entries.filter(|it| !it.ends_with("quarantine")));
+        found.extend(path.extension().is_some_and(|it| it == "data").then_some(path));
     }
-    count
+    found
 }
