@@ -81,8 +81,6 @@ pub struct CellMap {
     pub(crate) roots: BTreeMap<CellId, PinnedDirectory>,
     /// By shared junction, the member that this client uses.
     pub(crate) members: BTreeMap<u32, CellId>,
-    /// The cells that lack data, each with the time of the first report in a row that said so.
-    pub(crate) lacking_since_ms: BTreeMap<CellId, i64>,
 }
 
 impl Cell {

@@ -9,9 +9,6 @@ use mooseng_types::CellId;
 use super::roles::{Access, Content, REPORT_AGE_MAX_MS};
 use super::{Cell, CellMap};
 
-/// How long a member of another region may lack data before its clients leave it. It usually refetches that sooner.
-const LACKING_MAX_MS: i64 = 10_000;
-
 impl CellMap {
     /// Whether a cell is a member of a shared directory.
     pub(crate) fn is_shared(&self, cell: CellId) -> bool {
@@ -19,30 +16,17 @@ impl CellMap {
     }
 
     /// Settles the member of each shared directory. The choice in `previous` stands while that member exists, unless the
-    /// client's region gets a complete member, or it goes on lacking data that another can read. `latency` returns the
-    /// round-trip time to a master, if it is known.
+    /// client's region gets a complete member. `latency` returns the round-trip time to a master, if it is known.
     pub(crate) fn choose_members(
         &mut self,
         previous: &Self,
         region: &str,
         latency: impl Fn(&str) -> Option<Duration>,
     ) {
-        self.follow_losses(previous);
         let choose = |junction: u32| {
             let members = || self.cells.iter().filter(move |(_, cell)| cell.junction == junction);
             let own = members().find(|(_, cell)| !region.is_empty() && cell.region == region);
-            let at_ms = |cell: &Cell| cell.reported.map_or(i64::MIN, |it| it.at_ms);
-            let newest = members().map(|(_, cell)| at_ms(cell)).max()?;
-            let is_silent = |cell: &Cell| newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS;
-            let is_sound =
-                |cell: &Cell| is_complete(cell) && !is_silent(cell) && content(cell) == Content::Readable;
-            let is_abandoned = |id: &CellId| {
-                let since = self.lacking_since_ms.get(id);
-                since.is_some_and(|since| newest.saturating_sub(*since) >= LACKING_MAX_MS)
-                    && members().any(|(_, cell)| is_sound(cell))
-            };
-            let kept =
-                previous.members.get(&junction).filter(|id| self.cells.contains_key(id) && !is_abandoned(id));
+            let kept = previous.members.get(&junction).filter(|id| self.cells.contains_key(id));
             if let Some(id) = own.filter(|(_, cell)| is_complete(cell)).map(|(id, _)| id).or(kept) {
                 return Some((junction, *id));
             }
@@ -50,23 +34,19 @@ impl CellMap {
                 // It stands in until its first report shows whether it has the data.
                 return None;
             }
+            let at_ms = |cell: &Cell| cell.reported.map_or(i64::MIN, |it| it.at_ms);
+            let newest = members().map(|(_, cell)| at_ms(cell)).max()?;
             let rank = |cell: &Cell| {
                 let nearest = cell.masters.iter().filter_map(|it| latency(&it.address)).min();
-                (is_silent(cell), content(cell), nearest.unwrap_or(Duration::MAX))
+                let is_silent = newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS;
+                let content = cell.reported.map_or(Content::Unknown, |it| it.content);
+                (is_silent, content, nearest.unwrap_or(Duration::MAX))
             };
             let best = members().filter(|(_, cell)| is_complete(cell)).min_by_key(|(_, cell)| rank(cell));
             best.map(|(id, _)| (junction, *id))
         };
         let shared = self.junctions.values().filter(|junction| junction.primary.is_none());
         self.members = shared.filter_map(|junction| choose(junction.id)).collect();
-    }
-
-    fn follow_losses(&mut self, previous: &Self) {
-        let since = |(id, cell): (&CellId, &Cell)| {
-            let reported = cell.reported.filter(|it| it.content == Content::Lacking)?;
-            Some((*id, previous.lacking_since_ms.get(id).copied().unwrap_or(reported.at_ms)))
-        };
-        self.lacking_since_ms = self.cells.iter().filter_map(since).collect();
     }
 
     /// Returns what a client may do in a member. One that is being removed has its clients flush, and then holds changes.
@@ -77,10 +57,6 @@ impl CellMap {
             Some((None, true)) | None => Access::Writable,
         }
     }
-}
-
-fn content(cell: &Cell) -> Content {
-    cell.reported.map_or(Content::Unknown, |it| it.content)
 }
 
 fn is_complete(cell: &Cell) -> bool {
@@ -148,24 +124,6 @@ mod tests {
     }
 
     #[test]
-    fn member_that_lacks_data_is_avoided_and_then_left() {
-        let with = |at_ms, east, west| {
-            let mut map = map(&[(4, "east", at_ms, true), (5, "west", at_ms, true)]);
-            for (cell, content) in map.cells.values_mut().zip([east, west]) {
-                cell.reported.as_mut().unwrap().content = content;
-            }
-            map
-        };
-        let healthy = with(0, Content::Readable, Content::Readable);
-        let [early, late] = [1000, 11_000].map(|at_ms| with(at_ms, Content::Readable, Content::Lacking));
-        assert_eq!(choices(&[(&early, "west")]), [4]);
-        let steps = [&healthy, &early, &late, &healthy].map(|map| (map, "west"));
-        assert_eq!(choices(&steps), [5, 5, 4, 4]);
-        let both = with(11_000, Content::Lacking, Content::Lacking);
-        assert_eq!(choices(&[&healthy, &early, &both].map(|map| (map, "east"))), [4, 4, 4]);
-    }
-
-    #[test]
     fn own_member_is_used_once_complete_and_never_given_up() {
         let joining = map(&[(4, "east", 0, true), (6, "north", 0, false)]);
         let joined = map(&[(4, "east", 0, true), (6, "north", 0, true)]);
@@ -183,5 +141,19 @@ mod tests {
         };
         let roles = [ROLE, Role { flush_attempt: Some(2), ..ROLE }, Role { is_writable: false, ..ROLE }];
         assert_eq!(roles.map(access), [Access::Writable, Access::Flushing(2), Access::Switching]);
+    }
+
+    #[test]
+    fn member_that_lacks_data_is_avoided_but_never_left() {
+        let with = |at_ms, west| {
+            let mut map = map(&[(4, "east", at_ms, true), (5, "west", at_ms, true)]);
+            for (cell, content) in map.cells.values_mut().zip([Content::Readable, west]) {
+                cell.reported.as_mut().unwrap().content = content;
+            }
+            map
+        };
+        let (healthy, lacking) = (with(0, Content::Readable), with(60_000, Content::Lacking));
+        assert_eq!(choices(&[(&lacking, "west")]), [4]);
+        assert_eq!(choices(&[(&healthy, "west"), (&lacking, "west")]), [5, 5]);
     }
 }
