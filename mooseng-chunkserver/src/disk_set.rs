@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use self::mount_points::MountPoints;
 use crate::error::StartError;
-use crate::identity::owner::Stranger;
+use crate::identity::owner::ForeignOwner;
 use crate::identity::{Identity, read_disk_id};
 use crate::store::{DiskState, IDENTITY_FILE};
 
@@ -94,7 +94,7 @@ impl DiskSet {
         };
         let set = Self { disk, path, inner: Mutex::new(state) };
         // A server that has only another cluster's disks is misconfigured as a whole.
-        if roots.iter().all(|root| set.stranger(root) == Some(Stranger::Cluster)) {
+        if roots.iter().all(|root| set.foreign_owner(root) == Some(ForeignOwner::Cluster)) {
             roots.iter().try_for_each(|root| set.lock(entropy, root))?;
         }
         let states = roots.iter().map(|root| set.open_disk(entropy, root)).collect::<Result<_, _>>()?;
@@ -110,7 +110,7 @@ impl DiskSet {
         if self.inner.lock().records.iter().any(is_removed) {
             return Ok(DiskState::Removed);
         }
-        let foreign = self.stranger(root).map(|stranger| format!("the disk {}", stranger.advice()));
+        let foreign = self.foreign_owner(root).map(|foreign| format!("the disk {}", foreign.advice()));
         let reason = match foreign.or_else(|| self.why_absent(root)) {
             Some(reason) => reason,
             None => match self.lock(entropy, root) {
@@ -200,8 +200,8 @@ impl DiskSet {
         self.inner.lock().identity.clone().ok_or_else(|| StartError::named("the server is stopping".into()))
     }
 
-    fn stranger(&self, root: &Path) -> Option<Stranger> {
-        self.identity().ok()?.stranger(&*self.disk, root)
+    fn foreign_owner(&self, root: &Path) -> Option<ForeignOwner> {
+        self.identity().ok()?.foreign_owner(&*self.disk, root)
     }
 
     /// Makes the disk at `root` this server's, if it belongs to another server of the cluster.

@@ -13,7 +13,7 @@ use mooseng_env::daemon::DirLock;
 use mooseng_env::{Disk, Entropy, excerpt};
 use mooseng_types::ClusterId;
 
-use self::owner::Stranger;
+use self::owner::ForeignOwner;
 use crate::error::StartError;
 use crate::store::IDENTITY_FILE;
 
@@ -77,13 +77,13 @@ impl Identity {
     }
 
     /// Returns whose disk a directory is, unless it is this server's or unmarked.
-    pub(crate) fn stranger(&self, disk: &dyn Disk, root: &Path) -> Option<Stranger> {
-        Stranger::of(disk, root, self.cluster, self.uuid)
+    pub(crate) fn foreign_owner(&self, disk: &dyn Disk, root: &Path) -> Option<ForeignOwner> {
+        ForeignOwner::of(disk, root, self.cluster, self.uuid)
     }
 
     /// Makes a disk of another server of the cluster this server's. Leaves any other directory alone.
     pub(crate) fn adopt_disk(&self, disk: &dyn Disk, root: &Path) -> Result<(), StartError> {
-        if self.stranger(disk, root) != Some(Stranger::Server) {
+        if self.foreign_owner(disk, root) != Some(ForeignOwner::Server) {
             return Ok(());
         }
         let _lock = lock_disk(disk, root)?;
@@ -95,7 +95,7 @@ impl Identity {
 /// Fails unless the server with this data directory could adopt another server's disk.
 pub(crate) fn check_adoptable(disk: &dyn Disk, data: &Path, root: &Path) -> Result<(), StartError> {
     if owner::marked_id(disk, root, "cluster") != read_id(disk, &data.join(CLUSTER_ID_FILE))? {
-        return Err(StartError::named(format!("{} {}", root.display(), Stranger::Cluster.advice())));
+        return Err(StartError::named(format!("{} {}", root.display(), ForeignOwner::Cluster.advice())));
     }
     lock_disk(disk, root).map(drop)
 }
@@ -152,8 +152,8 @@ pub(crate) fn mark_disk(
                     "disks: {shown} has format {format}, this release supports format 1: run the release that wrote it"
                 )));
             }
-            if let Some(stranger) = Stranger::of(disk, root, cluster, server) {
-                return Err(StartError::named(format!("disks: {shown} {}", stranger.advice())));
+            if let Some(foreign) = ForeignOwner::of(disk, root, cluster, server) {
+                return Err(StartError::named(format!("disks: {shown} {}", foreign.advice())));
             }
             let first = found.lines().find_map(|line| ServerUuid::parse(line.strip_prefix("server ")?));
             match first.and_then(|first| found.strip_prefix(&mark_of(first))) {

@@ -19,13 +19,13 @@ const ADOPTER_FILE: &str = "adopter";
 
 /// Whose disk a server has been given in place of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stranger {
+pub(crate) enum ForeignOwner {
     /// Another server of its cluster.
     Server,
     Cluster,
 }
 
-impl Stranger {
+impl ForeignOwner {
     /// Returns `None` if the disk belongs to this server, or is unmarked.
     pub(crate) fn of(disk: &dyn Disk, root: &Path, cluster: ClusterId, server: ServerUuid) -> Option<Self> {
         if marked_id(disk, root, "cluster")? != cluster {

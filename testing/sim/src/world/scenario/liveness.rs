@@ -199,7 +199,7 @@ mod tests {
     fn obstacle_that_health_omits_is_detected() {
         assert_violates(Shape::Healing, &["health_is_true:"], |driver| {
             let mut site = Site::start(driver);
-            // The truth is told of full servers, and the leader is not.
+            // The invariant takes the servers for full, and the leader does not.
             site.full.extend(0..site.driver.world.shape.servers());
             site.driver.delay(is_chunk_read);
             site.driver.world.set_goal("3");
