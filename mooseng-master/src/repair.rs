@@ -3,6 +3,7 @@
 //! - `chunk_state` and `view`: a chunk's row combined with its servers' reports; `moves`: misplaced copies; `assess`: its
 //!   condition and the next step toward its goal.
 //! - `demand`: the goals that meet all holders of a chunk; `holder_scans`: the classes of those with many.
+//! - `coverage`: which copies serve those goals.
 //! - `report_lag`: copies that look old only because their reports are on the way.
 //! - `stuck`: chunks whose next step cannot be taken.
 //! - `shards`: the same for chunks that are or should be erasure-coded.
@@ -21,6 +22,7 @@ mod assess;
 mod availability;
 mod balance;
 mod chunk_state;
+mod coverage;
 mod demand;
 mod holder_scans;
 mod ledger;
@@ -46,6 +48,7 @@ pub(crate) use self::assess::{Condition, Step, Tally, Urgency, assess};
 pub(crate) use self::availability::{Availabilities, Availability, Seen};
 pub(crate) use self::balance::{Fill, Fills, Transfer};
 pub(crate) use self::chunk_state::{ChunkState, Inspector};
+pub(crate) use self::coverage::contributing;
 pub(crate) use self::holder_scans::HolderScans;
 pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion};
 pub use self::limits::Limits;
@@ -53,7 +56,7 @@ pub(crate) use self::limits::is_small;
 pub(crate) use self::lost_history::{Encoding, Search};
 #[cfg(test)]
 pub(crate) use self::moves::Moves;
-pub(crate) use self::moves::{contributing, copies_wanted, is_no_worse, is_shard_no_worse};
+pub(crate) use self::moves::{copies_wanted, is_no_worse, is_shard_no_worse};
 pub(crate) use self::plan::{ClusterView, Job, Jobs, Plan};
 pub(crate) use self::quiesce::Quiescer;
 pub(crate) use self::readability::Readability;

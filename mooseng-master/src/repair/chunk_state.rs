@@ -6,7 +6,7 @@ use std::time::Duration;
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, TimeNs};
 
-use super::moves::{Moves, copies_wanted};
+use super::moves::{Moves, copies_wanted, must_leave};
 use super::view::Salvage;
 use super::{Availability, ChunkView, CopyState, Ledger, ShardView, Transfer};
 use crate::group::Now;
@@ -142,6 +142,9 @@ impl<'a> Inspector<'a> {
             let good = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. }));
             let good: Vec<ServerId> = good.map(|(server, _)| *server).collect();
             view.wanted = copies_wanted(goals, &good, &drained, registry, home);
+            // Their replacement may take several copies, so placement must not count them while some are lacking.
+            view.moves.leaving =
+                good.into_iter().filter(|it| must_leave(*it, &drained, registry, home)).collect();
         }
         let wanted = view.wanted;
         view.find_moves(|listed, unlisted| {

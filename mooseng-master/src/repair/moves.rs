@@ -6,7 +6,8 @@ use mooseng_meta::ServerMode;
 use mooseng_types::{Code, Goal, LabelExpression, ServerId, Strictness};
 
 use super::Transfer;
-use crate::multiregion::placement::{Candidate, PlacementRequest, choose};
+use super::coverage::{candidates, completed, kept, lacking, needed, placed, useful};
+use crate::multiregion::placement::Candidate;
 use crate::registry::{KnownServer, Registry};
 
 /// The most copies of a chunk whose holders need different servers.
@@ -69,9 +70,7 @@ impl Moves {
             let others = registry.iter().map(|(server, _)| server);
             let others: Vec<ServerId> =
                 others.filter(|it| !listed.contains(it) && mode(it) == Some(ServerMode::Normal)).collect();
-            if let [goal] = goals {
-                right = contributing(goal, &staying, &others, registry);
-            }
+            right = useful(goals, &staying, &others, registry);
             better = placed(goals, &right, &others, registry);
         }
         moves.spare = staying.iter().copied().filter(|server| !right.contains(server)).collect();
@@ -112,7 +111,7 @@ impl Moves {
 }
 
 /// Whether a copy must move to another server. The cheapest move off a draining disk is to another of the same server.
-fn must_leave(server: ServerId, drained: &[ServerId], registry: &Registry, home: &str) -> bool {
+pub(super) fn must_leave(server: ServerId, drained: &[ServerId], registry: &Registry, home: &str) -> bool {
     let known = registry.get(server);
     known.is_some_and(|it| it.mode_for(home) == ServerMode::Draining)
         || drained.contains(&server) && !known.is_some_and(KnownServer::has_space_for_chunk)
@@ -132,17 +131,18 @@ pub(crate) fn copies_wanted(
         return most;
     }
     let staying = listed.iter().copied().filter(|it| !must_leave(*it, drained, registry, home));
-    let mut servers = needed(goals, &Vec::from_iter(staying), registry);
-    let lacking =
-        |goal: &Goal, servers: &[ServerId]| goal.copies().len() - kept(goal, servers, registry).len();
-    if goals.iter().any(|goal| lacking(goal, &servers) > 0) {
+    let staying: Vec<ServerId> = staying.collect();
+    let servers = if goals.iter().all(|goal| lacking(goal, &staying, registry) == 0) {
+        needed(goals, &staying, registry)
+    } else {
         let others = registry.iter().map(|(server, _)| server);
-        let others = others.filter(|it| !listed.contains(it) && !must_leave(*it, &[], registry, home));
-        servers = completed(goals, &servers, &Vec::from_iter(others), registry);
-    }
+        let others: Vec<ServerId> =
+            others.filter(|it| !listed.contains(it) && !must_leave(*it, &[], registry, home)).collect();
+        completed(goals, &useful(goals, &staying, &others, registry), &others, registry)
+    };
     // The other goals' copies stand in for those that no server matches, unless the goal is strict.
     let strict = goals.iter().filter(|goal| goal.strictness() == Some(Strictness::Strict));
-    let impossible = strict.map(|goal| lacking(goal, &servers)).max().unwrap_or(0);
+    let impossible = strict.map(|goal| lacking(goal, &servers, registry)).max().unwrap_or(0);
     (servers.len() + impossible).clamp(most, COMBINED_MAX)
 }
 
@@ -203,102 +203,6 @@ pub(crate) fn is_shard_no_worse(
         kept(&goal, &asked.map(|(_, server)| *server).collect::<Vec<_>>(), registry).len()
     };
     is_spread && right(&after) >= right(listed)
-}
-
-/// Returns the servers as placement candidates that are up, empty and idle.
-fn candidates<'a>(servers: &[ServerId], registry: &'a Registry) -> Vec<Candidate<'a>> {
-    let candidate = |server: &ServerId| {
-        let candidate = registry.get(*server)?.candidate(*server);
-        Some(Candidate { free_bytes: 1 << 40, recently_given: 0, is_overloaded: false, ..candidate })
-    };
-    servers.iter().filter_map(candidate).collect()
-}
-
-/// Returns the servers that count toward the goal.
-fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
-    let taken = candidates(servers, registry);
-    let ask = PlacementRequest {
-        goal,
-        strictness: Strictness::Strict,
-        candidates: &[],
-        taken: &taken,
-        writer: None,
-        seed: 0,
-    };
-    // A goal may have a strictness of its own, which admits substitutes.
-    choose(&ask).kept.iter().filter(|kept| kept.is_right).map(|kept| kept.server).collect()
-}
-
-/// Returns those of `servers` that count toward the goal once it is completed with `others`. Under a rule such as
-/// `/[RACK]`, a copy that counts now may occupy the only domain of one that is lacking.
-pub(crate) fn contributing(
-    goal: &Goal,
-    servers: &[ServerId],
-    others: &[ServerId],
-    registry: &Registry,
-) -> Vec<ServerId> {
-    let now = kept(goal, servers, registry);
-    if goal.distinguish().is_none() || now.len() == goal.copies().len() {
-        return now;
-    }
-    // Placement takes a nearly full server only if it must.
-    let others = candidates(others, registry).into_iter().filter(|it| !servers.contains(&it.server));
-    let mut all = candidates(servers, registry);
-    all.extend(others.map(|it| Candidate { free_bytes: 1, ..it }));
-    let ask = PlacementRequest {
-        goal,
-        strictness: Strictness::Strict,
-        candidates: &all,
-        taken: &[],
-        writer: None,
-        seed: 0,
-    };
-    let best = choose(&ask).placed;
-    servers
-        .iter()
-        .copied()
-        .filter(|server| best.iter().any(|it| it.is_right && it.server == *server))
-        .collect()
-}
-
-/// Returns servers that serve the goals as well as all of `servers` do, and of which none can be spared.
-fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
-    if let [goal] = goals {
-        return kept(goal, servers, registry);
-    }
-    let served =
-        |servers: &[ServerId]| goals.iter().map(|it| kept(it, servers, registry).len()).sum::<usize>();
-    let (best, mut needed) = (served(servers), servers.to_vec());
-    for spare in servers.iter().rev() {
-        let rest: Vec<ServerId> = needed.iter().copied().filter(|server| server != spare).collect();
-        if served(&rest) == best {
-            needed = rest;
-        }
-    }
-    needed
-}
-
-/// Returns how many more copies find a matching server among `others`.
-pub(super) fn placed(goals: &[Goal], taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
-    completed(goals, taken, others, registry).len() - taken.len()
-}
-
-/// Returns `taken`, and matching servers among `others` for the copies that the goals lack.
-fn completed(goals: &[Goal], taken: &[ServerId], others: &[ServerId], registry: &Registry) -> Vec<ServerId> {
-    let mut servers = taken.to_vec();
-    for goal in goals {
-        let others: Vec<ServerId> = others.iter().copied().filter(|it| !servers.contains(it)).collect();
-        let ask = PlacementRequest {
-            goal,
-            strictness: Strictness::Strict,
-            candidates: &candidates(&others, registry),
-            taken: &candidates(&contributing(goal, &servers, &others, registry), registry),
-            writer: None,
-            seed: 0,
-        };
-        servers.extend(choose(&ask).placed.iter().filter(|it| it.is_right).map(|it| it.server));
-    }
-    servers
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 use mooseng_meta::{ChunkRow, Protection, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Goal, ReplicaId, ServerId};
 
-use super::moves::{Moves, placed};
+use super::coverage::placed;
+use super::moves::Moves;
 use super::{Availability, CopyState, ShardView};
 use crate::multiregion::placement::protection::{ShardRoom, takes_data};
 use crate::registry::Registry;

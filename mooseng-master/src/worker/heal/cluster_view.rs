@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mooseng_meta::ServerMode;
 use mooseng_types::{CHUNK_SIZE, ChunkId, Code, FormatVersion, Goal, ServerId, Strictness};
 
 use super::super::Round;
@@ -66,7 +67,12 @@ impl<'a, 'b> RoundView<'a, 'b> {
         };
         let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
         let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
-        let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
+        // A chunk that lacks copies has no moves, but a draining server must not occupy a place that another could take.
+        let is_drained =
+            |server| self.round.registry.get(server).is_some_and(|it| it.mode == ServerMode::Draining);
+        let stays = |(server, _): &&(ServerId, CopyState)| {
+            !view.moves.leaving.contains(server) && !is_drained(*server)
+        };
         Some(Needs {
             goals: demand.while_written(),
             strictness: demand.strictness,
@@ -98,7 +104,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
         };
         // The copies for other goals neither occupy a goal's domains, nor does it need a substitute beside them.
         let for_own_goal = |goal: &Goal| {
-            let others: Vec<ServerId> = candidates.iter().map(|it| it.server).collect();
+            let others = Vec::from_iter(candidates.iter().filter(|it| it.free_bytes > 0).map(|it| it.server));
             let own = contributing(goal, &needs.staying, &others, self.round.registry);
             place(goal, &self.known(own.into_iter()), true)
         };

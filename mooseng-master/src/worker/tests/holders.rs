@@ -2,12 +2,28 @@
 
 use std::collections::BTreeSet;
 
+use mooseng_types::{Distinguish, Goal, Labels};
+
 use super::*;
 
-/// Four servers that obey at once, of which the first two have the label `hdd` and the others `ssd`. The last two share
-/// a rack.
+/// The labels and the rack of each server.
+type Site = &'static [(&'static str, &'static str)];
+
+const SMALL: Site = &[("hdd", "r1"), ("hdd", "r2"), ("ssd", "r3"), ("ssd", "r3")];
+const LARGE: Site = &[
+    ("A ssd", "r1"),
+    ("A ssd", "r1"),
+    ("A hdd", "r2"),
+    ("B hdd", "r2"),
+    ("B hdd", "r2"),
+    ("B hdd", "r3"),
+    ("B ssd", "r3"),
+];
+
+/// Servers that obey at once.
 struct Fixture {
     leader: Leader,
+    servers: Vec<u8>,
     file: u64,
     chunk: u64,
     seq: u64,
@@ -16,25 +32,25 @@ struct Fixture {
 
 impl Fixture {
     /// The file has this goal, and one chunk.
-    fn new(goal: &str) -> Self {
+    fn new(site: Site, goal: &str) -> Self {
         let (mut leader, file, grant) = with_a_chunk();
-        for (number, label) in (1..).zip(["hdd", "hdd", "ssd", "ssd"]) {
-            let (uuid, address, labels) =
-                (vec![number; 16].into(), format!("s{number}:1"), vec![label.into()]);
-            let rack = format!("r{}", number.min(3));
+        for (number, (labels, rack)) in (1..).zip(site) {
+            let (uuid, address) = (vec![number; 16].into(), format!("s{number}:1"));
+            let (labels, rack) = (labels.split(' ').map(String::from).collect(), (*rack).into());
             let request = pb::RegisterServerRequest { uuid, address, labels, rack, ..Default::default() };
             let server = leader.call(100 + u64::from(number), &request).unwrap().server;
             let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
             leader.call(100 + u64::from(number), &nothing).unwrap();
         }
         SERVERS.iter().for_each(|server| report(&mut leader, *server, grant.chunk, false));
-        let mut it = Self { leader, file, chunk: grant.chunk, seq: 3, copies: SERVERS.into() };
+        let servers = (1..).take(site.len()).collect();
+        let mut it = Self { leader, servers, file, chunk: grant.chunk, seq: 3, copies: SERVERS.into() };
         it.set_goal(&[1, file], goal);
         it
     }
 
     fn set_goal(&mut self, inodes: &[u64], goal: &str) {
-        let name = format!("c{}", goal.replace([':', '!', '/', '[', ']'], "-"));
+        let name = format!("c{}", goal.replace(|it: char| !it.is_alphanumeric(), "-"));
         let class = Some(pb::StorageClass { name: name.clone(), keep: goal.into(), ..Default::default() });
         self.leader.call(9, &pb::PutClassRequest { class, force: true, ..Default::default() }).ok();
         self.leader.call(9, &pb::SetClassRequest { name, inodes: inodes.into(), dry_run: false }).unwrap();
@@ -60,11 +76,24 @@ impl Fixture {
         inode
     }
 
+    fn drain(&mut self, server: u8) {
+        let (server, mode) = (server.into(), pb::ServerMode::Draining.into());
+        self.leader
+            .call(9, &pb::SetServerModeRequest { server, mode, force: true, ..Default::default() })
+            .unwrap();
+    }
+
     /// Lets repair run, and returns the servers that have a copy then.
     fn settle(&mut self) -> Vec<u8> {
+        self.obey();
+        assert_eq!(self.leader.health(), [], "on {:?}", self.copies);
+        self.copies.iter().copied().collect()
+    }
+
+    fn obey(&mut self) {
         let (leader, chunk) = (&mut self.leader, self.chunk);
         for _ in 0..40 {
-            pass_with(leader, &[1, 2, 3, 4], Duration::from_millis(500));
+            pass_with(leader, &self.servers, Duration::from_millis(500));
             leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
             let fetchers = pushed::<pb::CopyChunk>(leader).into_iter().map(|(server, _)| server);
             for server in
@@ -80,8 +109,6 @@ impl Fixture {
                 leader.call(100 + server, &lost).unwrap();
             }
         }
-        assert_eq!(leader.health(), []);
-        self.copies.iter().copied().collect()
     }
 
     /// Returns the servers that a file's readers use, and those that `file info` shows.
@@ -103,7 +130,7 @@ impl Fixture {
 
 #[test]
 fn conflicting_classes_get_separate_copies() {
-    let mut it = Fixture::new("2hdd:strict");
+    let mut it = Fixture::new(SMALL, "2hdd:strict");
     let clone = it.clone_file();
     it.set_goal(&[clone], "2ssd:strict");
     assert_eq!(it.settle(), [1, 2, 3, 4]);
@@ -115,7 +142,7 @@ fn conflicting_classes_get_separate_copies() {
 
 #[test]
 fn classes_share_copies_if_no_further_server_matches() {
-    let mut it = Fixture::new("2hdd");
+    let mut it = Fixture::new(SMALL, "2hdd");
     let clone = it.clone_file();
     it.set_goal(&[clone], "2!ssd");
     assert_eq!(it.settle(), [1, 2]);
@@ -124,7 +151,7 @@ fn classes_share_copies_if_no_further_server_matches() {
 #[test]
 fn rule_of_one_class_does_not_bind_the_copies_of_another() {
     for [own, other] in [["3/[RACK]", "2ssd:strict"], ["2ssd:strict", "3/[RACK]"]] {
-        let mut it = Fixture::new(own);
+        let mut it = Fixture::new(SMALL, own);
         it.settle();
         let clone = it.clone_file();
         it.set_goal(&[clone], other);
@@ -132,9 +159,77 @@ fn rule_of_one_class_does_not_bind_the_copies_of_another() {
     }
 }
 
+/// Whether some of these servers of [`LARGE`] meet a goal exactly.
+fn is_met(goal: &Goal, servers: &[u8], used: &[(&str, &str)]) -> bool {
+    let Some(copy) = goal.copies().get(used.len()) else { return true };
+    let is_apart = |one: &(&str, &str), other: &(&str, &str)| match goal.distinguish() {
+        None => true,
+        Some(Distinguish::Rack) => one.1 != other.1,
+        Some(_) => one.0[..1] != other.0[..1],
+    };
+    servers.iter().any(|server| {
+        let place = LARGE[usize::from(*server) - 1];
+        let rest = Vec::from_iter(servers.iter().copied().filter(|it| it != server));
+        copy.matches(&Labels::parse(&Vec::from_iter(place.0.split(' '))).unwrap())
+            && used.iter().all(|other| is_apart(&place, other))
+            && is_met(goal, &rest, &[used, &[place]].concat())
+    })
+}
+
+#[test]
+fn three_classes_are_met_without_a_spare_copy() {
+    const GOALS: [&str; 11] = [
+        "2A/[RACK]:strict",
+        "2B:strict",
+        "2ssd:strict",
+        "3/[RACK]",
+        "4",
+        "2hdd:loose",
+        "2/AB",
+        "3hdd:strict",
+        "A,B",
+        "2A,*/[RACK]",
+        "ssd,2hdd/[RACK]",
+    ];
+    let (count, step) = (GOALS.len(), if std::env::var_os("MOOSENG_TEST_FULL").is_some() { 5 } else { 97 });
+    for case in (0..count.pow(3)).step_by(step) {
+        let names = [case, case / count, case / count / count].map(|at| GOALS[at % count]);
+        println!("{names:?}");
+        let mut it = Fixture::new(LARGE, names[0]);
+        it.settle();
+        for name in &names[1..] {
+            let clone = it.clone_file();
+            it.set_goal(&[clone], name);
+        }
+        let servers = it.settle();
+        let meets_all = |servers: &[u8]| names.iter().all(|it| is_met(&it.parse().unwrap(), servers, &[]));
+        let is_spare = |at: usize| meets_all(&[&servers[..at], &servers[at + 1..]].concat());
+        assert!(meets_all(&servers) && !(0..servers.len()).any(is_spare), "{names:?} on {servers:?}");
+        let drained = servers[case % servers.len()];
+        if meets_all(&Vec::from_iter((1..=7).filter(|it| *it != drained))) {
+            it.drain(drained);
+            let servers = it.settle();
+            assert!(
+                meets_all(&servers) && !servers.contains(&drained),
+                "{names:?} on {servers:?} after a drain"
+            );
+        }
+    }
+}
+
+#[test]
+fn drained_copy_gets_a_successor_although_its_class_is_impossible() {
+    let mut it = Fixture::new(LARGE, "B&ssd");
+    assert_eq!(it.settle(), [7]);
+    it.set_goal(&[it.file], "B,C:strict");
+    it.drain(7);
+    it.obey();
+    assert!(it.copies.iter().any(|server| (4..=6).contains(server)), "{:?}", it.copies);
+}
+
 #[test]
 fn last_of_many_holders_counts() {
-    let mut it = Fixture::new("1");
+    let mut it = Fixture::new(SMALL, "1");
     let last = (0..400).map(|_| it.clone_file()).max().unwrap();
     assert_eq!(it.settle().len(), 1);
     it.set_goal(&[last], "3");
@@ -145,7 +240,7 @@ fn last_of_many_holders_counts() {
 
 #[test]
 fn snapshot_keeps_its_class_until_it_is_removed() {
-    let mut it = Fixture::new("3");
+    let mut it = Fixture::new(SMALL, "3");
     assert_eq!(it.settle().len(), 3);
     let create =
         pb::CreateSnapshotRequest { path: "/".into(), name: "s".into(), token: 1, ..Default::default() };

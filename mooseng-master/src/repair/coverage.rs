@@ -1,0 +1,131 @@
+//! Determines which servers' copies serve a chunk's goals, and which servers could complete them. Only labels and
+//! locations count, whatever the servers' state and space.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::{Goal, ServerId, Strictness};
+
+use crate::multiregion::placement::{Candidate, PlacementRequest, choose};
+use crate::registry::Registry;
+
+/// Returns the servers as placement candidates that are up, empty and idle.
+pub(super) fn candidates<'a>(servers: &[ServerId], registry: &'a Registry) -> Vec<Candidate<'a>> {
+    let candidate = |server: &ServerId| {
+        let candidate = registry.get(*server)?.candidate(*server);
+        Some(Candidate { free_bytes: 1 << 40, recently_given: 0, is_overloaded: false, ..candidate })
+    };
+    servers.iter().filter_map(candidate).collect()
+}
+
+/// Returns the servers that count toward the goal.
+pub(super) fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
+    let taken = candidates(servers, registry);
+    let ask = PlacementRequest {
+        goal,
+        strictness: Strictness::Strict,
+        candidates: &[],
+        taken: &taken,
+        writer: None,
+        seed: 0,
+    };
+    // A goal may have a strictness of its own, which admits substitutes.
+    choose(&ask).kept.iter().filter(|kept| kept.is_right).map(|kept| kept.server).collect()
+}
+
+/// Returns those of `servers` that count toward the goal once it is completed with `others`. Under a rule such as
+/// `/[RACK]`, a copy that counts now may occupy the only domain of one that is lacking.
+pub(crate) fn contributing(
+    goal: &Goal,
+    servers: &[ServerId],
+    others: &[ServerId],
+    registry: &Registry,
+) -> Vec<ServerId> {
+    let now = kept(goal, servers, registry);
+    if goal.distinguish().is_none() || now.len() == goal.copies().len() {
+        return now;
+    }
+    // Placement takes a nearly full server only if it must.
+    let others = candidates(others, registry).into_iter().filter(|it| !servers.contains(&it.server));
+    let mut all = candidates(servers, registry);
+    all.extend(others.map(|it| Candidate { free_bytes: 1, ..it }));
+    let ask = PlacementRequest {
+        goal,
+        strictness: Strictness::Strict,
+        candidates: &all,
+        taken: &[],
+        writer: None,
+        seed: 0,
+    };
+    let best = choose(&ask).placed;
+    servers
+        .iter()
+        .copied()
+        .filter(|server| best.iter().any(|it| it.is_right && it.server == *server))
+        .collect()
+}
+
+/// Returns servers that serve the goals as well as all of `servers` do, and of which none can be spared.
+pub(super) fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
+    if let [goal] = goals {
+        return kept(goal, servers, registry);
+    }
+    let served =
+        |servers: &[ServerId]| goals.iter().map(|it| kept(it, servers, registry).len()).sum::<usize>();
+    let (best, mut needed) = (served(servers), servers.to_vec());
+    for spare in servers.iter().rev() {
+        let rest: Vec<ServerId> = needed.iter().copied().filter(|server| server != spare).collect();
+        if served(&rest) == best {
+            needed = rest;
+        }
+    }
+    needed
+}
+
+/// Like [`needed`], for goals that are yet to be completed with `others`.
+pub(super) fn useful(
+    goals: &[Goal],
+    servers: &[ServerId],
+    others: &[ServerId],
+    registry: &Registry,
+) -> Vec<ServerId> {
+    if let [goal] = goals {
+        return contributing(goal, servers, others, registry);
+    }
+    let mut useful = BTreeSet::from_iter(needed(goals, servers, registry));
+    for goal in goals.iter().filter(|goal| lacking(goal, servers, registry) > 0) {
+        useful.extend(contributing(goal, servers, others, registry));
+    }
+    useful.into_iter().collect()
+}
+
+pub(super) fn lacking(goal: &Goal, servers: &[ServerId], registry: &Registry) -> usize {
+    goal.copies().len() - kept(goal, servers, registry).len()
+}
+
+/// Returns how many more copies find a matching server among `others`.
+pub(super) fn placed(goals: &[Goal], taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
+    completed(goals, taken, others, registry).len() - taken.len()
+}
+
+/// Returns `taken`, and matching servers among `others` for the copies that the goals lack.
+pub(super) fn completed(
+    goals: &[Goal],
+    taken: &[ServerId],
+    others: &[ServerId],
+    registry: &Registry,
+) -> Vec<ServerId> {
+    let mut servers = taken.to_vec();
+    for goal in goals {
+        let others: Vec<ServerId> = others.iter().copied().filter(|it| !servers.contains(it)).collect();
+        let ask = PlacementRequest {
+            goal,
+            strictness: Strictness::Strict,
+            candidates: &candidates(&others, registry),
+            taken: &candidates(&contributing(goal, &servers, &others, registry), registry),
+            writer: None,
+            seed: 0,
+        };
+        servers.extend(choose(&ask).placed.iter().filter(|it| it.is_right).map(|it| it.server));
+    }
+    servers
+}
