@@ -98,9 +98,28 @@ impl Fills {
 
     /// Accounts for a completed or pending transfer.
     pub(crate) fn transfer(&mut self, from: ServerId, to: ServerId, bytes: u64) {
+        self.remove(from, bytes);
+        self.add(to, bytes);
+    }
+
+    /// Accounts for what the servers have yet to report of a transfer, given which of them have its chunk. Counting a
+    /// copy twice would make a small server seem too full, and move another copy back.
+    pub(crate) fn anticipate(&mut self, transfer: &Transfer, has_chunk: impl Fn(ServerId) -> bool) {
+        if has_chunk(transfer.from) {
+            self.remove(transfer.from, transfer.bytes);
+        }
+        if !has_chunk(transfer.to) {
+            self.add(transfer.to, transfer.bytes);
+        }
+    }
+
+    fn remove(&mut self, from: ServerId, bytes: u64) {
         if let Some(fill) = self.0.get_mut(&from) {
             fill.used_bytes = fill.used_bytes.saturating_sub(bytes);
         }
+    }
+
+    fn add(&mut self, to: ServerId, bytes: u64) {
         if let Some(fill) = self.0.get_mut(&to) {
             fill.used_bytes = fill.used_bytes.saturating_add(bytes);
         }
@@ -235,5 +254,18 @@ mod tests {
         }
         let shares: Vec<u64> = fills.0.values().map(|fill| fill.share()).collect();
         assert!(shares[0] > shares[1] && shares[0] - shares[1] <= 500, "{shares:?} after {moves} moves");
+    }
+
+    #[test]
+    fn transfer_counts_once_at_every_stage() {
+        let fills = |used: [u64; 2]| {
+            Fills::new((1..).map(server).zip(used.map(|used_bytes| Fill { used_bytes, total_bytes: 100 })))
+        };
+        let transfer = Transfer { from: server(1), to: server(2), bytes: 8, until: Duration::ZERO };
+        for (used, holders) in [([50, 30], &[1][..]), ([50, 38], &[1, 2]), ([42, 38], &[2])] {
+            let mut seen = fills(used);
+            seen.anticipate(&transfer, |it| holders.contains(&it.raw()));
+            assert_eq!(seen, fills([42, 38]));
+        }
     }
 }

@@ -37,6 +37,8 @@ pub(super) struct Balance {
     at: Option<(ServerId, ChunkId)>,
     /// When the finished transfers are ended next.
     next_ending: Duration,
+    /// The completed transfers of large copies whose sources have yet to report the removal.
+    unreported: Vec<(ChunkId, Transfer)>,
 }
 
 /// How far a step of the scan has come.
@@ -136,14 +138,20 @@ impl Worker for Balance {
         // Transfers in progress complete even if balancing is disabled.
         if round.now >= self.next_ending {
             self.next_ending = self.next;
-            end_transfers(round);
+            self.unreported.retain(|(chunk, it)| round.now < it.until && has_chunk(round, *chunk, it.from));
+            self.unreported.extend(end_transfers(round));
         }
         if !tuning.balance || !round.ledger.is_complete() {
             return;
         }
         let mut fills = Fills::of(round.state(), round.registry, &round.ledger.availabilities);
-        for transfer in round.ledger.transfers.values() {
-            fills.transfer(transfer.from, transfer.to, transfer.bytes);
+        let unreported = self.unreported.iter().map(|(chunk, transfer)| (chunk, transfer));
+        for (chunk, transfer) in round.ledger.transfers.iter().chain(unreported) {
+            if is_small(transfer.bytes) {
+                fills.transfer(transfer.from, transfer.to, transfer.bytes);
+            } else {
+                fills.anticipate(transfer, |server| has_chunk(round, *chunk, server));
+            }
         }
         match self.choose(round, &mut fills) {
             Scan::Going => self.next = round.now,
@@ -154,8 +162,9 @@ impl Worker for Balance {
 }
 
 /// Ends finished transfers. A transfer is complete when the chunk row no longer lists the old copy. A chunk being
-/// written is not moved, and a transfer that cannot proceed gives up its place.
-fn end_transfers(round: &mut Round<'_>) {
+/// written is not moved, and a transfer that cannot proceed gives up its place. Returns the completed
+/// transfers of large copies.
+fn end_transfers(round: &mut Round<'_>) -> Vec<(ChunkId, Transfer)> {
     let state = round.group.state();
     let is_over = |(chunk, transfer): (&ChunkId, &Transfer)| {
         let row = state.chunk(*chunk).filter(|row| row.lease.is_none());
@@ -173,10 +182,22 @@ fn end_transfers(round: &mut Round<'_>) {
         (is_over || is_blocked || transfer.until <= round.now).then_some(*chunk)
     };
     let over: Vec<ChunkId> = round.ledger.transfers.iter().filter_map(is_over).collect();
+    let mut completed = Vec::new();
     for chunk in over {
-        round.ledger.transfers.remove(&chunk);
+        let is_listed = |server| {
+            state.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|it| it.0 == server))
+        };
+        let ended = round.ledger.transfers.remove(&chunk);
+        let ended = ended.filter(|it| !is_small(it.bytes) && is_listed(it.to) && !is_listed(it.from));
+        completed.extend(ended.map(|transfer| (chunk, transfer)));
         round.ledger.mark(chunk, round.now);
     }
+    completed
+}
+
+/// Whether a server reports a replica of a chunk.
+fn has_chunk(round: &Round<'_>, chunk: ChunkId, server: ServerId) -> bool {
+    round.registry.replicas(chunk).iter().any(|(other, ..)| *other == server)
 }
 
 /// Returns a better server for the copy or shard on `from`, and its length. Only quiescent chunks that meet their goal
