@@ -39,7 +39,7 @@ pub(crate) use self::import_chunks::StagedExtents;
 pub(crate) use self::inherit::LocalRoot;
 pub(crate) use self::supervisor::{Supervisor, Work, WorkerId, WorkerStatus};
 
-use crate::group::{CellReports, Group, Now};
+use crate::group::{CellReports, Group};
 use crate::multiregion::extent_source::{ExtentSource, Patch};
 use crate::multiregion::importer::Imports;
 use crate::registry::Registry;
@@ -229,7 +229,7 @@ impl Round<'_> {
     }
 
     fn inspector(&self) -> Inspector<'_> {
-        Inspector::new(self.state(), self.registry, self.ledger, Now { mono: self.now, wall: self.wall })
+        Inspector::new(self.state(), self.registry, self.ledger, self.wall, self.now)
     }
 
     fn propose(&mut self, command: impl Into<Command>) {

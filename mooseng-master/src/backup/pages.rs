@@ -34,7 +34,10 @@ impl Pages {
         request: &pb::ExportMetadataRequest,
     ) -> anyhow::Result<pb::ExportMetadataReply> {
         let page = self.build(request);
-        anyhow::ensure!(!self.view.is_revoked(), crate::store::REVOKED);
+        anyhow::ensure!(
+            !self.view.is_revoked(),
+            "the master has ended this backup, because its disk is short of space or has failed a write: free some space, and repeat the backup"
+        );
         page
     }
 

@@ -9,7 +9,6 @@ use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, Time
 use super::moves::{Moves, copies_wanted, must_leave};
 use super::view::Salvage;
 use super::{Availability, ChunkView, CopyState, Ledger, ShardView, Transfer};
-use crate::group::Now;
 use crate::registry::{Copy, KnownServer, Registry};
 
 /// The current state of a chunk.
@@ -52,8 +51,14 @@ pub(crate) struct Inspector<'a> {
 }
 
 impl<'a> Inspector<'a> {
-    pub(crate) fn new(state: &'a MetaState, registry: &'a Registry, ledger: &'a Ledger, now: Now) -> Self {
-        Self { state, registry, ledger, now: now.wall, mono: now.mono }
+    pub(crate) fn new(
+        state: &'a MetaState,
+        registry: &'a Registry,
+        ledger: &'a Ledger,
+        now: TimeNs,
+        mono: Duration,
+    ) -> Self {
+        Self { state, registry, ledger, now, mono }
     }
 
     /// Returns the current state of a chunk.

@@ -122,7 +122,8 @@ impl Service {
             Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Reply::Done => {
                 let (state, cell) = (group.state(), self.cells.state(group.cell()));
                 if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
-                    let inspector = Inspector::new(state, &self.cluster.registry, &cell.ledger, now);
+                    let inspector =
+                        Inspector::new(state, &self.cluster.registry, &cell.ledger, now.wall, now.mono);
                     let code = inspector.demand(*chunk, &row).goal().code();
                     let length_bytes = state.copy_length(&row);
                     let version = state.next_version(*chunk, *granted);

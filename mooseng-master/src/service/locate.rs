@@ -30,7 +30,7 @@ pub(super) struct Locator<'a> {
 
 impl Locator<'_> {
     fn inspector(&self) -> Inspector<'_> {
-        Inspector::new(self.state, &self.cluster.registry, self.ledger, self.now)
+        Inspector::new(self.state, &self.cluster.registry, self.ledger, self.now.wall, self.now.mono)
     }
 
     pub(super) fn locate(&self, conn: ConnId, it: &pb::LocateRequest) -> Result<pb::LocateReply, CallError> {

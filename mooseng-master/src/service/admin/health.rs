@@ -122,7 +122,8 @@ pub(crate) fn list_chunks(
         }
         () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
     };
-    let (named, inspector) = (wanted.len(), Inspector::new(state, &view.cluster.registry, &cell.ledger, now));
+    let (named, inspector) =
+        (wanted.len(), Inspector::new(state, &view.cluster.registry, &cell.ledger, now.wall, now.mono));
     let placed = |(position, chunk): (usize, ChunkId)| {
         let mut status = status(inspector, chunk)?;
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {

@@ -67,7 +67,7 @@ pub(crate) fn accept(
         cell.leases.tails.give_up(inode);
         return rejected(GIVEN_UP.into());
     }
-    let inspector = Inspector::new(group.state(), registry, &cell.ledger, now);
+    let inspector = Inspector::new(group.state(), registry, &cell.ledger, now.wall, now.mono);
     let chunk_state = inspector.chunk_state(chunk);
     let name = |server| registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
     let view = match chunk_state {
