@@ -10,4 +10,5 @@ pub(crate) mod importer;
 pub mod placement;
 pub mod raft_multiregion;
 pub mod region_manager;
+pub(crate) mod remote_reads;
 pub mod replication;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! byte  0  u8   format: 1 for a full copy, 2 for a shard
-//!       1  u8   rights: 1 read, 2 write, 4 create the chunk if it is missing
+//!       1  u8   rights: 1 read, 2 write, 4 create the chunk if it is missing, 8 read no newer version
 //!       2  u8   format 2: shard index, 1 to 48; format 1: zero
 //!       3  u8   signing key: 0 the cluster key, 1 the token key
 //!       4  u32  base version: a copy older than this is stale and must not be used
@@ -36,6 +36,7 @@ const FORMAT_RESERVATION: u8 = 3;
 const READ: u8 = 1;
 const WRITE: u8 = 2;
 const CREATE: u8 = 4;
+const EXACT: u8 = 8;
 const BY_CLUSTER_KEY: u8 = 0;
 const BY_TOKEN_KEY: u8 = 1;
 const TOKEN_KEY_LABEL: &[u8] = b"MooseNG chunk tokens 1";
@@ -159,17 +160,15 @@ impl TokenKey {
     #[must_use]
     #[doc(hidden)]
     pub fn sign_with_origin(&self, token: &Token, origin: u32) -> [u8; TOKEN_SIZE] {
-        let mut out = [0; TOKEN_SIZE];
-        out[0] = if token.part.is_full_copy() { FORMAT_FULL_COPY } else { FORMAT_SHARD };
-        out[1] =
-            u8::from(token.read) * READ + u8::from(token.write) * WRITE + u8::from(token.create) * CREATE;
-        out[2] = token.part.index();
-        out[4..8].copy_from_slice(&token.base_version.raw().to_le_bytes());
-        out[8..16].copy_from_slice(&token.part.chunk().raw().to_le_bytes());
-        out[16..20].copy_from_slice(&token.version.raw().to_le_bytes());
-        out[20..24].copy_from_slice(&origin.to_le_bytes());
-        out[24..32].copy_from_slice(&token.session.raw().to_le_bytes());
-        out[32..40].copy_from_slice(&token.expiry_unix_s.to_le_bytes());
+        self.seal(encode(token, origin))
+    }
+
+    /// Like [`TokenKey::sign`], for a reader that must not get a newer version than the token's.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn sign_exact(&self, token: &Token) -> [u8; TOKEN_SIZE] {
+        let mut out = encode(token, 0);
+        out[1] |= EXACT;
         self.seal(out)
     }
 
@@ -254,6 +253,28 @@ impl TokenKey {
 #[doc(hidden)]
 pub fn origin(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(0, |bytes| word(bytes, 20))
+}
+
+/// Whether the bytes of a verified [`Token`] allow reading only its own version.
+#[must_use]
+#[doc(hidden)]
+pub fn is_exact(bytes: &[u8]) -> bool {
+    bytes.get(1).is_some_and(|rights| rights & EXACT != 0)
+}
+
+/// Returns the bytes of a token without its signature.
+fn encode(token: &Token, origin: u32) -> [u8; TOKEN_SIZE] {
+    let mut out = [0; TOKEN_SIZE];
+    out[0] = if token.part.is_full_copy() { FORMAT_FULL_COPY } else { FORMAT_SHARD };
+    out[1] = u8::from(token.read) * READ + u8::from(token.write) * WRITE + u8::from(token.create) * CREATE;
+    out[2] = token.part.index();
+    out[4..8].copy_from_slice(&token.base_version.raw().to_le_bytes());
+    out[8..16].copy_from_slice(&token.part.chunk().raw().to_le_bytes());
+    out[16..20].copy_from_slice(&token.version.raw().to_le_bytes());
+    out[20..24].copy_from_slice(&origin.to_le_bytes());
+    out[24..32].copy_from_slice(&token.session.raw().to_le_bytes());
+    out[32..40].copy_from_slice(&token.expiry_unix_s.to_le_bytes());
+    out
 }
 
 fn word(bytes: &[u8; TOKEN_SIZE], at: usize) -> u32 {

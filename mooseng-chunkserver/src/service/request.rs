@@ -11,7 +11,7 @@ use mooseng_protocol::frame::PAYLOAD_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::token::Token;
+use mooseng_protocol::token::{Token, is_exact};
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 use crate::erasure_storage::EncodedShard;
@@ -227,7 +227,8 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
         intact: read.intact,
         not_in_doubt: read.whole,
     };
-    Ok(Read { chunk, range, encoded, digested: digests::sections(&read.digests_of)? })
+    let exact_version = is_exact(&read.token).then_some(token.version);
+    Ok(Read { chunk, range, exact_version, encoded, digested: digests::sections(&read.digests_of)? })
 }
 
 /// Returns the shard to encode from a full copy, or `None` for a read of stored data.
@@ -263,6 +264,8 @@ pub(crate) enum Work {
 pub(crate) struct Read {
     pub(crate) chunk: Arc<Chunk>,
     range: ReadRequest,
+    /// The only version that the token allows, if it excludes newer ones.
+    exact_version: Option<ChunkVersion>,
     encoded: Option<EncodedShard>,
     /// The sections whose digests are wanted instead of data.
     digested: Vec<Range<u64>>,
@@ -276,6 +279,17 @@ impl Read {
         now: Duration,
         buffers: &Arc<BufferPool>,
     ) -> Result<ReadResult, CallError> {
+        let result = self.read(store, now, buffers)?;
+        if let Some(version) = self.exact_version.filter(|version| *version != result.version) {
+            return Err(fault(
+                ChunkCause::Stale,
+                format!("{} has changed since version {version}", self.chunk.id()),
+            ));
+        }
+        Ok(result)
+    }
+
+    fn read(&self, store: &Store, now: Duration, buffers: &Arc<BufferPool>) -> Result<ReadResult, CallError> {
         if let Some(replica) = self.encoded {
             return Ok(replica.read(&self.chunk, now, &self.range, buffers)?);
         }

@@ -49,6 +49,9 @@ impl ShortCircuitRequest {
         if !token.read {
             return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
         }
+        if mooseng_protocol::token::is_exact(&it.token) {
+            return Err(fault(ChunkCause::Busy, "only the server can check the version of every read"));
+        }
         let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
         let oldest = ChunkVersion::from_raw(it.version).max(token.base_version);
         Ok(Self { chunk, oldest, not_in_doubt: it.whole, mailbox: it.mailbox })

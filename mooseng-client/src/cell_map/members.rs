@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mooseng_types::CellId;
 
-use super::roles::{Access, Content, REPORT_AGE_MAX_MS};
+use super::roles::{Access, REPORT_AGE_MAX_MS};
 use super::{Cell, CellMap};
 
 impl CellMap {
@@ -38,9 +38,7 @@ impl CellMap {
             let newest = members().map(|(_, cell)| at_ms(cell)).max()?;
             let rank = |cell: &Cell| {
                 let nearest = cell.masters.iter().filter_map(|it| latency(&it.address)).min();
-                let is_silent = newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS;
-                let content = cell.reported.map_or(Content::Unknown, |it| it.content);
-                (is_silent, content, nearest.unwrap_or(Duration::MAX))
+                (newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS, nearest.unwrap_or(Duration::MAX))
             };
             let best = members().filter(|(_, cell)| is_complete(cell)).min_by_key(|(_, cell)| rank(cell));
             best.map(|(id, _)| (junction, *id))
@@ -141,19 +139,5 @@ mod tests {
         };
         let roles = [ROLE, Role { flush_attempt: Some(2), ..ROLE }, Role { is_writable: false, ..ROLE }];
         assert_eq!(roles.map(access), [Access::Writable, Access::Flushing(2), Access::Switching]);
-    }
-
-    #[test]
-    fn member_that_lacks_data_is_avoided_but_never_left() {
-        let with = |at_ms, west| {
-            let mut map = map(&[(4, "east", at_ms, true), (5, "west", at_ms, true)]);
-            for (cell, content) in map.cells.values_mut().zip([Content::Readable, west]) {
-                cell.reported.as_mut().unwrap().content = content;
-            }
-            map
-        };
-        let (healthy, lacking) = (with(0, Content::Readable), with(60_000, Content::Lacking));
-        assert_eq!(choices(&[(&lacking, "west")]), [4]);
-        assert_eq!(choices(&[(&healthy, "west"), (&lacking, "west")]), [5, 5]);
     }
 }

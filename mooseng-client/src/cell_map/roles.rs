@@ -21,16 +21,6 @@ pub(crate) struct Reported {
     pub(crate) role: Option<Role>,
     /// A mirror has every change that its source had at this time.
     pub(crate) recovery_point_ms: Option<i64>,
-    pub(crate) content: Content,
-}
-
-/// Whether a cell can read all its files, from best to worst.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Content {
-    Readable,
-    #[default]
-    Unknown,
-    Lacking,
 }
 
 /// A cell's own view of its role.

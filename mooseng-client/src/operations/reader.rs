@@ -20,6 +20,7 @@ use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
 use super::services::Base;
 use crate::cache::neighbours::SMALL_BYTES;
+use crate::chunk::Located;
 use crate::config::ClientConfig;
 use crate::file::read::ahead::{Position, Timing};
 use crate::file::write::buffer::{self, PIECE_SIZE};
@@ -38,6 +39,10 @@ static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
 
 /// Read-ahead abandons a master or chunkserver that sends nothing for this long.
 const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause before each search for an unreadable chunk. The masters need a moment to learn that the one they found has
+/// moved or changed.
+const SEARCH_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(3)];
 
 /// Whether a program waits for a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,6 +211,7 @@ impl Reader {
 
     /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
     fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
+        let mut search_pauses = SEARCH_PAUSES.into_iter().filter(|_| mode == Mode::Demand);
         'plan: loop {
             let plan = self.plan(inode, offset, length, mode)?;
             let mut buffers = SmallVec::new();
@@ -221,7 +227,9 @@ impl Reader {
                             let range = ChunkExtent { index: extent.index, offset: at, length };
                             let bytes = match buffer::covers(&plan.over, range.index.start() + at, length) {
                                 true => Some(zeros(length)),
-                                false => self.read_from_copies(inode, range, source.clone(), mode)?,
+                                false => {
+                                    self.read_or_search(inode, range, source, mode, &mut search_pauses)?
+                                }
                             };
                             let Some(bytes) = bytes else { continue 'plan };
                             buffers.push(bytes);
@@ -258,6 +266,35 @@ impl Reader {
             }
             self.masters.check_wait()?;
         }
+    }
+
+    /// Like [`Self::read_from_copies`]. If the data is lost there, the masters may find it in a mirror or member.
+    fn read_or_search(
+        &self,
+        inode: &Inode,
+        range: ChunkExtent,
+        source: &Source,
+        mode: Mode,
+        pauses: &mut impl Iterator<Item = Duration>,
+    ) -> Result<Option<Bytes>> {
+        let result = self.read_from_copies(inode, range, source.clone(), mode);
+        let Err(ClientError::Unreadable(Unreadable::NoWholeCopy)) = result else { return result };
+        let Some(pause) = pauses.next() else { return result };
+        self.back_off(pause)?;
+        let found = match self.masters.locate_unreadable(inode.id, range.index) {
+            // The mount's time limit has ended the search.
+            Err(error) if error.is(FsError::LeaseHeld) => return result,
+            found => found?,
+        };
+        let failed = source.chunk.chunk;
+        let is_same = |it: Located| {
+            it.chunk.chunk == failed || it.below.is_some_and(|below| below.chunk.chunk.chunk == failed)
+        };
+        if failed.cell() == inode.id.cell() && found.is_none_or(is_same) {
+            return result;
+        }
+        inode.lock().file.unreadable(range.index, source, None, self.clock.monotonic());
+        Ok(None)
     }
 
     /// Reads at most 1 MiB of one chunk from any copy that can serve it. Returns `None` if the range has been

@@ -1,10 +1,12 @@
 //! Tells a session where to read chunks.
 
+pub(super) mod remote;
+
 use mooseng_meta::{ChunkRow, Layout, MetaState};
 use mooseng_protocol::convert::ranges_to_wire;
 use mooseng_protocol::limits::LOCATE_MAX;
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FileKind, FsError, ServerId, SessionId};
 
 use super::cluster::Cluster;
@@ -33,7 +35,11 @@ impl Locator<'_> {
         Inspector::new(self.state, &self.cluster.registry, self.ledger, self.now.wall, self.now.mono)
     }
 
-    pub(super) fn locate(&self, conn: ConnId, it: &pb::LocateRequest) -> Result<pb::LocateReply, CallError> {
+    pub(super) fn locate(
+        &self,
+        conn: ConnId,
+        it: &schema::LocateRequest,
+    ) -> Result<pb::LocateReply, CallError> {
         let (state, target) = (self.state, inode(it.inode));
         let attr = state.attributes(target)?;
         let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
@@ -63,7 +69,11 @@ impl Locator<'_> {
             return None;
         }
         let session = self.session.raw();
-        self.locate(conn, &pb::LocateRequest { session, inode: attr.inode, first_index: 0, count: 1 }).ok()
+        self.locate(
+            conn,
+            &schema::LocateRequest { session, inode: attr.inode, count: 1, ..Default::default() },
+        )
+        .ok()
     }
 
     /// Returns the location of the chunk underlying a patch.

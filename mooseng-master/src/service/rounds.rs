@@ -32,11 +32,12 @@ use super::outbox::Outbox;
 use super::pending::{PendingProposals, Proposer};
 use crate::group::{CellReports, Group, Groups, Now, Proposal, Unready};
 use crate::multiregion::importer::Search;
+use crate::multiregion::remote_reads::RemoteReads;
 use crate::multiregion::replication::{Gathering, Peers, peers};
 
 pub(super) use self::inbound::source_statuses;
 pub(super) use self::merging::shared_status;
-pub(super) use self::refetch::blocking_loss;
+pub(super) use self::refetch::{blocking_loss, missing_at};
 pub(super) use self::waiting::{await_round, has_shipped};
 
 /// Rounds pause while a cell has more dirty rows than this, so that they never cause clients' changes to be refused.
@@ -54,6 +55,7 @@ pub(super) struct Rounds {
     merging: Merging,
     /// Present while chunks are missing that other cells may have.
     pub(super) search: Option<Search>,
+    pub(super) remote_reads: RemoteReads,
     /// The pending proposals that release or merge snapshots.
     releases: u64,
     /// Whether a step for a former source is pending.
@@ -167,6 +169,7 @@ impl RoundHandler<'_> {
         (rounds.peers, rounds.role) = (peers, role);
         self.source().tick_outbound(&mut rounds, group, map, now);
         self.subscriber().tick_inbound(&mut rounds, group, root.state(), reports, now);
+        self.refetcher().ask_for_readers(&mut rounds, group, map, now.mono);
         self.refetcher().tick_refetch(&mut rounds, group, map, reports, now.mono);
         self.subscriber().member.tick_member(&mut rounds, group, reports, now);
         self.cell.rounds = rounds;
@@ -195,7 +198,9 @@ impl RoundHandler<'_> {
             }
             Body::Find(_) | Body::Found(_) if !is_sibling => {}
             Body::Find(lost) => self.refetcher().find_for(group, from, lost, now.mono),
-            Body::Found(found) => self.refetcher().refetch(&mut rounds, group.state(), siblings, found),
+            Body::Found(found) => {
+                self.refetcher().refetch(&mut rounds, group.state(), siblings, found, now.mono)
+            }
             Body::Answer(_) | Body::Page(_) | Body::Located(_) | Body::Prompt(_) => {
                 if let Some(inbound) = rounds.inbound.get_mut(&from) {
                     inbound.receive(self.cell.imports.of(from), group, message.epoch, body, now.mono);

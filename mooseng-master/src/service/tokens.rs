@@ -46,6 +46,17 @@ impl Tokens {
         self.sign(&read_token(now, session, chunk, version))
     }
 
+    /// Returns a token for a session to read a chunk only while it has this version.
+    pub(super) fn for_reading_exactly(
+        &self,
+        now: Now,
+        session: SessionId,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) -> Bytes {
+        Bytes::copy_from_slice(&self.key.sign_exact(&read_token(now, session, chunk, version)))
+    }
+
     /// Returns a token for a chunkserver to read a chunk, and to give its own copy this origin.
     pub(super) fn for_fetching(&self, now: Now, chunk: ChunkId, version: ChunkVersion, origin: u32) -> Bytes {
         let token = read_token(now, SessionId::from_raw(0), chunk, version);

@@ -175,6 +175,15 @@ impl Cluster {
         self.options.data.join(name).join("config.toml")
     }
 
+    /// Deletes everything on the disk of a stopped chunkserver.
+    pub(crate) fn empty_disk(&self, server: &str) -> Result<()> {
+        for entry in std::fs::read_dir(self.data().join(server).join("disk"))? {
+            let path = entry?.path();
+            if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }?;
+        }
+        Ok(())
+    }
+
     /// Stops a server cleanly, runs `meanwhile`, and restarts it.
     ///
     /// The new process waits as a shell before the old one stops. A process spawned while this one has files of a mount

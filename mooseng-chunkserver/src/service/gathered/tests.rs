@@ -97,7 +97,9 @@ impl Server {
         let admitted = request.admit(&self.store, &mut Tokens::new(key()), NOW_UNIX_S, payload.len());
         let done = admitted.and_then(|work| match work {
             Work::Change(change) => change.execute(&self.store, Duration::ZERO, payload),
-            Work::Read(_) => Ok(()),
+            Work::Read(read) => {
+                read.execute(&self.store, Duration::ZERO, &BufferPool::new(4 << 20)).map(drop)
+            }
         });
         done.map_err(|error| match error {
             CallError::Chunk { server: None, cause, .. } => Some(cause),
@@ -256,4 +258,23 @@ fn malformed_extents_write_nothing() {
         assert_eq!(server.serve(Request::Extents(request), payload), Err(None), "case {at}");
     }
     assert!(server.store.find(full(7)).is_none());
+}
+
+#[test]
+fn exact_token_reads_no_later_write() {
+    let server = Server::new();
+    let token = Token { write: false, ..key().verify(&write_token(100, 1, 1), NOW_UNIX_S).unwrap() };
+    let reads = || {
+        [key().sign(&token), key().sign_exact(&token)].map(|token| {
+            let token = token.to_vec().into();
+            server.serve(
+                Request::Read(pb::ReadChunkRequest { token, chunk: 100, length: 5, ..Default::default() }),
+                &[],
+            )
+        })
+    };
+    server.serve(Request::Packed(packed(&[(100, b"first")])), b"first").unwrap();
+    assert_eq!(reads(), [Ok(()), Ok(())]);
+    server.serve(Request::Extents(extents(100, 1, &[(0, b"later")])), b"later").unwrap();
+    assert_eq!(reads(), [Ok(()), Err(Some(ChunkCause::Stale))]);
 }

@@ -51,6 +51,18 @@ impl MasterClient {
         Ok(messages::parse_locate(reply)?)
     }
 
+    /// Reports that no server could supply a chunk. Returns its location once the masters have asked the other cells.
+    pub(crate) fn locate_unreadable(&self, inode: InodeId, index: ChunkIndex) -> Result<Option<Located>> {
+        let reply = self.query("locate", |session| schema::LocateRequest {
+            session,
+            inode: inode.raw(),
+            first_index: index.raw(),
+            count: 1,
+            unreadable: true,
+        })?;
+        Ok(messages::parse_locate(reply)?.1.pop())
+    }
+
     pub(crate) fn grant_write(
         &self,
         inode: InodeId,

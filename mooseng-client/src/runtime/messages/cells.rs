@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use mooseng_protocol::convert::{self, BadMessage};
-use mooseng_protocol::health::Completeness;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId};
 
-use crate::cell_map::roles::{Content, Reported, Role, millis};
+use crate::cell_map::roles::{Reported, Role, millis};
 use crate::cell_map::{Cell, CellMap, CellMaster, Junction, PinnedDirectory};
 
 fn cell_id(raw: u32) -> Result<CellId, BadMessage> {
@@ -29,13 +28,7 @@ fn reported(cell: &pb::CellInfo, asked_at: Duration) -> Result<Option<Reported>,
     let role = report.role.as_ref().map(role).transpose()?;
     let source =
         report.sources.iter().find(|it| role.is_some_and(|role| it.source == u32::from(role.primary.raw())));
-    let content = match report.chunk_health.as_deref().map(Completeness::of_encoded) {
-        Some(Completeness::Complete) => Content::Readable,
-        Some(Completeness::Lacking { .. }) => Content::Lacking,
-        _ => Content::Unknown,
-    };
     Ok(Some(Reported {
-        content,
         position: (report.epoch, report.term, report.applied_index),
         at_ms,
         role,

@@ -20,9 +20,6 @@ const MISSES_MAX: u32 = 25;
 /// The maximum number of extents whose misses are counted. A forgotten one makes its next writer wait again.
 const COUNTED_MAX: usize = 4096;
 
-/// How long readers wait for an extent. The cell may have found it, and still have no space for it.
-const READERS_WAIT: Duration = Duration::from_secs(15);
-
 #[derive(Debug, Default)]
 pub(crate) struct Search {
     batch_at: Duration,
@@ -31,8 +28,6 @@ pub(crate) struct Search {
     pass: usize,
     after: Option<ChunkId>,
     misses: BTreeMap<Position, u32>,
-    /// Until when readers wait for each extent that one has asked for.
-    readers: BTreeMap<Position, Duration>,
 }
 
 impl Search {
@@ -78,24 +73,6 @@ impl Search {
 
     pub(crate) fn found(&mut self, at: Position) {
         self.misses.remove(&at);
-    }
-
-    /// Records that a reader needs an extent. Returns whether it should wait.
-    pub(crate) fn delays_reader(&mut self, at: Position, now: Duration) -> bool {
-        if self.readers.len() == COUNTED_MAX && !self.readers.contains_key(&at) {
-            self.readers.retain(|_, until| now < *until);
-            return false;
-        }
-        now < *self.readers.entry(at).or_insert(now + READERS_WAIT) && self.has_hope(at)
-    }
-
-    /// Returns the extents for which readers wait.
-    pub(crate) fn awaited_by_readers(&self, now: Duration) -> Vec<Position> {
-        self.readers
-            .iter()
-            .filter(|(at, until)| now < **until && self.has_hope(**at))
-            .map(|(at, _)| *at)
-            .collect()
     }
 
     /// Whether another cell may still supply an extent.

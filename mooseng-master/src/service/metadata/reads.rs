@@ -5,7 +5,7 @@ use mooseng_protocol::limits::{CONTENTS_MAX, GROUP_FILES_MAX, LISTING_MAX, RELEA
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::permission::{SEARCH, is_trusted_attribute};
-use mooseng_types::{ChunkIndex, FileKind, FileName, FormatVersion, FsError, InodeId};
+use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
 
 use super::call::Call;
@@ -14,6 +14,7 @@ use super::operation::Operation;
 use crate::lease::{Access, Rights};
 use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, at_most, respond};
+use crate::service::locate::remote;
 use crate::service::reply::leased_attr_reply;
 
 /// The maximum size of one file's content in a listing, so that all fit into a frame. A chunk with many shards and
@@ -384,25 +385,20 @@ impl Screened for pb::ReleaseRequest {
     }
 }
 
-impl Operation for pb::LocateRequest {
+impl Operation for schema::LocateRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let conn = call.conn;
         let state = call.state_of(self.inode)?;
         call.may_use(session(self.session))?;
-        let (cell, at) =
-            (call.cells.state(state.cell()), (inode(self.inode), ChunkIndex::from_raw(self.first_index)));
-        if cell.rounds.delays_reader(&cell.ledger, state, at, call.now.mono) {
-            // The clients of all releases repeat the request.
-            return Err(FsError::LeaseHeld.into());
-        }
-        let reply = call.locator(state, self.session).locate(conn, &self)?;
+        let mut reply = call.locator(state, self.session).locate(conn, &self)?;
+        remote::redirect(call, state, &self, &mut reply.chunks)?;
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
     }
 }
 
-impl Screened for pb::LocateRequest {
+impl Screened for schema::LocateRequest {
     fn session(&self) -> u64 {
         self.session
     }

@@ -9,7 +9,7 @@ use mooseng_meta::staged_chunks::{Position, WantedExtent};
 use mooseng_meta::{CellMap, Command, ContentCommand, ContentTag, LeaseConflict, MetaState};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::round_message::Body;
-use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion};
+use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, snapshot};
 
 use super::messages::{self, EXTENTS_MAX};
 use super::{Rounds, send_round_message};
@@ -24,7 +24,7 @@ use crate::write_lease::{NO_SESSION, Parked};
 const ROOM_MIN: usize = 4 * EXTENTS_MAX;
 
 /// Returns the missing chunk at a position.
-fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
+pub(in crate::service) fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
     let (chunk, row) = state.placed_chunk(at)?;
     std::iter::once(chunk).chain(row.below.map(|below| below.chunk)).find(|it| ledger.is_missing(*it))
 }
@@ -48,23 +48,6 @@ pub(in crate::service) fn blocking_loss(
     search.has_hope((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }
 
-impl Rounds {
-    /// Whether a reader should wait for the chunk at a position, because another cell may be about to supply it.
-    pub(in crate::service) fn delays_reader(
-        &mut self,
-        ledger: &Ledger,
-        state: &MetaState,
-        at: Position,
-        now: Duration,
-    ) -> bool {
-        self.search.as_mut().is_some_and(|search| {
-            missing_at(state, ledger, at).is_some()
-                && state.extent_to_refetch(at).is_some()
-                && search.delays_reader(at, now)
-        })
-    }
-}
-
 /// Finds a cell's lost chunks in other cells, and theirs in this one.
 pub(super) struct Refetcher<'a> {
     pub(super) ledger: &'a mut Ledger,
@@ -79,7 +62,32 @@ impl Refetcher<'_> {
         Readability::of(chunk, state, self.registry, self.ledger, now)
     }
 
-    /// Asks all cells for the chunks that clients wait for, and one cell for the next batch of the others.
+    /// Asks all cells for the extents that readers need.
+    pub(super) fn ask_for_readers(
+        &mut self,
+        rounds: &mut Rounds,
+        group: &Group,
+        map: &CellMap,
+        now: Duration,
+    ) {
+        let state = group.state();
+        let due = rounds.remote_reads.take_due(now, EXTENTS_MAX);
+        let current = due.iter().filter(|it| state.extent_to_refetch(it.position()) == Some(**it));
+        let extents: Vec<_> = current.map(|it| lost_extent(state, it)).collect();
+        if extents.is_empty() {
+            return;
+        }
+        for to in map.siblings(group.cell()) {
+            send_round_message(
+                self.messages,
+                group,
+                (to.id, 0),
+                Body::Find(pb::LostExtents { extents: extents.clone() }),
+            );
+        }
+    }
+
+    /// Asks all cells for the chunks that writers wait for, and one cell for the next batch of the others.
     pub(super) fn tick_refetch(
         &mut self,
         rounds: &mut Rounds,
@@ -121,8 +129,7 @@ impl Refetcher<'_> {
         importer.set_rate(limits.find(|limit| *limit != 0).unwrap_or(0));
 
         let mut awaited = BTreeSet::new();
-        let writers = parked.requests.iter().map(|it| (it.lease.inode, it.lease.index));
-        for at in writers.chain(search.awaited_by_readers(now)) {
+        for at in parked.requests.iter().map(|it| (it.lease.inode, it.lease.index)) {
             if let Some(chunk) = missing_at(state, ledger, at).filter(|_| !importer.is_wanted(at)) {
                 // Its server may be back, and the writer must not wait for the sweep.
                 ledger.mark(chunk, now);
@@ -140,20 +147,21 @@ impl Refetcher<'_> {
         }
     }
 
+    fn is_lost(&self, state: &MetaState, at: Position, now: Duration) -> bool {
+        state
+            .placed_chunk(at)
+            .is_some_and(|(chunk, _)| self.readability(state, chunk, now) == Readability::Lost)
+    }
+
     fn lost_among(
         &self,
         state: &MetaState,
         positions: BTreeSet<Position>,
         now: Duration,
     ) -> Vec<WantedExtent> {
-        let is_lost = |at: &Position| {
-            state
-                .placed_chunk(*at)
-                .is_some_and(|(chunk, _)| self.readability(state, chunk, now) == Readability::Lost)
-        };
         positions
             .into_iter()
-            .filter(is_lost)
+            .filter(|at| self.is_lost(state, *at, now))
             .filter_map(|at| state.extent_to_refetch(at))
             .take(EXTENTS_MAX)
             .collect()
@@ -178,24 +186,30 @@ impl Refetcher<'_> {
         }
     }
 
-    /// Starts to fetch the extents that one of the cell's `siblings` has found, unless they have changed since.
+    /// Offers readers the extents that one of the cell's `siblings` has found, and starts to fetch the lost ones. It ignores
+    /// those that have changed since.
     pub(super) fn refetch(
         &mut self,
         rounds: &mut Rounds,
         state: &MetaState,
         siblings: usize,
         found: pb::LostExtents,
+        now: Duration,
     ) {
-        let Some(search) = &mut rounds.search else { return };
         let current = |found: pb::LostExtent| {
             let asked = read_lost_extent(&found, state.cell())?;
             let wanted = state.extent_to_refetch(asked.position()).filter(|it| it.tag == asked.tag)?;
             Some((wanted, messages::read_extent_source(found.extent?.source?)?))
         };
-        let importer = self.imports.of(state.cell());
         for (wanted, source) in found.extents.into_iter().take(EXTENTS_MAX).filter_map(current) {
-            search.found(wanted.position());
-            importer.want_from(wanted, source.rotated(search.choice(siblings).1));
+            let at = wanted.position();
+            rounds.remote_reads.note_offer(&wanted, &source, now);
+            // A snapshot has no rows of its own, so its chunks are fetched at their holders' positions.
+            let needs_fetch = !snapshot::is_in_range(wanted.inode) && self.is_lost(state, at, now);
+            if let Some(search) = rounds.search.as_mut().filter(|_| needs_fetch) {
+                search.found(at);
+                self.imports.of(state.cell()).want_from(wanted, source.rotated(search.choice(siblings).1));
+            }
         }
     }
 }

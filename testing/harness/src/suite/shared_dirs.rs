@@ -4,6 +4,7 @@
 mod conflicts;
 mod faults;
 mod history;
+mod losses;
 mod members;
 mod names;
 
@@ -42,6 +43,7 @@ const CLUSTERS: [Steps; 2] = [
             ("tombstones", members::tombstones),
             ("eviction", members::eviction),
             ("refusals", |regions, load| names::refusals(regions, load)),
+            ("losses", losses::run),
         ],
     ),
 ];

@@ -103,13 +103,24 @@ fn run_with_mirror(options: &Options, swarm: &Swarm, record: &mut Record) -> Res
         set_weather(&mut driver, Weather::Calm)?;
     }
     driver.steps(CALM_STEPS)?;
-    driver.perform(|run| {
-        run.close_all().and_then(|()| run.audit())?;
-        run.remove_everything().and_then(|()| run.await_space())
-    })?;
+    driver.perform(|run| run.close_all().and_then(|()| run.audit()).map(drop))?;
+    audit_without_mirrored_chunks(&mut regions, &mut driver)?;
+    driver.perform(|run| run.remove_everything().and_then(|()| run.await_space()))?;
     drop(mounts);
     regions.cluster.kill_all();
     Ok(())
+}
+
+/// A new mount of the mirror reads everything while that region has no chunkserver, and so from the primary's.
+fn audit_without_mirrored_chunks(regions: &mut Proxied, driver: &mut Driver<'_>) -> Result<()> {
+    driver.record.note_step("fault: the mirror's chunkservers are killed");
+    let [_, servers @ .., mount] = regions::daemons(AWAY);
+    servers.iter().chain([&mount]).try_for_each(|name| regions.cluster.kill(name))?;
+    regions.start_daemon(&mount)?;
+    Mirrored::at(regions, TOP)?.wait_until_used(regions, AWAY)?;
+    driver.perform(|run| run.audit().map(drop))?;
+    servers.iter().try_for_each(|name| regions.start_daemon(name))?;
+    regions.wait_protected().map(drop)
 }
 
 struct Stage<'a> {
@@ -229,10 +240,7 @@ impl Stage<'_> {
         servers.clone().try_for_each(|server| cluster.kill(&server))?;
         self.driver.perform(|run| run.check_names())?;
         for server in servers {
-            for entry in fs::read_dir(cluster.data().join(&server).join("disk"))? {
-                let path = entry?.path();
-                if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
-            }
+            cluster.empty_disk(&server)?;
             cluster.restart(&server)?;
         }
         self.site.wait_named("chunkserver-2", "DISK_FAILED")?;
