@@ -12,8 +12,8 @@ const REFUSAL_FILE: &str = "refused-as-clone";
 
 fn error(data: &Path, reason: &str) -> StartError {
     StartError::named(format!(
-        "the masters have refused this server as a clone: {}. To make it a new server, empty {} and its disks. \
-         If it must replace the other, stop that one for good and remove {}",
+        "the masters have refused this server as a clone: {}. To make it a new server, check that `mooseng health` \
+         reports no missing chunk, and then empty {} and its disks. If it must replace the other, stop that one for good and remove {}",
         reason.trim(),
         data.display(),
         data.join(REFUSAL_FILE).display()
