@@ -31,7 +31,7 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Safety {
-    /// Every chunk meets its goal, and every voter is up.
+    /// Every chunk has all its copies, and every voter is up.
     Safe,
     /// There is less redundancy than configured.
     Degraded,
@@ -192,7 +192,7 @@ fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option
         chunks.matrix.iter().filter(|it| is_meant(it.wanted)).map(|it| it.chunks).sum()
     };
     let (counted, single) = (with_goal(|_| true), with_goal(|wanted| wanted == 1));
-    let all = total.max(counted);
+    let (all, misplaced) = (total.max(counted), chunks.count("misplaced"));
     let conditions = [
         ("missing", Safety::Unavailable, "cannot be read"),
         ("endangered", Safety::AtRisk, "would not survive another failure"),
@@ -210,6 +210,10 @@ fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option
             (Safety::Degraded, "the chunks meet their goal, but a master is down".into())
         }
         None if all == 0 => (Safety::Safe, "there are no chunks yet".into()),
+        None if misplaced > 0 => (
+            Safety::Safe,
+            format!("no chunk lacks a copy, but {misplaced} of {all} belong on other servers or disks"),
+        ),
         None if counted < all => {
             (Safety::Safe, "no chunk is below its goal; the newest are still being checked".into())
         }

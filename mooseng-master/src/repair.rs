@@ -6,7 +6,7 @@
 //! - `coverage`: which copies serve those goals.
 //! - `report_lag`: copies that look old only because their reports are on the way.
 //! - `stuck`: chunks whose next step cannot be taken.
-//! - `shards`: the same for chunks that are or should be erasure-coded.
+//! - `shards`: the same for chunks that are or should be erasure-coded; `shard_moves`: their misplaced shards.
 //! - `lost_history`: finds what became of a chunk after the backup from which its row was restored.
 //! - `regions`: which chunks depend on one region, and the moves that end that.
 //! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
@@ -36,6 +36,7 @@ mod readability;
 mod regions;
 mod report_lag;
 mod returned;
+mod shard_moves;
 mod shards;
 mod stuck;
 mod sweeps;
@@ -56,7 +57,7 @@ pub(crate) use self::limits::is_small;
 pub(crate) use self::lost_history::{Encoding, Search};
 #[cfg(test)]
 pub(crate) use self::moves::Moves;
-pub(crate) use self::moves::{copies_wanted, is_no_worse, is_shard_no_worse};
+pub(crate) use self::moves::{copies_wanted, is_best_possible, is_no_worse, is_shard_no_worse, keeps_labels};
 pub(crate) use self::plan::{ClusterView, Job, Jobs, Plan};
 pub(crate) use self::quiesce::Quiescer;
 pub(crate) use self::readability::Readability;

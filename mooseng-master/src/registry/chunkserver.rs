@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mooseng_meta::{ServerMode, ServerPlace};
 use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
-use mooseng_types::{CHUNK_SIZE, ReplicaId, ServerId};
+use mooseng_types::{CHUNK_SIZE, Distinguish, ReplicaId, ServerId};
 
 use super::{Copy, Disk, DiskLabel, Scrubbed};
 use crate::conn::ConnId;
@@ -130,6 +130,17 @@ impl KnownServer {
         self.disks.iter().any(|disk| !disk.failed && !disk.closed && fits(disk))
     }
 
+    /// Returns what the server must not share with another under a goal's rule; `None` if it has none of the rule's labels.
+    pub(crate) fn domain<'a>(&'a self, rule: &'a Distinguish) -> Option<[&'a str; 2]> {
+        let place = self.location();
+        Some(match rule {
+            Distinguish::Host => [place.host, ""],
+            Distinguish::Rack => [place.region, place.rack],
+            Distinguish::Region => [place.region, ""],
+            Distinguish::Labels(_) => [rule.label_of(&self.place.labels)?.as_str(), ""],
+        })
+    }
+
     /// Whether a copy on a full disk could move to another one.
     pub(crate) fn can_relocate(&self) -> bool {
         let working: Vec<_> = self.disks.iter().filter(|disk| !disk.failed && disk.total_bytes > 0).collect();
@@ -150,7 +161,7 @@ impl KnownServer {
     }
 
     /// Returns its location, for failure domains and reader proximity.
-    pub(super) fn location(&self) -> Place<'_> {
+    pub(crate) fn location(&self) -> Place<'_> {
         Place { region: &self.place.region, rack: &self.place.rack, host: self.host() }
     }
 

@@ -105,14 +105,7 @@ impl Space<'_> {
     fn by_domain(&self, servers: &[&KnownServer], rule: &Distinguish) -> Vec<u64> {
         let mut domains = BTreeMap::<_, Vec<&KnownServer>>::new();
         for server in servers {
-            let place = server.location();
-            let name = match rule {
-                Distinguish::Host => (place.host, "", None),
-                Distinguish::Rack => (place.region, place.rack, None),
-                Distinguish::Region => (place.region, "", None),
-                Distinguish::Labels(_) => ("", "", rule.label_of(&server.place.labels)),
-            };
-            domains.entry(name).or_default().push(server);
+            domains.entry(server.domain(rule)).or_default().push(server);
         }
         domains.values().map(|servers| self.bytes(servers)).collect()
     }

@@ -164,7 +164,8 @@ impl Tally {
         is(Condition::UnderGoal, readable > 1 && live < view.wanted);
         is(Condition::OverGoal, present > view.wanted || !view.unlisted.is_empty());
         is(Condition::InDoubt, doubtful > 0 || view.differs);
-        is(Condition::Misplaced, !view.moves.leaving.is_empty() || !view.moves.inside.is_empty());
+        let must_move = !view.moves.leaving.is_empty() || !view.moves.inside.is_empty();
+        is(Condition::Misplaced, must_move || view.moves.is_unsatisfiable);
         Self { wanted: narrow(view.wanted), live: narrow(live), conditions }
     }
 

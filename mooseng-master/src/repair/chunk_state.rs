@@ -6,6 +6,7 @@ use std::time::Duration;
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, TimeNs};
 
+use super::coverage::lacking;
 use super::moves::{Moves, copies_wanted, must_leave};
 use super::view::Salvage;
 use super::{Availability, ChunkView, CopyState, Ledger, ShardView, Transfer};
@@ -105,6 +106,7 @@ impl<'a> Inspector<'a> {
             let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return ChunkState::Nothing };
             let mut view = Box::new(shards());
             self.hide_badly_placed_shards(goal, code, &mut view);
+            self.move_misplaced_shard(chunk, &row, goal, &mut view);
             let listed = (1..).zip(&view.listed);
             let good = listed.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
             let good: Vec<u8> = good.map(|(index, _)| index).collect();
@@ -125,7 +127,13 @@ impl<'a> Inspector<'a> {
         view.accepted = ledger.accepted(chunk);
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
-        self.apply_goals(&full, &reported, transfer(registry, ledger, chunk, &replicas), &mut view);
+        self.apply_goals(
+            (chunk, &row),
+            &full,
+            &reported,
+            transfer(registry, ledger, chunk, &replicas),
+            &mut view,
+        );
         distrust_lost_writes(state, chunk, &mut view);
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }
@@ -134,6 +142,7 @@ impl<'a> Inspector<'a> {
     /// Determines how many full copies a chunk needs, and which must move.
     fn apply_goals(
         self,
+        (chunk, row): (ChunkId, &ChunkRow),
         goals: &[Goal],
         reported: &[(ServerId, Copy)],
         transfer: Option<&Transfer>,
@@ -153,7 +162,12 @@ impl<'a> Inspector<'a> {
         }
         let wanted = view.wanted;
         view.find_moves(|listed, unlisted| {
-            let moves = Moves::of(goals, listed, unlisted, &drained, registry, home);
+            let mut moves = Moves::of(goals, listed, unlisted, &drained, registry, home);
+            // Few chunks have a copy that stays without counting, so only those need their classes read again.
+            if moves.leaving.is_empty() && !moves.spare.is_empty() && !row.is_detached() {
+                let is_broken = |goal: &Goal| lacking(&goal.while_written(), listed, registry) > 0;
+                moves.is_unsatisfiable = self.demand(chunk, row).strict.iter().any(is_broken);
+            }
             let moves = moves.or_transfer(transfer, wanted, listed, unlisted);
             rule.into_iter()
                 .fold(moves, |moves, rule| moves.across_regions(rule, registry, goals, listed, unlisted))
@@ -298,6 +312,7 @@ fn shard_view(
         leaving: drained.chain(outside.into_iter().map(|(server, _)| server)).collect(),
         inside: inside.into_iter().map(|(_, replica)| replica.index()).collect(),
         transfer: transfer.map(|transfer| (transfer.from, transfer.to)),
+        obstacle: None,
         listed,
         unlisted: unlisted.into_iter().map(state).collect(),
         sketches: replicas

@@ -14,6 +14,8 @@ pub(crate) struct Demand {
     /// At least one. Several all ask for full copies, and the first for the most.
     pub(crate) goals: Vec<Goal>,
     pub(crate) strictness: Strictness,
+    /// The holders' own goals that admit no other server.
+    pub(crate) strict: Vec<Goal>,
     /// Whether their goals differ.
     pub(crate) is_mixed: bool,
     /// Whether they are too many to be read at once.
@@ -23,9 +25,13 @@ pub(crate) struct Demand {
 impl Demand {
     fn of(goals: Vec<(Goal, Strictness)>) -> Self {
         let is_mixed = goals.len() > 1;
+        let strict = goals
+            .iter()
+            .filter(|(goal, of_class)| goal.strictness().unwrap_or(*of_class) == Strictness::Strict);
+        let strict = strict.map(|(goal, _)| goal.clone()).collect();
         let (goals, strictness) =
             Goal::combined(goals).unwrap_or_else(|| (vec![Goal::any(1)], Strictness::default()));
-        Self { goals, strictness, is_mixed, needs_scan: false }
+        Self { goals, strictness, strict, is_mixed, needs_scan: false }
     }
 
     /// Returns the goal that decides the chunk's layout.

@@ -7,6 +7,7 @@ use mooseng_types::{Code, Goal, LabelExpression, ServerId, Strictness};
 
 use super::Transfer;
 use super::coverage::{candidates, completed, kept, lacking, needed, placed, useful};
+use super::shard_moves::ShardPlaces;
 use crate::multiregion::placement::Candidate;
 use crate::registry::{KnownServer, Registry};
 
@@ -34,6 +35,8 @@ pub(crate) struct Moves {
     pub(crate) is_exposed: bool,
     /// Whether a leaving copy may move only to a region without a staying one.
     pub(crate) must_widen: bool,
+    /// Whether copies break a strict goal, and no server could take their place.
+    pub(crate) is_unsatisfiable: bool,
 }
 
 impl Moves {
@@ -146,6 +149,28 @@ pub(crate) fn copies_wanted(
     (servers.len() + impossible).clamp(most, COMBINED_MAX)
 }
 
+/// Whether the goals can do no better than with the copies on `staying`, not even with those that leave.
+pub(crate) fn is_best_possible(
+    goals: &[Goal],
+    staying: &[ServerId],
+    leaving: &[ServerId],
+    registry: &Registry,
+    home: &str,
+) -> bool {
+    let others = registry.iter().map(|(server, _)| server);
+    let others = others.filter(|it| leaving.contains(it) || !must_leave(*it, &[], registry, home));
+    placed(goals, staying, &others.collect::<Vec<_>>(), registry) == 0
+}
+
+/// Whether a move keeps a replica on servers with the labels of its goals, if it is on one.
+pub(crate) fn keeps_labels(goals: &[Goal], from: ServerId, to: ServerId, registry: &Registry) -> bool {
+    let is_wanted = |server| {
+        let place = registry.get(server).map(|known| &known.place);
+        place.is_some_and(|place| goals.iter().any(|goal| goal.wants_in(&place.labels, &place.region)))
+    };
+    is_wanted(to) || !is_wanted(from)
+}
+
 /// Whether moving a copy `from` one server `to` another keeps the goals and the failure domain spread of a chunk on
 /// `listed` at least as good.
 pub(crate) fn is_no_worse(
@@ -197,12 +222,8 @@ pub(crate) fn is_shard_no_worse(
         .into_iter()
         .zip(together(listed))
         .all(|(after, before)| after <= before.max(may_be_lost));
-    let (goal, alike) = goal.shard_group(index);
-    let right = |servers: &[ServerId]| {
-        let asked = (1..=u8::MAX).zip(servers).filter(|(at, _)| alike.contains(at));
-        kept(&goal, &asked.map(|(_, server)| *server).collect::<Vec<_>>(), registry).len()
-    };
-    is_spread && right(&after) >= right(listed)
+    let misplaced = |servers: &[ServerId]| ShardPlaces::of(goal, servers, registry).misplaced().count();
+    is_spread && misplaced(&after) <= misplaced(listed)
 }
 
 #[cfg(test)]

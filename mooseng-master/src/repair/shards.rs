@@ -16,7 +16,7 @@ use mooseng_meta::{Layout, Stripe};
 use mooseng_types::{ChunkVersion, Code, Goal, ServerId};
 
 use super::view::Salvage;
-use super::{Availability, Condition, CopyState, ReservedVersion, Step, Tally, Urgency};
+use super::{Availability, Condition, CopyState, Obstacle, ReservedVersion, Step, Tally, Urgency};
 
 /// All inputs of a decision about a chunk with shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,8 +47,10 @@ pub(crate) struct ShardView {
     pub(crate) leaving: Vec<ServerId>,
     /// Shards that move to another disk of their server.
     pub(crate) inside: Vec<u8>,
-    /// A balancing transfer of one server's shard to an emptier server, if nothing else must move.
+    /// A transfer of one server's shard to an emptier or more suitable server, if nothing else must move.
     pub(crate) transfer: Option<(ServerId, ServerId)>,
+    /// What keeps a shard from the servers that its goal asks for.
+    pub(crate) obstacle: Option<Obstacle>,
     /// The sketch of each verified shard, by server, index and version.
     pub(crate) sketches: BTreeMap<(ServerId, u8, ChunkVersion), Sketch>,
     /// The number of servers that can hold a shard.
@@ -227,7 +229,7 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
         (Condition::UnderGoal, needed < live && live < all),
         (Condition::OverGoal, !view.unlisted.is_empty()),
         (Condition::InDoubt, agreement != Agreement::All),
-        (Condition::Misplaced, is_leaving || !view.inside.is_empty()),
+        (Condition::Misplaced, is_leaving || !view.inside.is_empty() || view.obstacle.is_some()),
     ];
     let is_so = conditions.into_iter().filter_map(|(condition, is_so)| is_so.then_some(condition));
     let tally = Tally::with(all, live, is_so);
@@ -329,7 +331,7 @@ fn take(index: u8, server: ServerId, verified: bool, version: ChunkVersion) -> S
     }
 }
 
-/// Moves shards off draining servers and disks, then performs a balancing transfer.
+/// Moves shards off draining servers and disks, then performs a transfer.
 fn move_away(view: &ShardView, code: Code, good: &[(ServerId, u8)]) -> Option<Step> {
     let make = |index, to, replaces| {
         let build = make(vec![index], view.committed, view, code, Origin::Shards(good.to_vec()));

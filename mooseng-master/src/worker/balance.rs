@@ -8,8 +8,8 @@ use mooseng_types::{ChunkId, FormatVersion, ServerId, Tuning};
 use super::{Round, Worker};
 use crate::registry::chunk_ids;
 use crate::repair::{
-    Availability, ChunkState, Fills, Transfer, assess, assess_shards, copies_wanted, is_no_worse,
-    is_shard_no_worse, is_small,
+    Availability, ChunkState, Condition, Fills, Transfer, assess, assess_shards, copies_wanted, is_no_worse,
+    is_shard_no_worse, is_small, keeps_labels,
 };
 
 /// Interval between rounds, except while a scan is going.
@@ -200,8 +200,8 @@ fn has_chunk(round: &Round<'_>, chunk: ChunkId, server: ServerId) -> bool {
     round.registry.replicas(chunk).iter().any(|(other, ..)| *other == server)
 }
 
-/// Returns a better server for the copy or shard on `from`, and its length. Only quiescent chunks that meet their goal
-/// qualify.
+/// Returns a better server for the copy or shard on `from`, and its length. Only quiescent chunks with all their replicas
+/// qualify, and misplaced ones only if repair has no step for them.
 fn target(
     round: &Round<'_>,
     fills: &Fills,
@@ -226,20 +226,23 @@ fn target(
             let is_at_rest = view.is_quiet()
                 && view.unreported.is_empty()
                 && step.is_none()
-                && tally.conditions().next().is_none();
+                && tally.conditions().all(|it| it == Condition::Misplaced);
             if !is_at_rest || !listed.contains(&from) {
                 return None;
             }
             let goals = round.inspector().demand(chunk, &row).while_written();
             let bytes = round.state().copy_length(&row);
             let suits = |to| {
-                !listed.contains(&to) && has_space(to) && is_no_worse(&goals, &listed, from, to, registry)
+                !listed.contains(&to)
+                    && has_space(to)
+                    && is_no_worse(&goals, &listed, from, to, registry)
+                    && (!view.moves.is_unsatisfiable || keeps_labels(&goals, from, to, registry))
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }
         ChunkState::Encoded { row, view, code } => {
             let (tally, step) = assess_shards(&view, code);
-            if step.is_some() || tally.conditions().next().is_some() {
+            if step.is_some() || tally.conditions().any(|it| it != Condition::Misplaced) {
                 return None;
             }
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
@@ -250,6 +253,7 @@ fn target(
                 !listed.contains(&to)
                     && has_space(to)
                     && is_shard_no_worse(demand.goal(), code, &listed, index, to, registry)
+                    && keeps_labels(&demand.strict, from, to, registry)
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }

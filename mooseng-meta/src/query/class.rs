@@ -190,7 +190,9 @@ impl MetaState {
         let strictness = class.strictness;
         if let Some(code) = row.layout.code() {
             let explicit = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
-            if let Some(goal) = explicit.clone().find(|goal| goal.code() == Some(code)) {
+            if let Some(goal) =
+                std::iter::once(class.goal(state)).chain(explicit).find(|goal| goal.code() == Some(code))
+            {
                 return Some((goal.clone(), strictness));
             }
         }

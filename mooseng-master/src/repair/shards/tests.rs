@@ -88,6 +88,7 @@ impl Cluster {
         let unlisted = replicas.filter(|piece| !row.contains(piece));
         ShardView {
             is_patched_now: false,
+            obstacle: None,
             salvage: Salvage::default(),
             wanted: self.wanted,
             copies_wanted: 2,

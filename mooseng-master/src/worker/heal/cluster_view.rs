@@ -15,7 +15,7 @@ use crate::multiregion::placement::protection::{ShardRoom, choose_across, takes_
 use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose};
 use crate::repair::{
     Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, contributing,
-    group_by_requirement, is_small,
+    group_by_requirement, is_best_possible, is_small, keeps_labels,
 };
 
 /// The planner's view of the rows and the registry.
@@ -79,6 +79,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
             is_small: is_small(self.round.state().copy_length(&row)),
             has_one: has_one.map(|(server, _)| *server).collect(),
             staying: view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server).collect(),
+            leaving: view.moves.leaving.clone(),
             must_widen: view.moves.must_widen,
             only_matching: !view.moves.leaving.is_empty() && view.moves.only_matching,
             to: view.moves.to,
@@ -109,7 +110,33 @@ impl<'a, 'b> RoundView<'a, 'b> {
             place(goal, &self.known(own.into_iter()), true)
         };
         let matching = needs.goals.iter().filter(|_| needs.goals.len() > 1).find_map(for_own_goal);
-        matching.or_else(|| needs.goals.iter().find_map(|goal| place(goal, &taken, needs.only_matching)))
+        matching
+            .or_else(|| needs.goals.iter().find_map(|goal| place(goal, &taken, needs.only_matching)))
+            .or_else(|| self.place_uncounted_copy(chunk, needs, &candidates, &taken))
+    }
+
+    /// Chooses the server for a drained copy that a strict goal cannot count anywhere. It still adds redundancy, so it moves
+    /// to a server that is no worse.
+    fn place_uncounted_copy(
+        &self,
+        chunk: ChunkId,
+        needs: &Needs,
+        candidates: &[Candidate<'_>],
+        taken: &[Candidate<'_>],
+    ) -> Option<ServerId> {
+        let (Needs { goals, staying, leaving, .. }, registry) = (needs, &*self.round.registry);
+        let home = self.round.state().home_region();
+        if leaving.is_empty()
+            || needs.only_matching
+            || !is_best_possible(goals, staying, leaving, registry, home)
+        {
+            return None;
+        }
+        let suits =
+            |to: &&Candidate<'_>| leaving.iter().all(|from| keeps_labels(goals, *from, to.server, registry));
+        let candidates: Vec<_> = candidates.iter().filter(suits).copied().collect();
+        let one_more = Goal::any(u8::try_from(taken.len() + 1).ok()?);
+        self.choose(chunk, &one_more, needs.strictness, &candidates, taken).placed.first().map(|it| it.server)
     }
 
     /// Chooses the servers for these shards, or for the full copies that replace shards.

@@ -7,7 +7,8 @@ use super::regions;
 use super::runs::Runs;
 use super::steps::{has_reported, needed_step, next_step, obstacle};
 use crate::repair::{
-    ChunkState, ChunkView, Condition, Jobs, Mark, Search, ShardView, Step, Tally, Urgency, assess_shards,
+    ChunkState, ChunkView, Condition, Jobs, Mark, Obstacle, Search, ShardView, Step, Tally, Urgency,
+    assess_shards,
 };
 use crate::worker::Round;
 
@@ -148,7 +149,9 @@ impl Examiner<'_, '_> {
                     ledger.release_version(chunk);
                 }
                 let (tally, next) = assess_shards(&view, code);
-                self.record(chunk, &row, Some(tally), search.map_or(next, Search::step))
+                let step = self.record(chunk, &row, Some(tally), search.map_or(next, Search::step));
+                self.note_misplacement(chunk, view.obstacle.filter(|_| step.is_none()));
+                step
             }
             ChunkState::Unknown(copies) => {
                 ledger.quiescer.end(chunk);
@@ -195,6 +198,10 @@ impl Examiner<'_, '_> {
         let (tally, next) = next_step(self.round, chunk, view, shards);
         let step = self.record(chunk, row, tally, search.map_or(next, Search::step));
         self.follow_writer(chunk, view);
+        self.note_misplacement(
+            chunk,
+            (view.moves.is_unsatisfiable && step.is_none()).then_some(Obstacle::NoServer),
+        );
         let round = &mut *self.round;
         if !round.ledger.awaits_report(chunk, round.now)
             && view.listed.iter().any(|copy| !has_reported(round, copy))
@@ -222,6 +229,16 @@ impl Examiner<'_, '_> {
         ledger.note(chunk, tally.filter(|_| !row.is_detached()), next.as_ref().map(|(urgency, _)| *urgency));
         let (_, step) = next?;
         (!was_stuck || !self.find_obstacle(chunk, &step)).then_some(step)
+    }
+
+    /// Records why a misplaced chunk has no step, unless it has one that waits for a writer or for another obstacle.
+    fn note_misplacement(&mut self, chunk: ChunkId, obstacle: Option<Obstacle>) {
+        let ledger = &mut *self.round.ledger;
+        if let Some(obstacle) =
+            obstacle.filter(|_| !ledger.quiescer.knows(chunk) && !ledger.stuck.contains(chunk))
+        {
+            ledger.note_stuck(chunk, obstacle);
+        }
     }
 
     /// Sets a chunk aside if its step cannot be taken, and returns whether it did.

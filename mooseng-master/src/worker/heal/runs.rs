@@ -21,6 +21,8 @@ pub(super) struct Needs {
     pub(super) has_one: Vec<ServerId>,
     /// The servers whose copies stay.
     pub(super) staying: Vec<ServerId>,
+    /// The servers whose copies it may replace.
+    pub(super) leaving: Vec<ServerId>,
     /// Whether the copy may go only to a region without a staying one.
     pub(super) must_widen: bool,
     /// Whether the copy may go only to a server with matching labels.

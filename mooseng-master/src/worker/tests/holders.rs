@@ -90,6 +90,10 @@ impl Fixture {
         self.copies.iter().copied().collect()
     }
 
+    fn is_stuck(&mut self) -> bool {
+        !self.leader.call(9, &mooseng_protocol::schema::ChunkHealthRequest {}).unwrap().stuck.is_empty()
+    }
+
     fn obey(&mut self) {
         let (leader, chunk) = (&mut self.leader, self.chunk);
         for _ in 0..40 {
@@ -218,13 +222,37 @@ fn three_classes_are_met_without_a_spare_copy() {
 }
 
 #[test]
-fn drained_copy_gets_a_successor_although_its_class_is_impossible() {
+fn drain_ends_although_the_class_is_impossible() {
     let mut it = Fixture::new(LARGE, "B&ssd");
     assert_eq!(it.settle(), [7]);
     it.set_goal(&[it.file], "B,C:strict");
     it.drain(7);
     it.obey();
-    assert!(it.copies.iter().any(|server| (4..=6).contains(server)), "{:?}", it.copies);
+    assert!(it.copies.len() == 2 && it.copies.is_subset(&[4, 5, 6].into()), "{:?}", it.copies);
+    assert!(it.is_stuck());
+}
+
+#[test]
+fn drain_takes_no_copy_off_its_strict_class() {
+    let mut it = Fixture::new(SMALL, "2hdd:strict");
+    it.drain(1);
+    it.obey();
+    assert_eq!((it.is_stuck(), it.copies), (true, [1, 2].into()));
+}
+
+#[test]
+fn copies_that_break_a_strict_class_are_stuck_until_it_changes() {
+    for (own, other) in [("2C:strict", None), ("2ssd/[RACK]:strict", None), ("2C:strict", Some("2"))] {
+        let mut it = Fixture::new(SMALL, own);
+        if let Some(other) = other {
+            let clone = it.clone_file();
+            it.set_goal(&[clone], other);
+        }
+        it.obey();
+        assert_eq!((it.is_stuck(), it.copies.len()), (true, 2), "{own} and {other:?}");
+        it.set_goal(&[1, it.file], "2C:loose");
+        assert_eq!(it.settle().len(), 2);
+    }
 }
 
 #[test]

@@ -68,6 +68,20 @@ fn lost_chunk_does_not_stop_balancing() {
 }
 
 #[test]
+fn chunk_of_an_impossible_class_is_balanced() {
+    let (mut leader, _) = with_three_servers();
+    let class =
+        Some(pb::StorageClass { name: "default".into(), keep: "2C:strict".into(), ..Default::default() });
+    leader
+        .call(9, &pb::PutClassRequest { class, force: true, change: "default".into(), dry_run: false })
+        .unwrap();
+    pass_with_free(&mut leader, &[(1, 80 * GIB), (2, 80 * GIB), (3, 80 * GIB)], 5);
+    assert_eq!(obstacles(&mut leader), [(RepairObstacle::NoServer, 1)]);
+    pass_with_free(&mut leader, &[(1, 80 * GIB), (2, 40 * GIB), (3, 80 * GIB)], 40);
+    assert_eq!(targets(&mut leader), [3]);
+}
+
+#[test]
 fn df_counts_only_space_for_both_copies() {
     let (mut leader, _) = with_three_servers();
     pass_with_free(&mut leader, &[(1, GIB), (2, 2 * GIB), (3, 90 * GIB)], 1);

@@ -98,10 +98,28 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     })?;
     println!("classes: idle content was archived, and moved back when modified");
 
+    move_shards(&cluster, &file)?;
+    println!("classes: shards followed the labels of their class");
+
     fs::remove_file(&file)?;
     cluster.remount()?;
     tree::expect_equal("files whose copies have moved", &written, &tree::digest(&files)?)?;
     Ok(Outcome::Passed)
+}
+
+/// Changes only the labels of an erasure-coded file's class.
+fn move_shards(cluster: &Cluster, file: &Path) -> Result<()> {
+    let (path, content) = (file.display().to_string(), fs::read(file)?);
+    cluster.admin(&["config", "set", super::erasure_coding::ENCODE_DELAY, "1s"])?;
+    for (name, goal, third) in
+        [("first", "@2+1,A+B,C", "chunkserver-3"), ("second", "@2+1,A+B,D", "chunkserver-4")]
+    {
+        cluster.admin(&["class", "create", name, "--keep", goal])?;
+        cluster.admin(&["file", "class", "--set", name, &path])?;
+        wait_on(cluster, &path, ["chunkserver-1", "chunkserver-2", third], LIMIT, goal)?;
+    }
+    ensure!(fs::read(file)? == content, "the moved shards have wrong bytes");
+    Ok(())
 }
 
 fn is_in_rack(cluster: &Cluster, server: &str, rack: &str) -> Result<bool> {
@@ -121,7 +139,13 @@ fn wait_healed(cluster: &Cluster) -> Result<()> {
 }
 
 /// Waits until a file has its copies on these servers, and no others.
-fn wait_on(cluster: &Cluster, file: &str, servers: [&str; 2], limit: Duration, what: &str) -> Result<()> {
+fn wait_on<const N: usize>(
+    cluster: &Cluster,
+    file: &str,
+    servers: [&str; N],
+    limit: Duration,
+    what: &str,
+) -> Result<()> {
     let mut last = String::new();
     let waited = wait::until(limit, what, || {
         last = shell::stdout(&mut cluster.mooseng(&["file", "info", "--json", file]))?;

@@ -37,13 +37,16 @@ impl Truth {
             let (live, wanted) = (live_copies(on_disk, chunk, &row), goal.copies().len());
             *truth.matrix.entry((wanted as u32, live.len() as u32)).or_default() += 1;
             let takes_copies = |server: &&ServerRow| server.mode == ServerMode::Normal;
+            let is_strict = goal.strictness().unwrap_or(strictness) == Strictness::Strict;
+            let suits = |server: &&ServerRow| !is_strict || goal.wants(&server.place.labels);
             let staying = servers.iter().filter(takes_copies).filter(|server| live.contains(&server.server));
-            if live.is_empty() || staying.count() >= wanted {
+            if live.is_empty() || staying.clone().filter(suits).count() >= wanted {
                 continue;
             }
-            let is_strict = goal.strictness().unwrap_or(strictness) == Strictness::Strict;
-            let allowed =
-                servers.iter().filter(takes_copies).filter(|it| !is_strict || goal.wants(&it.place.labels));
+            // If no server suits, a drain may take the copies anywhere.
+            let is_exempt =
+                live.len() >= wanted && staying.count() < wanted && !servers.iter().any(|it| suits(&it));
+            let allowed = servers.iter().filter(takes_copies).filter(|it| is_exempt || suits(it));
             let free: Vec<ServerId> = allowed
                 .map(|it| it.server)
                 .filter(|it| on_disk.contains_key(it) && !live.contains(it))

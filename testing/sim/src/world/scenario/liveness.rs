@@ -157,6 +157,11 @@ fn busy_log_heals(driver: &mut Driver<'_>) {
     site.expect_truth("a server is drained");
     site.driver.world.set_goal("3none:strict");
     site.expect_truth("no server suits the class");
+    site.driver.world.set_goal("2none:strict");
+    site.expect_truth("all copies break the class");
+    site.drain(drained, pb::ServerMode::Normal);
+    site.drain(others[0], pb::ServerMode::Draining);
+    site.expect_truth("one of them is drained");
     site.end();
 }
 
@@ -170,7 +175,9 @@ fn random_obstacles(driver: &mut Driver<'_>) {
             // The log's writers would get ENOSPC.
             0..=2 if !holders.contains(&index) => site.resize(index, NEARLY_FULL_BYTES),
             0..=3 => site.drain(holders.first().copied().unwrap_or(index), pb::ServerMode::Draining),
-            4 => site.driver.world.set_goal(["3", "7", "4none:strict"][rng.below(3) as usize]),
+            4 => {
+                site.driver.world.set_goal(["3", "7", "4none:strict", "2none:strict"][rng.below(4) as usize])
+            }
             5 => site.driver.transfer_leadership(),
             _ => site.resize(index, SIZES[2]),
         }
