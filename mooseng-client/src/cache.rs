@@ -174,6 +174,11 @@ impl MetaCache {
         self.since.is_some() && now < self.until
     }
 
+    /// Whether the masters may grant no read lease until the next keep-alive.
+    pub(crate) fn have_expired(&self, now: Duration) -> bool {
+        self.are_given && !self.are_leased(now)
+    }
+
     /// Marks the read leases as needed even though the cache is idle.
     pub fn need_leases(&mut self) {
         self.used = true;

@@ -80,6 +80,8 @@ pub struct OpenFiles {
     removals: u32,
     /// The number of lists taken so far.
     lists: u64,
+    /// Whether a file was opened without a read lease, which must be requested.
+    has_unleased: bool,
 }
 
 impl OpenFiles {
@@ -132,6 +134,17 @@ impl OpenFiles {
     /// Marks a file as possibly changed.
     pub(crate) fn mark_stale(&mut self, inode: InodeId) {
         self.open.entry(inode).and_modify(|entry| entry.changes += 1);
+    }
+
+    /// Records an open without a read lease. The masters report no change of that file until it is revalidated.
+    pub(crate) fn mark_unleased(&mut self, inode: InodeId) {
+        self.mark_stale(inode);
+        self.has_unleased = true;
+    }
+
+    /// Whether there was such an open since the last call.
+    pub(crate) fn take_unleased(&mut self) -> bool {
+        std::mem::take(&mut self.has_unleased)
     }
 
     /// Marks all files as possibly changed after a gap in the read leases. Returns the open ones.

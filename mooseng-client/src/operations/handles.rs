@@ -92,10 +92,15 @@ impl Handles {
         loop {
             let number = self.inodes.opens().begin_create();
             let requested_at = self.meta_cache.next_stamp();
+            let had_expired = self.have_leases_expired();
             let created = self.names.create(parent, name, &node, umasked, Some(number));
             self.inodes.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
             match created {
-                Ok(attr) => return Ok((attr, self.opened_by_create(attr, requested_at))),
+                Ok(attr) => {
+                    let file = self.opened_by_create(attr, requested_at);
+                    self.check_lease(attr.inode, had_expired);
+                    return Ok((attr, file));
+                }
                 Err(error) if !error.is(FsError::Exists) || exclusive => return Err(error),
                 Err(_) => {}
             }
@@ -170,10 +175,12 @@ impl Handles {
     fn open_with(&self, inode: InodeId, links_min: u32) -> Result<Arc<OpenFile>> {
         let number = self.inodes.opens().begin(inode);
         let requested_at = self.meta_cache.next_stamp();
+        let had_expired = self.have_leases_expired();
         let opened = self.masters.open(inode, number);
         let held = self.inodes.load(inode);
         self.inodes.opens().end(inode, opened.is_ok());
         let opened = opened?;
+        self.check_lease(inode, had_expired);
         let attr = opened.attr;
         // Use the masters' reply: what other threads have cached meanwhile may be older.
         if attr.nlink < links_min && !attr.flags().has(InodeFlags::LINKABLE) {
@@ -182,6 +189,18 @@ impl Handles {
         }
         held.lock().file.apply_content(opened, requested_at, self.meta_cache.next_stamp());
         self.opened(held, attr)
+    }
+
+    fn have_leases_expired(&self) -> bool {
+        let now = self.meta_cache.now();
+        self.meta_cache.enter().have_expired(now)
+    }
+
+    /// Has a newly opened file revalidated if the leases had expired before its request, or have now, as an idle client's do.
+    fn check_lease(&self, inode: InodeId, had_expired: bool) {
+        if had_expired || self.have_leases_expired() {
+            self.inodes.opens().mark_unleased(inode);
+        }
     }
 
     /// Creates a new handle for a file with these attributes.

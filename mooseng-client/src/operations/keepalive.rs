@@ -164,13 +164,16 @@ impl KeepAlive<'_> {
         control.connected(outcome);
     }
 
-    /// Revalidates the open files in a new epoch, in which they have no read leases and may have changed without
-    /// notice.
+    /// Revalidates the open files that have no read leases, and may have changed without notice: in a new epoch, and after
+    /// an open while the leases had expired.
     fn revalidate_open_files(&mut self, client: &Arc<Client>) {
         let epoch = client.meta_cache.enter().epoch();
-        if !client.meta_cache.are_leased()
-            || !self.revalidation_failed.swap(false, Ordering::AcqRel) && epoch == self.revalidated_epoch
-        {
+        if !client.meta_cache.are_leased() {
+            return;
+        }
+        let has_unleased = client.inodes.opens().take_unleased();
+        let has_failed = self.revalidation_failed.swap(false, Ordering::AcqRel);
+        if !has_unleased && !has_failed && epoch == self.revalidated_epoch {
             return;
         }
         self.revalidated_epoch = epoch;

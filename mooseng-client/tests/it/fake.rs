@@ -97,6 +97,8 @@ pub(crate) struct State {
     /// The connections of those requests.
     pub(crate) held_connections: Vec<std::sync::Weak<Socket>>,
     pub(crate) expired: HashSet<u64>,
+    /// Replaces the term of the read leases that a new session gets.
+    pub(crate) first_lease_ms: Option<u32>,
     /// Whether sessions get read leases. No invalidations are sent.
     pub(crate) gives_read_leases: bool,
     /// Whether new files are delegated to their creator.
@@ -340,7 +342,7 @@ impl State {
         match frame.header.kind {
             pb::OpenSessionRequest::KIND => {
                 let session = self.id();
-                let read_lease_ms = self.gives_read_leases.then_some(60_000);
+                let read_lease_ms = self.first_lease_ms.or(self.gives_read_leases.then_some(60_000));
                 let opened = pb::OpenSessionReply { session, read_lease_ms, ..Default::default() };
                 reply(&pb::OpenSessionReply { timeout_ms: 60_000, copies: 2, ..opened })
             }

@@ -37,6 +37,23 @@ fn small_file_takes_two_requests_to_write_and_one_to_read() {
 }
 
 #[test]
+fn file_that_is_opened_after_the_leases_expired_is_revalidated() {
+    let world = World::new(2);
+    world.state().first_lease_ms = Some(1);
+    (0..1000).for_each(|_| world.fault("ResumeSessionRequest", Fault::Hang));
+    let (reader, connected) = (client(&world), std::time::Instant::now());
+    let writer = client(&world);
+    until(|| connected.elapsed().as_millis() > 1);
+    let opened = reader.open(create(&writer, "opened").0.inode).unwrap();
+    for file in [opened, create(&reader, "created").1] {
+        let written = writer.open(file.inode()).unwrap();
+        writer.write(&written, 0, b"news").unwrap();
+        writer.fsync(&written).unwrap();
+        assert_eq!(reader.read(&file, 0, 100).unwrap(), &b"news"[..]);
+    }
+}
+
+#[test]
 fn deferred_attributes_are_sent_with_inline_data() {
     let world = World::new(2);
     world.state().gives_read_leases = true;

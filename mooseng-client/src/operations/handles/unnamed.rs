@@ -29,6 +29,7 @@ impl Handles {
                 (opens.lists(), opens.begin_create())
             };
             let requested_at = self.meta_cache.stamp();
+            let had_expired = self.have_leases_expired();
             let created = self.masters.create_unnamed(parent, &node, umasked, is_linkable, number);
             let mut opens = self.inodes.opens();
             opens.end_create(number, created.as_ref().ok().map(|created| created.attr.inode));
@@ -36,7 +37,9 @@ impl Handles {
             if opens.lists() == lists {
                 drop(opens);
                 self.meta_cache.insert_attr(&created, requested_at);
-                return Ok((created.attr, self.opened_by_create(created.attr, requested_at.stamp)));
+                let file = self.opened_by_create(created.attr, requested_at.stamp);
+                self.check_lease(created.attr.inode, had_expired);
+                return Ok((created.attr, file));
             }
             // A list of open files lacked this one, so a new leader may be reaping it. It is still empty.
             opens.closed(created.attr.inode);
