@@ -277,7 +277,8 @@ impl Reader {
         mode: Mode,
         pauses: &mut impl Iterator<Item = Duration>,
     ) -> Result<Option<Bytes>> {
-        let result = self.read_from_copies(inode, range, source.clone(), mode);
+        let source = &mut source.clone();
+        let result = self.read_from_copies(inode, range, source, mode);
         let Err(ClientError::Unreadable(Unreadable::NoWholeCopy)) = result else { return result };
         let Some(pause) = pauses.next() else { return result };
         self.back_off(pause)?;
@@ -299,11 +300,12 @@ impl Reader {
 
     /// Reads at most 1 MiB of one chunk from any copy that can serve it. Returns `None` if the range has been
     /// truncated, overwritten or stored differently meanwhile, so that the read needs a new plan.
+    /// `source` follows the chunk's location.
     fn read_from_copies(
         &self,
         inode: &Inode,
         range: ChunkExtent,
-        mut source: Source,
+        source: &mut Source,
         mode: Mode,
     ) -> Result<Option<Bytes>> {
         let (time_limit, timeout) = match mode {
@@ -313,8 +315,8 @@ impl Reader {
         let mut read = RangeRead::new(range.offset, range.length, self.clock.monotonic(), time_limit);
         read.set_pool(Arc::clone(&self.chunks.buffers));
         let (mut reads, mut may_be_newer) = (PendingReads::new(&self.chunks, timeout), false);
-        self.chunks.begin(&mut read, &source);
-        if mode == Mode::Ahead && self.chunks.hedging().is_unavailable(&source) {
+        self.chunks.begin(&mut read, source);
+        if mode == Mode::Ahead && self.chunks.hedging().is_unavailable(source) {
             return Err(Unreadable::NoAnswer.into());
         }
         loop {
@@ -327,19 +329,19 @@ impl Reader {
                     return Ok(Some(bytes));
                 }
                 RangeStep::Ask(request) => {
-                    reads.request(&source, request).map(|result| (request.place, result))
+                    reads.request(source, request).map(|result| (request.place, result))
                 }
-                RangeStep::Listen(wait) => reads.wait_for_reply(&source, wait),
+                RangeStep::Listen(wait) => reads.wait_for_reply(source, wait),
                 RangeStep::Again(pause) => {
                     may_be_newer |= reads.may_be_newer;
                     reads = PendingReads::new(&self.chunks, timeout);
                     let lost = read.lost();
-                    inode.lock().file.unreadable(range.index, &source, lost, self.clock.monotonic());
+                    inode.lock().file.unreadable(range.index, source, lost, self.clock.monotonic());
                     self.back_off(pause)?;
                     let plan = self.plan(inode, range.index.start() + range.offset, range.length, mode)?;
                     let Some(new) = plan.source_of(range.length) else { return Ok(None) };
-                    source = new.clone();
-                    self.chunks.begin(&mut read, &source);
+                    source.clone_from(new);
+                    self.chunks.begin(&mut read, source);
                     None
                 }
             };

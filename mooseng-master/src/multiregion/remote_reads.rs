@@ -78,8 +78,12 @@ impl RemoteReads {
         due.into_iter().take(max).map(ask).collect()
     }
 
-    /// Records where another cell has an extent.
+    /// Records where another cell has an extent, unless a writer could change it there under the offered version.
     pub(crate) fn note_offer(&mut self, wanted: &WantedExtent, source: &ExtentSource, now: Duration) {
+        let written = source.patch.as_ref().map_or(source.chunk, |patch| patch.chunk);
+        if written == wanted.tag.chunk && !wanted.tag.is_settled() {
+            return;
+        }
         let Some(sought) = self.0.get_mut(&wanted.position()).filter(|it| it.wanted == *wanted) else {
             return;
         };
@@ -154,6 +158,16 @@ mod tests {
         for _ in 0..2 {
             reads.note_offer(&old, &offer(1), SECOND);
             assert_eq!(reads.take_source(new, SECOND), None);
+        }
+    }
+
+    #[test]
+    fn chunk_of_an_absent_writer_is_not_read() {
+        for (change, is_read) in [(3, true), (2, false), (1 << 63 | 3, false)] {
+            let (mut reads, wanted) = (RemoteReads::default(), extent(0, change));
+            reads.note_failure(wanted, SECOND);
+            reads.note_offer(&wanted, &ExtentSource { chunk: wanted.tag.chunk, ..offer(1) }, SECOND);
+            assert_eq!(reads.take_source(wanted, SECOND).is_some(), is_read);
         }
     }
 

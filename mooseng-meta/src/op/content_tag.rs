@@ -16,6 +16,15 @@ use crate::tables::Tables;
 /// The position of the number of forced recoveries in a tag's version, above the chunk version and one flag.
 const RECOVERIES_SHIFT: u32 = 33;
 
+impl ContentTag {
+    /// Whether the chunk that it names gets a new version before its bytes change. A suspended or dead writer needs none.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_settled(self) -> bool {
+        self.change & super::lapse::SUSPENDED == 0 && self.change & 1 == 1
+    }
+}
+
 fn tag(chunk: ChunkId, change: u64, stored: Option<TagRow>) -> ContentTag {
     stored.filter(|it| it.valid_at == change).map_or(ContentTag { chunk, change }, |it| it.tag)
 }

@@ -16,7 +16,7 @@ use crate::snapshot::{ContentTag, SnapshotId};
 use crate::tables::Tables;
 
 /// Marks the content tag of a suspended lease. The other bits are the number of the snapshot that suspended it.
-const SUSPENDED: u64 = 1 << 63;
+pub(super) const SUSPENDED: u64 = 1 << 63;
 
 /// Marks an open session as lapsed.
 pub(crate) fn begin(t: &mut Tables, stamp: TimeNs, session: SessionId) -> Reply {

@@ -109,6 +109,11 @@ impl Run<'_> {
         paths.iter().try_for_each(|path| self.verify(AUDITOR, path)).map(|()| true)
     }
 
+    /// Repeats the audit of a mirror that has caught up, and may be unable to confirm that.
+    pub(super) fn audit_mirror_again(&mut self) -> Result<()> {
+        NAMES.iter().try_for_each(|path| self.verify(AUDITOR, path))
+    }
+
     fn change_class(&mut self) -> Result<bool> {
         let ((path, id), (class, _)) = (self.file(is_live), self.pick(&CLASSES));
         let (path, id) =

@@ -118,7 +118,7 @@ fn audit_without_mirrored_chunks(regions: &mut Proxied, driver: &mut Driver<'_>)
     servers.iter().chain([&mount]).try_for_each(|name| regions.cluster.kill(name))?;
     regions.start_daemon(&mount)?;
     Mirrored::at(regions, TOP)?.wait_until_used(regions, AWAY)?;
-    driver.perform(|run| run.audit().map(drop))?;
+    driver.perform(|run| run.audit_mirror_again())?;
     servers.iter().try_for_each(|name| regions.start_daemon(name))?;
     regions.wait_protected().map(drop)
 }
