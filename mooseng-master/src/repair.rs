@@ -6,7 +6,8 @@
 //! - `coverage`: which copies serve those goals.
 //! - `report_lag`: copies that look old only because their reports are on the way.
 //! - `stuck`: chunks whose next step cannot be taken.
-//! - `shards`: the same for chunks that are or should be erasure-coded; `shard_moves`: their misplaced shards.
+//! - `shards`: the same for chunks that are or should be erasure-coded.
+//! - `shard_places`: which shards are misplaced; `shard_moves`: where one goes now.
 //! - `lost_history`: finds what became of a chunk after the backup from which its row was restored.
 //! - `regions`: which chunks depend on one region, and the moves that end that.
 //! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
@@ -37,6 +38,7 @@ mod regions;
 mod report_lag;
 mod returned;
 mod shard_moves;
+mod shard_places;
 mod shards;
 mod stuck;
 mod sweeps;
@@ -63,9 +65,7 @@ pub(crate) use self::quiesce::Quiescer;
 pub(crate) use self::readability::Readability;
 pub(crate) use self::regions::is_dependent;
 pub(crate) use self::report_lag::Expectations;
-pub(crate) use self::shards::{
-    Build, Origin, ShardView, assess_shards, group_by_requirement, next_encoding_step,
-};
+pub(crate) use self::shards::{Build, Origin, ShardView, assess_shards, next_encoding_step};
 pub(crate) use self::stuck::{Obstacle, Stuck};
 pub(crate) use self::sweeps::{Pace, Scope, Sweep, Sweeps};
 pub(crate) use self::view::{ChunkView, CopyState};

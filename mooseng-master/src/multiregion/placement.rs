@@ -110,48 +110,84 @@ pub struct PlacementRequest<'a> {
 /// is better than an error.
 #[must_use]
 pub fn choose(request: &PlacementRequest<'_>) -> Choice {
+    let slots = Slots { copies: request.goal.copies().iter().collect(), taken: Use::Taken };
+    let (servers, mut rng) = (servers_of(request), Rng::new(request.seed));
+    let topology = Topology::of(servers.iter());
+    let right = problem(request, &servers, &topology, &slots, false);
+    let outcome = assign(request, &right, &slots, &mut rng);
+    choice::explain(request, &right, outcome, &mut rng)
+}
+
+/// Chooses servers for the shards with these indexes. Those in `taken` have other shards, so they occupy their domains,
+/// but stand in for none of these.
+pub(crate) fn choose_shards(request: &PlacementRequest<'_>, indexes: &[u8]) -> Vec<(u8, ServerId)> {
+    // Shards of a code that the class no longer asks for have no requirement.
+    let required = |index: &u8| {
+        request.goal.copies().get(usize::from(*index).wrapping_sub(1)).unwrap_or(&LabelExpression::ANY)
+    };
+    let (slots, servers) =
+        (Slots { copies: indexes.iter().map(required).collect(), taken: Use::Counted }, servers_of(request));
+    let topology = Topology::of(servers.iter());
+    let right = problem(request, &servers, &topology, &slots, false);
+    let mut pairs = assign(request, &right, &slots, &mut Rng::new(request.seed)).pairs;
+    pairs.sort_unstable();
+    pairs.into_iter().map(|(shard, server)| (indexes[shard], servers[server].server)).collect()
+}
+
+/// The copies that need a server, and what the taken servers can do for them.
+struct Slots<'a> {
+    copies: Vec<&'a LabelExpression>,
+    taken: Use,
+}
+
+/// Returns the taken servers, and then the other candidates.
+fn servers_of<'a>(request: &PlacementRequest<'a>) -> Vec<Candidate<'a>> {
     let is_taken =
         |candidate: &&Candidate<'_>| request.taken.iter().any(|taken| taken.server == candidate.server);
     let others = request.candidates.iter().filter(|candidate| !is_taken(candidate));
-    let servers: Vec<Candidate<'_>> = request.taken.iter().chain(others).copied().collect();
-    let topology = Topology::of(servers.iter());
-    let mut rng = Rng::new(request.seed);
-    let strictness = request.goal.strictness().unwrap_or(request.strictness);
+    request.taken.iter().chain(others).copied().collect()
+}
 
-    let right = problem(request, &servers, &topology, request.goal.copies().iter().collect(), false);
-    let mut pairs = draw(&right, &near_writer(request, &right), &mut rng);
-    let missing = without(request.goal.copies().len(), &pairs);
-    let must_wait = !missing.is_empty() && strictness != Strictness::Loose && {
-        let later = problem(request, &servers, &topology, request.goal.copies().iter().collect(), true);
-        let all: Vec<usize> = (0..servers.len()).collect();
+/// Assigns matching servers, and then others as far as the strictness allows.
+fn assign(
+    request: &PlacementRequest<'_>,
+    right: &Problem<'_>,
+    slots: &Slots<'_>,
+    rng: &mut Rng,
+) -> choice::Outcome {
+    let strictness = request.goal.strictness().unwrap_or(request.strictness);
+    let mut pairs = draw(right, &near_writer(request, right), rng);
+    let must_wait = pairs.len() < slots.copies.len() && strictness != Strictness::Loose && {
+        let later = problem(request, right.servers, right.topology, slots, true);
+        let all: Vec<usize> = (0..right.servers.len()).collect();
         later.solve(&[], &all).pairs.len() > pairs.len()
     };
     let matched = pairs.len();
     if strictness != Strictness::Strict && !must_wait {
         // Any server is better than none. One that violates the goal's separation rule is the last resort.
         for distinguish in [request.goal.distinguish(), None] {
-            substitute(request, &servers, &topology, distinguish, &mut pairs, &mut rng);
+            substitute(request, right, slots, distinguish, &mut pairs, rng);
         }
     }
-    choice::explain(request, &right, choice::Outcome { pairs, matched, must_wait }, &mut rng)
+    choice::Outcome { pairs, matched, must_wait }
 }
 
 /// Assigns any available server to the copies that have none.
 fn substitute(
     request: &PlacementRequest<'_>,
-    servers: &[Candidate<'_>],
-    topology: &Topology,
+    right: &Problem<'_>,
+    slots: &Slots<'_>,
     distinguish: Option<&Distinguish>,
     pairs: &mut Pairs,
     rng: &mut Rng,
 ) {
-    let missing = without(request.goal.copies().len(), pairs);
+    let missing = without(slots.copies.len(), pairs);
     if missing.is_empty() {
         return;
     }
     let strictness = request.goal.strictness().unwrap_or(request.strictness);
-    let copies = vec![&LabelExpression::ANY; missing.len()];
-    let mut rest = problem(request, servers, topology, copies, strictness == Strictness::Loose);
+    let open = Slots { copies: vec![&LabelExpression::ANY; missing.len()], taken: slots.taken };
+    let mut rest = problem(request, right.servers, right.topology, &open, strictness == Strictness::Loose);
     rest.distinguish = distinguish;
     pairs.iter().for_each(|(_, server)| rest.uses[*server] = Use::Counted);
     pairs.extend(draw(&rest, &[], rng).into_iter().map(|(copy, server)| (missing[copy], server)));
@@ -166,18 +202,18 @@ fn problem<'a>(
     request: &PlacementRequest<'a>,
     servers: &'a [Candidate<'a>],
     topology: &'a Topology,
-    copies: Vec<&'a LabelExpression>,
+    slots: &Slots<'a>,
     accepts_overloaded: bool,
 ) -> Problem<'a> {
     let in_use = |(at, server): (usize, &Candidate<'_>)| match () {
-        () if at < request.taken.len() => Use::Taken,
+        () if at < request.taken.len() => slots.taken,
         () if server.free_bytes == 0 => Use::Not,
         () if server.is_overloaded && !accepts_overloaded => Use::Not,
         () if server.is_overloaded || !capacity::has_space_for_chunk(server) => Use::Reluctant,
         () => Use::Ready,
     };
     let uses = servers.iter().enumerate().map(in_use).collect();
-    Problem { servers, topology, uses, copies, distinguish: request.goal.distinguish() }
+    Problem { servers, topology, uses, copies: slots.copies.clone(), distinguish: request.goal.distinguish() }
 }
 
 /// Returns the servers near the writer, one of which should get a copy of a new chunk.

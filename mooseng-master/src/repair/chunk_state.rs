@@ -312,6 +312,7 @@ fn shard_view(
         leaving: drained.chain(outside.into_iter().map(|(server, _)| server)).collect(),
         inside: inside.into_iter().map(|(_, replica)| replica.index()).collect(),
         transfer: transfer.map(|transfer| (transfer.from, transfer.to)),
+        clearing: None,
         obstacle: None,
         listed,
         unlisted: unlisted.into_iter().map(state).collect(),

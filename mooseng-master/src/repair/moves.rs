@@ -7,7 +7,7 @@ use mooseng_types::{Code, Goal, LabelExpression, ServerId, Strictness};
 
 use super::Transfer;
 use super::coverage::{candidates, completed, kept, lacking, needed, placed, useful};
-use super::shard_moves::ShardPlaces;
+use super::shard_places::ShardPlaces;
 use crate::multiregion::placement::Candidate;
 use crate::registry::{KnownServer, Registry};
 
@@ -60,9 +60,6 @@ impl Moves {
         let (mut leaving, staying): (Vec<ServerId>, Vec<ServerId>) =
             listed.iter().partition(|server| leaves(server));
         let only_matching = leaving.is_empty();
-        let has_rules = |goal: &Goal| {
-            goal.distinguish().is_some() || goal.copies().iter().any(|copy| *copy != LabelExpression::ANY)
-        };
         let can_be_wrong = goals.iter().any(has_rules);
         let mut right = staying.clone();
         if can_be_wrong || goals.iter().all(|goal| listed.len() > goal.copies().len()) {
@@ -111,6 +108,11 @@ impl Moves {
         let mut by_worth = self.leaving.iter().chain(&self.spare).chain(good.iter().rev());
         by_worth.find(|server| good.contains(server) && !self.needed.contains(server)).copied()
     }
+}
+
+/// Whether some servers meet a goal better than others.
+pub(super) fn has_rules(goal: &Goal) -> bool {
+    goal.distinguish().is_some() || goal.copies().iter().any(|copy| *copy != LabelExpression::ANY)
 }
 
 /// Whether a copy must move to another server. The cheapest move off a draining disk is to another of the same server.

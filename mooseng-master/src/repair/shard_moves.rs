@@ -1,113 +1,22 @@
-//! Finds the shards that break their goal's labels or separation rule, and the next move that helps.
-//!
-//! A move puts one more shard in place, or frees the server or domain that such a move needs, so the moves end.
+//! Turns the moves that a chunk's shards need into a transfer, or names what prevents one.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use mooseng_meta::{ChunkRow, ServerMode};
 use mooseng_types::{ChunkId, Goal, ServerId};
 
+use super::moves::has_rules;
+use super::shard_places::{ShardPlaces, VACANT};
 use super::{Availability, CopyState, Inspector, Obstacle, ShardView, keeps_labels};
 use crate::multiregion::placement::protection::{ShardRoom, takes_data};
-use crate::registry::{KnownServer, Registry};
+use crate::registry::KnownServer;
 
-/// The servers of a chunk's shards, judged by its goal. Shards are given by their position, from 0.
-pub(super) struct ShardPlaces<'a> {
-    goal: &'a Goal,
-    servers: &'a [ServerId],
-    registry: &'a Registry,
-    /// The shards that count toward the goal. Of those in one domain, the first does.
-    in_place: Vec<(usize, &'a KnownServer)>,
-}
-
-impl<'a> ShardPlaces<'a> {
-    pub(super) fn of(goal: &'a Goal, servers: &'a [ServerId], registry: &'a Registry) -> Self {
-        let mut places = Self { goal, servers, registry, in_place: Vec::new() };
-        for (shard, server) in servers.iter().enumerate() {
-            let known = registry.get(*server).filter(|_| places.suits(shard, *server, None));
-            places.in_place.extend(known.map(|known| (shard, known)));
-        }
-        places
-    }
-
-    pub(super) fn misplaced(&self) -> impl Iterator<Item = usize> {
-        (0..self.servers.len()).filter(|shard| self.in_place.iter().all(|(other, _)| other != shard))
-    }
-
-    /// Whether a shard would count on a server, once the shard `gone` has left its domain.
-    fn suits(&self, shard: usize, id: ServerId, gone: Option<usize>) -> bool {
-        let Some(server) = self.registry.get(id) else { return false };
-        let is_apart = |rule| {
-            let mut others = self.in_place.iter().filter(|(other, _)| Some(*other) != gone);
-            server.domain(rule).is_some_and(|own| others.all(|(_, other)| other.domain(rule) != Some(own)))
-        };
-        self.goal
-            .copies()
-            .get(shard)
-            .is_none_or(|it| it.matches_in(&server.place.labels, &server.place.region))
-            && self.goal.distinguish().is_none_or(is_apart)
-    }
-
-    /// Returns the shard that should move next, and the servers that may take it.
-    fn next_move(&self, may_take: impl Fn(usize, ServerId) -> bool) -> Option<(usize, Vec<ServerId>)> {
-        let free =
-            Vec::from_iter(self.registry.iter().map(|(id, _)| id).filter(|id| !self.servers.contains(id)));
-        let misplaced: Vec<usize> = self.misplaced().collect();
-        let move_to = |shard: usize, accepts: &dyn Fn(ServerId) -> bool| {
-            let targets =
-                Vec::from_iter(free.iter().copied().filter(|id| accepts(*id) && may_take(shard, *id)));
-            (!targets.is_empty()).then_some((shard, targets))
-        };
-        let into_place = |shard: usize| move_to(shard, &|id| self.suits(shard, id, None));
-        let aside = |shard: usize| {
-            if misplaced.contains(&shard) { move_to(shard, &|_| true) } else { into_place(shard) }
-        };
-        let is_in_the_way = |other: usize, shard: usize| {
-            let fits = |id: ServerId| self.suits(shard, id, Some(other)) && may_take(shard, id);
-            let holds_domain = self.goal.distinguish().is_some() && !misplaced.contains(&other);
-            let could_stay = || self.suits(shard, self.servers[shard], Some(other));
-            other != shard
-                && (fits(self.servers[other])
-                    || holds_domain && (could_stay() || free.iter().any(|id| fits(*id))))
-        };
-        let mut found = misplaced.iter().copied().find_map(into_place);
-        // Each pass looks at the shards that block those of the last.
-        let (mut blocked, mut unseen) = (misplaced.clone(), Vec::from_iter(0..self.servers.len()));
-        while found.is_none() && !blocked.is_empty() {
-            blocked = unseen
-                .extract_if(.., |other| blocked.iter().any(|shard| is_in_the_way(*other, *shard)))
-                .collect();
-            found = blocked.iter().copied().find_map(aside);
-        }
-        found
-    }
-
-    /// Whether a misplaced shard occupies the server that another needs.
-    fn needs_exchange(&self) -> bool {
-        self.misplaced()
-            .any(|shard| self.misplaced().any(|other| self.suits(shard, self.servers[other], None)))
-    }
-
-    /// Returns the servers of all other shards.
-    fn others(&self, shard: usize) -> impl Iterator<Item = &KnownServer> {
-        let others = self.servers.iter().enumerate().filter(move |(other, _)| *other != shard);
-        others.filter_map(|(_, id)| self.registry.get(*id))
-    }
-
-    /// Returns how many other shards share a server's region, rack and host.
-    fn crowding(&self, shard: usize, id: ServerId) -> Option<[usize; 3]> {
-        let (own, others) =
-            (self.registry.get(id)?.location(), || self.others(shard).map(KnownServer::location));
-        Some([
-            others().filter(|it| it.region == own.region).count(),
-            others().filter(|it| (it.region, it.rack) == (own.region, own.rack)).count(),
-            others().filter(|it| it.host == own.host).count(),
-        ])
-    }
+fn is_good(state: &CopyState) -> bool {
+    matches!(state, CopyState::Good { .. })
 }
 
 impl Inspector<'_> {
-    /// Adds the transfer that brings a complete chunk closer to its goal, or else the obstacle.
+    /// Adds the transfer that brings a readable chunk closer to its goal, or else the obstacle.
     pub(super) fn move_misplaced_shard(
         self,
         chunk: ChunkId,
@@ -115,52 +24,137 @@ impl Inspector<'_> {
         goal: &Goal,
         view: &mut ShardView,
     ) {
-        let is_at_rest = view.leaving.is_empty()
-            && view.transfer.is_none()
-            && view.listed.iter().all(|(_, state)| matches!(state, CopyState::Good { .. }));
-        if !is_at_rest || view.wanted != view.code || goal.code() != view.code || row.is_detached() {
+        let Some(code) = goal.code().filter(|code| [view.wanted, view.code] == [Some(*code); 2]) else {
+            return;
+        };
+        let is_steady = view.transfer.is_none()
+            && view.listed.iter().all(|(_, state)| !state.may_return())
+            && view.listed.iter().filter(|(_, state)| is_good(state)).count() >= code.data().into();
+        if !is_steady || !has_rules(goal) || row.is_detached() {
             return;
         }
-        let servers: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
+        let staying = |(id, state): &(ServerId, CopyState)| {
+            if is_good(state) && !view.leaving.contains(id) { *id } else { VACANT }
+        };
+        let servers: Vec<ServerId> = view.listed.iter().map(staying).collect();
         let places = ShardPlaces::of(goal, &servers, self.registry);
         if places.misplaced().next().is_none() {
             return;
         }
-        let has_arrived = |shard: usize, id: ServerId| {
-            view.unlisted.iter().any(|(server, index, state)| {
-                (*server, usize::from(*index), state.version()) == (id, shard + 1, Some(view.committed))
-            })
+        let mover = Mover { inspector: self, chunk, view, places, strict: self.demand(chunk, row).strict };
+        if servers.contains(&VACANT) {
+            view.clearing = mover.clearing();
+        } else if let Some(transfer) = mover.transfer() {
+            view.transfer = Some(transfer);
+        } else {
+            view.obstacle = mover.obstacle();
+        }
+    }
+}
+
+/// How far a server is from taking a shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    Ready,
+    Full,
+    Down,
+    Excluded,
+}
+
+/// Chooses a move for one chunk, given the servers' present state.
+struct Mover<'a> {
+    inspector: Inspector<'a>,
+    chunk: ChunkId,
+    view: &'a ShardView,
+    places: ShardPlaces<'a>,
+    /// The strict goals of its holders.
+    strict: Vec<Goal>,
+}
+
+impl Mover<'_> {
+    fn next_move(&self, worst: Readiness) -> Option<(usize, Vec<ServerId>)> {
+        self.places.next_move(|shard, id| self.readiness(shard, id) <= worst)
+    }
+
+    fn transfer(&self) -> Option<(ServerId, ServerId)> {
+        let (shard, targets) = self.next_move(Readiness::Ready)?;
+        Some((self.places.servers[shard], self.best(shard, targets)?))
+    }
+
+    fn obstacle(&self) -> Option<Obstacle> {
+        if self.next_move(Readiness::Full).is_some() {
+            return Some(Obstacle::NoSpace);
+        }
+        let needs_server = !self.strict.is_empty()
+            || self.places.needs_exchange()
+            || self.next_move(Readiness::Down).is_some();
+        needs_server.then_some(Obstacle::NoServer)
+    }
+
+    /// Returns the transfer that helps a lost or leaving shard, if a strict goal keeps that from taking a substitute.
+    fn clearing(&self) -> Option<(ServerId, ServerId)> {
+        if self.strict.is_empty() {
+            None
+        } else if self.next_move(Readiness::Down).is_some() {
+            self.transfer().filter(|(from, _)| *from != VACANT)
+        } else {
+            self.drain_misplaced()
+        }
+    }
+
+    /// Moves a leaving shard that no server suits, if the goal is then met as well as now.
+    fn drain_misplaced(&self) -> Option<(ServerId, ServerId)> {
+        let (ShardPlaces { goal, registry, .. }, listed) = (&self.places, &self.view.listed);
+        let servers: Vec<ServerId> =
+            listed.iter().map(|(id, state)| is_good(state).then_some(*id)).collect::<Option<_>>()?;
+        let misplaced = |servers: &[ServerId]| ShardPlaces::of(goal, servers, registry).misplaced().count();
+        let is_uncounted = |shard: &usize| {
+            let mut rest = servers.clone();
+            rest[*shard] = VACANT;
+            misplaced(&rest) == misplaced(&servers)
         };
-        let strict = self.demand(chunk, row).strict;
-        let is_eligible = |shard: usize, id| {
-            self.is_eligible(&places, shard, id) && keeps_labels(&strict, servers[shard], id, self.registry)
-        };
-        let is_running = |shard, id| {
-            is_eligible(shard, id)
-                && self.ledger.availabilities.of(id) == Availability::Serving
-                && self.registry.get(id).is_some_and(|it| !it.has_stalled_disk)
-        };
-        let is_ready = |shard, id| {
-            is_running(shard, id)
-                && (has_arrived(shard, id) || self.registry.get(id).is_some_and(KnownServer::can_fetch))
-        };
-        if let Some((shard, targets)) = places.next_move(is_ready) {
-            // Every assessment must choose the same server, and different chunks different ones.
-            let lot = |id: ServerId| BuildHasherDefault::<DefaultHasher>::new().hash_one((chunk, id));
-            let to = targets
-                .into_iter()
-                .min_by_key(|id| (!has_arrived(shard, *id), places.crowding(shard, *id), lot(*id)));
-            view.transfer = to.map(|to| (servers[shard], to));
-        } else if places.next_move(is_running).is_some() {
-            view.obstacle = Some(Obstacle::NoSpace);
-        } else if !strict.is_empty() || places.needs_exchange() || places.next_move(is_eligible).is_some() {
-            view.obstacle = Some(Obstacle::NoServer);
+        let shard =
+            (0..servers.len()).filter(|shard| self.places.servers[*shard] == VACANT).find(is_uncounted)?;
+        let free = registry.iter().map(|(id, _)| id).filter(|id| !servers.contains(id));
+        Some((
+            servers[shard],
+            self.best(shard, free.filter(|id| self.readiness(shard, *id) == Readiness::Ready))?,
+        ))
+    }
+
+    fn best(&self, shard: usize, targets: impl IntoIterator<Item = ServerId>) -> Option<ServerId> {
+        // Every assessment must choose the same server, and different chunks different ones.
+        let lot = |id: ServerId| BuildHasherDefault::<DefaultHasher>::new().hash_one((self.chunk, id));
+        targets
+            .into_iter()
+            .min_by_key(|id| (!self.has_arrived(shard, *id), self.places.crowding(shard, *id), lot(*id)))
+    }
+
+    fn has_arrived(&self, shard: usize, id: ServerId) -> bool {
+        self.view.unlisted.iter().any(|(server, index, state)| {
+            (*server, usize::from(*index), state.version()) == (id, shard + 1, Some(self.view.committed))
+        })
+    }
+
+    fn readiness(&self, shard: usize, id: ServerId) -> Readiness {
+        let Inspector { registry, ledger, .. } = self.inspector;
+        match registry.get(id).filter(|server| self.is_eligible(shard, id, server)) {
+            None => Readiness::Excluded,
+            Some(server)
+                if server.has_stalled_disk || ledger.availabilities.of(id) != Availability::Serving =>
+            {
+                Readiness::Down
+            }
+            Some(server) if server.can_fetch() || self.has_arrived(shard, id) => Readiness::Ready,
+            Some(_) => Readiness::Full,
         }
     }
 
     /// Whether a server may take a shard when it is up and has space. Surviving the loss of a region outranks labels.
-    fn is_eligible(self, places: &ShardPlaces<'_>, shard: usize, id: ServerId) -> bool {
-        let Some(server) = self.registry.get(id) else { return false };
+    fn is_eligible(&self, shard: usize, id: ServerId, server: &KnownServer) -> bool {
+        let (Inspector { state, registry, .. }, places) = (self.inspector, &self.places);
+        // Its region may have room for this shard only, so an arrived one makes its server seem unwelcome.
+        let is_leaving = self.view.leaving.contains(&id) && !self.has_arrived(shard, id);
         let has_room = |(rule, code)| {
             let mut room = ShardRoom::new(rule, code);
             for other in places.others(shard) {
@@ -168,69 +162,9 @@ impl Inspector<'_> {
             }
             takes_data(rule, &server.place.region) && room.has(&server.place.region)
         };
-        server.mode_for(self.state.home_region()) == ServerMode::Normal
-            && self.state.regions().protection().zip(places.goal.code()).is_none_or(has_room)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use mooseng_meta::{ServerPlace, ServerRow};
-    use mooseng_types::Labels;
-
-    use super::*;
-
-    /// Makes all moves on servers 1 to 6. Returns the shards' servers, and how many stay misplaced.
-    fn settle(goal: &str, start: [u32; 3]) -> ([u32; 3], usize) {
-        let site = [("A", "r1"), ("A", "r1"), ("B", "r1"), ("B", "r2"), ("B", "r3"), ("C", "r3")];
-        let row = |(at, (label, rack)): (u32, (&str, &str))| ServerRow {
-            server: ServerId::from_raw(at),
-            uuid: [0; 16],
-            name: String::new(),
-            address: format!("h{at}:1"),
-            place: ServerPlace {
-                labels: Labels::parse(&[label]).unwrap(),
-                rack: rack.into(),
-                ..Default::default()
-            },
-            mode: ServerMode::Normal,
-        };
-        let registry = Registry::of(&Vec::from_iter((1..).zip(site).map(row)));
-        let (goal, mut servers) = (goal.parse().unwrap(), start.map(ServerId::from_raw));
-        for _ in 0..=2 * servers.len() {
-            let places = ShardPlaces::of(&goal, &servers, &registry);
-            match places.next_move(|_, _| true) {
-                Some((shard, targets)) => servers[shard] = targets[0],
-                None => return (servers.map(ServerId::raw), places.misplaced().count()),
-            }
-        }
-        panic!("the moves for {goal} from {start:?} do not end");
-    }
-
-    #[test]
-    fn only_shards_that_matter_move() {
-        assert_eq!(settle("@2+1", [1, 2, 3]), ([1, 2, 3], 0));
-        assert_eq!(settle("@2+1,A,C", [1, 2, 3]), ([1, 2, 6], 0));
-        assert_eq!(settle("@2+1,A,*", [1, 6, 2]), ([1, 2, 3], 0));
-    }
-
-    #[test]
-    fn best_placement_is_reached_from_any_other() {
-        let starts = (0..216).map(|case| [case, case / 6, case / 36].map(|it| it % 6 + 1));
-        for start in starts.filter(|[a, b, c]| a != b && b != c && a != c) {
-            for (goal, misplaced) in [
-                ("@2+1,B", 0),
-                ("@2+1,A,B", 0),
-                ("@2+1,A,*", 0),
-                ("@2+1,A,C", 0),
-                ("@2+1/[RACK]", 0),
-                ("@2+1/ABC", 0),
-                ("@2+1,B,A/[RACK]", 0),
-                ("@2+1,A", 1),
-                ("@2+1,D", 3),
-            ] {
-                assert_eq!(settle(goal, start).1, misplaced, "{goal} from {start:?}");
-            }
-        }
+        server.mode_for(state.home_region()) == ServerMode::Normal
+            && !is_leaving
+            && keeps_labels(&self.strict, self.view.listed[shard].0, id, registry)
+            && state.regions().protection().zip(places.goal.code()).is_none_or(has_room)
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_erasure::{Agreement, Sketch, compare};
 use mooseng_meta::{Layout, Stripe};
-use mooseng_types::{ChunkVersion, Code, Goal, ServerId};
+use mooseng_types::{ChunkVersion, Code, ServerId};
 
 use super::view::Salvage;
 use super::{Availability, Condition, CopyState, Obstacle, ReservedVersion, Step, Tally, Urgency};
@@ -49,6 +49,8 @@ pub(crate) struct ShardView {
     pub(crate) inside: Vec<u8>,
     /// A transfer of one server's shard to an emptier or more suitable server, if nothing else must move.
     pub(crate) transfer: Option<(ServerId, ServerId)>,
+    /// A transfer that precedes the step of a lost or leaving shard, for which placement would find no server.
+    pub(crate) clearing: Option<(ServerId, ServerId)>,
     /// What keeps a shard from the servers that its goal asks for.
     pub(crate) obstacle: Option<Obstacle>,
     /// The sketch of each verified shard, by server, index and version.
@@ -198,20 +200,6 @@ impl ShardView {
     }
 }
 
-/// Groups these shards by their placement requirement. Shards of a code that the class no longer asks for have no
-/// requirement.
-pub(crate) fn group_by_requirement(goal: &Goal, indexes: Vec<u8>) -> Vec<(Goal, Vec<u8>)> {
-    let (mut groups, mut left) = (Vec::new(), indexes);
-    while let Some(first) = left.first().copied() {
-        let (asked, alike) = goal.shard_group(first);
-        let is_now = |index: &u8| *index == first || alike.contains(index);
-        let (now, later) = left.into_iter().partition(is_now);
-        groups.push((asked, now));
-        left = later;
-    }
-    groups
-}
-
 /// Returns the tally and next step of an erasure-coded chunk.
 pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urgency, Step)>) {
     let good: Vec<(ServerId, u8)> = view.good().collect();
@@ -243,7 +231,7 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
         () if let Agreement::AllBut(shard) = agreement => quarantine_outlier(view, shard),
         // A client may be waiting to write the chunk, and there may be no server for the lost shards.
         () if !is_wanted && live >= needed => decode(view, code, good),
-        () if !lost.is_empty() => replace(view, code, &lost, soon, good),
+        () if !lost.is_empty() && view.clearing.is_none() => replace(view, code, &lost, soon, good),
         () if live < needed => None,
         () => move_away(view, code, &good)
             .or_else(|| if live == all && agreement == Agreement::All { clear(view) } else { None }),
@@ -342,11 +330,12 @@ fn move_away(view: &ShardView, code: Code, good: &[(ServerId, u8)]) -> Option<St
     }
     let leaving =
         good.iter().find(|(server, _)| view.leaving.contains(server)).map(|(_, index)| (*index, None));
-    let (index, to) = leaving.or_else(|| {
-        let (from, to) = view.transfer?;
+    let transferred = |transfer: Option<(ServerId, ServerId)>| {
+        let (from, to) = transfer?;
         let (_, index) = good.iter().find(|(server, _)| *server == from)?;
         Some((*index, Some(to)))
-    })?;
+    };
+    let (index, to) = transferred(view.clearing).or(leaving).or_else(|| transferred(view.transfer))?;
     let is_accepted = |server| to.map_or(!view.leaving.contains(&server), |to| server == to);
     match view.spare(index).find(|(server, _)| is_accepted(*server)) {
         Some((server, verified)) => Some(take(index, server, verified, view.committed)),

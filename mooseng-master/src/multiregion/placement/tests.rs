@@ -455,3 +455,22 @@ fn write_chain_starts_near_writer() {
         assert_eq!(choose(&request(seed)).servers(), [3, 0, 2, 1].map(ServerId::from_raw));
     }
 }
+
+#[test]
+fn shard_gets_its_own_labels_whatever_the_others_occupy() {
+    let site = [("A", "1"), ("A", "2"), ("A", "3"), ("B", "1"), ("B", "4")];
+    let servers = site.map(|(label, rack)| Server::new(label, ["", rack, label], GIB));
+    let all = Vec::from_iter(servers.iter().enumerate().map(|(at, server)| candidate(at, server)));
+    let place = |goal: &str, taken: &[usize], free: &[usize], index: u8| {
+        let [taken, candidates] = &[taken, free].map(|list| Vec::from_iter(list.iter().map(|at| all[*at])));
+        let (goal, strictness) = (&goal.parse().unwrap(), Strictness::Strict);
+        let request = PlacementRequest { goal, strictness, candidates, taken, writer: None, seed: 0 };
+        choose_shards(&request, &[index]).pop().map(|(_, server)| server.raw())
+    };
+    assert_eq!(place("@2+1,A,*", &[0, 1], &[3, 4], 3), Some(4));
+    assert_eq!(place("@2+1,A,*", &[0, 1], &[2, 3, 4], 1), Some(2));
+    assert_eq!(place("@2+1,A,*", &[0, 1], &[3], 1), None);
+    assert_eq!(place("@2+1,A,B:std", &[0, 1], &[2], 3), Some(2));
+    assert_eq!(place("@2+1,A,B/[RACK]", &[0, 1], &[3], 3), None);
+    assert_eq!(place("2A", &[0, 1], &[3], 3), Some(3));
+}

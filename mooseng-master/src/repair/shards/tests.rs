@@ -88,6 +88,7 @@ impl Cluster {
         let unlisted = replicas.filter(|piece| !row.contains(piece));
         ShardView {
             is_patched_now: false,
+            clearing: None,
             obstacle: None,
             salvage: Salvage::default(),
             wanted: self.wanted,
@@ -401,17 +402,6 @@ fn duplicate_assignments_do_not_block_encoding() {
     }
     assert!(heal(&mut cluster, 30));
     assert_eq!((cluster.layout.code(), leftovers(&cluster)), (Code::new(4, 2), 0));
-}
-
-#[test]
-fn every_shard_has_one_placement_group() {
-    for goal in ["@2+1", "@2+1,ssd,hdd"] {
-        let goal: Goal = goal.parse().unwrap();
-        let groups = group_by_requirement(&goal, vec![5, 1, 3, 6]);
-        let mut parts: Vec<u8> = groups.into_iter().flat_map(|(_, parts)| parts).collect();
-        parts.sort_unstable();
-        assert_eq!(parts, [1, 3, 5, 6]);
-    }
 }
 
 #[test]

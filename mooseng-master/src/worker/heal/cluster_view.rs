@@ -12,10 +12,10 @@ use super::regions;
 use super::runs::{Needs, Runs};
 use super::steps::next_step;
 use crate::multiregion::placement::protection::{ShardRoom, choose_across, takes_data};
-use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose};
+use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose, choose_shards};
 use crate::repair::{
-    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, contributing,
-    group_by_requirement, is_best_possible, is_small, keeps_labels,
+    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, contributing, is_best_possible,
+    is_small, keeps_labels,
 };
 
 /// The planner's view of the rows and the registry.
@@ -103,13 +103,17 @@ impl<'a, 'b> RoundView<'a, 'b> {
             let placed = self.choose(chunk, goal, needs.strictness, &candidates, taken).placed;
             placed.iter().find(|it| it.is_right || !only_matching).map(|it| it.server)
         };
-        // The copies for other goals neither occupy a goal's domains, nor does it need a substitute beside them.
+        // Copies that do not count toward a goal neither occupy its domains, nor does it need a substitute beside them.
         let for_own_goal = |goal: &Goal| {
             let others = Vec::from_iter(candidates.iter().filter(|it| it.free_bytes > 0).map(|it| it.server));
             let own = contributing(goal, &needs.staying, &others, self.round.registry);
             place(goal, &self.known(own.into_iter()), true)
         };
-        let matching = needs.goals.iter().filter(|_| needs.goals.len() > 1).find_map(for_own_goal);
+        let matching = needs
+            .goals
+            .iter()
+            .filter(|goal| needs.goals.len() > 1 || goal.distinguish().is_some())
+            .find_map(for_own_goal);
         matching
             .or_else(|| needs.goals.iter().find_map(|goal| place(goal, &taken, needs.only_matching)))
             .or_else(|| self.place_uncounted_copy(chunk, needs, &candidates, &taken))
@@ -205,7 +209,13 @@ impl<'a, 'b> RoundView<'a, 'b> {
             let shards = Shards { chunk, goal, strictness, indexes, staying: &staying };
             return self.place_within_limits(shards, code, are_lost, candidates);
         }
-        self.place_by_group(Shards { chunk, goal, strictness, indexes, staying: &staying }, &candidates)
+        let (candidates, taken) = (&candidates, &self.known(staying.into_iter()));
+        let request =
+            PlacementRequest { goal, strictness, candidates, taken, writer: None, seed: self.seed(chunk) };
+        let places = choose_shards(&request, indexes);
+        // An early shard of a new layout could take the only server that suits a later one.
+        let needs_all = view.code.is_none() && goal.copies().windows(2).any(|pair| pair[0] != pair[1]);
+        if needs_all && places.len() < indexes.len() { Vec::new() } else { places }
     }
 
     /// Returns the eligible target servers, excluding those in `has_one`. One without space for a whole chunk counts as
@@ -292,21 +302,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
         places
     }
 
-    /// Chooses servers for these shards. Those with the same placement requirements are placed in one selection.
-    fn place_by_group(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Vec<(u8, ServerId)> {
-        let Shards { chunk, goal, strictness, indexes, staying, .. } = shards;
-        let mut places: Vec<(u8, ServerId)> = Vec::new();
-        for (goal, now) in group_by_requirement(goal, indexes.to_vec()) {
-            let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));
-            let free: Vec<Candidate<'_>> = candidates
-                .iter()
-                .filter(|candidate| places.iter().all(|(_, server)| *server != candidate.server))
-                .copied()
-                .collect();
-            let choice = self.choose(chunk, &goal, strictness, &free, &taken);
-            places.extend(now.into_iter().zip(choice.servers()));
-        }
-        places
+    fn seed(&self, chunk: ChunkId) -> u64 {
+        chunk.raw() ^ self.round.now.as_millis() as u64
     }
 
     fn known(&self, servers: impl Iterator<Item = ServerId>) -> Vec<Candidate<'a>> {
@@ -321,7 +318,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
         candidates: &[Candidate<'_>],
         taken: &[Candidate<'_>],
     ) -> Choice {
-        let seed = chunk.raw() ^ self.round.now.as_millis() as u64;
+        let seed = self.seed(chunk);
         let request = PlacementRequest { goal, strictness, candidates, taken, writer: None, seed };
         match self.round.state().regions().protection().filter(|_| goal.code().is_none()) {
             Some(rule) => choose_across(&request, rule, &|_| false),

@@ -233,6 +233,17 @@ fn drain_ends_although_the_class_is_impossible() {
 }
 
 #[test]
+fn misplaced_copy_does_not_keep_a_matching_one_out_of_its_rack() {
+    for goal in ["2C/[RACK]", "2C/[RACK]:strict"] {
+        for rack in [&[("A", "r1"), ("A", "r2"), ("C", "r1")], &[("A", "r1"), ("A", "r2"), ("C", "r2")]] {
+            let mut it = Fixture::new(rack, goal);
+            it.obey();
+            assert!(it.copies.len() == 2 && it.copies.contains(&3), "{goal} on {:?}", it.copies);
+        }
+    }
+}
+
+#[test]
 fn drain_takes_no_copy_off_its_strict_class() {
     let mut it = Fixture::new(SMALL, "2hdd:strict");
     it.drain(1);

@@ -107,7 +107,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Changes only the labels of an erasure-coded file's class.
+/// Changes only the labels of an erasure-coded file's class, and drains its servers.
 fn move_shards(cluster: &Cluster, file: &Path) -> Result<()> {
     let (path, content) = (file.display().to_string(), fs::read(file)?);
     cluster.admin(&["config", "set", super::erasure_coding::ENCODE_DELAY, "1s"])?;
@@ -117,6 +117,21 @@ fn move_shards(cluster: &Cluster, file: &Path) -> Result<()> {
         cluster.admin(&["class", "create", name, "--keep", goal])?;
         cluster.admin(&["file", "class", "--set", name, &path])?;
         wait_on(cluster, &path, ["chunkserver-1", "chunkserver-2", third], LIMIT, goal)?;
+    }
+    let drains = [
+        // Only the parity shard's server suits the drained data shard.
+        ("@2+1,!C,*:strict", 1, [2, 3, 4]),
+        // The servers of the data shards also match the parity shard.
+        ("@2+1,!C,*:strict", 3, [1, 2, 4]),
+        // No server matches.
+        ("@2+1,E:strict", 4, [1, 2, 3]),
+    ];
+    for (goal, drained, left) in drains {
+        cluster.admin(&["class", "change", "second", "--keep", goal, "--force"])?;
+        let name = |number: u32| format!("chunkserver-{number}");
+        cluster.admin(&["server", "drain", &name(drained), "--force"])?;
+        wait_on(cluster, &path, left.map(name).each_ref().map(String::as_str), LIMIT, "a drained shard")?;
+        cluster.admin(&["server", "drain", &name(drained), "--undo"])?;
     }
     ensure!(fs::read(file)? == content, "the moved shards have wrong bytes");
     Ok(())
