@@ -108,7 +108,7 @@ impl ShardView {
     }
 
     /// Returns the indexes of the listed replicas: shards from 1, or 0 for full copies.
-    fn indexes(&self) -> impl Iterator<Item = u8> {
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = u8> {
         let is_coded = self.code.is_some();
         (1..=u8::MAX).map(move |index| if is_coded { index } else { 0 })
     }

@@ -1,18 +1,19 @@
 //! Answers the repair planner's queries from the rows and the registry: a chunk's next step, and the servers with free
 //! space for it.
 
-use std::collections::BTreeSet;
+mod shards;
+
 use std::time::Duration;
 
 use mooseng_meta::ServerMode;
-use mooseng_types::{CHUNK_SIZE, ChunkId, Code, FormatVersion, Goal, ServerId, Strictness};
+use mooseng_types::{CHUNK_SIZE, ChunkId, FormatVersion, Goal, ServerId, Strictness};
 
 use super::super::Round;
 use super::regions;
 use super::runs::{Needs, Runs};
 use super::steps::next_step;
-use crate::multiregion::placement::protection::{ShardRoom, choose_across, takes_data};
-use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose, choose_shards};
+use crate::multiregion::placement::protection::{choose_across, takes_data};
+use crate::multiregion::placement::{Candidate, Choice, PlacementRequest, choose};
 use crate::repair::{
     Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, contributing, is_best_possible,
     is_small, keeps_labels,
@@ -34,16 +35,6 @@ pub(super) enum Assumed {
     Nothing,
     Idle,
     IdleAndEmpty,
-}
-
-/// The shards of a chunk that need servers.
-struct Shards<'a> {
-    chunk: ChunkId,
-    goal: &'a Goal,
-    strictness: Strictness,
-    indexes: &'a [u8],
-    /// The servers of its other shards.
-    staying: &'a [ServerId],
 }
 
 impl<'a, 'b> RoundView<'a, 'b> {
@@ -143,81 +134,6 @@ impl<'a, 'b> RoundView<'a, 'b> {
         self.choose(chunk, &one_more, needs.strictness, &candidates, taken).placed.first().map(|it| it.server)
     }
 
-    /// Chooses the servers for these shards, or for the full copies that replace shards.
-    pub(super) fn place_replicas(
-        &self,
-        chunk: ChunkId,
-        indexes: &[u8],
-        usable: &dyn Fn(ServerId) -> bool,
-    ) -> Vec<(u8, ServerId)> {
-        let (row, view) = match self.round.inspector().chunk_state(chunk) {
-            ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
-                (row, view)
-            }
-            _ => return Vec::new(),
-        };
-        let demand = self.round.inspector().demand(chunk, &row);
-        let (goal, strictness) = (demand.goal(), demand.strictness);
-        let is_shard = |index: u8| index > 0;
-        let builds_shards = indexes.iter().copied().any(is_shard);
-        // A server holds at most one shard, and may also hold a full copy.
-        let listed =
-            view.listed.iter().map(|(server, state)| (*server, u8::from(view.code.is_some()), *state));
-        // Leftovers of a failed attempt have a different version and are replaced.
-        let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
-        // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
-        // another.
-        let unlisted = view.unlisted.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
-        let there = listed.chain(unlisted).filter(|(_, index, state)| {
-            matches!(state, CopyState::Good { version, .. } if *version == made)
-                && is_shard(*index) == builds_shards
-        });
-        let there: Vec<(ServerId, u8)> = match view.code {
-            None if builds_shards => {
-                view.spread(made).into_iter().map(|(index, (server, _))| (server, index)).collect()
-            }
-            _ => there.map(|(server, index, _)| (server, index)).collect(),
-        };
-        let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
-        let candidates = self.candidates(&has_one, usable);
-        // Shards that are leaving and duplicate shards do not occupy a placement slot.
-        let mut seen = BTreeSet::new();
-        let stays = |(server, index): &&(ServerId, u8)| {
-            !view.leaving.contains(server) && (!is_shard(*index) || seen.insert(*index))
-        };
-        let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
-        if !builds_shards {
-            let choice = self.choose(
-                chunk,
-                &goal.while_written(),
-                strictness,
-                &candidates,
-                &self.known(staying.into_iter()),
-            );
-            return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
-        }
-        if let Some(code) =
-            view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some())
-        {
-            let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
-            let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
-            let away = view
-                .listed
-                .iter()
-                .filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
-            let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
-            let shards = Shards { chunk, goal, strictness, indexes, staying: &staying };
-            return self.place_within_limits(shards, code, are_lost, candidates);
-        }
-        let (candidates, taken) = (&candidates, &self.known(staying.into_iter()));
-        let request =
-            PlacementRequest { goal, strictness, candidates, taken, writer: None, seed: self.seed(chunk) };
-        let places = choose_shards(&request, indexes);
-        // An early shard of a new layout could take the only server that suits a later one.
-        let needs_all = view.code.is_none() && goal.copies().windows(2).any(|pair| pair[0] != pair[1]);
-        if needs_all && places.len() < indexes.len() { Vec::new() } else { places }
-    }
-
     /// Returns the eligible target servers, excluding those in `has_one`. One without space for a whole chunk counts as
     /// full, because it refuses every fetch.
     fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
@@ -257,49 +173,6 @@ impl<'a, 'b> RoundView<'a, 'b> {
         {
             candidates.retain(widens);
         }
-    }
-
-    /// Chooses a server for each of these shards, one by one, so that no region gets more than the code may lose.
-    /// Lost shards exceed that limit if they must and may: they move again when a region has room.
-    fn place_within_limits(
-        &self,
-        shards: Shards<'_>,
-        code: Code,
-        may_exceed: bool,
-        mut free: Vec<Candidate<'a>>,
-    ) -> Vec<(u8, ServerId)> {
-        let Shards { chunk, goal, strictness, indexes, staying } = shards;
-        let Some(rule) = self.round.state().regions().protection() else { return Vec::new() };
-        let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
-        for shard in &taken {
-            room.take(shard.region);
-        }
-        let idle = self.candidates(staying, &|_| true);
-        let mut places = Vec::new();
-        for &index in indexes {
-            let is_open = |it: &Candidate<'_>| {
-                room.has(it.region) && taken.iter().all(|other| other.server != it.server)
-            };
-            let exceeds = may_exceed && !rule.is_protected() && !idle.iter().any(is_open);
-            let allowed: Vec<_> = free.iter().filter(|it| exceeds || is_open(it)).copied().collect();
-            // Shards of other groups would fill this group's slots, so only the limit accounts for them.
-            let choice = self.choose(chunk, &goal.shard_group(index).0, strictness, &allowed, &[]);
-            let spread = |placed: &&Placed| {
-                let it = allowed.iter().find(|it| it.server == placed.server);
-                let shares = |other: &&Candidate<'_>| {
-                    it.is_some_and(|it| (it.region, it.host) == (other.region, other.host))
-                };
-                (!placed.is_right, taken.iter().filter(shares).count())
-            };
-            let best = choice.placed.iter().min_by_key(spread).map(|placed| placed.server);
-            if let Some(at) = free.iter().position(|it| Some(it.server) == best) {
-                let chosen = free.remove(at);
-                room.take(chosen.region);
-                places.push((index, chosen.server));
-                taken.push(chosen);
-            }
-        }
-        places
     }
 
     fn seed(&self, chunk: ChunkId) -> u64 {

@@ -235,3 +235,31 @@ fn balancing_moves_shards() {
     assert_eq!(after, (1..=4).filter(|server| *server != full).collect::<Vec<_>>());
     assert_eq!(health(&mut leader), (vec![(3, 3, 1)], vec![0; 6]));
 }
+
+#[test]
+fn rebuilt_shard_avoids_the_hosts_of_all_others() {
+    for (lost, neighbour) in [(1, 3), (2, 3), (3, 2)] {
+        let (mut leader, chunk, mut replicas) = with_shards();
+        let server_of = |index| replicas.0.keys().find(|place| place.1 == index).unwrap().0;
+        let (home, crowded) = (server_of(lost), server_of(neighbour));
+        let free = (1..=4).find(|server| !replicas.servers().contains(server)).unwrap();
+        for server in [crowded, free] {
+            let (uuid, address) = (vec![server as u8; 16].into(), format!("twins:{server}"));
+            leader
+                .call(100 + server, &pb::RegisterServerRequest { uuid, address, ..Default::default() })
+                .unwrap();
+            let report = pb::ChunkReportRequest {
+                server: server as u32,
+                full: true,
+                last: true,
+                ..Default::default()
+            };
+            leader.call(100 + server, &report).unwrap();
+        }
+        replicas.report_copy(&mut leader, chunk, (crowded, neighbour), true);
+        for _ in 0..4 {
+            replicas.lose(&mut leader, chunk, (home, lost));
+            assert_eq!(replicas.obey(&mut leader, chunk, [20; 4], 20), [home]);
+        }
+    }
+}

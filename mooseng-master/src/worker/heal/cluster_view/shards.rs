@@ -1,0 +1,175 @@
+//! Chooses the servers for new, lost and leaving shards, and for the full copies that replace shards.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::{ChunkId, Code, Goal, ServerId, Strictness};
+
+use super::RoundView;
+use crate::multiregion::placement::protection::ShardRoom;
+use crate::multiregion::placement::{Candidate, Placed, PlacementRequest, choose_shards};
+use crate::repair::{ChunkState, CopyState};
+
+/// The shards of a chunk that need servers.
+#[derive(Clone, Copy)]
+struct Shards<'a> {
+    chunk: ChunkId,
+    goal: &'a Goal,
+    strictness: Strictness,
+    indexes: &'a [u8],
+    /// The servers of its other shards.
+    staying: &'a [ServerId],
+    /// Those that lack the labels for their shard.
+    mislabelled: &'a [ServerId],
+}
+
+impl<'a> RoundView<'a, '_> {
+    /// Chooses the servers for these shards, or for the full copies that replace shards.
+    pub(in crate::worker::heal) fn place_replicas(
+        &self,
+        chunk: ChunkId,
+        indexes: &[u8],
+        usable: &dyn Fn(ServerId) -> bool,
+    ) -> Vec<(u8, ServerId)> {
+        let (row, view) = match self.round.inspector().chunk_state(chunk) {
+            ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
+                (row, view)
+            }
+            _ => return Vec::new(),
+        };
+        let demand = self.round.inspector().demand(chunk, &row);
+        let (goal, strictness) = (demand.goal(), demand.strictness);
+        let is_shard = |index: u8| index > 0;
+        let builds_shards = indexes.iter().copied().any(is_shard);
+        // A server holds at most one shard, and may also hold a full copy.
+        let listed =
+            view.indexes().zip(&view.listed).map(|(index, (server, state))| (*server, index, *state));
+        // Leftovers of a failed attempt have a different version and are replaced.
+        let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
+        // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
+        // another.
+        let unlisted = view.unlisted.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
+        let there = listed.chain(unlisted).filter(|(_, index, state)| {
+            matches!(state, CopyState::Good { version, .. } if *version == made)
+                && is_shard(*index) == builds_shards
+        });
+        let there: Vec<(ServerId, u8)> = match view.code {
+            None if builds_shards => {
+                view.spread(made).into_iter().map(|(index, (server, _))| (server, index)).collect()
+            }
+            _ => there.map(|(server, index, _)| (server, index)).collect(),
+        };
+        let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
+        // An early shard of a new layout could take the only server that suits a later one, so all wait for busy servers.
+        let needs_all = view.code.is_none() && goal.copies().windows(2).any(|pair| pair[0] != pair[1]);
+        let candidates = self.candidates(&has_one, &|server| needs_all || usable(server));
+        // Shards that are leaving and duplicate shards do not occupy a placement slot.
+        let mut seen = BTreeSet::new();
+        let stays = |(server, index): &&(ServerId, u8)| {
+            !view.leaving.contains(server) && (!is_shard(*index) || seen.insert(*index))
+        };
+        let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
+        if !builds_shards {
+            let choice = self.choose(
+                chunk,
+                &goal.while_written(),
+                strictness,
+                &candidates,
+                &self.known(staying.into_iter()),
+            );
+            return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
+        }
+        let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
+        let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
+        let away =
+            view.listed.iter().filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
+        let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
+        let mislabelled = &self.mislabelled(goal, &there);
+        let shards = Shards { chunk, goal, strictness, indexes, staying: &staying, mislabelled };
+        let places =
+            match view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some()) {
+                Some(code) => self.place_within_limits(shards, code, are_lost, candidates),
+                None => self.place_together(shards, &candidates),
+            };
+        let can_start = places.len() == indexes.len() && places.iter().all(|(_, server)| usable(*server));
+        if needs_all && !can_start { Vec::new() } else { places }
+    }
+
+    /// Returns the servers of those shards whose labels they lack.
+    fn mislabelled(&self, goal: &Goal, shards: &[(ServerId, u8)]) -> Vec<ServerId> {
+        let is_wrong = |(id, index): &&(ServerId, u8)| {
+            let (required, _) = goal.shard_group(*index);
+            self.round
+                .registry
+                .get(*id)
+                .is_some_and(|it| !required.wants_in(&it.place.labels, &it.place.region))
+        };
+        shards.iter().filter(is_wrong).map(|(id, _)| *id).collect()
+    }
+
+    /// Chooses the servers for these shards in one selection. They share the domain of a mislabelled shard if they must,
+    /// since that moves away afterwards.
+    fn place_together(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Vec<(u8, ServerId)> {
+        let Shards { chunk, goal, strictness, indexes, staying, mislabelled } = shards;
+        let place = |ignored: &[ServerId]| {
+            let (taken, seed) =
+                (&self.known(staying.iter().copied().filter(|it| !ignored.contains(it))), self.seed(chunk));
+            choose_shards(
+                &PlacementRequest { goal, strictness, candidates, taken, writer: None, seed },
+                indexes,
+            )
+        };
+        let places = place(&[]);
+        if places.is_empty() && !mislabelled.is_empty() { place(mislabelled) } else { places }
+    }
+
+    /// Chooses a server for each of these shards, so that no region gets more than the code may lose.
+    /// Lost shards exceed that limit if they must and may: they move again when a region has room.
+    fn place_within_limits(
+        &self,
+        shards: Shards<'_>,
+        code: Code,
+        may_exceed: bool,
+        mut free: Vec<Candidate<'a>>,
+    ) -> Vec<(u8, ServerId)> {
+        let Shards { chunk, goal, strictness, indexes, staying, .. } = shards;
+        let Some(rule) = self.round.state().regions().protection() else { return Vec::new() };
+        let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
+        for shard in &taken {
+            room.take(shard.region);
+        }
+        let open: Vec<_> = free.iter().filter(|it| room.has(it.region)).copied().collect();
+        let (together, mut left) = (self.place_together(shards, &open), room.clone());
+        if together.len() == indexes.len()
+            && together.iter().all(|(_, id)| left.take(self.round.registry.region_of(*id)))
+        {
+            return together;
+        }
+        // The limit outranks the labels, so the shards now choose one by one.
+        let idle = self.candidates(staying, &|_| true);
+        let mut places = Vec::new();
+        for &index in indexes {
+            let is_open = |it: &Candidate<'_>| {
+                room.has(it.region) && taken.iter().all(|other| other.server != it.server)
+            };
+            let exceeds = may_exceed && !rule.is_protected() && !idle.iter().any(is_open);
+            let allowed: Vec<_> = free.iter().filter(|it| exceeds || is_open(it)).copied().collect();
+            // Shards of other groups would fill this group's slots, so only the limit accounts for them.
+            let choice = self.choose(chunk, &goal.shard_group(index).0, strictness, &allowed, &[]);
+            let spread = |placed: &&Placed| {
+                let it = allowed.iter().find(|it| it.server == placed.server);
+                let shares = |other: &&Candidate<'_>| {
+                    it.is_some_and(|it| (it.region, it.host) == (other.region, other.host))
+                };
+                (!placed.is_right, taken.iter().filter(shares).count())
+            };
+            let best = choice.placed.iter().min_by_key(spread).map(|placed| placed.server);
+            if let Some(at) = free.iter().position(|it| Some(it.server) == best) {
+                let chosen = free.remove(at);
+                room.take(chosen.region);
+                places.push((index, chosen.server));
+                taken.push(chosen);
+            }
+        }
+        places
+    }
+}
