@@ -119,10 +119,9 @@ impl ShardView {
         self.indexes().zip(&self.listed).filter(good).map(|(index, (server, _))| (*server, index))
     }
 
-    /// Whether the row lists a good shard with this index that is not moving. Any duplicate of it is surplus.
-    pub(crate) fn is_in_place(&self, index: u8) -> bool {
-        self.code.is_some()
-            && self.good().any(|(server, other)| other == index && !self.leaving.contains(&server))
+    /// Whether the row lists a good shard with this index.
+    pub(crate) fn has_shard(&self, index: u8) -> bool {
+        self.code.is_some() && self.good().any(|(_, other)| other == index)
     }
 
     /// Like [`Self::unlisted`] for the committed version, limited to servers with no other shard in use.

@@ -223,6 +223,25 @@ fn duplicate_shard_does_not_block_rebuild() {
 }
 
 #[test]
+fn successors_of_a_leaving_shard_do_not_block_a_rebuild() {
+    let (mut leader, chunk, mut replicas) = with_shards();
+    let places = Vec::from_iter(replicas.0.clone());
+    let [(lost, _), ((drained, leaving), version), _] = places[..] else {
+        panic!("three shards: {places:?}")
+    };
+    let free = (1..=4).find(|server| !replicas.servers().contains(server)).unwrap();
+    let (server, mode) = (drained as u32, pb::ServerMode::Draining.into());
+    leader.call(9, &pb::SetServerModeRequest { server, mode, force: true, ..Default::default() }).unwrap();
+    replicas.lose(&mut leader, chunk, lost);
+    for server in [free, lost.0] {
+        replicas.0.insert((server, leaving), version);
+        replicas.report_copy(&mut leader, chunk, (server, leaving), false);
+    }
+    replicas.obey(&mut leader, chunk, [20; 4], 120);
+    assert_eq!(health(&mut leader), (vec![(3, 3, 1)], vec![0; 6]), "{:?}", replicas.0);
+}
+
+#[test]
 fn balancing_moves_shards() {
     let (mut leader, chunk, mut replicas) = with_shards();
     let before = replicas.servers();

@@ -46,8 +46,12 @@ impl<'a> RoundView<'a, '_> {
         // Leftovers of a failed attempt have a different version and are replaced.
         let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
         // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
-        // another.
-        let unlisted = view.unlisted.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
+        // another. Nor must the successor of a leaving shard, which waits for the lost ones.
+        let unlisted = view
+            .unlisted
+            .iter()
+            .copied()
+            .filter(|(_, index, _)| indexes.contains(index) || !view.has_shard(*index));
         let there = listed.chain(unlisted).filter(|(_, index, state)| {
             matches!(state, CopyState::Good { version, .. } if *version == made)
                 && is_shard(*index) == builds_shards
