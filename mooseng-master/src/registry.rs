@@ -285,6 +285,11 @@ impl Registry {
         self.servers.get_mut(&id)
     }
 
+    /// Returns the server with this address: the newest, because it may have taken the address of a dead one.
+    pub(crate) fn server_at(&self, address: &str) -> Option<ServerId> {
+        self.servers.iter().rev().find(|(_, server)| server.address == address).map(|(id, _)| *id)
+    }
+
     /// Iterates over all servers.
     pub fn iter(&self) -> impl Iterator<Item = (ServerId, &KnownServer)> {
         self.servers.iter().map(|(id, server)| (*id, server))

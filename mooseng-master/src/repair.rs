@@ -14,18 +14,21 @@
 //! - `sweeps`: the reassessments of many chunks, and their order.
 //! - `balance`: which copies move from fuller servers to emptier ones.
 //! - `quiesce`: which actively written chunks must be quiesced so that they can be repaired.
-//! - `plan`: which steps run now: the most urgent first, within limits, without starvation; `load`: those limits.
+//! - `plan`: which steps run now: the most urgent first, within limits, without starvation; `load`: those limits;
+//!   `job`: the commands for a step; `attempts`: the transfers that have failed.
 //!
 //! Each step is derived from the row and the reports alone, so a new leader continues where the old one stopped and no
 //! work is lost.
 
 mod assess;
+mod attempts;
 mod availability;
 mod balance;
 mod chunk_state;
 mod coverage;
 mod demand;
 mod holder_scans;
+mod job;
 mod ledger;
 mod limits;
 mod load;
@@ -53,6 +56,7 @@ pub(crate) use self::balance::{Fill, Fills, Transfer};
 pub(crate) use self::chunk_state::{ChunkState, Inspector};
 pub(crate) use self::coverage::contributing;
 pub(crate) use self::holder_scans::HolderScans;
+pub(crate) use self::job::Job;
 pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion};
 pub use self::limits::Limits;
 pub(crate) use self::limits::is_small;
@@ -60,7 +64,7 @@ pub(crate) use self::lost_history::{Encoding, Search};
 #[cfg(test)]
 pub(crate) use self::moves::Moves;
 pub(crate) use self::moves::{copies_wanted, is_best_possible, is_no_worse, is_shard_no_worse, keeps_labels};
-pub(crate) use self::plan::{ClusterView, Job, Jobs, Plan};
+pub(crate) use self::plan::{ClusterView, Jobs, Occupancy, Plan, Targets};
 pub(crate) use self::quiesce::Quiescer;
 pub(crate) use self::readability::Readability;
 pub(crate) use self::regions::is_dependent;

@@ -82,9 +82,9 @@ pub(crate) trait Worker: std::fmt::Debug {
     /// Resets state from earlier terms when this master becomes leader.
     fn begin(&mut self) {}
 
-    /// Reports that a chunkserver failed to execute a command for this chunk.
-    fn failed(&mut self, now: Duration, chunk: ChunkId) {
-        let _ = (now, chunk);
+    /// Reports that a chunkserver failed to execute a command for this chunk, possibly because of its `source`.
+    fn failed(&mut self, now: Duration, chunk: ChunkId, source: Option<ServerId>) {
+        let _ = (now, chunk, source);
     }
 }
 

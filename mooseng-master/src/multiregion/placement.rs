@@ -81,6 +81,20 @@ pub struct Place<'a> {
     pub host: &'a str,
 }
 
+impl Place<'_> {
+    /// Returns how many of these places share its region, its rack and its host.
+    pub(crate) fn crowding<'b>(self, others: impl Iterator<Item = Place<'b>>) -> [usize; 3] {
+        others.fold([0; 3], |[regions, racks, hosts], other| {
+            let shares_region = other.region == self.region;
+            [
+                regions + usize::from(shares_region),
+                racks + usize::from(shares_region && other.rack == self.rack),
+                hosts + usize::from(other.host == self.host),
+            ]
+        })
+    }
+}
+
 impl<'a> Candidate<'a> {
     /// Returns the server's location.
     #[must_use]

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
-use mooseng_meta::Layout;
-use mooseng_meta::timeline::Adoption;
-
+use super::attempts::Attempts;
+use super::job::{Assigned, Job, RunningJob};
 use super::load::{Load, Task, Work};
 use super::{Build, Ledger, Limits, Origin, Step, Urgency};
 
@@ -23,49 +22,33 @@ const PASSES_MAX: usize = 16;
 const CHANGES_MAX: usize = 256;
 /// The retry delay after a chunk's job has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The maximum number of times that the timeout of a chunk's transfers doubles.
-const DOUBLINGS_MAX: u32 = 4;
 
-/// An action to perform on a chunk now.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Job {
-    /// Add this server's copy to the row.
-    Add { server: ServerId, version: ChunkVersion },
-    /// Reserve a version for reconciling copies that may differ.
-    BeginReconcile { granted: ChunkVersion },
-    /// Have the chosen server's copy adopt this version.
-    Reconcile { server: ServerId, version: ChunkVersion },
-    /// Finish reconciliation: all copies match the chosen one.
-    EndReconcile { version: ChunkVersion },
-    /// Remove this server's copy from the row.
-    Remove { server: ServerId },
-    /// Have a server fetch a copy of this version. With `replace`, it replaces a copy in doubt of the same version.
-    /// `small_bytes` is the size of a copy that the server should fetch in a batch with others.
-    Fetch {
-        server: ServerId,
-        source: ServerId,
-        version: ChunkVersion,
-        replace: bool,
-        small_bytes: Option<u32>,
-    },
-    /// Have a server build a shard, or a full copy from shards, and in the same pass the shards of `others`.
-    Build { server: ServerId, index: u8, build: Build, others: Vec<(u8, ServerId)> },
-    /// Replace the row's layout with this one.
-    Reshape { version: ChunkVersion, layout: Layout },
-    /// Point the row at this server's shard.
-    MoveShard { index: u8, server: ServerId, version: ChunkVersion },
-    /// Have a server report the encoding of its shard.
-    Describe { server: ServerId, index: u8 },
-    /// Point the row at the replicas of a lost history.
-    Adopt(Adoption),
-    /// Replace a patch by the successor that a lost history has left on these servers.
-    FollowMerge(Vec<ServerId>),
-    /// Keep the patch over a chunk, because a lost history may have converted the chunk without it.
-    KeepPatch,
-    /// Have a server verify its copy or shard.
-    Verify { server: ServerId, index: u8 },
-    /// Have a server quarantine its copy or shard.
-    Quarantine { server: ServerId, index: u8, version: ChunkVersion },
+/// Whether a server can start another transfer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Occupancy {
+    Free,
+    /// It has as many as its limits allow.
+    Busy,
+    /// It is busy, and its last transfer has timed out, so that waiting for it may take long.
+    Late,
+}
+
+/// What the planner knows of the servers that could take a chunk's new replicas.
+pub(crate) struct Targets<'a> {
+    pub(crate) occupancy: &'a dyn Fn(ServerId) -> Occupancy,
+    /// The servers that have repeatedly failed to fetch this chunk. They are the last resort.
+    pub(crate) failing: Vec<ServerId>,
+}
+
+impl Targets<'_> {
+    /// Returns targets that are all free.
+    pub(crate) fn idle() -> Self {
+        Self { occupancy: &|_| Occupancy::Free, failing: Vec::new() }
+    }
+
+    pub(crate) fn is_free(&self, server: ServerId) -> bool {
+        (self.occupancy)(server) == Occupancy::Free
+    }
 }
 
 /// The planner's queries about the cluster.
@@ -73,17 +56,12 @@ pub(crate) trait ClusterView {
     /// Returns the current next step of a chunk and the approximate size of a copy, or `None` if no step is left.
     fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)>;
 
-    /// Returns a server for a new copy of `chunk`: one without a copy, with free space, and accepted by `usable`.
-    fn target(&mut self, chunk: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId>;
+    /// Returns a server for a new copy of `chunk`: one without a copy, with space, and free to fetch it.
+    fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId>;
 
     /// Returns a server for each of these shards or full copies of `chunk`, excluding servers that already have one.
     /// Returns fewer if too few are available.
-    fn places(
-        &mut self,
-        chunk: ChunkId,
-        indexes: &[u8],
-        usable: &dyn Fn(ServerId) -> bool,
-    ) -> Vec<(u8, ServerId)>;
+    fn places(&mut self, chunk: ChunkId, indexes: &[u8], targets: &Targets<'_>) -> Vec<(u8, ServerId)>;
 
     /// Whether a server has a copy of `chunk` that is in doubt.
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool;
@@ -105,16 +83,6 @@ pub(crate) trait ClusterView {
     }
 }
 
-/// The jobs for a step, and the load they put on servers.
-type Assigned = (Vec<Job>, Vec<(ServerId, Task)>);
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct RunningJob {
-    step: Step,
-    tasks: Vec<(ServerId, Task)>,
-    until: Duration,
-}
-
 /// The result of a planning round.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Plan {
@@ -133,11 +101,7 @@ pub(crate) struct Jobs {
     loads: BTreeMap<ServerId, Load>,
     /// The last chunk examined for each urgency in this turn.
     cursors: BTreeMap<Urgency, ChunkId>,
-    /// Chunks whose shard job timed out. Each server then builds its own shard, so that one cannot delay the others.
-    apart: BTreeSet<ChunkId>,
-    /// How often a transfer of each chunk has timed out. The next one gets twice the time, so that it can finish on a
-    /// slow link.
-    timeouts: BTreeMap<ChunkId, u32>,
+    attempts: Attempts,
     /// Chunks whose job has ended and that have a next step. They do not wait for the cursor to come round.
     continued: BTreeSet<ChunkId>,
     /// Chunks with a row change of this round, which may not be applied yet. A second step planned from the same row
@@ -167,20 +131,24 @@ impl Jobs {
     /// Takes a reassessed chunk's next step, and ends a job that no longer serves it.
     pub(crate) fn follow(&mut self, chunk: ChunkId, step: Option<&Step>) {
         if step.is_none() {
-            self.apart.remove(&chunk);
-            self.timeouts.remove(&chunk);
+            self.attempts.forget(chunk);
         }
-        let serves = |job: &RunningJob| step.is_some_and(|step| job.step.covers(step));
-        if self.running.get(&chunk).is_some_and(|job| !serves(job)) {
-            self.end(chunk);
+        let serves = |job: &RunningJob| step.is_some_and(|step| job.serves(step));
+        if self.running.get(&chunk).is_some_and(|job| !serves(job))
+            && let Some(job) = self.end(chunk)
+        {
+            self.attempts.succeeded(&job.targets);
             self.continued.extend(step.map(|_| chunk));
         }
     }
 
-    /// Handles a failed fetch: delays the chunk's retry and releases its load on the servers.
-    pub(crate) fn failed(&mut self, chunk: ChunkId, now: Duration) {
-        if let Some(RunningJob { step, .. }) = self.end(chunk) {
-            self.begin(chunk, step, Vec::new(), now + RETRY_DELAY);
+    /// Handles a failed fetch: delays the chunk's retry and releases its load on the servers. `source` is the server that was
+    /// being read, if that may be the cause.
+    pub(crate) fn failed(&mut self, chunk: ChunkId, source: Option<ServerId>, now: Duration) {
+        if let Some(job) = self.end(chunk) {
+            self.attempts.failed(chunk, &job.targets, source);
+            let until = now + RETRY_DELAY;
+            self.begin(chunk, RunningJob { tasks: Vec::new(), targets: Vec::new(), until, ..job });
         }
     }
 
@@ -214,21 +182,20 @@ impl Jobs {
         {
             let Some(job) = self.end(chunk) else { continue };
             if matches!(job.step, Step::Build(_)) {
-                self.apart.insert(chunk);
+                self.attempts.build_failed(chunk);
             }
             if is_transfer(&job.tasks) {
-                let count = self.timeouts.entry(chunk).or_default();
-                *count = DOUBLINGS_MAX.min(*count + 1);
+                self.attempts.timed_out(chunk, &job.targets);
             }
         }
     }
 
-    fn begin(&mut self, chunk: ChunkId, step: Step, tasks: Vec<(ServerId, Task)>, until: Duration) {
-        for &(server, task) in &tasks {
+    fn begin(&mut self, chunk: ChunkId, job: RunningJob) {
+        for &(server, task) in &job.tasks {
             self.loads.entry(server).or_default().add(task);
         }
-        self.by_time.insert((until, chunk));
-        self.running.insert(chunk, RunningJob { step, tasks, until });
+        self.by_time.insert((job.until, chunk));
+        self.running.insert(chunk, job);
     }
 
     fn end(&mut self, chunk: ChunkId) -> Option<RunningJob> {
@@ -244,6 +211,14 @@ impl Jobs {
 
     fn has_space(&self, server: ServerId, task: Task, limits: &Limits) -> bool {
         self.loads.get(&server).copied().unwrap_or_default().has_space(task, limits)
+    }
+
+    fn occupancy(&self, server: ServerId, task: Task, limits: &Limits) -> Occupancy {
+        match () {
+            () if self.has_space(server, task, limits) => Occupancy::Free,
+            () if self.attempts.is_late(server) => Occupancy::Late,
+            () => Occupancy::Busy,
+        }
     }
 
     /// Begins a round, once the row changes of the last one are applied or refused.
@@ -357,11 +332,11 @@ impl Jobs {
         cluster: &mut dyn ClusterView,
         plan: &mut Plan,
     ) -> bool {
-        let Some((jobs, tasks)) = self.assign(chunk, &step, bytes, limits, cluster) else { return false };
-        let doublings = self.timeouts.get(&chunk).copied().filter(|_| is_transfer(&tasks)).unwrap_or(0);
+        let Some(assigned) = self.assign(chunk, &step, bytes, limits, cluster) else { return false };
+        let factor = if is_transfer(&assigned.1) { self.attempts.timeout_factor(chunk) } else { 1 };
         self.proposed.extend(step.is_change().then_some(chunk));
-        self.begin(chunk, step.given(&jobs), tasks, now + limits.job_timeout * 2u32.pow(doublings));
-        plan.jobs.extend(jobs.into_iter().map(|job| (chunk, job)));
+        self.begin(chunk, RunningJob::new(step, &assigned, now + limits.job_timeout * factor));
+        plan.jobs.extend(assigned.0.into_iter().map(|job| (chunk, job)));
         true
     }
 
@@ -381,15 +356,23 @@ impl Jobs {
             Origin::Shards(_) => (bytes, !build.indexes.contains(&0)),
         };
         let task = Task::new(Work::Fetch, bytes, false);
-        let has_space = |server| self.has_space(server, task, limits);
+        let occupancy = &|server| self.occupancy(server, task, limits);
+        let targets = Targets { occupancy, failing: self.attempts.failing(chunk) };
         let mut places = match build.to {
             Some(server) => build.indexes.iter().map(|index| (*index, server)).collect(),
-            None => cluster.places(chunk, &build.indexes, &has_space),
+            None => cluster.places(chunk, &build.indexes, &targets),
         };
-        places.retain(|(_, server)| has_space(*server));
+        places.retain(|(_, server)| targets.is_free(*server));
+        let mut build = build.clone();
+        match &mut build.origin {
+            Origin::Copies(copies) => self.attempts.retain_sources(chunk, copies, 1, |server| *server),
+            Origin::Shards(shards) => {
+                self.attempts.retain_sources(chunk, shards, build.code.data().into(), |(server, _)| *server);
+            }
+        }
         let make = |&(index, server), others| Job::Build { server, index, build: build.clone(), others };
         let (first, others) = places.split_first()?;
-        let jobs = if is_repair && !self.apart.contains(&chunk) {
+        let jobs = if is_repair && !self.attempts.builds_apart(chunk) {
             vec![make(first, others.to_vec())]
         } else {
             places.iter().map(|place| make(place, Vec::new())).collect()
@@ -451,13 +434,17 @@ impl Jobs {
             }
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
                 let task = Task::new(Work::Fetch, bytes, may_batch);
+                let mut sources = sources.clone();
+                self.attempts.retain_sources(chunk, &mut sources, 1, |(server, _)| *server);
                 let busy = |server: ServerId| self.loads.get(&server).map_or(0, |load| load.fetch_bytes);
                 let with_time = || sources.iter().filter(|(server, _)| has_space(*server, task));
                 with_time().next()?;
                 let (server, replace) = match step {
                     Step::Refetch { server, .. } => (has_space(*server, task).then_some(*server)?, true),
                     _ => {
-                        let server = cluster.target(chunk, &|server| has_space(server, task))?;
+                        let occupancy = &|server| self.occupancy(server, task, limits);
+                        let targets = Targets { occupancy, failing: self.attempts.failing(chunk) };
+                        let server = cluster.target(chunk, &targets)?;
                         (server, cluster.has_in_doubt(server, chunk))
                     }
                 };

@@ -98,13 +98,7 @@ impl<'a> ShardPlaces<'a> {
 
     /// Returns how many other shards share a server's region, rack and host.
     pub(super) fn crowding(&self, shard: usize, id: ServerId) -> Option<[usize; 3]> {
-        let (own, others) =
-            (self.registry.get(id)?.location(), || self.others(shard).map(KnownServer::location));
-        Some([
-            others().filter(|it| it.region == own.region).count(),
-            others().filter(|it| (it.region, it.rack) == (own.region, own.rack)).count(),
-            others().filter(|it| it.host == own.host).count(),
-        ])
+        Some(self.registry.get(id)?.location().crowding(self.others(shard).map(KnownServer::location)))
     }
 }
 

@@ -184,9 +184,9 @@ impl ClusterView for ModelView<'_> {
         Some((assess(&self.0.view())?.1?.1, 1))
     }
 
-    fn target(&mut self, _: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
+    fn target(&mut self, _: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
         let free = |(id, (availability, _)): (&ServerId, &(Availability, Option<OnDisk>))| {
-            let is_free = !self.0.row.contains(id) && !self.0.draining.contains(id) && usable(*id);
+            let is_free = !self.0.row.contains(id) && !self.0.draining.contains(id) && targets.is_free(*id);
             (*availability == Availability::Serving && is_free).then_some(*id)
         };
         let view = self.0.view();
@@ -197,7 +197,7 @@ impl ClusterView for ModelView<'_> {
         self.0.servers.iter().filter_map(free).find(|id| !has_one(id))
     }
 
-    fn places(&mut self, _: ChunkId, _: &[u8], _: &dyn Fn(ServerId) -> bool) -> Vec<(u8, ServerId)> {
+    fn places(&mut self, _: ChunkId, _: &[u8], _: &Targets<'_>) -> Vec<(u8, ServerId)> {
         Vec::new()
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{CellId, ServerId, SessionId, invariant};
 
-use super::chunkserver::ReportScope;
+use super::chunkserver::{FailedFetch, ReportScope};
 use super::cluster::Cluster;
 use super::eviction::Eviction;
 use super::follower_reads::FollowerReads;
@@ -104,10 +104,10 @@ impl Cells {
                 cell.imports.received(server, chunk, bytes);
             }
         }
-        for &(chunk, is_full) in &scope.failed {
+        for &FailedFetch { chunk, is_full, source } in &scope.failed {
             if let Some(cell) = self.led_mut(chunk.cell()) {
                 cell.snapshots.copier.failed(chunk);
-                cell.workers.failed(now, chunk);
+                cell.workers.failed(now, chunk, source);
                 cell.parked.shortages.fetch_failed(chunk);
                 cell.imports.failed(now, server, chunk, is_full);
             }

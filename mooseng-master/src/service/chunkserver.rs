@@ -100,6 +100,24 @@ pub(super) fn heartbeat(
     })
 }
 
+/// A replica that a server could not fetch.
+#[derive(Debug)]
+pub(super) struct FailedFetch {
+    pub(super) chunk: ChunkId,
+    /// Whether the server lacked space.
+    pub(super) is_full: bool,
+    /// Otherwise, the server that it was reading.
+    pub(super) source: Option<ServerId>,
+}
+
+impl FailedFetch {
+    fn of(failure: &pb::FetchFailure, registry: &Registry) -> Self {
+        let is_full = failure.reason() == pb::FetchFailureReason::NoSpace;
+        let source = if is_full { None } else { registry.server_at(&failure.source) };
+        Self { chunk: ChunkId::from_raw(failure.chunk), is_full, source }
+    }
+}
+
 /// The scope of a chunk report.
 #[derive(Debug)]
 pub(crate) struct ReportScope {
@@ -107,8 +125,7 @@ pub(crate) struct ReportScope {
     pub(super) everything: bool,
     /// The chunks that it covers, each with the cell that is responsible for it.
     pub(super) chunks: Vec<(CellId, ChunkId)>,
-    /// The chunks whose copies could not be fetched, each with whether the server lacked space.
-    pub(super) failed: Vec<(ChunkId, bool)>,
+    pub(super) failed: Vec<FailedFetch>,
     /// The bytes that imports have received from other cells.
     pub(super) imported: Vec<(ChunkId, u64)>,
 }
@@ -158,11 +175,7 @@ pub(super) fn report(
         everything: report.full && report.last,
         chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
         imported: it.imported.iter().map(|it| (ChunkId::from_raw(it.chunk), it.bytes)).collect(),
-        failed: it
-            .failed
-            .iter()
-            .map(|it| (ChunkId::from_raw(it.chunk), it.reason() == pb::FetchFailureReason::NoSpace))
-            .collect(),
+        failed: it.failed.iter().map(|failure| FailedFetch::of(failure, registry)).collect(),
     };
     let mut failed = it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map));
     if let Some(first) = failed.next() {

@@ -234,7 +234,7 @@ impl Worker for Heal {
         }
     }
 
-    fn failed(&mut self, now: Duration, chunk: ChunkId) {
-        self.jobs.failed(chunk, now);
+    fn failed(&mut self, now: Duration, chunk: ChunkId, source: Option<ServerId>) {
+        self.jobs.failed(chunk, source, now);
     }
 }

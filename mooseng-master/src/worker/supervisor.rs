@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::{Command, Reply};
-use mooseng_types::{ChunkId, ClusterId};
+use mooseng_types::{ChunkId, ClusterId, ServerId};
 
 use super::balance::Balance;
 use super::bootstrap::Bootstrap;
@@ -241,9 +241,9 @@ impl Supervisor {
         }
     }
 
-    /// Reports that a chunkserver failed to execute a command for this chunk.
-    pub(crate) fn failed(&mut self, now: Duration, chunk: ChunkId) {
-        self.workers.iter_mut().for_each(|slot| slot.worker.failed(now, chunk));
+    /// Reports that a chunkserver failed to execute a command for this chunk, possibly because of its `source`.
+    pub(crate) fn failed(&mut self, now: Duration, chunk: ChunkId, source: Option<ServerId>) {
+        self.workers.iter_mut().for_each(|slot| slot.worker.failed(now, chunk, source));
     }
 
     /// Returns the status of each worker.

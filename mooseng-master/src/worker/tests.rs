@@ -31,6 +31,7 @@ mod reconcile;
 mod regions;
 mod restore;
 mod scale;
+mod spread;
 mod stuck;
 mod trash;
 

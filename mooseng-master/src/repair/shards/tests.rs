@@ -7,7 +7,7 @@ use mooseng_types::ChunkId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::repair::{ClusterView, Job, Jobs, Ledger, Limits};
+use crate::repair::{ClusterView, Job, Jobs, Ledger, Limits, Targets};
 
 const CHUNK: ChunkId = ChunkId::from_raw(7);
 
@@ -207,11 +207,11 @@ impl ClusterView for &Cluster {
         Some((self.next()?.1, 1))
     }
 
-    fn target(&mut self, _: ChunkId, _: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
+    fn target(&mut self, _: ChunkId, _: &Targets<'_>) -> Option<ServerId> {
         None
     }
 
-    fn places(&mut self, _: ChunkId, indexes: &[u8], _: &dyn Fn(ServerId) -> bool) -> Vec<(u8, ServerId)> {
+    fn places(&mut self, _: ChunkId, indexes: &[u8], _: &Targets<'_>) -> Vec<(u8, ServerId)> {
         let is_part = indexes[0] > 0;
         let is_remade = self.layout.code().is_some() && is_part;
         let made = version(if is_remade { self.committed } else { self.granted });
@@ -287,7 +287,7 @@ fn shard_rebuild_falls_back_to_one_job_per_server() {
         plan.jobs.into_iter().map(parts).collect()
     };
     assert_eq!(shards_by_job(&mut jobs, 0), [2]);
-    jobs.failed(CHUNK, Duration::ZERO);
+    jobs.failed(CHUNK, None, Duration::ZERO);
     assert_eq!(shards_by_job(&mut jobs, 10), [1, 1]);
     jobs.follow(CHUNK, None);
     assert_eq!(shards_by_job(&mut jobs, 20), [2], "the fallback ends once the chunk is healthy");

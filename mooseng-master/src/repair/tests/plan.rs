@@ -10,12 +10,12 @@ impl ClusterView for Steps {
         self.0.get(&chunk.raw()).cloned()
     }
 
-    fn target(&mut self, _: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
-        Some(server(2)).filter(|server| usable(*server))
+    fn target(&mut self, _: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
+        Some(server(2)).filter(|server| targets.is_free(*server))
     }
 
-    fn places(&mut self, _: ChunkId, _: &[u8], _: &dyn Fn(ServerId) -> bool) -> Vec<(u8, ServerId)> {
-        Vec::new()
+    fn places(&mut self, _: ChunkId, indexes: &[u8], _: &Targets<'_>) -> Vec<(u8, ServerId)> {
+        indexes.iter().map(|index| (*index, server((index + 1).into()))).collect()
     }
 
     fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
@@ -78,7 +78,7 @@ fn transfer_timeout_doubles_until_the_chunk_is_repaired() {
     jobs.follow(chunk, None);
     assert_eq!(starts(&mut jobs, 50..51), [50]);
     // A reported failure is not a timeout.
-    jobs.failed(chunk, Duration::from_secs(60 * 50));
+    jobs.failed(chunk, None, Duration::from_secs(60 * 50));
     assert_eq!(starts(&mut jobs, 51..55), [51, 52, 54]);
 }
 
@@ -107,4 +107,36 @@ fn next_step_of_a_chunk_does_not_wait_for_the_cursor() {
     jobs.follow(first, Some(&Step::Add { server, version }));
     let plan = jobs.plan(Duration::ZERO, &Limits::default(), &ledger, &mut steps);
     assert!(plan.jobs.contains(&(first, Job::Add { server, version })));
+}
+
+#[test]
+fn shard_for_a_busy_server_does_not_wait_for_the_timeout_of_the_others() {
+    let (mut jobs, mut ledger, chunk) = (Jobs::default(), Ledger::default(), ChunkId::from_raw);
+    ledger.note(chunk(1), None, Some(Urgency::TooFew));
+    ledger.note(chunk(2), None, Some(Urgency::Misplaced));
+    let encode = |indexes: &[u8]| {
+        Step::Build(Build {
+            indexes: indexes.into(),
+            version: version(2),
+            code: mooseng_types::Code::new(2, 1).unwrap(),
+            origin: Origin::Copies(vec![server(9)]),
+            made_of: version(1),
+            to: None,
+            replaces: false,
+        })
+    };
+    let fetch = Step::Fetch { sources: vec![(server(1), version(1))] };
+    let mut steps = Steps([(1, (fetch, 256 << 20)), (2, (encode(&[1, 2, 3]), 2))].into());
+    let mut started = |jobs: &mut Jobs, left: &[u8]| -> Vec<u8> {
+        steps.0.insert(2, (encode(left), 2));
+        jobs.follow(chunk(2), Some(&encode(left)));
+        let plan = jobs.plan(Duration::ZERO, &Limits::default(), &ledger, &mut steps);
+        steps.0.remove(&1);
+        let index = |(_, job)| if let Job::Build { index, .. } = job { Some(index) } else { None };
+        plan.jobs.into_iter().filter_map(index).collect()
+    };
+    assert_eq!(started(&mut jobs, &[1, 2, 3]), [2, 3]);
+    jobs.follow(chunk(1), None);
+    assert_eq!(started(&mut jobs, &[1, 3]), [0; 0], "shard 3 is still on its way");
+    assert_eq!(started(&mut jobs, &[1]), [1]);
 }

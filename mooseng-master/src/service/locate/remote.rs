@@ -105,10 +105,8 @@ impl Locator<'_> {
     /// Identifies servers by their addresses. An unknown one keeps its position, and counts as unreachable.
     fn servers_at(&self, wanted: &[String]) -> Vec<pb::ServerAddress> {
         let identify = |address: &String| {
-            let known = self.cluster.registry.iter().filter(|(_, server)| server.address == *address);
-            // A new server may have the address of a dead one.
-            let newest = known.map(|(id, _)| id).max();
-            newest.map_or((ServerId::from_raw(0), String::new()), |id| (id, address.clone()))
+            let known = self.cluster.registry.server_at(address);
+            known.map_or((ServerId::from_raw(0), String::new()), |id| (id, address.clone()))
         };
         addresses(self.cluster, self.state, wanted.iter().map(identify).collect())
     }

@@ -1,6 +1,7 @@
 //! Answers the repair planner's queries from the rows and the registry: a chunk's next step, and the servers with free
 //! space for it.
 
+mod busy;
 mod shards;
 
 use std::time::Duration;
@@ -15,8 +16,8 @@ use super::steps::next_step;
 use crate::multiregion::placement::protection::{choose_across, takes_data};
 use crate::multiregion::placement::{Candidate, Choice, PlacementRequest, choose};
 use crate::repair::{
-    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, contributing, is_best_possible,
-    is_small, keeps_labels,
+    Availability, ChunkState, ClusterView, CopyState, Step, Targets, assess_shards, contributing,
+    is_best_possible, is_small, keeps_labels,
 };
 
 /// The planner's view of the rows and the registry.
@@ -82,16 +83,30 @@ impl<'a, 'b> RoundView<'a, 'b> {
         &self,
         chunk: ChunkId,
         needs: &Needs,
-        usable: &dyn Fn(ServerId) -> bool,
+        targets: &Targets<'_>,
     ) -> Option<ServerId> {
-        let mut candidates = self.candidates(&needs.has_one, usable);
+        let mut candidates = self.candidates(&needs.has_one);
         let taken = self.known(needs.staying.iter().copied());
         self.keep_widening(&mut candidates, &taken, needs);
         if let Some(to) = needs.to {
-            return candidates.iter().any(|it| it.server == to && it.free_bytes > 0).then_some(to);
+            let has_space = candidates.iter().any(|it| it.server == to && it.free_bytes > 0);
+            return (has_space && targets.is_free(to)).then_some(to);
         }
+        let places = self.place_or_wait(&candidates, &needs.staying, targets, |among| {
+            Vec::from_iter(self.place_copy_among(chunk, needs, among, &taken).map(|server| (0, server)))
+        });
+        places.first().map(|(_, server)| *server)
+    }
+
+    fn place_copy_among(
+        &self,
+        chunk: ChunkId,
+        needs: &Needs,
+        candidates: &[Candidate<'_>],
+        taken: &[Candidate<'_>],
+    ) -> Option<ServerId> {
         let place = |goal: &Goal, taken: &[Candidate<'_>], only_matching: bool| {
-            let placed = self.choose(chunk, goal, needs.strictness, &candidates, taken).placed;
+            let placed = self.choose(chunk, goal, needs.strictness, candidates, taken).placed;
             placed.iter().find(|it| it.is_right || !only_matching).map(|it| it.server)
         };
         // Copies that do not count toward a goal neither occupy its domains, nor does it need a substitute beside them.
@@ -106,8 +121,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
             .filter(|goal| needs.goals.len() > 1 || goal.distinguish().is_some())
             .find_map(for_own_goal);
         matching
-            .or_else(|| needs.goals.iter().find_map(|goal| place(goal, &taken, needs.only_matching)))
-            .or_else(|| self.place_uncounted_copy(chunk, needs, &candidates, &taken))
+            .or_else(|| needs.goals.iter().find_map(|goal| place(goal, taken, needs.only_matching)))
+            .or_else(|| self.place_uncounted_copy(chunk, needs, candidates, taken))
     }
 
     /// Chooses the server for a drained copy that a strict goal cannot count anywhere. It still adds redundancy, so it moves
@@ -136,13 +151,12 @@ impl<'a, 'b> RoundView<'a, 'b> {
 
     /// Returns the eligible target servers, excluding those in `has_one`. One without space for a whole chunk counts as
     /// full, because it refuses every fetch.
-    fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
+    fn candidates(&self, has_one: &[ServerId]) -> Vec<Candidate<'a>> {
         let mut candidates =
             self.round.registry.candidates_for(self.round.group.state(), self.round.now, has_one);
         let rule = self.round.state().regions().protection();
         candidates.retain(|candidate| {
             self.round.ledger.availabilities.of(candidate.server) == Availability::Serving
-                && usable(candidate.server)
                 // The fetch could go to the hung disk, which may have an old copy, while writers wait for it.
                 && self.round.registry.get(candidate.server).is_some_and(|server| !server.has_stalled_disk)
                 && rule.is_none_or(|rule| takes_data(rule, candidate.region))
@@ -168,9 +182,7 @@ impl<'a, 'b> RoundView<'a, 'b> {
         let widens = |it: &Candidate<'_>| {
             rule.layout.holds_data(it.region) && staying.iter().all(|other| other.region != it.region)
         };
-        if needs.must_widen
-            || self.candidates(&[], &|_| true).iter().any(|it| widens(it) && it.free_bytes > 0)
-        {
+        if needs.must_widen || self.candidates(&[]).iter().any(|it| widens(it) && it.free_bytes > 0) {
             candidates.retain(widens);
         }
     }
@@ -221,30 +233,27 @@ impl ClusterView for RoundView<'_, '_> {
         }
     }
 
-    fn target(&mut self, chunk: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
+    fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
         let needs = self.needs(chunk)?;
-        let is_batched = self.has_batches() && needs.is_small;
+        let is_batched = self.has_batches() && needs.is_small && targets.failing.is_empty();
         let runs = self.runs.as_mut().filter(|_| is_batched);
-        let target = runs.and_then(|runs| runs.reuse(&needs, usable)).unwrap_or_else(|| {
-            self.placements += 1;
-            let target = self.place_copy(chunk, &needs, usable);
-            if let Some(runs) = self.runs.as_mut().filter(|_| is_batched) {
-                runs.begin(needs, target);
-            }
-            target
-        });
+        let target = runs
+            .and_then(|runs| runs.reuse(&needs, &|server| targets.is_free(server)))
+            .unwrap_or_else(|| {
+                self.placements += 1;
+                let target = self.place_copy(chunk, &needs, targets);
+                if let Some(runs) = self.runs.as_mut().filter(|_| is_batched) {
+                    runs.begin(needs, target);
+                }
+                target
+            });
         self.unplaced.extend(target.is_none().then_some(chunk));
         target
     }
 
-    fn places(
-        &mut self,
-        chunk: ChunkId,
-        indexes: &[u8],
-        usable: &dyn Fn(ServerId) -> bool,
-    ) -> Vec<(u8, ServerId)> {
+    fn places(&mut self, chunk: ChunkId, indexes: &[u8], targets: &Targets<'_>) -> Vec<(u8, ServerId)> {
         self.placements += 1;
-        let places = self.place_replicas(chunk, indexes, usable);
+        let places = self.place_replicas(chunk, indexes, targets);
         self.unplaced.extend(places.is_empty().then_some(chunk));
         places
     }

@@ -8,7 +8,7 @@ use super::cluster_view::{Assumed, RoundView};
 use super::regions;
 use super::runs::Runs;
 use crate::repair::{
-    ChunkView, CopyState, Obstacle, ShardView, Step, Tally, Urgency, assess, next_encoding_step,
+    ChunkView, CopyState, Obstacle, ShardView, Step, Tally, Targets, Urgency, assess, next_encoding_step,
 };
 use crate::worker::Round;
 
@@ -73,12 +73,12 @@ pub(super) fn obstacle(round: &Round<'_>, runs: &mut Runs, chunk: ChunkId, step:
         Step::Fetch { .. } => {
             let needs = RoundView::assuming(round, Assumed::Nothing).needs(chunk)?;
             return runs.obstacle(needs, |needs| {
-                obstacle_to_placing(round, |view| view.place_copy(chunk, needs, &|_| true).is_some())
+                obstacle_to_placing(round, |view| view.place_copy(chunk, needs, &Targets::idle()).is_some())
             });
         }
         Step::Build(build) if build.to.is_none() => {
             return obstacle_to_placing(round, |view| {
-                !view.place_replicas(chunk, &build.indexes, &|_| true).is_empty()
+                !view.place_replicas(chunk, &build.indexes, &Targets::idle()).is_empty()
             });
         }
         Step::Refetch { server, .. } | Step::Reconcile { server, .. } => hangs(server),

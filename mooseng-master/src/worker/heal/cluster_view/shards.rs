@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use mooseng_types::{ChunkId, Code, Goal, ServerId, Strictness};
 
 use super::RoundView;
+use super::busy::{Places, without_failing};
 use crate::multiregion::placement::protection::ShardRoom;
 use crate::multiregion::placement::{Candidate, Placed, PlacementRequest, choose_shards};
-use crate::repair::{ChunkState, CopyState};
+use crate::repair::{ChunkState, CopyState, Targets};
 
 /// The shards of a chunk that need servers.
 #[derive(Clone, Copy)]
@@ -28,8 +29,8 @@ impl<'a> RoundView<'a, '_> {
         &self,
         chunk: ChunkId,
         indexes: &[u8],
-        usable: &dyn Fn(ServerId) -> bool,
-    ) -> Vec<(u8, ServerId)> {
+        targets: &Targets<'_>,
+    ) -> Places {
         let (row, view) = match self.round.inspector().chunk_state(chunk) {
             ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
                 (row, view)
@@ -63,9 +64,7 @@ impl<'a> RoundView<'a, '_> {
             _ => there.map(|(server, index, _)| (server, index)).collect(),
         };
         let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
-        // An early shard of a new layout could take the only server that suits a later one, so all wait for busy servers.
-        let needs_all = view.code.is_none() && goal.copies().windows(2).any(|pair| pair[0] != pair[1]);
-        let candidates = self.candidates(&has_one, &|server| needs_all || usable(server));
+        let candidates = self.candidates(&has_one);
         // Shards that are leaving and duplicate shards do not occupy a placement slot.
         let mut seen = BTreeSet::new();
         let stays = |(server, index): &&(ServerId, u8)| {
@@ -73,14 +72,11 @@ impl<'a> RoundView<'a, '_> {
         };
         let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
         if !builds_shards {
-            let choice = self.choose(
-                chunk,
-                &goal.while_written(),
-                strictness,
-                &candidates,
-                &self.known(staying.into_iter()),
-            );
-            return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
+            let (goal, taken) = (goal.while_written(), self.known(staying.iter().copied()));
+            return self.place_or_wait(&candidates, &staying, targets, |among| {
+                let placed = self.choose(chunk, &goal, strictness, among, &taken).placed;
+                indexes.iter().copied().zip(placed.iter().map(|placed| placed.server)).collect()
+            });
         }
         let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
         let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
@@ -89,13 +85,21 @@ impl<'a> RoundView<'a, '_> {
         let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
         let mislabelled = &self.mislabelled(goal, &there);
         let shards = Shards { chunk, goal, strictness, indexes, staying: &staying, mislabelled };
-        let places =
-            match view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some()) {
-                Some(code) => self.place_within_limits(shards, code, are_lost, candidates),
-                None => self.place_together(shards, &candidates),
-            };
-        let can_start = places.len() == indexes.len() && places.iter().all(|(_, server)| usable(*server));
-        if needs_all && !can_start { Vec::new() } else { places }
+        let limited =
+            view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some());
+        let place = |among: &[Candidate<'a>]| match limited {
+            Some(code) => self.place_within_limits(shards, code, are_lost, among.to_vec()),
+            None => self.place_together(shards, among),
+        };
+        // An early shard of a new layout could take the only server that suits a later one, so all start together.
+        if view.code.is_none() && goal.copies().windows(2).any(|pair| pair[0] != pair[1]) {
+            let place_all =
+                |among: &[Candidate<'a>]| Some(place(among)).filter(|all| all.len() == indexes.len());
+            let places = place_all(&without_failing(&candidates, targets)).or_else(|| place_all(&candidates));
+            let can_start = |places: &Places| places.iter().all(|(_, server)| targets.is_free(*server));
+            return places.filter(can_start).unwrap_or_default();
+        }
+        self.place_or_wait(&candidates, &staying, targets, place)
     }
 
     /// Returns the servers of those shards whose labels they lack.
@@ -112,7 +116,7 @@ impl<'a> RoundView<'a, '_> {
 
     /// Chooses the servers for these shards in one selection. They share the domain of a mislabelled shard if they must,
     /// since that moves away afterwards.
-    fn place_together(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Vec<(u8, ServerId)> {
+    fn place_together(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Places {
         let Shards { chunk, goal, strictness, indexes, staying, mislabelled } = shards;
         let place = |ignored: &[ServerId]| {
             let (taken, seed) =
@@ -134,7 +138,7 @@ impl<'a> RoundView<'a, '_> {
         code: Code,
         may_exceed: bool,
         mut free: Vec<Candidate<'a>>,
-    ) -> Vec<(u8, ServerId)> {
+    ) -> Places {
         let Shards { chunk, goal, strictness, indexes, staying, .. } = shards;
         let Some(rule) = self.round.state().regions().protection() else { return Vec::new() };
         let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
@@ -149,13 +153,13 @@ impl<'a> RoundView<'a, '_> {
             return together;
         }
         // The limit outranks the labels, so the shards now choose one by one.
-        let idle = self.candidates(staying, &|_| true);
+        let all = self.candidates(staying);
         let mut places = Vec::new();
         for &index in indexes {
             let is_open = |it: &Candidate<'_>| {
                 room.has(it.region) && taken.iter().all(|other| other.server != it.server)
             };
-            let exceeds = may_exceed && !rule.is_protected() && !idle.iter().any(is_open);
+            let exceeds = may_exceed && !rule.is_protected() && !all.iter().any(is_open);
             let allowed: Vec<_> = free.iter().filter(|it| exceeds || is_open(it)).copied().collect();
             // Shards of other groups would fill this group's slots, so only the limit accounts for them.
             let choice = self.choose(chunk, &goal.shard_group(index).0, strictness, &allowed, &[]);

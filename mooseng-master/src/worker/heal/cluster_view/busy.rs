@@ -1,0 +1,59 @@
+//! Decides whether a new replica waits for a server that is busy with other repairs. No later move separates replicas that
+//! share a host, rack or region, unless their goal has a rule for that.
+
+use mooseng_types::ServerId;
+
+use super::RoundView;
+use crate::multiregion::placement::Candidate;
+use crate::repair::{Occupancy, Targets};
+
+/// The index of each new replica, and its server.
+pub(super) type Places = Vec<(u8, ServerId)>;
+
+impl<'a> RoundView<'a, '_> {
+    /// Returns the replicas that can start now, given a function that places them among some servers. The others wait,
+    /// because only a busy server keeps them as far from each other and from those on `staying`.
+    pub(super) fn place_or_wait(
+        &self,
+        candidates: &[Candidate<'a>],
+        staying: &[ServerId],
+        targets: &Targets<'_>,
+        place: impl Fn(&[Candidate<'a>]) -> Places,
+    ) -> Places {
+        let others = without_failing(candidates, targets);
+        let needs_failing = others.len() < candidates.len() && place(&others).is_empty();
+        let candidates = if needs_failing { candidates } else { &others };
+        let with = |occupancy: Occupancy| {
+            Vec::from_iter(
+                candidates.iter().filter(|it| (targets.occupancy)(it.server) == occupancy).copied(),
+            )
+        };
+        let (free, busy) = (with(Occupancy::Free), with(Occupancy::Busy));
+        let now = place(&free);
+        if now.is_empty() || busy.is_empty() {
+            return now;
+        }
+        let mut best = place(&[free, busy].concat());
+        if best.len() <= now.len()
+            && self.shared_domains(staying, &now) <= self.shared_domains(staying, &best)
+        {
+            return now;
+        }
+        best.retain(|(_, server)| targets.is_free(*server));
+        best
+    }
+
+    /// Returns how many pairs of replicas share a region, a rack and a host.
+    fn shared_domains(&self, staying: &[ServerId], new: &Places) -> [usize; 3] {
+        let servers = self.known(staying.iter().copied().chain(new.iter().map(|(_, server)| *server)));
+        servers.iter().enumerate().fold([0; 3], |sum, (at, server)| {
+            let more = server.place().crowding(servers[..at].iter().map(Candidate::place));
+            std::array::from_fn(|level| sum[level] + more[level])
+        })
+    }
+}
+
+/// Returns the candidates that have not repeatedly failed to fetch the chunk.
+pub(super) fn without_failing<'a>(candidates: &[Candidate<'a>], targets: &Targets<'_>) -> Vec<Candidate<'a>> {
+    candidates.iter().filter(|it| !targets.failing.contains(&it.server)).copied().collect()
+}
