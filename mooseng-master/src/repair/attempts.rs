@@ -9,10 +9,13 @@ const DOUBLINGS_MAX: u32 = 4;
 /// The failed transfers of one chunk to one server, after which others are preferred. Fewer may be the fault of the
 /// sources.
 const FAILURES_MAX: u32 = 3;
+/// The failed transfers in a row after which a chunk counts as stuck. By then, other sources and targets have been tried.
+const STUCK_AFTER: u32 = 2 * FAILURES_MAX;
 
 /// The unsuccessful attempts at one chunk.
 #[derive(Debug, Default)]
 struct OfChunk {
+    failures_in_a_row: u32,
     timeouts: u32,
     has_failed_build: bool,
     /// The failed transfers to each server.
@@ -27,10 +30,15 @@ pub(super) struct Attempts {
     chunks: BTreeMap<ChunkId, OfChunk>,
     /// The servers whose last transfer has timed out.
     late: BTreeSet<ServerId>,
+    stuck: BTreeSet<ChunkId>,
 }
 
 impl Attempts {
-    pub(super) fn succeeded(&mut self, targets: &[ServerId]) {
+    pub(super) fn succeeded(&mut self, chunk: ChunkId, targets: &[ServerId]) {
+        if let Some(known) = self.chunks.get_mut(&chunk) {
+            known.failures_in_a_row = 0;
+        }
+        self.stuck.remove(&chunk);
         for server in targets {
             self.late.remove(server);
         }
@@ -38,6 +46,8 @@ impl Attempts {
 
     pub(super) fn failed(&mut self, chunk: ChunkId, targets: &[ServerId], source: Option<ServerId>) {
         let known = self.chunks.entry(chunk).or_default();
+        known.failures_in_a_row += 1;
+        self.stuck.extend((known.failures_in_a_row >= STUCK_AFTER).then_some(chunk));
         for server in targets {
             *known.targets.entry(*server).or_default() += 1;
         }
@@ -59,6 +69,12 @@ impl Attempts {
     /// Forgets a chunk that needs no more repair.
     pub(super) fn forget(&mut self, chunk: ChunkId) {
         self.chunks.remove(&chunk);
+        self.stuck.remove(&chunk);
+    }
+
+    /// Returns the number of chunks whose transfers keep failing, and the first of them.
+    pub(super) fn stuck(&self) -> Option<(usize, ChunkId)> {
+        self.stuck.first().map(|first| (self.stuck.len(), *first))
     }
 
     /// Returns the multiple of the usual time that a chunk's next transfer gets, so that it can finish on a slow link.

@@ -75,6 +75,8 @@ pub(crate) struct Ledger {
     pub(crate) holder_scans: HolderScans,
     pub(crate) expectations: Expectations,
     pub(crate) stuck: Stuck,
+    /// The number of chunks whose transfers keep failing, and the first of them. The planner goes on trying these.
+    pub(crate) failing: Option<(usize, ChunkId)>,
     tallies: ChunkTable<Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,

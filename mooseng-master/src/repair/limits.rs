@@ -26,7 +26,7 @@ pub struct Limits {
     pub job_timeout: Duration,
     /// Copies that one server may fetch, or be the source of, at a time.
     pub fetches: usize,
-    /// Bytes that one server may fetch, or be the source of, at a time. One copy is always allowed.
+    /// Bytes that one server may fetch, or be the source of, at a time. The last copy may exceed the limit.
     pub fetch_bytes: u64,
     /// Copies that one server may verify at a time.
     pub verifications: usize,

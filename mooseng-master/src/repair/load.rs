@@ -52,7 +52,8 @@ impl Load {
         self.fetch_bytes = self.fetch_bytes.saturating_sub(task.bytes);
     }
 
-    /// Whether the server can take another task. One fetch of each size is always allowed.
+    /// Whether the server can take another task. One fetch of each size is always allowed. The last fetch may pass the
+    /// limit on bytes, or smaller and less urgent ones would take the room before it sufficed for a large one.
     pub(super) fn has_space(&self, task: Task, limits: &Limits) -> bool {
         let count = self.tasks[task.work as usize][usize::from(task.is_batched)];
         let single = match task.work {
@@ -63,7 +64,7 @@ impl Load {
         let most = if task.is_batched { single.max(SMALL_MAX) } else { single };
         match task.work {
             Work::Fetch if count == 0 => true,
-            Work::Fetch => count < most && self.fetch_bytes.saturating_add(task.bytes) <= limits.fetch_bytes,
+            Work::Fetch => count < most && self.fetch_bytes < limits.fetch_bytes,
             Work::Verification | Work::Removal => count < most,
         }
     }

@@ -137,7 +137,9 @@ impl Jobs {
         if self.running.get(&chunk).is_some_and(|job| !serves(job))
             && let Some(job) = self.end(chunk)
         {
-            self.attempts.succeeded(&job.targets);
+            if is_transfer(&job.tasks) {
+                self.attempts.succeeded(chunk, &job.targets);
+            }
             self.continued.extend(step.map(|_| chunk));
         }
     }
@@ -146,15 +148,22 @@ impl Jobs {
     /// being read, if that may be the cause.
     pub(crate) fn failed(&mut self, chunk: ChunkId, source: Option<ServerId>, now: Duration) {
         if let Some(job) = self.end(chunk) {
-            self.attempts.failed(chunk, &job.targets, source);
+            if is_transfer(&job.tasks) {
+                self.attempts.failed(chunk, &job.targets, source);
+            }
             let until = now + RETRY_DELAY;
-            self.begin(chunk, RunningJob { tasks: Vec::new(), targets: Vec::new(), until, ..job });
+            self.begin(chunk, RunningJob { tasks: Vec::new(), until, ..job });
         }
     }
 
     /// Ends a chunk's job, so that its step is planned anew.
     pub(crate) fn forget(&mut self, chunk: ChunkId) {
         self.end(chunk);
+    }
+
+    /// Returns the number of chunks whose transfers keep failing, and the first of them.
+    pub(crate) fn failing(&self) -> Option<(usize, ChunkId)> {
+        self.attempts.stuck()
     }
 
     /// Whether a server is fetching a replica of a chunk.

@@ -172,6 +172,7 @@ impl Heal {
         let plan = plan(&mut self.jobs, &mut view);
         let unplaced = view.unplaced;
         commands::issue(round, plan);
+        round.ledger.failing = self.jobs.failing();
         self.set_aside(round, unplaced);
     }
 

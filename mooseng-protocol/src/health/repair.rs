@@ -23,6 +23,10 @@ fn stuck(stuck: &StuckChunks) -> Finding {
             "a disk of one of their servers hangs",
             "Repair or remove the disk that `mooseng disk list` names.",
         ),
+        Ok(RepairObstacle::FailingTransfers) => (
+            "their transfers between chunkservers keep failing",
+            "Check that the chunkservers can reach each other. The leader's log names the servers and the error.",
+        ),
         Err(_) => ("of a cause that this release does not know", "Run the masters' release of this command."),
     };
     let StuckChunks { chunks, first_chunk, .. } = stuck;

@@ -28,7 +28,7 @@ fn quiesced_chunk_ignores_server_limits() {
     let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
     let chunk = ChunkId::from_raw;
     (1..4).for_each(|raw| ledger.note(chunk(raw), None, Some(Urgency::TooFew)));
-    let large = (Step::Fetch { sources: vec![(server(1), version(1))] }, 200 << 20);
+    let large = (Step::Fetch { sources: vec![(server(1), version(1))] }, 256 << 20);
     let mut room = Steps((1..4).map(|raw| (raw, large.clone())).collect());
     let mut plan = |jobs: &mut Jobs, ledger: &Ledger, second| {
         let plan = jobs.plan(Duration::from_secs(second), &Limits::default(), ledger, &mut room);
@@ -139,4 +139,21 @@ fn shard_for_a_busy_server_does_not_wait_for_the_timeout_of_the_others() {
     jobs.follow(chunk(1), None);
     assert_eq!(started(&mut jobs, &[1, 3]), [0; 0], "shard 3 is still on its way");
     assert_eq!(started(&mut jobs, &[1]), [1]);
+}
+
+#[test]
+fn small_moves_do_not_keep_a_large_endangered_chunk_waiting() {
+    let (mut jobs, mut ledger, chunk) = (Jobs::default(), Ledger::default(), ChunkId::from_raw);
+    let fetch = |mib: u64| (Step::Fetch { sources: vec![(server(1), version(1))] }, mib << 20);
+    let mut steps = Steps((1..100).map(|raw| (raw, fetch(16))).chain([(100, fetch(64))]).collect());
+    let mut plan = |jobs: &mut Jobs, ledger: &Ledger| {
+        let plan = jobs.plan(Duration::ZERO, &Limits::default(), ledger, &mut steps);
+        plan.jobs.into_iter().map(|(chunk, _)| chunk.raw()).collect::<Vec<_>>()
+    };
+    (1..100).for_each(|raw| ledger.note(chunk(raw), None, Some(Urgency::Misplaced)));
+    assert_eq!(plan(&mut jobs, &ledger).len(), 16);
+    ledger.note(chunk(100), None, Some(Urgency::LastCopy));
+    ledger.note(chunk(1), None, None);
+    jobs.follow(chunk(1), None);
+    assert_eq!(plan(&mut jobs, &ledger), [100]);
 }

@@ -11,7 +11,7 @@ use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ReplicaId, ServerId};
 use crate::group::{Group, Now, Unready};
 use crate::registry::KnownServer;
 use crate::repair::{
-    Availability, ChunkState, Condition, CopyState, Inspector, Obstacle, Tally, assess, assess_shards,
+    Availability, ChunkState, Condition, CopyState, Inspector, Ledger, Obstacle, Tally, assess, assess_shards,
 };
 use crate::service::cells::CellState;
 use crate::service::dispatch::{Action, rejected, respond};
@@ -74,20 +74,28 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.matrix = matrix.into_iter().map(count).collect();
     let count = |(condition, chunks)| pb::ConditionCount { condition: named(condition).into(), chunks };
     reply.conditions = conditions.into_iter().map(count).collect();
-    reply.stuck = ledger.stuck.totals().map(stuck).collect();
+    reply.stuck = stuck(ledger);
     if group.cell() == CellId::ROOT {
         reply.clones = view.cluster.registry.iter().flat_map(|(_, server)| clones(server, now)).collect();
     }
     respond(&reply)
 }
 
-fn stuck((obstacle, chunks, first): (Obstacle, usize, ChunkId)) -> schema::StuckChunks {
-    let obstacle = match obstacle {
+fn stuck(ledger: &Ledger) -> Vec<schema::StuckChunks> {
+    let named = |obstacle| match obstacle {
         Obstacle::NoServer => schema::RepairObstacle::NoServer,
         Obstacle::NoSpace => schema::RepairObstacle::NoSpace,
         Obstacle::HungDisk => schema::RepairObstacle::HungDisk,
     };
-    schema::StuckChunks { obstacle: obstacle.into(), chunks: chunks as u64, first_chunk: first.raw() }
+    let waiting = ledger.stuck.totals().map(|(obstacle, chunks, first)| (named(obstacle), chunks, first));
+    let failing =
+        ledger.failing.map(|(chunks, first)| (schema::RepairObstacle::FailingTransfers, chunks, first));
+    let entry = |(obstacle, chunks, first): (schema::RepairObstacle, usize, ChunkId)| schema::StuckChunks {
+        obstacle: obstacle.into(),
+        chunks: chunks as u64,
+        first_chunk: first.raw(),
+    };
+    waiting.chain(failing).map(entry).collect()
 }
 
 fn clones(server: &KnownServer, now: Duration) -> impl Iterator<Item = schema::RefusedClone> {

@@ -170,7 +170,12 @@ impl Examiner<'_, '_> {
         if is_finding && self.round.ledger.is_missing(chunk) {
             self.round.ledger.sought.insert(chunk);
         }
-        self.jobs.follow(chunk, step.as_ref());
+        if step.is_none() && self.round.ledger.quiescer.knows(chunk) {
+            // The chunk only waits for its writer, so its failed attempts still count.
+            self.jobs.forget(chunk);
+        } else {
+            self.jobs.follow(chunk, step.as_ref());
+        }
     }
 
     /// Records which versions the servers of a chunk have yet to report.

@@ -105,6 +105,37 @@ fn failed_repair_releases_writer() {
 }
 
 #[test]
+fn failed_transfers_of_a_busy_chunk_add_up_over_its_pauses() {
+    let (mut leader, inode, chunk) = with_continuous_writer();
+    let (mut seq, mut version) = (6, Some(3));
+    for _ in 0..150 {
+        match version {
+            Some(held) => {
+                let is_recalled = recalls(&mut leader) > 0;
+                commit(&mut leader, (inode, chunk, held), &mut seq, is_recalled);
+                version.take_if(|_| is_recalled);
+            }
+            None => {
+                version = leader.call(1, &ask_to_write(1, seq, inode, Vec::new())).ok().map(|it| it.version);
+                seq += u64::from(version.is_some());
+                if let Some(granted) = version {
+                    report_copy(&mut leader, 1, chunk, granted, false);
+                }
+            }
+        }
+        pass_with(&mut leader, &[1, 3], Duration::from_secs(1));
+        for (_, order) in pushed::<pb::CopyChunk>(&mut leader) {
+            let failed = vec![pb::FetchFailure { chunk, source: order.source, ..Default::default() }];
+            leader.call(103, &pb::ChunkReportRequest { server: 3, failed, ..Default::default() }).unwrap();
+        }
+    }
+    assert_eq!(
+        stuck::obstacles(&mut leader),
+        [(mooseng_protocol::schema::RepairObstacle::FailingTransfers, 1)]
+    );
+}
+
+#[test]
 fn writer_is_not_paused_without_target() {
     let (mut leader, inode, chunk) = with_continuous_writer();
     leader.core.closed(leader.now, framed(103));

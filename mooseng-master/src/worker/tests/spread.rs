@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mooseng_protocol::schema::RepairObstacle;
 use mooseng_types::CHUNK_SIZE;
 
+use super::stuck::obstacles;
 use super::*;
 
 /// Several times as many as one server fetches at once.
@@ -144,7 +146,7 @@ impl Site {
     /// Expects repair to end before any job could time out.
     fn settle(&mut self) {
         self.obey_for(50);
-        assert_eq!(health(&mut self.leader).1, [0; 6]);
+        assert_eq!((health(&mut self.leader).1, obstacles(&mut self.leader)), (vec![0; 6], vec![]));
     }
 
     /// Returns how many chunks have replicas in each number of racks.
@@ -204,11 +206,13 @@ fn repair_ends_although_the_best_server_completes_no_fetch() {
 }
 
 #[test]
-fn only_suitable_server_is_tried_again_after_many_failures() {
+fn failures_of_the_only_suitable_server_are_reported_until_they_end() {
     let mut site = Site::new(3, "3/[RACK]:strict");
     site.faults.insert(2, Fault::Failure);
     site.kill(1);
-    site.obey_for(60);
+    let lost = 3 * CHUNKS as usize - site.replicas.len();
+    site.obey_for(90);
+    assert_eq!(obstacles(&mut site.leader), [(RepairObstacle::FailingTransfers, lost as u64)]);
     site.faults.clear();
     site.settle();
     assert_eq!(site.spread(), [(3, CHUNKS)]);

@@ -20,7 +20,7 @@ fn pass_with_free(leader: &mut Leader, servers: &[(u32, u64)], seconds: u64) {
     }
 }
 
-fn obstacles(leader: &mut Leader) -> Vec<(RepairObstacle, u64)> {
+pub(super) fn obstacles(leader: &mut Leader) -> Vec<(RepairObstacle, u64)> {
     let stuck = leader.call(99, &schema::ChunkHealthRequest {}).unwrap().stuck;
     stuck.iter().map(|it| (it.obstacle(), it.chunks)).collect()
 }
