@@ -1,16 +1,23 @@
 //! Remembers the transfers that have failed or timed out, so that the next attempt differs from them.
+//!
+//! A failure does not show whether the source or the target is at fault. Another source costs nothing, and is tried at once.
+//! Another target may be in a worse failure domain for good, and is tried only now and then.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use mooseng_types::{ChunkId, ServerId};
 
 /// The maximum number of times that the timeout of a chunk's transfers doubles.
 const DOUBLINGS_MAX: u32 = 4;
-/// The failed transfers of one chunk to one server, after which others are preferred. Fewer may be the fault of the
-/// sources.
-const FAILURES_MAX: u32 = 3;
+/// The time from a chunk's first failure until another target is tried. It allows for two retries with other sources.
+const OTHER_TARGET_AFTER: Duration = Duration::from_secs(13);
+/// The interval between further attempts with another target.
+const OTHER_TARGET_EVERY: Duration = Duration::from_secs(60);
 /// The failed transfers in a row after which a chunk counts as stuck. By then, other sources and targets have been tried.
-const STUCK_AFTER: u32 = 2 * FAILURES_MAX;
+const STUCK_AFTER: u32 = 6;
+/// A server that gets no transfer for this long may have recovered.
+const FORGIVEN_AFTER: Duration = Duration::from_mins(5);
 
 /// The unsuccessful attempts at one chunk.
 #[derive(Debug, Default)]
@@ -18,48 +25,83 @@ struct OfChunk {
     failures_in_a_row: u32,
     timeouts: u32,
     has_failed_build: bool,
-    /// The failed transfers to each server.
-    targets: BTreeMap<ServerId, u32>,
+    /// The servers to which a transfer has failed.
+    targets: BTreeSet<ServerId>,
+    /// When an attempt next avoids them.
+    other_target_at: Option<Duration>,
     /// The failed transfers from each server.
     sources: BTreeMap<ServerId, u32>,
+}
+
+impl OfChunk {
+    fn needs_other_target(&self, now: Duration) -> bool {
+        self.other_target_at.is_some_and(|at| at <= now)
+    }
+}
+
+/// When the first and the last of a server's transfers began, since it last completed one.
+#[derive(Debug)]
+struct Unfinished {
+    first: Duration,
+    last: Duration,
 }
 
 /// The unsuccessful attempts at the chunks that still need repair.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     chunks: BTreeMap<ChunkId, OfChunk>,
-    /// The servers whose last transfer has timed out.
-    late: BTreeSet<ServerId>,
+    servers: BTreeMap<ServerId, Unfinished>,
     stuck: BTreeSet<ChunkId>,
 }
 
 impl Attempts {
+    pub(super) fn started(&mut self, chunk: ChunkId, targets: &[ServerId], now: Duration) {
+        for server in targets {
+            let unfinished = self.servers.entry(*server).or_insert(Unfinished { first: now, last: now });
+            if now >= unfinished.last + FORGIVEN_AFTER {
+                unfinished.first = now;
+            }
+            unfinished.last = now;
+        }
+        if let Some(known) = self.chunks.get_mut(&chunk).filter(|known| known.needs_other_target(now)) {
+            known.other_target_at = Some(now + OTHER_TARGET_EVERY);
+            // No other target was left, so each gets another turn.
+            if targets.iter().any(|server| known.targets.contains(server)) {
+                known.targets.clear();
+            }
+        }
+    }
+
     pub(super) fn succeeded(&mut self, chunk: ChunkId, targets: &[ServerId]) {
         if let Some(known) = self.chunks.get_mut(&chunk) {
-            known.failures_in_a_row = 0;
+            (known.failures_in_a_row, known.other_target_at) = (0, None);
         }
         self.stuck.remove(&chunk);
         for server in targets {
-            self.late.remove(server);
+            self.servers.remove(server);
         }
     }
 
-    pub(super) fn failed(&mut self, chunk: ChunkId, targets: &[ServerId], source: Option<ServerId>) {
+    pub(super) fn failed(
+        &mut self,
+        chunk: ChunkId,
+        targets: &[ServerId],
+        source: Option<ServerId>,
+        now: Duration,
+    ) {
         let known = self.chunks.entry(chunk).or_default();
         known.failures_in_a_row += 1;
-        self.stuck.extend((known.failures_in_a_row >= STUCK_AFTER).then_some(chunk));
-        for server in targets {
-            *known.targets.entry(*server).or_default() += 1;
-        }
+        known.targets.extend(targets);
+        known.other_target_at.get_or_insert(now + OTHER_TARGET_AFTER);
         if let Some(source) = source {
             *known.sources.entry(source).or_default() += 1;
         }
+        self.stuck.extend((known.failures_in_a_row >= STUCK_AFTER).then_some(chunk));
     }
 
-    pub(super) fn timed_out(&mut self, chunk: ChunkId, targets: &[ServerId]) {
+    pub(super) fn timed_out(&mut self, chunk: ChunkId, targets: &[ServerId], now: Duration) {
         self.chunks.entry(chunk).or_default().timeouts += 1;
-        self.late.extend(targets);
-        self.failed(chunk, targets, None);
+        self.failed(chunk, targets, None, now);
     }
 
     pub(super) fn build_failed(&mut self, chunk: ChunkId) {
@@ -70,6 +112,11 @@ impl Attempts {
     pub(super) fn forget(&mut self, chunk: ChunkId) {
         self.chunks.remove(&chunk);
         self.stuck.remove(&chunk);
+    }
+
+    /// Forgets that a server has left transfers unfinished.
+    pub(super) fn forget_server(&mut self, server: ServerId) {
+        self.servers.remove(&server);
     }
 
     /// Returns the number of chunks whose transfers keep failing, and the first of them.
@@ -87,8 +134,9 @@ impl Attempts {
         self.chunks.get(&chunk).is_some_and(|known| known.has_failed_build)
     }
 
-    pub(super) fn is_late(&self, server: ServerId) -> bool {
-        self.late.contains(&server)
+    /// Returns for how long a server has had transfers without completing one.
+    pub(super) fn without_progress(&self, server: ServerId, now: Duration) -> Duration {
+        self.servers.get(&server).map_or(Duration::ZERO, |unfinished| now.saturating_sub(unfinished.first))
     }
 
     /// Keeps the `needed` sources of a chunk that have failed least often, and all that are as good.
@@ -108,9 +156,9 @@ impl Attempts {
         }
     }
 
-    /// Returns the servers that have repeatedly failed to fetch a chunk.
-    pub(super) fn failing(&self, chunk: ChunkId) -> Vec<ServerId> {
-        let failures = self.chunks.get(&chunk).into_iter().flat_map(|known| &known.targets);
-        failures.filter(|(_, count)| **count >= FAILURES_MAX).map(|(server, _)| *server).collect()
+    /// Returns the targets that an attempt at a chunk should avoid now.
+    pub(super) fn failing(&self, chunk: ChunkId, now: Duration) -> Vec<ServerId> {
+        let known = self.chunks.get(&chunk).filter(|known| known.needs_other_target(now));
+        known.into_iter().flat_map(|known| known.targets.iter().copied()).collect()
     }
 }

@@ -29,14 +29,14 @@ pub(crate) enum Occupancy {
     Free,
     /// It has as many as its limits allow.
     Busy,
-    /// It is busy, and its last transfer has timed out, so that waiting for it may take long.
+    /// It is busy, and has completed no transfer within the timeout, so that waiting for it may take long.
     Late,
 }
 
 /// What the planner knows of the servers that could take a chunk's new replicas.
 pub(crate) struct Targets<'a> {
     pub(crate) occupancy: &'a dyn Fn(ServerId) -> Occupancy,
-    /// The servers that have repeatedly failed to fetch this chunk. They are the last resort.
+    /// The servers that have failed to fetch this chunk, and are the last resort for this attempt.
     pub(crate) failing: Vec<ServerId>,
 }
 
@@ -149,7 +149,7 @@ impl Jobs {
     pub(crate) fn failed(&mut self, chunk: ChunkId, source: Option<ServerId>, now: Duration) {
         if let Some(job) = self.end(chunk) {
             if is_transfer(&job.tasks) {
-                self.attempts.failed(chunk, &job.targets, source);
+                self.attempts.failed(chunk, &job.targets, source, now);
             }
             let until = now + RETRY_DELAY;
             self.begin(chunk, RunningJob { tasks: Vec::new(), until, ..job });
@@ -178,6 +178,7 @@ impl Jobs {
 
     /// Ends the jobs of a server that has restarted or changed its standing.
     pub(crate) fn forget_server(&mut self, server: ServerId) {
+        self.attempts.forget_server(server);
         let concerns = |job: &RunningJob| job.tasks.iter().any(|(other, _)| *other == server);
         let over: Vec<ChunkId> =
             self.running.iter().filter(|(_, job)| concerns(job)).map(|(chunk, _)| *chunk).collect();
@@ -194,7 +195,7 @@ impl Jobs {
                 self.attempts.build_failed(chunk);
             }
             if is_transfer(&job.tasks) {
-                self.attempts.timed_out(chunk, &job.targets);
+                self.attempts.timed_out(chunk, &job.targets, now);
             }
         }
     }
@@ -222,10 +223,10 @@ impl Jobs {
         self.loads.get(&server).copied().unwrap_or_default().has_space(task, limits)
     }
 
-    fn occupancy(&self, server: ServerId, task: Task, limits: &Limits) -> Occupancy {
+    fn occupancy(&self, server: ServerId, task: Task, limits: &Limits, now: Duration) -> Occupancy {
         match () {
             () if self.has_space(server, task, limits) => Occupancy::Free,
-            () if self.attempts.is_late(server) => Occupancy::Late,
+            () if self.attempts.without_progress(server, now) >= limits.job_timeout => Occupancy::Late,
             () => Occupancy::Busy,
         }
     }
@@ -341,10 +342,14 @@ impl Jobs {
         cluster: &mut dyn ClusterView,
         plan: &mut Plan,
     ) -> bool {
-        let Some(assigned) = self.assign(chunk, &step, bytes, limits, cluster) else { return false };
+        let Some(assigned) = self.assign(now, chunk, &step, bytes, limits, cluster) else { return false };
         let factor = if is_transfer(&assigned.1) { self.attempts.timeout_factor(chunk) } else { 1 };
         self.proposed.extend(step.is_change().then_some(chunk));
-        self.begin(chunk, RunningJob::new(step, &assigned, now + limits.job_timeout * factor));
+        let job = RunningJob::new(step, &assigned, now + limits.job_timeout * factor);
+        if is_transfer(&job.tasks) {
+            self.attempts.started(chunk, &job.targets, now);
+        }
+        self.begin(chunk, job);
         plan.jobs.extend(assigned.0.into_iter().map(|job| (chunk, job)));
         true
     }
@@ -353,6 +358,7 @@ impl Jobs {
     /// (see `docs/design/repair.md`).
     fn assign_build(
         &self,
+        now: Duration,
         chunk: ChunkId,
         build: &Build,
         bytes: u64,
@@ -365,8 +371,8 @@ impl Jobs {
             Origin::Shards(_) => (bytes, !build.indexes.contains(&0)),
         };
         let task = Task::new(Work::Fetch, bytes, false);
-        let occupancy = &|server| self.occupancy(server, task, limits);
-        let targets = Targets { occupancy, failing: self.attempts.failing(chunk) };
+        let occupancy = &|server| self.occupancy(server, task, limits, now);
+        let targets = Targets { occupancy, failing: self.attempts.failing(chunk, now) };
         let mut places = match build.to {
             Some(server) => build.indexes.iter().map(|index| (*index, server)).collect(),
             None => cluster.places(chunk, &build.indexes, &targets),
@@ -392,6 +398,7 @@ impl Jobs {
     /// Assigns a step to servers. Returns `None` if all eligible servers are busy.
     fn assign(
         &self,
+        now: Duration,
         chunk: ChunkId,
         step: &Step,
         bytes: u64,
@@ -430,7 +437,7 @@ impl Jobs {
                 let describe = |&(server, index): &(ServerId, u8)| (server, Job::Describe { server, index });
                 all(shards.iter().map(describe).collect(), Work::Verification)
             }
-            Step::Build(build) => self.assign_build(chunk, build, bytes, limits, cluster),
+            Step::Build(build) => self.assign_build(now, chunk, build, bytes, limits, cluster),
             Step::Verify { copies } => {
                 let verify = |&(server, index): &(ServerId, u8)| (server, Job::Verify { server, index });
                 all(copies.iter().map(verify).collect(), Work::Verification)
@@ -451,8 +458,8 @@ impl Jobs {
                 let (server, replace) = match step {
                     Step::Refetch { server, .. } => (has_space(*server, task).then_some(*server)?, true),
                     _ => {
-                        let occupancy = &|server| self.occupancy(server, task, limits);
-                        let targets = Targets { occupancy, failing: self.attempts.failing(chunk) };
+                        let occupancy = &|server| self.occupancy(server, task, limits, now);
+                        let targets = Targets { occupancy, failing: self.attempts.failing(chunk, now) };
                         let server = cluster.target(chunk, &targets)?;
                         (server, cluster.has_in_doubt(server, chunk))
                     }

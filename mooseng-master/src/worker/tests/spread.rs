@@ -1,6 +1,6 @@
 //! Tests that repair keeps the replicas of a chunk apart while servers are busy, and ends although some fail.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mooseng_protocol::schema::RepairObstacle;
 use mooseng_types::CHUNK_SIZE;
@@ -16,6 +16,8 @@ const CHUNKS: u32 = 36;
 enum Fault {
     Silence,
     Failure,
+    /// It reports one failure every ten seconds.
+    SlowFailure,
 }
 
 /// Racks of two servers each, which complete their commands every second.
@@ -26,6 +28,7 @@ struct Site {
     faults: BTreeMap<u32, Fault>,
     /// The addresses of servers that reach the leader, but that no other server reaches.
     unreachable: Vec<String>,
+    unsent: VecDeque<pb::ChunkReportRequest>,
     /// The version of each replica, by chunk, server and index.
     replicas: BTreeMap<(u64, u32, u32), u32>,
 }
@@ -46,8 +49,8 @@ impl Site {
             let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
             leader.call(100 + u64::from(server), &nothing).unwrap();
         }
-        let (faults, unreachable, replicas) = Default::default();
-        let mut site = Self { leader, file: 0, running, faults, unreachable, replicas };
+        let (faults, unreachable, unsent, replicas) = Default::default();
+        let mut site = Self { leader, file: 0, running, faults, unreachable, unsent, replicas };
         site.pass_a_second();
         site.write_file();
         site.set_goal(goal);
@@ -97,7 +100,7 @@ impl Site {
         let mut sources = shards.chain([&order.source]).filter(|address| !address.is_empty());
         let failed_source = match self.faults.get(&server) {
             Some(Fault::Silence) => return,
-            Some(Fault::Failure) => sources.next(),
+            Some(Fault::Failure | Fault::SlowFailure) => sources.next(),
             None => sources.find(|address| self.unreachable.contains(address)),
         };
         let (chunk, index) = (order.chunk, order.part);
@@ -106,7 +109,11 @@ impl Site {
         };
         let failed = vec![pb::FetchFailure { chunk, index, source, ..Default::default() }];
         let report = pb::ChunkReportRequest { server, failed, ..Default::default() };
-        self.leader.call(100 + u64::from(server), &report).unwrap();
+        if self.faults.get(&server) == Some(&Fault::SlowFailure) {
+            self.unsent.push_back(report);
+        } else {
+            self.leader.call(100 + u64::from(server), &report).unwrap();
+        }
     }
 
     fn remove(&mut self, (chunk, server, index): (u64, u32, u32)) {
@@ -132,8 +139,11 @@ impl Site {
     }
 
     fn obey_for(&mut self, seconds: u32) {
-        for _ in 0..seconds {
+        for second in 0..seconds {
             self.pass_a_second();
+            if let Some(report) = self.unsent.pop_front_if(|_| second % 10 == 0) {
+                self.leader.call(100 + u64::from(report.server), &report).unwrap();
+            }
             for (server, order) in pushed::<pb::CopyChunk>(&mut self.leader) {
                 self.fetch(server as u32, &order);
             }
@@ -194,7 +204,7 @@ fn new_layouts_use_every_rack() {
 
 #[test]
 fn repair_ends_although_the_best_server_completes_no_fetch() {
-    for (fault, seconds) in [(Fault::Failure, 70), (Fault::Silence, 600)] {
+    for (fault, seconds) in [(Fault::Failure, 70), (Fault::SlowFailure, 200), (Fault::Silence, 300)] {
         for goal in ["3", "@2+1"] {
             let mut site = Site::new(3, goal);
             site.faults.insert(2, fault);
@@ -237,5 +247,16 @@ fn chunks_are_encoded_from_their_reachable_copy() {
     site.obey_for(80);
     site.settle();
     assert!(site.replicas.keys().all(|(.., index)| *index > 0));
+    assert_eq!(site.spread(), [(3, CHUNKS)]);
+}
+
+#[test]
+fn outage_of_a_source_leaves_the_shards_apart() {
+    let mut site = Site::new(3, "@2+1");
+    site.unreachable.push("s3:1".into());
+    site.kill(1);
+    site.obey_for(50);
+    site.unreachable.clear();
+    site.settle();
     assert_eq!(site.spread(), [(3, CHUNKS)]);
 }

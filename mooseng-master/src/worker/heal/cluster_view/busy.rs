@@ -53,7 +53,7 @@ impl<'a> RoundView<'a, '_> {
     }
 }
 
-/// Returns the candidates that have not repeatedly failed to fetch the chunk.
+/// Returns the candidates that this attempt does not avoid.
 pub(super) fn without_failing<'a>(candidates: &[Candidate<'a>], targets: &Targets<'_>) -> Vec<Candidate<'a>> {
     candidates.iter().filter(|it| !targets.failing.contains(&it.server)).copied().collect()
 }
