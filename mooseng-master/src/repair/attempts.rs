@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkId, ServerId};
 
+use crate::chunk_table::ChunkSet;
+
 /// The maximum number of times that the timeout of a chunk's transfers doubles.
 const DOUBLINGS_MAX: u32 = 4;
 /// The time from a chunk's first failure until another target is tried. It allows for two retries with other sources.
@@ -29,8 +31,8 @@ struct OfChunk {
     targets: BTreeSet<ServerId>,
     /// When an attempt next avoids them.
     other_target_at: Option<Duration>,
-    /// The failed transfers from each server.
-    sources: BTreeMap<ServerId, u32>,
+    /// The failed transfers from each source to each target. A faulty target must not discredit its sources for others.
+    sources: BTreeMap<ServerId, BTreeMap<ServerId, u32>>,
 }
 
 impl OfChunk {
@@ -51,7 +53,8 @@ struct Unfinished {
 pub(super) struct Attempts {
     chunks: BTreeMap<ChunkId, OfChunk>,
     servers: BTreeMap<ServerId, Unfinished>,
-    stuck: BTreeSet<ChunkId>,
+    /// The chunks that may have become stuck or unstuck since the last [`Self::update`].
+    changed: BTreeSet<ChunkId>,
 }
 
 impl Attempts {
@@ -75,8 +78,8 @@ impl Attempts {
     pub(super) fn succeeded(&mut self, chunk: ChunkId, targets: &[ServerId]) {
         if let Some(known) = self.chunks.get_mut(&chunk) {
             (known.failures_in_a_row, known.other_target_at) = (0, None);
+            self.changed.insert(chunk);
         }
-        self.stuck.remove(&chunk);
         for server in targets {
             self.servers.remove(server);
         }
@@ -94,9 +97,11 @@ impl Attempts {
         known.targets.extend(targets);
         known.other_target_at.get_or_insert(now + OTHER_TARGET_AFTER);
         if let Some(source) = source {
-            *known.sources.entry(source).or_default() += 1;
+            for target in targets {
+                *known.sources.entry(source).or_default().entry(*target).or_default() += 1;
+            }
         }
-        self.stuck.extend((known.failures_in_a_row >= STUCK_AFTER).then_some(chunk));
+        self.changed.insert(chunk);
     }
 
     pub(super) fn timed_out(&mut self, chunk: ChunkId, targets: &[ServerId], now: Duration) {
@@ -110,8 +115,7 @@ impl Attempts {
 
     /// Forgets a chunk that needs no more repair.
     pub(super) fn forget(&mut self, chunk: ChunkId) {
-        self.chunks.remove(&chunk);
-        self.stuck.remove(&chunk);
+        self.changed.extend(self.chunks.remove(&chunk).map(|_| chunk));
     }
 
     /// Forgets that a server has left transfers unfinished.
@@ -119,9 +123,15 @@ impl Attempts {
         self.servers.remove(&server);
     }
 
-    /// Returns the number of chunks whose transfers keep failing, and the first of them.
-    pub(super) fn stuck(&self) -> Option<(usize, ChunkId)> {
-        self.stuck.first().map(|first| (self.stuck.len(), *first))
+    /// Updates the set of the chunks whose transfers keep failing.
+    pub(super) fn update(&mut self, failing: &mut ChunkSet) {
+        for chunk in std::mem::take(&mut self.changed) {
+            if self.chunks.get(&chunk).is_some_and(|known| known.failures_in_a_row >= STUCK_AFTER) {
+                failing.insert(chunk);
+            } else {
+                failing.remove(chunk);
+            }
+        }
     }
 
     /// Returns the multiple of the usual time that a chunk's next transfer gets, so that it can finish on a slow link.
@@ -139,17 +149,22 @@ impl Attempts {
         self.servers.get(&server).map_or(Duration::ZERO, |unfinished| now.saturating_sub(unfinished.first))
     }
 
-    /// Keeps the `needed` sources of a chunk that have failed least often, and all that are as good.
+    /// Keeps the `needed` best sources of a chunk, and all that are as good: those that have failed this target least
+    /// often, and then those that have failed the fewest targets.
     pub(super) fn retain_sources<T>(
         &self,
         chunk: ChunkId,
+        target: ServerId,
         sources: &mut Vec<T>,
         needed: usize,
         server_of: impl Fn(&T) -> ServerId,
     ) {
         let Some(known) = self.chunks.get(&chunk) else { return };
-        let failures = |source: &T| known.sources.get(&server_of(source)).copied().unwrap_or(0);
-        let mut counts: Vec<u32> = sources.iter().map(failures).collect();
+        let failures = |source: &T| {
+            let failed = known.sources.get(&server_of(source));
+            failed.map_or((0, 0), |targets| (targets.get(&target).copied().unwrap_or(0), targets.len()))
+        };
+        let mut counts: Vec<(u32, usize)> = sources.iter().map(failures).collect();
         counts.sort_unstable();
         if let Some(most) = counts.get(needed.saturating_sub(1)) {
             sources.retain(|source| failures(source) <= *most);

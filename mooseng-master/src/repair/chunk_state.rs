@@ -49,6 +49,8 @@ pub(crate) struct Inspector<'a> {
     pub(crate) now: TimeNs,
     /// The monotonic time, by which reports are due.
     pub(crate) mono: Duration,
+    /// The servers that a moving shard goes to only as a last resort.
+    pub(crate) avoided: &'a [ServerId],
 }
 
 impl<'a> Inspector<'a> {
@@ -59,7 +61,7 @@ impl<'a> Inspector<'a> {
         now: TimeNs,
         mono: Duration,
     ) -> Self {
-        Self { state, registry, ledger, now, mono }
+        Self { state, registry, ledger, now, mono, avoided: &[] }
     }
 
     /// Returns the current state of a chunk.

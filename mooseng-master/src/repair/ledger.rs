@@ -75,8 +75,8 @@ pub(crate) struct Ledger {
     pub(crate) holder_scans: HolderScans,
     pub(crate) expectations: Expectations,
     pub(crate) stuck: Stuck,
-    /// The number of chunks whose transfers keep failing, and the first of them. The planner goes on trying these.
-    pub(crate) failing: Option<(usize, ChunkId)>,
+    /// The chunks whose transfers keep failing. The planner goes on trying these.
+    pub(crate) failing: ChunkSet,
     tallies: ChunkTable<Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,
@@ -112,10 +112,21 @@ impl Ledger {
     /// Empties the ledger when a term begins or ends. Returns an iterator that frees the old tables piece by piece.
     pub(crate) fn reset(&mut self) -> impl Iterator<Item = ()> + use<> {
         let Self {
-            tallies, dependent, by_condition, unknown, sought, todo, due, by_time, mixed, stuck, ..
+            tallies,
+            dependent,
+            by_condition,
+            unknown,
+            sought,
+            todo,
+            due,
+            by_time,
+            mixed,
+            stuck,
+            failing,
+            ..
         } = std::mem::take(self);
         let sets = by_condition.into_values().chain(todo.into_values()).chain(stuck.into_lists());
-        let sets = sets.chain([dependent, unknown, sought, mixed]);
+        let sets = sets.chain([dependent, unknown, sought, mixed, failing]);
         let marks = due.into_iter().map(drop).chain(by_time.into_iter().map(drop));
         tallies.into_debris().chain(sets.flat_map(ChunkSet::into_debris)).chain(marks)
     }

@@ -53,8 +53,9 @@ impl Targets<'_> {
 
 /// The planner's queries about the cluster.
 pub(crate) trait ClusterView {
-    /// Returns the current next step of a chunk and the approximate size of a copy, or `None` if no step is left.
-    fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)>;
+    /// Returns the current next step of a chunk and the approximate size of a copy, or `None` if no step is left. A
+    /// step that chooses its own target takes one of `failing` only as a last resort.
+    fn step(&mut self, chunk: ChunkId, failing: &[ServerId]) -> Option<(Step, u64)>;
 
     /// Returns a server for a new copy of `chunk`: one without a copy, with space, and free to fetch it.
     fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId>;
@@ -161,9 +162,9 @@ impl Jobs {
         self.end(chunk);
     }
 
-    /// Returns the number of chunks whose transfers keep failing, and the first of them.
-    pub(crate) fn failing(&self) -> Option<(usize, ChunkId)> {
-        self.attempts.stuck()
+    /// Records in the ledger the chunks whose transfers keep failing.
+    pub(crate) fn note_failing(&mut self, ledger: &mut Ledger) {
+        self.attempts.update(&mut ledger.failing);
     }
 
     /// Whether a server is fetching a replica of a chunk.
@@ -252,7 +253,8 @@ impl Jobs {
         for chunk in
             ledger.quiescer.held().filter(|chunk| !self.running.contains_key(chunk)).collect::<Vec<_>>()
         {
-            if let Some((step, bytes)) = cluster.step(chunk).filter(|(step, _)| !is_held(ledger, step)) {
+            let next = cluster.step(chunk, &self.attempts.failing(chunk, now));
+            if let Some((step, bytes)) = next.filter(|(step, _)| !is_held(ledger, step)) {
                 self.take(now, &unlimited, chunk, (step, bytes), cluster, &mut plan);
             }
         }
@@ -297,7 +299,7 @@ impl Jobs {
                     }
                     continue;
                 }
-                let Some((step, bytes)) = cluster.step(chunk) else {
+                let Some((step, bytes)) = cluster.step(chunk, &self.attempts.failing(chunk, now)) else {
                     plan.stale.push(chunk);
                     continue;
                 };
@@ -378,14 +380,12 @@ impl Jobs {
             None => cluster.places(chunk, &build.indexes, &targets),
         };
         places.retain(|(_, server)| targets.is_free(*server));
-        let mut build = build.clone();
-        match &mut build.origin {
-            Origin::Copies(copies) => self.attempts.retain_sources(chunk, copies, 1, |server| *server),
-            Origin::Shards(shards) => {
-                self.attempts.retain_sources(chunk, shards, build.code.data().into(), |(server, _)| *server);
-            }
-        }
-        let make = |&(index, server), others| Job::Build { server, index, build: build.clone(), others };
+        let make = |&(index, server), others| Job::Build {
+            server,
+            index,
+            build: self.with_sources(chunk, server, build),
+            others,
+        };
         let (first, others) = places.split_first()?;
         let jobs = if is_repair && !self.attempts.builds_apart(chunk) {
             vec![make(first, others.to_vec())]
@@ -393,6 +393,20 @@ impl Jobs {
             places.iter().map(|place| make(place, Vec::new())).collect()
         };
         Some((jobs, places.iter().map(|(_, server)| (*server, task)).collect()))
+    }
+
+    /// Returns a build without the sources that have failed, as far as it has others.
+    fn with_sources(&self, chunk: ChunkId, target: ServerId, build: &Build) -> Build {
+        let (mut build, needed) = (build.clone(), build.code.data().into());
+        match &mut build.origin {
+            Origin::Copies(copies) => {
+                self.attempts.retain_sources(chunk, target, copies, 1, |server| *server)
+            }
+            Origin::Shards(shards) => {
+                self.attempts.retain_sources(chunk, target, shards, needed, |shard| shard.0)
+            }
+        }
+        build
     }
 
     /// Assigns a step to servers. Returns `None` if all eligible servers are busy.
@@ -450,11 +464,9 @@ impl Jobs {
             }
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
                 let task = Task::new(Work::Fetch, bytes, may_batch);
-                let mut sources = sources.clone();
-                self.attempts.retain_sources(chunk, &mut sources, 1, |(server, _)| *server);
                 let busy = |server: ServerId| self.loads.get(&server).map_or(0, |load| load.fetch_bytes);
-                let with_time = || sources.iter().filter(|(server, _)| has_space(*server, task));
-                with_time().next()?;
+                let has_time = |source: &&(ServerId, ChunkVersion)| has_space(source.0, task);
+                sources.iter().find(has_time)?;
                 let (server, replace) = match step {
                     Step::Refetch { server, .. } => (has_space(*server, task).then_some(*server)?, true),
                     _ => {
@@ -464,9 +476,14 @@ impl Jobs {
                         (server, cluster.has_in_doubt(server, chunk))
                     }
                 };
+                let mut sources = sources.clone();
+                self.attempts.retain_sources(chunk, server, &mut sources, 1, |source| source.0);
                 // Waiting for a near source is better than crossing another link.
                 let nearest = sources.iter().map(|(source, _)| cluster.distance(server, *source)).min()?;
-                let near = with_time().filter(|(source, _)| cluster.distance(server, *source) == nearest);
+                let near = sources
+                    .iter()
+                    .filter(has_time)
+                    .filter(|(source, _)| cluster.distance(server, *source) == nearest);
                 let &(source, version) = near.min_by_key(|(source, _)| busy(*source))?;
                 let tasks = vec![(server, task), (source, task)];
                 let small_bytes = u32::try_from(bytes).ok().filter(|_| task.is_batched);

@@ -125,9 +125,10 @@ impl Mover<'_> {
     fn best(&self, shard: usize, targets: impl IntoIterator<Item = ServerId>) -> Option<ServerId> {
         // Every assessment must choose the same server, and different chunks different ones.
         let lot = |id: ServerId| BuildHasherDefault::<DefaultHasher>::new().hash_one((self.chunk, id));
-        targets
-            .into_iter()
-            .min_by_key(|id| (!self.has_arrived(shard, *id), self.places.crowding(shard, *id), lot(*id)))
+        targets.into_iter().min_by_key(|&id| {
+            let is_avoided = self.inspector.avoided.contains(&id);
+            (!self.has_arrived(shard, id), is_avoided, self.places.crowding(shard, id), lot(id))
+        })
     }
 
     fn has_arrived(&self, shard: usize, id: ServerId) -> bool {

@@ -180,7 +180,7 @@ impl Cluster {
 struct ModelView<'a>(&'a Cluster);
 
 impl ClusterView for ModelView<'_> {
-    fn step(&mut self, _: ChunkId) -> Option<(Step, u64)> {
+    fn step(&mut self, _: ChunkId, _: &[ServerId]) -> Option<(Step, u64)> {
         Some((assess(&self.0.view())?.1?.1, 1))
     }
 

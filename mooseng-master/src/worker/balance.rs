@@ -1,10 +1,13 @@
 //! Rebalances copies from fuller to emptier servers. [heal](super::heal) moves the selected copies by the same rules as
 //! any misplaced copy, and so after those of chunks that need repair.
 
+mod failing_routes;
+
 use std::time::Duration;
 
 use mooseng_types::{ChunkId, FormatVersion, ServerId, Tuning};
 
+use self::failing_routes::FailingRoutes;
 use super::{Round, Worker};
 use crate::registry::chunk_ids;
 use crate::repair::{
@@ -50,7 +53,7 @@ enum Scan {
     Ended,
 }
 
-/// The transfers in progress, measured against their limits.
+/// The transfers in progress, measured against their limits. Those that keep failing take no place.
 struct Window {
     count: usize,
     small: usize,
@@ -66,7 +69,9 @@ impl Window {
         let has_batches = round.state().format_version() >= FormatVersion::RESILIENCE;
         let small_bytes_max = if has_batches { size / 1000 * percent } else { 0 };
         let mut window = Self { count: 0, small: 0, small_bytes: 0, small_bytes_max };
-        round.ledger.transfers.values().for_each(|transfer| window.add(transfer.bytes));
+        let working =
+            round.ledger.transfers.iter().filter(|(chunk, _)| !round.ledger.failing.contains(**chunk));
+        working.for_each(|(_, transfer)| window.add(transfer.bytes));
         window
     }
 
@@ -95,13 +100,13 @@ impl Balance {
         let (place, start) = from_here.unwrap_or((0, ids.start));
         let Some(&from) = overfull.get(place) else { return Scan::Ended };
         let (replicas, next) = round.registry.search_replicas(Some(from), start..ids.end, EXAMINED_MAX);
-        let mut window = Window::of(round, from, percent);
+        let (mut window, failing) = (Window::of(round, from, percent), FailingRoutes::of(round.ledger));
         for replica in &replicas {
             self.at = Some((from, replica.chunk()));
             if !window.has_space() {
                 return Scan::Waiting;
             }
-            if let Some((to, bytes)) = target(round, fills, from, replica.chunk(), percent) {
+            if let Some((to, bytes)) = target(round, fills, &failing, from, replica.chunk(), percent) {
                 fills.transfer(from, to, bytes);
                 window.add(bytes);
                 let transfer = Transfer { from, to, bytes, until: round.now + TRANSFER_TIMEOUT };
@@ -205,6 +210,7 @@ fn has_chunk(round: &Round<'_>, chunk: ChunkId, server: ServerId) -> bool {
 fn target(
     round: &Round<'_>,
     fills: &Fills,
+    failing: &FailingRoutes,
     from: ServerId,
     chunk: ChunkId,
     percent: u64,
@@ -217,8 +223,8 @@ fn target(
         |to: ServerId| registry.get(to).is_some_and(|known| known.can_fetch() && !known.has_stalled_disk);
     // With regions, a copy stays in its own: that keeps the chunk protected and the links free.
     let has_regions = round.state().regions().protection().is_some();
-    let has_space =
-        |to| has_space(to) && (!has_regions || registry.region_of(to) == registry.region_of(from));
+    let is_near = |to| !has_regions || registry.region_of(to) == registry.region_of(from);
+    let is_open = |to| has_space(to) && is_near(to) && !failing.excludes(from, to);
     match round.inspector().chunk_state(chunk) {
         ChunkState::Known { row, view, .. } => {
             let (tally, step) = assess(&view)?;
@@ -234,7 +240,7 @@ fn target(
             let bytes = round.state().copy_length(&row);
             let suits = |to| {
                 !listed.contains(&to)
-                    && has_space(to)
+                    && is_open(to)
                     && is_no_worse(&goals, &listed, from, to, registry)
                     && (!view.moves.is_unsatisfiable || keeps_labels(&goals, from, to, registry))
             };
@@ -251,7 +257,7 @@ fn target(
             let bytes = code.shard_length(index, round.state().copy_length(&row));
             let suits = |to| {
                 !listed.contains(&to)
-                    && has_space(to)
+                    && is_open(to)
                     && is_shard_no_worse(demand.goal(), code, &listed, index, to, registry)
                     && keeps_labels(&demand.strict, from, to, registry)
             };

@@ -172,7 +172,7 @@ impl Heal {
         let plan = plan(&mut self.jobs, &mut view);
         let unplaced = view.unplaced;
         commands::issue(round, plan);
-        round.ledger.failing = self.jobs.failing();
+        self.jobs.note_failing(round.ledger);
         self.set_aside(round, unplaced);
     }
 
@@ -180,7 +180,9 @@ impl Heal {
     fn set_aside(&mut self, round: &mut Round<'_>, unplaced: Vec<ChunkId>) {
         let mut busy = 0;
         for chunk in unplaced {
-            let Some((step, _)) = RoundView::with_runs(round, &mut self.runs).step(chunk) else { continue };
+            let Some((step, _)) = RoundView::with_runs(round, &mut self.runs).step(chunk, &[]) else {
+                continue;
+            };
             let mut examiner = Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal: None };
             if examiner.find_obstacle(chunk, &step) {
                 self.jobs.reopen();

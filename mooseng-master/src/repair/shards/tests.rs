@@ -203,7 +203,7 @@ impl Cluster {
 }
 
 impl ClusterView for &Cluster {
-    fn step(&mut self, _: ChunkId) -> Option<(Step, u64)> {
+    fn step(&mut self, _: ChunkId, _: &[ServerId]) -> Option<(Step, u64)> {
         Some((self.next()?.1, 1))
     }
 

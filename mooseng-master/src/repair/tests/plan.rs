@@ -6,7 +6,7 @@ use super::*;
 struct Steps(BTreeMap<u64, (Step, u64)>);
 
 impl ClusterView for Steps {
-    fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
+    fn step(&mut self, chunk: ChunkId, _: &[ServerId]) -> Option<(Step, u64)> {
         self.0.get(&chunk.raw()).cloned()
     }
 
@@ -59,7 +59,7 @@ fn deferred_job_runs_when_server_is_free() {
 
     room.0 = [(2, step(&[busy]))].into();
     for chunk in [1, 2].map(ChunkId::from_raw) {
-        jobs.follow(chunk, room.step(chunk).as_ref().map(|(step, _)| step));
+        jobs.follow(chunk, room.step(chunk, &[]).as_ref().map(|(step, _)| step));
     }
     assert_eq!(plan(&mut jobs, &mut room), [(2, verify(busy))]);
 }

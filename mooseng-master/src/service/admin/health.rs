@@ -88,8 +88,9 @@ fn stuck(ledger: &Ledger) -> Vec<schema::StuckChunks> {
         Obstacle::HungDisk => schema::RepairObstacle::HungDisk,
     };
     let waiting = ledger.stuck.totals().map(|(obstacle, chunks, first)| (named(obstacle), chunks, first));
+    let failing = ledger.failing.iter_after(None).next();
     let failing =
-        ledger.failing.map(|(chunks, first)| (schema::RepairObstacle::FailingTransfers, chunks, first));
+        failing.map(|first| (schema::RepairObstacle::FailingTransfers, ledger.failing.len(), first));
     let entry = |(obstacle, chunks, first): (schema::RepairObstacle, usize, ChunkId)| schema::StuckChunks {
         obstacle: obstacle.into(),
         chunks: chunks as u64,

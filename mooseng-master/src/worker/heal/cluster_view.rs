@@ -16,7 +16,7 @@ use super::steps::next_step;
 use crate::multiregion::placement::protection::{choose_across, takes_data};
 use crate::multiregion::placement::{Candidate, Choice, PlacementRequest, choose};
 use crate::repair::{
-    Availability, ChunkState, ClusterView, CopyState, Step, Targets, assess_shards, contributing,
+    Availability, ChunkState, ClusterView, CopyState, Inspector, Step, Targets, assess_shards, contributing,
     is_best_possible, is_small, keeps_labels,
 };
 
@@ -213,8 +213,9 @@ impl<'a, 'b> RoundView<'a, 'b> {
 }
 
 impl ClusterView for RoundView<'_, '_> {
-    fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
-        let (inspector, row) = (self.round.inspector(), self.round.state().chunk(chunk));
+    fn step(&mut self, chunk: ChunkId, failing: &[ServerId]) -> Option<(Step, u64)> {
+        let inspector = Inspector { avoided: failing, ..self.round.inspector() };
+        let row = self.round.state().chunk(chunk);
         if let Some(search) = row.as_ref().and_then(|row| inspector.search(chunk, row)) {
             // Its steps read no data, and so count as those of a tiny copy.
             return search.step().map(|(_, step)| (step, 1));

@@ -28,6 +28,8 @@ struct Site {
     faults: BTreeMap<u32, Fault>,
     /// The addresses of servers that reach the leader, but that no other server reaches.
     unreachable: Vec<String>,
+    /// The used share of some servers, in percent. The others are empty.
+    used: BTreeMap<u32, u64>,
     unsent: VecDeque<pb::ChunkReportRequest>,
     /// The version of each replica, by chunk, server and index.
     replicas: BTreeMap<(u64, u32, u32), u32>,
@@ -40,23 +42,27 @@ fn rack_of(server: u32) -> u32 {
 impl Site {
     /// Returns a site with one file of whole chunks that meet this goal.
     fn new(racks: u32, goal: &str) -> Self {
-        let (mut leader, running) = (Leader::new(), BTreeSet::from_iter(1..=2 * racks));
-        for &server in &running {
-            let (uuid, address) = (vec![server as u8; 16].into(), format!("s{server}:1"));
-            let rack = format!("r{}", rack_of(server));
-            let request = pb::RegisterServerRequest { uuid, address, rack, ..Default::default() };
-            assert_eq!(leader.call(100 + u64::from(server), &request).unwrap().server, server);
-            let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
-            leader.call(100 + u64::from(server), &nothing).unwrap();
-        }
-        let (faults, unreachable, unsent, replicas) = Default::default();
-        let mut site = Self { leader, file: 0, running, faults, unreachable, unsent, replicas };
+        let (running, faults, unreachable, used, unsent, replicas) = Default::default();
+        let mut site =
+            Self { leader: Leader::new(), file: 0, running, faults, unreachable, used, unsent, replicas };
+        (1..=2 * racks).for_each(|server| site.start(server));
         site.pass_a_second();
         site.write_file();
         site.set_goal(goal);
         site.obey_for(80);
         site.settle();
         site
+    }
+
+    fn start(&mut self, server: u32) {
+        let (uuid, address) = (vec![server as u8; 16].into(), format!("s{server}:1"));
+        let rack = format!("r{}", rack_of(server));
+        let labels = vec![if server % 2 == 1 { "odd" } else { "even" }.into()];
+        let request = pb::RegisterServerRequest { uuid, address, rack, labels, ..Default::default() };
+        assert_eq!(self.leader.call(100 + u64::from(server), &request).unwrap().server, server);
+        let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
+        self.leader.call(100 + u64::from(server), &nothing).unwrap();
+        self.running.insert(server);
     }
 
     fn write_file(&mut self) {
@@ -131,7 +137,8 @@ impl Site {
 
     fn pass_a_second(&mut self) {
         for &server in &self.running {
-            let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
+            let free_bytes = (100 - self.used.get(&server).unwrap_or(&0)) << 33;
+            let disk = pb::DiskStatus { total_bytes: 100 << 33, free_bytes, ..Default::default() };
             let beat = pb::HeartbeatRequest { server, disks: vec![disk], ..Default::default() };
             self.leader.call(100 + u64::from(server), &beat).unwrap();
         }
@@ -259,4 +266,40 @@ fn outage_of_a_source_leaves_the_shards_apart() {
     site.unreachable.clear();
     site.settle();
     assert_eq!(site.spread(), [(3, CHUNKS)]);
+}
+
+#[test]
+fn failing_target_does_not_leave_the_others_with_an_unreachable_source() {
+    for goal in ["4", "@2+2"] {
+        let mut site = Site::new(4, goal);
+        site.faults.insert(2, Fault::Failure);
+        site.unreachable.push("s7:1".into());
+        site.kill(1);
+        site.obey_for(200);
+        assert_eq!(site.replicas.len(), 4 * CHUNKS as usize, "{goal}");
+    }
+}
+
+#[test]
+fn failing_target_does_not_stop_balancing() {
+    let mut site = Site::new(1, "2");
+    [3, 4].into_iter().for_each(|server| site.start(server));
+    site.faults.insert(3, Fault::Failure);
+    site.used = [(1, 60), (2, 60), (4, 10)].into();
+    site.obey_for(150);
+    assert!(site.replicas.keys().any(|(_, server, _)| *server == 4));
+    assert_eq!(
+        obstacles(&mut site.leader).first().map(|stuck| stuck.0),
+        Some(RepairObstacle::FailingTransfers)
+    );
+}
+
+#[test]
+fn shards_follow_a_new_class_past_a_failing_server() {
+    let mut site = Site::new(4, "@2+1,odd");
+    site.faults.insert(2, Fault::Failure);
+    site.set_goal("@2+1,even");
+    site.obey_for(100);
+    site.settle();
+    assert!(site.replicas.keys().all(|(_, server, _)| [4, 6, 8].contains(server)));
 }
