@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkId, ServerId};
 
+use super::job::RunningJob;
 use crate::chunk_table::ChunkSet;
 
 /// The maximum number of times that the timeout of a chunk's transfers doubles.
@@ -18,8 +19,10 @@ const OTHER_TARGET_AFTER: Duration = Duration::from_secs(13);
 const OTHER_TARGET_EVERY: Duration = Duration::from_secs(60);
 /// The failed transfers in a row after which a chunk counts as stuck. By then, other sources and targets have been tried.
 const STUCK_AFTER: u32 = 6;
-/// A server that gets no transfer for this long may have recovered.
-const FORGIVEN_AFTER: Duration = Duration::from_mins(5);
+/// A transfer that takes this long to fail has kept others from its target.
+const SLOW_FAILURE: Duration = Duration::from_secs(3);
+/// For this long after such a failure, no replica waits for the target.
+const LATE_FOR: Duration = Duration::from_secs(60);
 
 /// The unsuccessful attempts at one chunk.
 #[derive(Debug, Default)]
@@ -41,31 +44,17 @@ impl OfChunk {
     }
 }
 
-/// When the first and the last of a server's transfers began, since it last completed one.
-#[derive(Debug)]
-struct Unfinished {
-    first: Duration,
-    last: Duration,
-}
-
 /// The unsuccessful attempts at the chunks that still need repair.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     chunks: BTreeMap<ChunkId, OfChunk>,
-    servers: BTreeMap<ServerId, Unfinished>,
+    late_until: BTreeMap<ServerId, Duration>,
     /// The chunks that may have become stuck or unstuck since the last [`Self::update`].
     changed: BTreeSet<ChunkId>,
 }
 
 impl Attempts {
     pub(super) fn started(&mut self, chunk: ChunkId, targets: &[ServerId], now: Duration) {
-        for server in targets {
-            let unfinished = self.servers.entry(*server).or_insert(Unfinished { first: now, last: now });
-            if now >= unfinished.last + FORGIVEN_AFTER {
-                unfinished.first = now;
-            }
-            unfinished.last = now;
-        }
         if let Some(known) = self.chunks.get_mut(&chunk).filter(|known| known.needs_other_target(now)) {
             known.other_target_at = Some(now + OTHER_TARGET_EVERY);
             // No other target was left, so each gets another turn.
@@ -75,23 +64,24 @@ impl Attempts {
         }
     }
 
-    pub(super) fn succeeded(&mut self, chunk: ChunkId, targets: &[ServerId]) {
+    pub(super) fn succeeded(&mut self, chunk: ChunkId) {
         if let Some(known) = self.chunks.get_mut(&chunk) {
             (known.failures_in_a_row, known.other_target_at) = (0, None);
             self.changed.insert(chunk);
-        }
-        for server in targets {
-            self.servers.remove(server);
         }
     }
 
     pub(super) fn failed(
         &mut self,
         chunk: ChunkId,
-        targets: &[ServerId],
+        job: &RunningJob,
         source: Option<ServerId>,
         now: Duration,
     ) {
+        let targets = &job.targets;
+        if now >= job.since + SLOW_FAILURE {
+            self.late_until.extend(targets.iter().map(|server| (*server, now + LATE_FOR)));
+        }
         let known = self.chunks.entry(chunk).or_default();
         known.failures_in_a_row += 1;
         known.targets.extend(targets);
@@ -104,9 +94,9 @@ impl Attempts {
         self.changed.insert(chunk);
     }
 
-    pub(super) fn timed_out(&mut self, chunk: ChunkId, targets: &[ServerId], now: Duration) {
+    pub(super) fn timed_out(&mut self, chunk: ChunkId, job: &RunningJob, now: Duration) {
         self.chunks.entry(chunk).or_default().timeouts += 1;
-        self.failed(chunk, targets, None, now);
+        self.failed(chunk, job, None, now);
     }
 
     pub(super) fn build_failed(&mut self, chunk: ChunkId) {
@@ -118,9 +108,9 @@ impl Attempts {
         self.changed.extend(self.chunks.remove(&chunk).map(|_| chunk));
     }
 
-    /// Forgets that a server has left transfers unfinished.
+    /// Forgets that a server was late.
     pub(super) fn forget_server(&mut self, server: ServerId) {
-        self.servers.remove(&server);
+        self.late_until.remove(&server);
     }
 
     /// Updates the set of the chunks whose transfers keep failing.
@@ -144,9 +134,8 @@ impl Attempts {
         self.chunks.get(&chunk).is_some_and(|known| known.has_failed_build)
     }
 
-    /// Returns for how long a server has had transfers without completing one.
-    pub(super) fn without_progress(&self, server: ServerId, now: Duration) -> Duration {
-        self.servers.get(&server).map_or(Duration::ZERO, |unfinished| now.saturating_sub(unfinished.first))
+    pub(super) fn is_late(&self, server: ServerId, now: Duration) -> bool {
+        self.late_until.get(&server).is_some_and(|until| now < *until)
     }
 
     /// Keeps the `needed` best sources of a chunk, and all that are as good: those that have failed this target least

@@ -74,11 +74,12 @@ pub(super) struct RunningJob {
     pub(super) targets: Vec<ServerId>,
     /// The indexes of the step's replicas that found no free server.
     pub(super) deferred: Vec<u8>,
+    pub(super) since: Duration,
     pub(super) until: Duration,
 }
 
 impl RunningJob {
-    pub(super) fn new(step: Step, (jobs, tasks): &Assigned, until: Duration) -> Self {
+    pub(super) fn new(step: Step, (jobs, tasks): &Assigned, since: Duration, timeout: Duration) -> Self {
         let (started, targets): (Vec<u8>, Vec<ServerId>) = jobs.iter().flat_map(Job::targets).unzip();
         let mut deferred = if let Step::Build(build) = &step { build.indexes.clone() } else { Vec::new() };
         for index in started {
@@ -86,7 +87,14 @@ impl RunningJob {
                 deferred.swap_remove(at);
             }
         }
-        Self { step: step.given(jobs), tasks: tasks.clone(), targets, deferred, until }
+        Self {
+            step: step.given(jobs),
+            tasks: tasks.clone(),
+            targets,
+            deferred,
+            since,
+            until: since + timeout,
+        }
     }
 
     /// Whether some of its commands are still at work on a chunk's current step.

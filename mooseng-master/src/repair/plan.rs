@@ -29,7 +29,7 @@ pub(crate) enum Occupancy {
     Free,
     /// It has as many as its limits allow.
     Busy,
-    /// It is busy, and has completed no transfer within the timeout, so that waiting for it may take long.
+    /// It is busy, and a recent transfer has failed slowly or timed out, so that waiting for it may take long.
     Late,
 }
 
@@ -139,7 +139,7 @@ impl Jobs {
             && let Some(job) = self.end(chunk)
         {
             if is_transfer(&job.tasks) {
-                self.attempts.succeeded(chunk, &job.targets);
+                self.attempts.succeeded(chunk);
             }
             self.continued.extend(step.map(|_| chunk));
         }
@@ -150,7 +150,7 @@ impl Jobs {
     pub(crate) fn failed(&mut self, chunk: ChunkId, source: Option<ServerId>, now: Duration) {
         if let Some(job) = self.end(chunk) {
             if is_transfer(&job.tasks) {
-                self.attempts.failed(chunk, &job.targets, source, now);
+                self.attempts.failed(chunk, &job, source, now);
             }
             let until = now + RETRY_DELAY;
             self.begin(chunk, RunningJob { tasks: Vec::new(), until, ..job });
@@ -196,7 +196,7 @@ impl Jobs {
                 self.attempts.build_failed(chunk);
             }
             if is_transfer(&job.tasks) {
-                self.attempts.timed_out(chunk, &job.targets, now);
+                self.attempts.timed_out(chunk, &job, now);
             }
         }
     }
@@ -227,7 +227,7 @@ impl Jobs {
     fn occupancy(&self, server: ServerId, task: Task, limits: &Limits, now: Duration) -> Occupancy {
         match () {
             () if self.has_space(server, task, limits) => Occupancy::Free,
-            () if self.attempts.without_progress(server, now) >= limits.job_timeout => Occupancy::Late,
+            () if self.attempts.is_late(server, now) => Occupancy::Late,
             () => Occupancy::Busy,
         }
     }
@@ -347,7 +347,7 @@ impl Jobs {
         let Some(assigned) = self.assign(now, chunk, &step, bytes, limits, cluster) else { return false };
         let factor = if is_transfer(&assigned.1) { self.attempts.timeout_factor(chunk) } else { 1 };
         self.proposed.extend(step.is_change().then_some(chunk));
-        let job = RunningJob::new(step, &assigned, now + limits.job_timeout * factor);
+        let job = RunningJob::new(step, &assigned, now, limits.job_timeout * factor);
         if is_transfer(&job.tasks) {
             self.attempts.started(chunk, &job.targets, now);
         }

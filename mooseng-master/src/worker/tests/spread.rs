@@ -303,3 +303,13 @@ fn shards_follow_a_new_class_past_a_failing_server() {
     site.settle();
     assert!(site.replicas.keys().all(|(_, server, _)| [4, 6, 8].contains(server)));
 }
+
+#[test]
+fn few_chunks_wait_for_a_server_that_is_slow_to_fail() {
+    let mut site = Site::new(3, "3");
+    site.faults.insert(2, Fault::SlowFailure);
+    site.kill(1);
+    site.obey_for(55);
+    let lacking = 3 * CHUNKS as usize - site.replicas.len();
+    assert!(lacking <= 5, "{lacking}");
+}
