@@ -11,8 +11,8 @@ use self::failing_routes::FailingRoutes;
 use super::{Round, Worker};
 use crate::registry::chunk_ids;
 use crate::repair::{
-    Availability, ChunkState, Condition, Fills, Transfer, assess, assess_shards, copies_wanted, is_no_worse,
-    is_shard_no_worse, is_small, keeps_labels,
+    Availability, ChunkState, Condition, Fills, Ledger, Transfer, assess, assess_shards, copies_wanted,
+    is_no_worse, is_shard_no_worse, is_small, keeps_labels,
 };
 
 /// Interval between rounds, except while a scan is going.
@@ -69,9 +69,7 @@ impl Window {
         let has_batches = round.state().format_version() >= FormatVersion::RESILIENCE;
         let small_bytes_max = if has_batches { size / 1000 * percent } else { 0 };
         let mut window = Self { count: 0, small: 0, small_bytes: 0, small_bytes_max };
-        let working =
-            round.ledger.transfers.iter().filter(|(chunk, _)| !round.ledger.failing.contains(**chunk));
-        working.for_each(|(_, transfer)| window.add(transfer.bytes));
+        working(round.ledger).for_each(|(_, transfer)| window.add(transfer.bytes));
         window
     }
 
@@ -100,7 +98,7 @@ impl Balance {
         let (place, start) = from_here.unwrap_or((0, ids.start));
         let Some(&from) = overfull.get(place) else { return Scan::Ended };
         let (replicas, next) = round.registry.search_replicas(Some(from), start..ids.end, EXAMINED_MAX);
-        let (mut window, failing) = (Window::of(round, from, percent), FailingRoutes::of(round.ledger));
+        let (mut window, mut failing) = (Window::of(round, from, percent), FailingRoutes::of(round.ledger));
         for replica in &replicas {
             self.at = Some((from, replica.chunk()));
             if !window.has_space() {
@@ -109,6 +107,7 @@ impl Balance {
             if let Some((to, bytes)) = target(round, fills, &failing, from, replica.chunk(), percent) {
                 fills.transfer(from, to, bytes);
                 window.add(bytes);
+                failing.add(from, to);
                 let transfer = Transfer { from, to, bytes, until: round.now + TRANSFER_TIMEOUT };
                 round.ledger.transfers.insert(replica.chunk(), transfer);
                 round.ledger.mark(replica.chunk(), round.now);
@@ -151,7 +150,7 @@ impl Worker for Balance {
         }
         let mut fills = Fills::of(round.state(), round.registry, &round.ledger.availabilities);
         let unreported = self.unreported.iter().map(|(chunk, transfer)| (chunk, transfer));
-        for (chunk, transfer) in round.ledger.transfers.iter().chain(unreported) {
+        for (chunk, transfer) in working(round.ledger).chain(unreported) {
             if is_small(transfer.bytes) {
                 fills.transfer(transfer.from, transfer.to, transfer.bytes);
             } else {
@@ -164,6 +163,11 @@ impl Worker for Balance {
             Scan::Waiting | Scan::Ended => {}
         }
     }
+}
+
+/// Returns the transfers in progress, without those that keep failing.
+fn working(ledger: &Ledger) -> impl Iterator<Item = (&ChunkId, &Transfer)> {
+    ledger.transfers.iter().filter(|(chunk, _)| !ledger.failing.contains(**chunk))
 }
 
 /// Ends finished transfers. A transfer is complete when the chunk row no longer lists the old copy. A chunk being
@@ -224,7 +228,7 @@ fn target(
     // With regions, a copy stays in its own: that keeps the chunk protected and the links free.
     let has_regions = round.state().regions().protection().is_some();
     let is_near = |to| !has_regions || registry.region_of(to) == registry.region_of(from);
-    let is_open = |to| has_space(to) && is_near(to) && !failing.excludes(from, to);
+    let is_open = |to| has_space(to) && is_near(to) && failing.admits(from, to);
     match round.inspector().chunk_state(chunk) {
         ChunkState::Known { row, view, .. } => {
             let (tally, step) = assess(&view)?;

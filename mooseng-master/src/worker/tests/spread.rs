@@ -281,17 +281,17 @@ fn failing_target_does_not_leave_the_others_with_an_unreachable_source() {
 }
 
 #[test]
-fn failing_target_does_not_stop_balancing() {
-    let mut site = Site::new(1, "2");
-    [3, 4].into_iter().for_each(|server| site.start(server));
-    site.faults.insert(3, Fault::Failure);
-    site.used = [(1, 60), (2, 60), (4, 10)].into();
-    site.obey_for(150);
-    assert!(site.replicas.keys().any(|(_, server, _)| *server == 4));
-    assert_eq!(
-        obstacles(&mut site.leader).first().map(|stuck| stuck.0),
-        Some(RepairObstacle::FailingTransfers)
-    );
+fn failing_targets_do_not_stop_balancing() {
+    for failing in [&[3][..], &[3, 4]] {
+        let mut site = Site::new(1, "2");
+        (3..=5).for_each(|server| site.start(server));
+        site.faults.extend(failing.iter().map(|server| (*server, Fault::Failure)));
+        site.used = [(1, 60), (4, 1), (5, 2)].into();
+        site.obey_for(120);
+        let working = 3 + failing.len() as u32;
+        assert!(site.replicas.keys().any(|(_, server, _)| *server == working), "{failing:?}");
+        assert_eq!(obstacles(&mut site.leader)[0].0, RepairObstacle::FailingTransfers);
+    }
 }
 
 #[test]
