@@ -67,6 +67,8 @@ pub struct KnownServer {
     pub(crate) is_freeing: bool,
     /// Whether one of its disks hangs.
     pub(crate) has_stalled_disk: bool,
+    /// When a write chain last broke after it, although the next server was up.
+    pub(crate) broke_chain_at: Option<Duration>,
     pub(super) claims: super::clones::Claims,
     pub(super) coverage: super::cells::Coverage,
     pub(super) probes: super::problems::Probes,

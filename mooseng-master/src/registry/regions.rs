@@ -11,6 +11,9 @@ use crate::multiregion::failover::RegionView;
 use crate::multiregion::placement::Place;
 use crate::multiregion::placement::protection::span;
 
+/// How long a server stays at the end of write chains after one has broken behind it.
+const CHAIN_END_FOR: Duration = Duration::from_mins(10);
+
 impl Registry {
     /// Returns a server's region; empty if it has none or is unknown.
     pub(crate) fn region_of(&self, server: ServerId) -> &str {
@@ -77,7 +80,8 @@ impl Registry {
         found.unwrap_or(Place { region, rack: "", host: "" })
     }
 
-    /// Like [`Self::addresses`], but the usable servers start in the writer's region and cross each link once.
+    /// Like [`Self::addresses`], but the usable servers start in the writer's region and cross each link once. A server
+    /// after which a chain has broken comes late, so that it need not forward.
     pub(crate) fn chain(
         &self,
         writer: &str,
@@ -86,11 +90,14 @@ impl Registry {
         now: Duration,
     ) -> Vec<(ServerId, String)> {
         let mut chain = self.addresses(chunk, servers, now);
+        let is_usable = |(id, _): &&(ServerId, String)| {
+            self.servers.get(id).is_some_and(|known| known.is_up(now)) && !self.has_in_doubt(*id, chunk)
+        };
+        let usable = chain.iter().take_while(is_usable).count();
+        let broke_at =
+            |id: &ServerId| self.servers.get(id)?.broke_chain_at.filter(|at| now < *at + CHAIN_END_FOR);
+        chain[..usable].sort_by_key(|(id, _)| broke_at(id));
         if !self.links.is_empty() {
-            let is_usable = |(id, _): &&(ServerId, String)| {
-                self.servers.get(id).is_some_and(|known| known.is_up(now)) && !self.has_in_doubt(*id, chunk)
-            };
-            let usable = chain.iter().take_while(is_usable).count();
             self.links.order_chain(writer, &mut chain[..usable], |(id, _)| self.region_of(*id));
         }
         chain

@@ -70,9 +70,22 @@ impl Leased<'_> {
 impl Placer<'_> {
     /// Decides how a chain changes. `LeaseHeld` makes the writer wait.
     pub(in crate::service) fn remedy(&mut self, it: Leased<'_>, now: Now) -> Result<Remedy, FsError> {
+        self.note_broken_link(it, now.mono);
         match it.row.layout.replicas(it.chunk).find(|(server, _)| it.is_full(*server)) {
             Some(full) => self.find_space(it, full, now),
             None => Ok(self.rejoin(it, now.mono).unwrap_or(Remedy::AsRequested)),
+        }
+    }
+
+    /// Remembers the server before a failed one that is up. If it cannot reach its peers, it would otherwise have every copy
+    /// dropped that repair adds behind it.
+    fn note_broken_link(&mut self, it: Leased<'_>, now: Duration) {
+        let (Ok(listed), registry) = (it.row.layout.copies(), &mut self.cluster.registry) else { return };
+        let chain = registry.chain("", it.chunk, listed, now);
+        let failed = chain.iter().position(|(id, _)| it.request.failed_servers.contains(&id.raw()));
+        let failed = failed.filter(|at| registry.get(chain[*at].0).is_some_and(|server| server.is_up(now)));
+        if let Some(sender) = failed.and_then(|at| registry.get_mut(chain[at.checked_sub(1)?].0)) {
+            sender.broke_chain_at = Some(now);
         }
     }
 

@@ -136,6 +136,30 @@ fn failed_transfers_of_a_busy_chunk_add_up_over_its_pauses() {
 }
 
 #[test]
+fn repaired_copy_precedes_the_server_after_which_the_chain_broke() {
+    let (mut leader, (inode, chunk)) = with_shared_log();
+    let wait = |leader: &mut Leader, seconds| {
+        for _ in 0..seconds {
+            leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
+            pass_with(leader, &[1, 2, 3], Duration::from_secs(1));
+        }
+    };
+    let chain = |grant: pb::GrantWriteReply| Vec::from_iter(grant.servers.iter().map(|it| it.server));
+    let [sender, failed] = chain(leader.call(1, &ask_to_write(1, 4, inode, Vec::new())).unwrap())[..] else {
+        panic!("two copies")
+    };
+    let version = leader.call(1, &ask_to_write(1, 5, inode, vec![failed])).unwrap().version;
+    report_copy(&mut leader, sender as u8, chunk, version, false);
+    commit(&mut leader, (inode, chunk, version), &mut 6, true);
+    wait(&mut leader, 5);
+    let (added, _) = pushed::<pb::CopyChunk>(&mut leader).pop().unwrap();
+    report_copy(&mut leader, added as u8, chunk, version, true);
+    wait(&mut leader, 1);
+    let grant = leader.call(1, &ask_to_write(1, 7, inode, Vec::new())).unwrap();
+    assert_eq!(chain(grant), [added as u32, sender]);
+}
+
+#[test]
 fn writer_is_not_paused_without_target() {
     let (mut leader, inode, chunk) = with_continuous_writer();
     leader.core.closed(leader.now, framed(103));
