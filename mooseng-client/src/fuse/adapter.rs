@@ -434,7 +434,7 @@ impl Filesystem for Adapter {
         // Only reads that bypass the page cache name a lock owner.
         let kind = match lock_owner {
             Some(_) => Kind::Query,
-            None if u64::from(size) <= page_size() => Kind::ReadPage,
+            None if u64::from(size) <= page_size() => Kind::ReadPage(offset),
             None => Kind::ReadPages(offset..offset.saturating_add(size.into())),
         };
         let thread = req.pid();

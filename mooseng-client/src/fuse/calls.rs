@@ -337,7 +337,7 @@ impl Calls {
 fn class_of(kind: &Kind, reply: &AnyReply) -> usize {
     match (kind, reply) {
         // A read that bypasses the page cache has the kind of a query.
-        (Kind::ReadPage | Kind::ReadPages(_), _) | (Kind::Query, AnyReply::Data(_)) => 1,
+        (Kind::ReadPage(_) | Kind::ReadPages(_), _) | (Kind::Query, AnyReply::Data(_)) => 1,
         (Kind::Query | Kind::Status, _) => 0,
         (Kind::Change, _) => 2,
         (Kind::WriteBack, _) => 3,
@@ -390,6 +390,12 @@ impl<R: Reply> Call<'_, R> {
     /// Adds to the reply; `None` if the request is abandoned. After `commit` the handler must not wait any more.
     pub(super) fn fill<T>(&self, commit: bool, add: impl FnOnce(&mut R) -> T) -> Option<T> {
         self.calls.state.lock().table.reply_mut(self.key, commit).and_then(R::from_any_mut).map(add)
+    }
+
+    /// Waits for the reads received so far into the pages of a file that start at or before `offset`.
+    pub(super) fn await_reads_up_to(&self, inode: InodeId, offset: u64) -> Result<()> {
+        let (received, _) = self.calls.counts();
+        self.calls.wait_while(|table| table.has_read_up_to(inode, offset, received))
     }
 
     /// Whether the handler has found that the kernel will not get its result.

@@ -13,6 +13,7 @@ use mooseng_types::{Attributes, FileKind, InodeId};
 use super::FuseFs;
 use super::calls::Call;
 use super::invalidate::{GROWING, Reception, Sequel};
+use super::settling::{self, WAIT_MAX};
 use super::short_read::{Answer, PageRead};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
@@ -23,6 +24,10 @@ const PAGES_WAIT: Duration = Duration::from_secs(1);
 /// How long a write-back waits to learn of a truncation, and for how long none does after a wait in vain.
 const REVALIDATION_WAIT: Duration = Duration::from_secs(1);
 const REVALIDATION_PAUSE: Duration = Duration::from_secs(4);
+/// How many requests of its own thread a read behind the end lets go first.
+const YIELDS_MAX: u32 = 64;
+/// The time in which a thread outside the mount's pid namespace is expected to send its next request.
+const UNSEEN_WAIT: Duration = Duration::from_millis(5);
 
 impl FuseFs {
     /// Brings the kernel's length and pages of a file that is being opened up to date. Returns whether the new handle may
@@ -101,6 +106,11 @@ impl FuseFs {
         }
         // An invalidation that waits for the call must find the pages recorded.
         self.kernel.record_read_pages(inode, &read, size());
+        if self.kernel.may_mislead(inode, &read, size())
+            && let Err(error) = self.yield_to_earlier_pages(call, inode, thread, size())
+        {
+            return call.fail(error);
+        }
         let Some(reply) = call.take() else { return };
         if read.end() == read.range.end {
             return reply.data(data);
@@ -112,6 +122,32 @@ impl FuseFs {
         if sequel == Sequel::DropPages {
             self.client.stale_pages.note(inode);
         }
+    }
+
+    /// Delays a thread's read behind the end of a file until the reads of earlier pages are answered, and the thread waits for
+    /// no other. The kernel takes the length from the first reply, and ignores those of the requests in flight.
+    fn yield_to_earlier_pages(
+        &self,
+        call: &Call<'_, ReplyData>,
+        inode: InodeId,
+        thread: u32,
+        size: u64,
+    ) -> Result<()> {
+        let clock = &*self.client.clock;
+        let await_sleep = || settling::await_sleep(thread, self.now() + WAIT_MAX, clock);
+        if thread == 0 {
+            clock.sleep(UNSEEN_WAIT);
+        }
+        for _ in 0..YIELDS_MAX {
+            let cpu_time = await_sleep();
+            self.dispatcher.await_queued(clock);
+            call.await_reads_up_to(inode, size)?;
+            let has_woken = cpu_time.is_some() && await_sleep() != cpu_time;
+            if !has_woken {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Shows readers of the page cache the direct writes in flight, up to `length`.

@@ -8,6 +8,7 @@
 pub(crate) mod polling;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +16,12 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Thread, ThreadId};
 use std::time::{Duration, Instant};
 
-use mooseng_env::waits;
+use mooseng_env::{Clock, waits};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::polling::Polling;
+use super::settling::{self, PAUSE, WAIT_MAX};
 use crate::runtime::heap::IdleTrim;
 
 /// The queue is checked after this many requests. The number is odd because sequential requests come in pairs: the
@@ -54,6 +56,8 @@ struct Roster<T> {
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
     roster: Mutex<Roster<Thread>>,
+    /// The kernel's ids of the threads that have read a request.
+    readers: Mutex<BTreeSet<u32>>,
     /// The number of requests read so far.
     begun: AtomicU64,
     queue: OnceLock<OwnedFd>,
@@ -139,6 +143,7 @@ impl Dispatcher {
         let polling = Mutex::new(if active_max > 1 { polling } else { Polling::default() });
         Arc::new(Self {
             roster: Mutex::new(Roster::new(active_max)),
+            readers: Mutex::default(),
             begun: AtomicU64::new(0),
             queue: OnceLock::new(),
             polling,
@@ -159,11 +164,26 @@ impl Dispatcher {
         let begun = self.begun.fetch_add(1, Ordering::Relaxed);
         if TURN.with_borrow(Option::is_none) {
             waits::before_each(before_wait);
+            self.readers.lock().insert(settling::own_thread());
             self.roster.lock().join();
             self.begin_turn();
         }
         let was_alone = begun.is_multiple_of(CHECK_EVERY) && !self.check_queue();
         RequestGuard { dispatcher: self, was_alone }
+    }
+
+    /// Waits until the requests that the kernel has queued so far have reached their handlers.
+    pub(super) fn await_queued(&self, clock: &dyn Clock) {
+        let until = clock.monotonic() + WAIT_MAX;
+        waits::begin();
+        while self.has_queued() && clock.monotonic() < until {
+            clock.sleep(PAUSE);
+        }
+        // A thread may have been preempted just after it has read one.
+        let readers = self.readers.lock().clone();
+        for thread in readers.into_iter().filter(|thread| *thread != settling::own_thread()) {
+            settling::await_sleep(thread, until, clock);
+        }
     }
 
     /// Wakes a helper if requests are queued, and returns whether they are.

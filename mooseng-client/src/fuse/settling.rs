@@ -78,6 +78,19 @@ pub(super) fn await_return(thread: u32, until: Duration, clock: &dyn Clock) {
     watch(thread, until, clock, |state| matches!(state, 'R' | 'D'));
 }
 
+/// Returns the kernel's id of this thread.
+pub(super) fn own_thread() -> u32 {
+    rustix::thread::gettid().as_raw_pid().cast_unsigned()
+}
+
+/// Waits until a thread sleeps, and returns its processor time, which changes if it runs again. Returns `None` if it keeps
+/// running, or cannot be seen.
+pub(super) fn await_sleep(thread: u32, until: Duration, clock: &dyn Clock) -> Option<u64> {
+    watch(thread, until, clock, |state| state == 'R')
+        .filter(|state| *state != 'R')
+        .and_then(|_| cpu_ns(thread))
+}
+
 /// What a program's thread is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Activity {

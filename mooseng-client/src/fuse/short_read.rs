@@ -51,6 +51,12 @@ impl PageRead {
         self.range.end - self.range.start > self.page_size
     }
 
+    /// Whether this is a single page that starts behind the end of a file of this size. The kernel would take its start
+    /// for the length.
+    pub(super) fn is_one_page_behind(&self, size: u64) -> bool {
+        !self.has_several_pages() && self.range.start > size
+    }
+
     /// Chooses the reply to a short read from a file of this size. `is_read_ahead` examines the reader of a single page.
     pub(super) fn answer(
         &self,

@@ -38,8 +38,8 @@ pub(crate) enum Kind {
     Query,
     /// Reads the mount's own counters, before a sync.
     Status,
-    /// Fills one page of the kernel's cache.
-    ReadPage,
+    /// Fills the page of the kernel's cache that starts at this offset.
+    ReadPage(u64),
     /// Fills several pages: read-ahead, unless it repeats a range that has failed.
     ReadPages(Range<u64>),
     /// Changes names, attributes or data.
@@ -152,6 +152,16 @@ impl Request {
     /// The cell that serves it.
     pub(crate) fn cell(&self) -> CellId {
         self.objects[0].cell()
+    }
+
+    /// Returns where it starts, if it reads into the pages of this file.
+    fn first_page_of(&self, inode: InodeId) -> Option<u64> {
+        match self.kind {
+            Kind::ReadPage(start) | Kind::ReadPages(Range { start, .. }) if self.objects[0] == inode => {
+                Some(start)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -398,12 +408,17 @@ impl<R> Table<R> {
     /// When the oldest unanswered read into this file's pages, among the first `received` requests, counts as stalled.
     pub(super) fn read_stalls_at(&self, inode: InodeId, received: u64) -> Option<Duration> {
         let reads = self.entries().filter(|(key, entry)| {
-            matches!(entry.request.kind, Kind::ReadPage | Kind::ReadPages(_))
-                && entry.request.objects[0] == inode
-                && entry.reply.is_some()
-                && key.serial <= received
+            entry.request.first_page_of(inode).is_some() && entry.reply.is_some() && key.serial <= received
         });
         reads.map(|(_, entry)| entry.received + GRACE).min()
+    }
+
+    /// Whether one of the first `received` requests still reads into pages of this file that start at or before `offset`.
+    pub(super) fn has_read_up_to(&self, inode: InodeId, offset: u64, received: u64) -> bool {
+        self.entries().any(|(key, entry)| {
+            let is_earlier = entry.request.first_page_of(inode).is_some_and(|start| start <= offset);
+            is_earlier && !entry.is_abandoned && key.serial <= received
+        })
     }
 
     /// Requests received so far.
@@ -448,7 +463,7 @@ fn condition<R>(
     }
     match (entry.deadline, kind) {
         (Some(deadline), _) if now < deadline => None,
-        (Some(_), Kind::ReadPage | Kind::ReadPages(_)) => Some(Condition::KilledOrNotFaulting),
+        (Some(_), Kind::ReadPage(_) | Kind::ReadPages(_)) => Some(Condition::KilledOrNotFaulting),
         (Some(_), _) => Some(Condition::Signalled),
         (None, Kind::ReadPages(range)) if age >= READ_AHEAD_TIMEOUT => {
             // A kernel with large folios repeats a failed read with several pages, and reports a second failure.

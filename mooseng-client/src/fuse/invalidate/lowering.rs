@@ -60,6 +60,13 @@ impl Kernel {
         self.shard(inode).lock().sent.get_mut(&inode).is_some_and(needs)
     }
 
+    /// Whether the reply to a read could give the kernel a length above `size`, in place of the right one. The kernel may
+    /// also be about to take that from another reply.
+    pub(in crate::fuse) fn may_mislead(&self, inode: InodeId, read: &PageRead, size: u64) -> bool {
+        let is_taken = || self.shard(inode).lock().sent.get(&inode).is_some_and(|sent| sent.turns.is_taken());
+        read.is_one_page_behind(size) && (self.needs_lowering(inode, size) || is_taken())
+    }
+
     /// Records that the kernel is writing pages of a file.
     pub(in crate::fuse) fn record_written_pages(&self, inode: InodeId) {
         self.shard(inode).lock().change(inode, |sent| sent.has_pages = true);
@@ -82,7 +89,8 @@ impl Kernel {
         size: impl Fn() -> u64,
         reply: impl FnOnce(Answer),
     ) -> Sequel {
-        let turn = self.needs_lowering(inode, size()).then(|| self.take_turn(inode, read)).flatten();
+        let needs_turn = self.needs_lowering(inode, size()) || self.may_mislead(inode, read, size());
+        let turn = needs_turn.then(|| self.take_turn(inode, read)).flatten();
         // Another read may have lowered the length during the wait.
         let (thread, size) = (read.thread, size());
         let prospect = turn.filter(|_| self.needs_lowering(inode, size)).unwrap_or(Prospect::Unneeded);

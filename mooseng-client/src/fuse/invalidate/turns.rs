@@ -82,6 +82,11 @@ impl Turns {
         self.is_disturbed = true;
     }
 
+    /// Whether a read has the turn.
+    pub(super) fn is_taken(&self) -> bool {
+        self.current.is_some()
+    }
+
     /// Records the file's length. Each truncation gets all attempts.
     pub(super) fn note_size(&mut self, size: u64) {
         if size < std::mem::replace(&mut self.size, size) {
@@ -132,7 +137,7 @@ impl Kernel {
 
     /// Runs `action`, which causes a disturbance, while no read has the turn.
     pub(super) fn disturb<T>(&self, inode: InodeId, kind: Disturbance, action: impl FnOnce() -> T) -> T {
-        let disturber = (inode, rustix::thread::gettid().as_raw_pid().cast_unsigned());
+        let disturber = (inode, settling::own_thread());
         let drops_all = kind == Disturbance::Invalidation(InvalidationScope::Everything);
         let mut shard = self.await_turn(inode, Waiter::Disturber(kind));
         shard.disturbers.push(disturber);

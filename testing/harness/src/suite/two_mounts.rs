@@ -77,6 +77,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("length", &|| length::extended(points, false)),
         ("turns", &|| turns::beside_bystanders(points, rounds(context), seed)),
         ("dirty page", &|| turns::truncated_under_dirty_page(points)),
+        ("new end", &|| turns::written_at_the_new_end(points, rounds(context), seed)),
         ("storm", &|| storm::storm(&cluster, points)),
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),

@@ -67,7 +67,7 @@ fn abandoned_sync_blocks_syncs_but_not_reads() {
     table.interrupt(1);
     assert_eq!(tick(&mut table, START + GRACE), [1]);
     let later =
-        [(2, Kind::Sync), (3, Kind::ReadPage)].map(|(id, kind)| insert(&mut table, id, kind, START).0);
+        [(2, Kind::Sync), (3, Kind::ReadPage(0))].map(|(id, kind)| insert(&mut table, id, kind, START).0);
     assert_eq!(later.map(|key| table.is_blocked(key)), [true, false]);
 }
 
@@ -93,7 +93,7 @@ fn stalled_read_ahead_fails_and_its_retries_wait() {
     insert(&mut table, 1, Kind::ReadPages(0..1 << 20), START);
     assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT - MS), NONE);
     assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT), [1]);
-    insert(&mut table, 2, Kind::ReadPage, START);
+    insert(&mut table, 2, Kind::ReadPage(0), START);
     insert(&mut table, 3, Kind::ReadPages(0..1 << 16), START);
     assert_eq!(table.due(2 * START), []);
 }
@@ -101,7 +101,7 @@ fn stalled_read_ahead_fails_and_its_retries_wait() {
 #[test]
 fn page_read_and_direct_io_cancellation_depends_on_thread() {
     let mut table = Table::new(2);
-    let (page, _) = insert(&mut table, 1, Kind::ReadPage, START);
+    let (page, _) = insert(&mut table, 1, Kind::ReadPage(0), START);
     let (direct, _) = table.insert(Request { is_direct: true, ..request(2, Kind::Query, 1) }, 2, START);
     table.interrupt(1);
     let due = [(page, 7, Condition::KilledOrNotFaulting), (direct, 7, Condition::Killed)];
@@ -161,7 +161,7 @@ fn offloaded_bytes_are_bounded() {
 #[test]
 fn shutdown_serves_saving_requests_longest() {
     let mut table = Table::new(2);
-    for (id, kind) in [(1, Kind::Change), (2, Kind::ReadPage), (3, Kind::WriteBack), (4, Kind::Sync)] {
+    for (id, kind) in [(1, Kind::Change), (2, Kind::ReadPage(0)), (3, Kind::WriteBack), (4, Kind::Sync)] {
         insert(&mut table, id, kind, START);
     }
     let mut ended = |phase| table.enter(phase, START).into_iter().map(|(_, id)| id).collect::<Vec<_>>();
@@ -169,4 +169,21 @@ fn shutdown_serves_saving_requests_longest() {
     assert_eq!(ended(Phase::Draining), [1, 2]);
     assert_eq!(ended(Phase::Stopped), [3, 4]);
     assert!(!Phase::ReadOnly.serves(&Kind::Change) && Phase::ReadOnly.serves(&Kind::Query));
+}
+
+#[test]
+fn earlier_read_counts_until_its_reply_is_sent() {
+    let (mut table, file) = (Table::new(2), InodeId::from_raw(1));
+    insert(&mut table, 1, Kind::ReadPage(300), START);
+    table.insert(request(2, Kind::ReadPage(0), 9), 2, START);
+    assert!(!table.has_read_up_to(file, 200, 9), "a later page, and another file");
+    for kind in [Kind::ReadPage(200), Kind::ReadPages(0..900)] {
+        let (key, _) = insert(&mut table, 3, kind, START);
+        assert!(!table.has_read_up_to(file, 200, 2), "it has arrived later");
+        table.take_reply(key);
+        assert!(table.has_read_up_to(file, 200, 9));
+        table.remove(key);
+    }
+    let (key, _) = insert(&mut table, 4, Kind::ReadPage(0), START);
+    assert_eq!((table.cancel(key, START), table.has_read_up_to(file, 200, 9)), (Some(4), false));
 }

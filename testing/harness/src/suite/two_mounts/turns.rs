@@ -14,6 +14,7 @@ use crate::suite::syscall::Mapping;
 use crate::wait;
 
 const TURNS: u32 = 80;
+const PAGE: usize = 4096;
 const PAUSE: Duration = Duration::from_millis(2);
 /// The start of the file, which no truncation removes.
 const HEADER: &[u8] = b"H";
@@ -44,6 +45,35 @@ pub(super) fn truncated_under_dirty_page(points: [&Path; 2]) -> Result<()> {
     mapping.sync()?;
     let content = std::fs::read(points[0].join("dirty"))?;
     ensure!(content == [1, 1, 1, 1, 1, 1, 1, 1, 1, 2], "the truncated file has {} bytes", content.len());
+    Ok(())
+}
+
+/// A mount writes into the last pages of a file that another has truncated, and reads across its end. The kernel reads such
+/// a page by itself, and the pages around it with other requests, which must not give it a longer length first.
+pub(super) fn written_at_the_new_end(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
+    let (mut random, mut buffer) = (Random::seeded(seed), vec![0; 8 * PAGE]);
+    for turn in 0..rounds * TURNS {
+        let [ours, theirs] = points.map(|point| point.join(format!("new-end-{turn}")));
+        let file = File::create_new(ours)?;
+        file.write_all_at(&vec![1; 32 * PAGE], 0)?;
+        file.sync_all()?;
+        let mut content = vec![1; 16 * PAGE + 1 + random.index(PAGE - 1)];
+        File::options().write(true).open(theirs)?.set_len(content.len() as u64)?;
+        for page in (15..=16).skip(random.index(2)) {
+            content[page * PAGE] = 2;
+            file.write_all_at(&[2], (page * PAGE) as u64)?;
+        }
+        if random.below(2) == 0 {
+            file.sync_data()?;
+        }
+        let (start, end) = ((14 + random.index(3)) * PAGE, (18 + random.index(2)) * PAGE);
+        let read = file.read_at(&mut buffer[..end - start], start as u64)?;
+        ensure!(
+            buffer[..read] == content[start..],
+            "turn {turn}: wrong read of {read} bytes at {start}, in a file of {}",
+            content.len()
+        );
+    }
     Ok(())
 }
 
