@@ -143,8 +143,8 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "REPAIR_STUCK",
-        meaning: "Chunks need a new or a moved copy, and no server can take it. Repair and balancing of all other chunks continue.",
-        remedy: "Remove the cause that the message names. Repair then resumes within seconds.",
+        meaning: "Chunks need a new or a moved copy, but no server can take it, or its transfers keep failing. Repair and balancing of all other chunks continue.",
+        remedy: "Remove the cause that the message names. If transfers fail, check the network between the chunkservers. Repair then resumes by itself.",
         command: "mooseng chunk show CHUNK",
     },
     Condition {
