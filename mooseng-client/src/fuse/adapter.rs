@@ -431,11 +431,12 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let range = offset..offset.saturating_add(size.into());
         // Only reads that bypass the page cache name a lock owner.
         let kind = match lock_owner {
             Some(_) => Kind::Query,
-            None if u64::from(size) <= page_size() => Kind::ReadPage(offset),
-            None => Kind::ReadPages(offset..offset.saturating_add(size.into())),
+            None if u64::from(size) <= page_size() => Kind::ReadPage(range),
+            None => Kind::ReadPages(range),
         };
         let thread = req.pid();
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;

@@ -10,6 +10,7 @@ mod table;
 
 use std::cell::Cell;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -392,10 +393,14 @@ impl<R: Reply> Call<'_, R> {
         self.calls.state.lock().table.reply_mut(self.key, commit).and_then(R::from_any_mut).map(add)
     }
 
-    /// Waits for the reads received so far into the pages of a file that start at or before `offset`.
-    pub(super) fn await_reads_up_to(&self, inode: InodeId, offset: u64) -> Result<()> {
+    /// Waits for the reads received so far into a file's pages whose thread and range `counts` accepts.
+    pub(super) fn await_reads(
+        &self,
+        inode: InodeId,
+        counts: impl Fn(u32, &Range<u64>) -> bool,
+    ) -> Result<()> {
         let (received, _) = self.calls.counts();
-        self.calls.wait_while(|table| table.has_read_up_to(inode, offset, received))
+        self.calls.wait_while(|table| table.has_read(inode, received, &counts))
     }
 
     /// Whether the handler has found that the kernel will not get its result.

@@ -106,9 +106,7 @@ impl FuseFs {
         }
         // An invalidation that waits for the call must find the pages recorded.
         self.kernel.record_read_pages(inode, &read, size());
-        if self.kernel.may_mislead(inode, &read, size())
-            && let Err(error) = self.yield_to_earlier_pages(call, inode, thread, size())
-        {
+        if let Err(error) = self.yield_to_earlier_pages(call, inode, &read, size()) {
             return call.fail(error);
         }
         let Some(reply) = call.take() else { return };
@@ -124,16 +122,19 @@ impl FuseFs {
         }
     }
 
-    /// Delays a thread's read behind the end of a file until the reads of earlier pages are answered, and the thread waits for
-    /// no other. The kernel takes the length from the first reply, and ignores those of the requests in flight.
+    /// Delays a read behind the end of a truncated file until the short reads before it are answered, and its thread
+    /// waits for no earlier page. The kernel takes the length from the first reply, and ignores the others in flight.
     fn yield_to_earlier_pages(
         &self,
         call: &Call<'_, ReplyData>,
         inode: InodeId,
-        thread: u32,
+        read: &PageRead,
         size: u64,
     ) -> Result<()> {
-        let clock = &*self.client.clock;
+        if !self.kernel.may_mislead(inode, read, size) {
+            return Ok(());
+        }
+        let (thread, clock) = (read.thread, &*self.client.clock);
         let await_sleep = || settling::await_sleep(thread, self.now() + WAIT_MAX, clock);
         if thread == 0 {
             clock.sleep(UNSEEN_WAIT);
@@ -141,7 +142,7 @@ impl FuseFs {
         for _ in 0..YIELDS_MAX {
             let cpu_time = await_sleep();
             self.dispatcher.await_queued(clock);
-            call.await_reads_up_to(inode, size)?;
+            call.await_reads(inode, |reader, pages| read.must_follow(reader, pages, size))?;
             let has_woken = cpu_time.is_some() && await_sleep() != cpu_time;
             if !has_woken {
                 break;
@@ -167,6 +168,11 @@ impl FuseFs {
         write: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         let (inode, is_direct) = (file.inode(), file.bypasses_pages.load(Ordering::Relaxed));
+        if !is_direct && !self.features.writes_back {
+            // A partial write leaves a page that the kernel reads synchronously.
+            let size = file.inode.lock().file.size();
+            self.kernel.note_size(inode, size);
+        }
         let extends = self.kernel.record_length(inode, range.end);
         if is_direct {
             self.bypass.lock().begin_write(inode, range.clone(), extends.then(|| self.now() + GROWING));

@@ -116,12 +116,12 @@ impl Router {
         self.kernel.connect(device)?;
         self.dispatcher.connect(device)?;
         let (kernel, calls) = (Arc::clone(&self.kernel), Arc::clone(&self.calls));
-        let succession = Arc::clone(&self.succession);
+        let (succession, dispatcher) = (Arc::clone(&self.succession), Arc::clone(&self.dispatcher));
         self.namespace.on_open(Box::new(move |client| {
             if !succession.is_restoring(client.cell()) {
                 start_locks(client, &kernel)?;
             }
-            attach(client, &kernel, &calls)
+            attach(client, &kernel, &calls, &dispatcher)
         }))
     }
 
@@ -288,7 +288,12 @@ pub(super) fn start_locks(client: &Client, kernel: &Arc<Kernel>) -> io::Result<(
 }
 
 /// Starts the threads that pass a client's invalidations to the kernel. They end with the client.
-fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
+fn attach(
+    client: &Arc<Client>,
+    kernel: &Arc<Kernel>,
+    calls: &Arc<Calls>,
+    dispatcher: &Arc<Dispatcher>,
+) -> io::Result<()> {
     let threads = Threads::default();
     let leases = KernelLeases::start(Arc::clone(kernel) as _, Arc::clone(&client.stale_pages))?;
     client.meta_cache.attach_kernel(leases);
@@ -296,6 +301,7 @@ fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io:
     threads.spawn("inval-names", move || meta_cache.run_kernel_invalidator())?;
     client.stale_pages.listen();
     let (changes, clock) = (Arc::clone(&client.stale_pages), Arc::clone(&client.clock));
-    let (kernel, calls) = (Arc::clone(kernel), Arc::clone(calls));
-    threads.spawn("inval-pages", move || pages::run_invalidator(&changes, &kernel, &calls, &clock))
+    let (kernel, calls, dispatcher) = (Arc::clone(kernel), Arc::clone(calls), Arc::clone(dispatcher));
+    threads
+        .spawn("inval-pages", move || pages::run_invalidator(&changes, &kernel, &calls, &dispatcher, &clock))
 }

@@ -57,6 +57,12 @@ impl PageRead {
         !self.has_several_pages() && self.range.start > size
     }
 
+    /// Whether this read behind the end must be answered after another thread's or its own thread's read of these pages.
+    pub(super) fn must_follow(&self, thread: u32, pages: &Range<u64>, size: u64) -> bool {
+        // Its own thread goes on to the end after a full page.
+        pages.start < self.range.start && (size < pages.end || thread == self.thread)
+    }
+
     /// Chooses the reply to a short read from a file of this size. `is_read_ahead` examines the reader of a single page.
     pub(super) fn answer(
         &self,
@@ -82,6 +88,16 @@ mod tests {
 
     const PROSPECTS: [Prospect; 4] =
         [Prospect::Unneeded, Prospect::Clear, Prospect::Disturbed, Prospect::Overlapped];
+
+    #[test]
+    fn page_behind_the_end_follows_earlier_short_reads_and_those_of_its_thread() {
+        let read = PageRead { thread: 1, range: 400..500, returned: 0, page_size: 100 };
+        let follows = |thread| {
+            [1, 2, 3, 4, 5].map(|page| read.must_follow(thread, &(page * 100..page * 100 + 100), 250))
+        };
+        assert_eq!(follows(1), [true, true, true, false, false]);
+        assert_eq!(follows(2), [false, true, true, false, false]);
+    }
 
     #[test]
     fn only_read_ahead_whose_length_may_be_ignored_fails() {

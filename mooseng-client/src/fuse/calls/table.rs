@@ -38,8 +38,8 @@ pub(crate) enum Kind {
     Query,
     /// Reads the mount's own counters, before a sync.
     Status,
-    /// Fills the page of the kernel's cache that starts at this offset.
-    ReadPage(u64),
+    /// Fills one page of the kernel's cache.
+    ReadPage(Range<u64>),
     /// Fills several pages: read-ahead, unless it repeats a range that has failed.
     ReadPages(Range<u64>),
     /// Changes names, attributes or data.
@@ -154,12 +154,10 @@ impl Request {
         self.objects[0].cell()
     }
 
-    /// Returns where it starts, if it reads into the pages of this file.
-    fn first_page_of(&self, inode: InodeId) -> Option<u64> {
-        match self.kind {
-            Kind::ReadPage(start) | Kind::ReadPages(Range { start, .. }) if self.objects[0] == inode => {
-                Some(start)
-            }
+    /// Returns its range, if it reads into the pages of this file.
+    fn pages_of(&self, inode: InodeId) -> Option<&Range<u64>> {
+        match &self.kind {
+            Kind::ReadPage(range) | Kind::ReadPages(range) if self.objects[0] == inode => Some(range),
             _ => None,
         }
     }
@@ -408,16 +406,23 @@ impl<R> Table<R> {
     /// When the oldest unanswered read into this file's pages, among the first `received` requests, counts as stalled.
     pub(super) fn read_stalls_at(&self, inode: InodeId, received: u64) -> Option<Duration> {
         let reads = self.entries().filter(|(key, entry)| {
-            entry.request.first_page_of(inode).is_some() && entry.reply.is_some() && key.serial <= received
+            entry.request.pages_of(inode).is_some() && entry.reply.is_some() && key.serial <= received
         });
         reads.map(|(_, entry)| entry.received + GRACE).min()
     }
 
-    /// Whether one of the first `received` requests still reads into pages of this file that start at or before `offset`.
-    pub(super) fn has_read_up_to(&self, inode: InodeId, offset: u64, received: u64) -> bool {
+    /// Whether one of the first `received` requests reads into this file's pages, and is still to be answered.
+    /// `counts` gets the thread and the range of each.
+    pub(super) fn has_read(
+        &self,
+        inode: InodeId,
+        received: u64,
+        counts: impl Fn(u32, &Range<u64>) -> bool,
+    ) -> bool {
         self.entries().any(|(key, entry)| {
-            let is_earlier = entry.request.first_page_of(inode).is_some_and(|start| start <= offset);
-            is_earlier && !entry.is_abandoned && key.serial <= received
+            let pages =
+                entry.request.pages_of(inode).filter(|_| !entry.is_abandoned && key.serial <= received);
+            pages.is_some_and(|pages| counts(entry.request.thread, pages))
         })
     }
 

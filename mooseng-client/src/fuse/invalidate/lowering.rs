@@ -51,7 +51,17 @@ pub(in crate::fuse) enum Sequel {
 impl Kernel {
     /// Records that these attributes may have to lower the kernel's length, if so, and returns whether they do.
     pub(in crate::fuse) fn note_shrinking(&self, attr: &Attributes) -> bool {
-        self.shard(attr.inode).lock().sent.get_mut(&attr.inode).is_some_and(|sent| sent.note_size(attr.size))
+        self.note_size(attr.inode, attr.size)
+    }
+
+    /// Like [`Self::note_shrinking`], for a file's present length.
+    pub(in crate::fuse) fn note_size(&self, inode: InodeId, size: u64) -> bool {
+        self.shard(inode).lock().sent.get_mut(&inode).is_some_and(|sent| sent.note_size(size))
+    }
+
+    /// Whether the kernel is known to have a greater length than the file.
+    pub(super) fn is_shrinking(&self, inode: InodeId) -> bool {
+        self.shard(inode).lock().sent.get(&inode).is_some_and(|sent| sent.shrunk_from > 0)
     }
 
     /// Whether a short read may have to lower the kernel's length to this size.
@@ -96,11 +106,11 @@ impl Kernel {
         let prospect = turn.filter(|_| self.needs_lowering(inode, size)).unwrap_or(Prospect::Unneeded);
         let is_read_ahead = || settling::await_activity(thread, &*self.clock) == Activity::AwaitsPage;
         let (answer, mut sequel) = (read.answer(size, prospect, is_read_ahead), Sequel::Nothing);
-        if answer == Answer::Data {
-            self.shard(inode)
-                .lock()
-                .change(inode, |sent| sequel = sent.note_short_read(read.end(), size, prospect));
-        }
+        self.shard(inode).lock().change(inode, |sent| match answer {
+            Answer::Data => sequel = sent.note_short_read(read.end(), size, prospect),
+            Answer::Refusal if turn.is_some() => sent.turns.note_refusal(read),
+            Answer::Refusal => {}
+        });
         reply(answer);
         let next = match answer {
             _ if prospect == Prospect::Unneeded => None,

@@ -10,17 +10,23 @@ use mooseng_types::InodeId;
 
 use super::Kernel;
 use crate::fuse::Calls;
+use crate::fuse::dispatch::Dispatcher;
 use crate::runtime::stale_pages::StalePages;
+
+/// The reads of a truncated file that an invalidation lets go first: one behind the end, and that of the end.
+const LOWERING_READS: u32 = 2;
 
 /// Runs until the mount ends. It starts at most one thread for each stalled read.
 pub(crate) fn run_invalidator(
     changes: &StalePages,
     kernel: &Arc<Kernel>,
     calls: &Calls,
+    dispatcher: &Dispatcher,
     clock: &Arc<dyn Clock>,
 ) {
     let threads = Threads::default();
     while let Some((inode, written)) = changes.next() {
+        await_lowering_reads(inode, kernel, calls, dispatcher, &**clock);
         if calls.await_reads(inode) {
             match written {
                 Some(ranges) => ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range)),
@@ -36,6 +42,24 @@ pub(crate) fn run_invalidator(
             {
                 invalidate_deferred(kernel, inode, &**clock);
             }
+        }
+    }
+}
+
+/// Waits for the reads of a truncated file that the kernel has queued. An invalidation would make it ignore their length, and
+/// the synchronous read of a partly written page cannot be refused.
+fn await_lowering_reads(
+    inode: InodeId,
+    kernel: &Kernel,
+    calls: &Calls,
+    dispatcher: &Dispatcher,
+    clock: &dyn Clock,
+) {
+    for _ in (0..LOWERING_READS).take_while(|_| kernel.is_shrinking(inode)) {
+        kernel.await_applied(inode);
+        dispatcher.await_queued(clock);
+        if !calls.await_reads(inode) {
+            return;
         }
     }
 }

@@ -67,6 +67,9 @@ pub(super) struct Turns {
     /// Whether a disturbance has ended since all pages were last dropped. Only dropping all pages waits for the reads
     /// that the kernel has begun, so any other disturbance may have hit one that has not arrived yet.
     is_disturbed: bool,
+    /// The start and the end of the read that was refused last, unless a disturbance has followed. Its pages were locked until
+    /// then, so any request for them is later than all disturbances.
+    refused: Option<(u64, u64)>,
     /// The thread of the last write, unless a read has waited for it.
     writer: Option<u32>,
     /// The file's last known length.
@@ -79,7 +82,18 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn note_disturbance(&mut self) {
-        self.is_disturbed = true;
+        (self.is_disturbed, self.refused) = (true, None);
+    }
+
+    pub(super) fn note_refusal(&mut self, read: &PageRead) {
+        self.refused = Some((read.range.start, read.range.end));
+    }
+
+    /// Whether a disturbance may have ended since the kernel began a read. Only a page behind the end relies on a refusal:
+    /// dropping the pages after it would hit the next read, which may be that of the end.
+    fn may_have_hit(&self, read: &PageRead) -> bool {
+        let is_repetition = self.refused.is_some_and(|(start, end)| (start..end).contains(&read.range.start));
+        self.is_disturbed && !(is_repetition && read.is_one_page_behind(self.size))
     }
 
     /// Whether a read has the turn.
@@ -146,11 +160,22 @@ impl Kernel {
         shard.disturbers.retain(|other| *other != disturber);
         shard.change(inode, |sent| {
             sent.turns.is_disturbed |= !drops_all;
+            sent.turns.refused = None;
             if let Disturbance::Write { thread } = kind {
                 sent.turns.writer = Some(thread);
             }
         });
         result
+    }
+
+    /// Waits until the kernel has applied the reply to the read that has the turn.
+    pub(super) fn await_applied(&self, inode: InodeId) {
+        drop(
+            self.await_turn(
+                inode,
+                Waiter::Disturber(Disturbance::Invalidation(InvalidationScope::Everything)),
+            ),
+        );
     }
 
     /// Gives a read the turn, and waits until earlier disturbances can no longer hit its repetition. Returns `None` for a
@@ -180,7 +205,7 @@ impl Kernel {
         let shard = self.shard(inode).lock();
         Some(if !shard.disturbers_of(inode).is_empty() {
             Prospect::Overlapped
-        } else if shard.sent.get(&inode).is_some_and(|sent| !sent.turns.is_disturbed) {
+        } else if shard.sent.get(&inode).is_some_and(|sent| !sent.turns.may_have_hit(read)) {
             Prospect::Clear
         } else {
             Prospect::Disturbed

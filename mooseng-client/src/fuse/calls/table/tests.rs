@@ -66,8 +66,8 @@ fn abandoned_sync_blocks_syncs_but_not_reads() {
     insert(&mut table, 1, Kind::Sync, START);
     table.interrupt(1);
     assert_eq!(tick(&mut table, START + GRACE), [1]);
-    let later =
-        [(2, Kind::Sync), (3, Kind::ReadPage(0))].map(|(id, kind)| insert(&mut table, id, kind, START).0);
+    let later = [(2, Kind::Sync), (3, Kind::ReadPage(0..4096))]
+        .map(|(id, kind)| insert(&mut table, id, kind, START).0);
     assert_eq!(later.map(|key| table.is_blocked(key)), [true, false]);
 }
 
@@ -93,7 +93,7 @@ fn stalled_read_ahead_fails_and_its_retries_wait() {
     insert(&mut table, 1, Kind::ReadPages(0..1 << 20), START);
     assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT - MS), NONE);
     assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT), [1]);
-    insert(&mut table, 2, Kind::ReadPage(0), START);
+    insert(&mut table, 2, Kind::ReadPage(0..4096), START);
     insert(&mut table, 3, Kind::ReadPages(0..1 << 16), START);
     assert_eq!(table.due(2 * START), []);
 }
@@ -101,7 +101,7 @@ fn stalled_read_ahead_fails_and_its_retries_wait() {
 #[test]
 fn page_read_and_direct_io_cancellation_depends_on_thread() {
     let mut table = Table::new(2);
-    let (page, _) = insert(&mut table, 1, Kind::ReadPage(0), START);
+    let (page, _) = insert(&mut table, 1, Kind::ReadPage(0..4096), START);
     let (direct, _) = table.insert(Request { is_direct: true, ..request(2, Kind::Query, 1) }, 2, START);
     table.interrupt(1);
     let due = [(page, 7, Condition::KilledOrNotFaulting), (direct, 7, Condition::Killed)];
@@ -161,7 +161,8 @@ fn offloaded_bytes_are_bounded() {
 #[test]
 fn shutdown_serves_saving_requests_longest() {
     let mut table = Table::new(2);
-    for (id, kind) in [(1, Kind::Change), (2, Kind::ReadPage(0)), (3, Kind::WriteBack), (4, Kind::Sync)] {
+    for (id, kind) in [(1, Kind::Change), (2, Kind::ReadPage(0..4096)), (3, Kind::WriteBack), (4, Kind::Sync)]
+    {
         insert(&mut table, id, kind, START);
     }
     let mut ended = |phase| table.enter(phase, START).into_iter().map(|(_, id)| id).collect::<Vec<_>>();
@@ -172,18 +173,18 @@ fn shutdown_serves_saving_requests_longest() {
 }
 
 #[test]
-fn earlier_read_counts_until_its_reply_is_sent() {
-    let (mut table, file) = (Table::new(2), InodeId::from_raw(1));
-    insert(&mut table, 1, Kind::ReadPage(300), START);
-    table.insert(request(2, Kind::ReadPage(0), 9), 2, START);
-    assert!(!table.has_read_up_to(file, 200, 9), "a later page, and another file");
-    for kind in [Kind::ReadPage(200), Kind::ReadPages(0..900)] {
-        let (key, _) = insert(&mut table, 3, kind, START);
-        assert!(!table.has_read_up_to(file, 200, 2), "it has arrived later");
+fn read_counts_until_its_reply_is_sent() {
+    let mut table = Table::new(2);
+    let has_read = |table: &Table<u64>, received| table.has_read(InodeId::from_raw(1), received, |_, _| true);
+    table.insert(request(1, Kind::ReadPage(0..100), 9), 1, START);
+    assert!(!has_read(&table, 9), "it reads another file");
+    for kind in [Kind::ReadPage(0..100), Kind::ReadPages(0..900)] {
+        let (key, _) = insert(&mut table, 2, kind, START);
+        assert!(!has_read(&table, 1), "it has arrived later");
         table.take_reply(key);
-        assert!(table.has_read_up_to(file, 200, 9));
+        assert!(has_read(&table, 9));
         table.remove(key);
     }
-    let (key, _) = insert(&mut table, 4, Kind::ReadPage(0), START);
-    assert_eq!((table.cancel(key, START), table.has_read_up_to(file, 200, 9)), (Some(4), false));
+    let (key, _) = insert(&mut table, 3, Kind::ReadPage(0..100), START);
+    assert_eq!((table.cancel(key, START), has_read(&table, 9)), (Some(3), false));
 }

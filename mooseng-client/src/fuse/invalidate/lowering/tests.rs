@@ -147,3 +147,16 @@ fn refused_reader_that_has_moved_on_delays_no_change() {
         });
     });
 }
+
+#[test]
+fn repeated_page_behind_the_end_drops_no_pages() {
+    let behind = |range| PageRead { range, returned: 0, ..pages(0) };
+    let sequel_after = |disturbances: &[Disturbance]| {
+        let kernel = kernel_after(&[WRITE]);
+        assert_eq!(read(&kernel, &behind(500..900)).0, Answer::Refusal);
+        disturbances.iter().for_each(|kind| kernel.disturb(INODE, *kind, || ()));
+        read(&kernel, &behind(500..600))
+    };
+    assert_eq!(sequel_after(&[]), (Answer::Data, Sequel::Nothing));
+    assert_eq!(sequel_after(&[ATTRIBUTES]), (Answer::Data, Sequel::DropPages));
+}

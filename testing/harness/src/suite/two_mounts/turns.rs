@@ -66,7 +66,11 @@ pub(super) fn written_at_the_new_end(points: [&Path; 2], rounds: u32, seed: u64)
         if random.below(2) == 0 {
             file.sync_data()?;
         }
-        let (start, end) = ((14 + random.index(3)) * PAGE, (18 + random.index(2)) * PAGE);
+        if random.below(3) == 0 {
+            let read = file.read_at(&mut buffer[..1], 20 * PAGE as u64)?;
+            ensure!(read == 0, "turn {turn}: a byte behind the end");
+        }
+        let (start, end) = ((14 + random.index(3)) * PAGE, (17 + random.index(3)) * PAGE);
         let read = file.read_at(&mut buffer[..end - start], start as u64)?;
         ensure!(
             buffer[..read] == content[start..],
