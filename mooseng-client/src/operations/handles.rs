@@ -99,6 +99,7 @@ impl Handles {
                 Ok(attr) => {
                     let file = self.opened_by_create(attr, requested_at);
                     self.check_lease(attr.inode, had_expired);
+                    self.check_early_recall(attr.inode);
                     return Ok((attr, file));
                 }
                 Err(error) if !error.is(FsError::Exists) || exclusive => return Err(error),
@@ -200,6 +201,14 @@ impl Handles {
     fn check_lease(&self, inode: InodeId, had_expired: bool) {
         if had_expired || self.have_leases_expired() {
             self.inodes.opens().mark_unleased(inode);
+        }
+    }
+
+    /// Has a new file revalidated if it has no read lease. A recall may arrive before the reply to the create, and then finds
+    /// no open file.
+    fn check_early_recall(&self, inode: InodeId) {
+        if self.meta_cache.are_leased() && !self.meta_cache.is_leased(inode) {
+            self.inodes.opens().mark_stale(inode);
         }
     }
 

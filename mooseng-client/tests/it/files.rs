@@ -54,6 +54,20 @@ fn file_that_is_opened_after_the_leases_expired_is_revalidated() {
 }
 
 #[test]
+fn file_that_is_created_without_a_read_lease_is_revalidated() {
+    let world = World::new(2);
+    world.state().gives_read_leases = true;
+    (0..1000).for_each(|_| world.fault("ResumeSessionRequest", Fault::Hang));
+    let (reader, writer) = (client(&world), client(&world));
+    world.state().gives_read_leases = false;
+    let (attr, file) = create(&reader, "created");
+    let written = writer.open(attr.inode).unwrap();
+    writer.write(&written, 0, b"news").unwrap();
+    writer.fsync(&written).unwrap();
+    assert_eq!(reader.read(&file, 0, 100).unwrap(), &b"news"[..]);
+}
+
+#[test]
 fn deferred_attributes_are_sent_with_inline_data() {
     let world = World::new(2);
     world.state().gives_read_leases = true;
