@@ -145,6 +145,8 @@ pub struct File {
     changing: bool,
     /// The change is an inline or packed write, which the masters refuse while any client has a lease on chunk 0.
     writing_inline: bool,
+    /// The change releases leases. Another client may change their chunks before its reply has arrived.
+    releasing: bool,
     /// A resize is in progress; no new work starts.
     resizing: bool,
     /// Attributes received during a local change that may explain them, with their request and reply stamps.
@@ -194,6 +196,7 @@ impl File {
             changing: false,
             writing_inline: false,
             resizing: false,
+            releasing: false,
             deferred_reply: None,
             appends: 0,
             placed: BTreeMap::new(),

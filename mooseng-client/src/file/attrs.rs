@@ -52,6 +52,11 @@ impl File {
         true
     }
 
+    /// Whether the length and the data may lack another client's change until the local change in flight has its reply.
+    pub(crate) fn may_hide_changes(&self) -> bool {
+        self.releasing || self.deferred_reply.is_some()
+    }
+
     /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
     /// are known.
     #[must_use]

@@ -126,6 +126,7 @@ impl File {
     /// Handles the reply to a local change. Attributes received meanwhile that are still newer come from another
     /// client.
     pub(super) fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
+        self.releasing &= self.changing;
         self.apply_deferred_reply();
         outcome
     }

@@ -1,5 +1,6 @@
 //! Entry and attribute replies to the kernel, and their cache timeouts.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use fuser::{Errno, FileHandle, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
@@ -209,16 +210,19 @@ impl FuseFs {
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
     /// used, `ESTALE` makes it look the name up again.
     fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attributes, Duration)> {
-        let cached = self.client.inodes.cached_attr(inode);
-        let result =
-            cached.map_or_else(|| self.client.attrs.fetch_attr(inode).map(|attr| (attr, Duration::MAX)), Ok);
+        let was_cached = Cell::new(false);
+        let result = self.client.attrs.past_own_change(inode, || {
+            let cached = self.client.inodes.cached_attr(inode);
+            was_cached.set(cached.is_some());
+            cached.map_or_else(|| self.client.attrs.fetch_attr(inode).map(|attr| (attr, Duration::MAX)), Ok)
+        });
         if inode == self.root.0 && result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
             // Another client has removed the mounted subdirectory. Syncing and unmounting still need to open it.
             return Ok((blank_directory(inode).with(|it| it.nlink = 0), Duration::ZERO));
         }
         let is_gone = match &result {
             Ok((attr, _)) if self.has_used_stale_name(attr, thread) => true,
-            Ok(_) if cached.is_some() => false,
+            Ok(_) if was_cached.get() => false,
             // A program may stat an open directory that was removed, and the client does not track such opens.
             Ok((attr, _)) => {
                 attr.nlink == 0 && attr.kind != FileKind::Directory && self.client.inodes.get(inode).is_none()

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
+use super::executor::WAIT_MAX;
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
 use super::services::Base;
@@ -72,10 +73,10 @@ impl AttrReader {
 
     /// Like `getattr_cached`, but never from a follower.
     pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attributes, Duration)> {
-        match self.inodes.cached_attr(inode) {
+        self.past_own_change(inode, || match self.inodes.cached_attr(inode) {
             Some(loaded) => Ok(loaded),
             None => Ok((self.fetch_attr(inode)?, Duration::MAX)),
-        }
+        })
     }
 
     /// Implements [`Client::getxattr`](crate::Client::getxattr).
@@ -122,9 +123,10 @@ impl AttrReader {
     pub(crate) fn try_revalidate(&self, inode: &Inode) -> Result<()> {
         let changes = self.inodes.opens().changes(inode.id);
         let Some(changes) = changes else { return Ok(()) };
-        let result = self.fetch_attr(inode.id);
+        let may_hide = || inode.lock().file.may_hide_changes();
+        let (may_have_hidden, result) = (may_hide(), self.fetch_attr(inode.id));
         match &result {
-            Ok(_) if self.meta_cache.is_leased(inode.id) => {
+            Ok(_) if self.meta_cache.is_leased(inode.id) && !may_have_hidden && !may_hide() => {
                 self.inodes.opens().revalidated(inode.id, changes)
             }
             Ok(_) => {}
@@ -134,6 +136,26 @@ impl AttrReader {
         }
         self.inodes.opens().gets_pages_as_of(inode.id, changes);
         result.map(drop).map_err(|error| error.stale_in_snapshot(inode.id))
+    }
+
+    /// Runs `refresh`, which fetches a file's attributes, so that no local change in flight hides another client's change.
+    pub(crate) fn past_own_change<T>(&self, inode: InodeId, refresh: impl Fn() -> Result<T>) -> Result<T> {
+        let is_changed = self.inodes.opens().changes(inode).is_some();
+        let Some(loaded) = is_changed.then(|| self.inodes.get(inode)).flatten() else { return refresh() };
+        self.await_own_change(&loaded)?;
+        let refreshed = refresh()?;
+        if self.await_own_change(&loaded)? { refresh() } else { Ok(refreshed) }
+    }
+
+    /// Waits for a local change that may hide another client's. Returns whether there was one.
+    fn await_own_change(&self, inode: &Inode) -> Result<bool> {
+        let mut core = inode.lock();
+        let has_change = core.file.may_hide_changes();
+        while core.file.may_hide_changes() {
+            self.masters.check_wait()?;
+            core.wait(WAIT_MAX);
+        }
+        Ok(has_change)
     }
 
     /// Brings a loaded file's attributes up to date, which needs no request under a read lease. Returns whether it did.

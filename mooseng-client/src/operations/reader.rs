@@ -95,7 +95,7 @@ impl Reader {
         inode.was_read.store(true, Ordering::Relaxed);
         // Without a reply the cached state serves, but a removed snapshot or a lost length must not pass for the end.
         if let Err(error @ ClientError::Refused(FsError::Stale | FsError::Io)) =
-            self.attrs.try_revalidate(inode)
+            self.attrs.past_own_change(inode.id, || self.attrs.try_revalidate(inode))
         {
             return Err(error);
         }

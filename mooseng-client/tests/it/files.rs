@@ -346,6 +346,25 @@ fn recall_until_released(world: &World, inode: InodeId) {
 }
 
 #[test]
+fn read_sees_a_truncation_that_overtakes_the_reply_to_a_release() {
+    let world = World::new(2);
+    // The fake master recalls no read leases, so the reader gets none.
+    world.state().first_lease_ms = Some(1);
+    (0..1000).for_each(|_| world.fault("ResumeSessionRequest", Fault::Hang));
+    let (reader, connected) = (client(&world), std::time::Instant::now());
+    let cutter = client(&world);
+    until(|| connected.elapsed().as_millis() > 1);
+    let (attr, file) = create(&reader, "cut");
+    reader.write(&file, 0, &pattern(MIB, 10)).unwrap();
+    reader.fsync(&file).unwrap();
+    world.fault("ReleaseLeaseRequest", Fault::DoAndReset);
+    (0..3).for_each(|_| world.fault("ReleaseLeaseRequest", Fault::Unavailable));
+    recall_until_released(&world, attr.inode);
+    cutter.setattr(attr.inode, SetAttr { size: Some(10), ..SetAttr::default() }).unwrap();
+    assert_eq!(reader.read(&file, 0, 100).unwrap(), pattern(MIB, 10)[..10]);
+}
+
+#[test]
 fn recall_does_not_wait_for_pending_requests() {
     let world = World::new(2);
     let config = ClientConfig { retry_ms: 60_000, ..crate::config(vec![world.master()]) };

@@ -132,7 +132,7 @@ impl LeaseRelease {
         match file.commit_step(Some(&indexes), true, now) {
             Progress::Ready => {
                 // Prevents a second release of the same leases.
-                file.changing = true;
+                (file.changing, file.releasing) = (true, true);
                 leases.truncate(INDEXES_MAX);
                 Progress::Do(Action::ReleaseLeases(ReleaseJob { leases, held: true }))
             }

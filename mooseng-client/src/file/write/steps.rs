@@ -401,7 +401,7 @@ impl File {
         // A partial commit extends the file only as far as its own chunks.
         let end = if is_final { u64::MAX } else { self.acked_end_of(batch) };
         (job.commit.size_at_least, job.commit.mtime) = (size_at_least.min(end), self.mtime);
-        self.changing = true;
+        (self.changing, self.releasing) = (true, release);
         let is_synced = |key: &LeaseKey| self.leases.get(&key.index).is_some_and(|lease| lease.synced > 0);
         // Before its first sync, a copy could regain what an earlier writer has left beyond the end.
         let last =

@@ -34,7 +34,7 @@ impl Ranges {
     ) -> Result<u64> {
         let _change = self.admission.writable()?;
         source.inode.was_read.store(true, Ordering::Relaxed);
-        self.attrs.revalidate(&source.inode);
+        self.attrs.past_own_change(source.inode(), || Ok(self.attrs.revalidate(&source.inode)))?;
         interrupt::check()?;
         let length = length.min(source.inode.lock().file.size().saturating_sub(from));
         let end = to.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX).ok_or(FsError::FileTooLarge)?;

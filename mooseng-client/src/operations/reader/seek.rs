@@ -20,7 +20,7 @@ impl Reader {
     }
 
     fn seek(&self, inode: &Inode, offset: u64, whence: Whence) -> Result<Option<u64>> {
-        self.attrs.revalidate(inode);
+        self.attrs.past_own_change(inode.id, || Ok(self.attrs.revalidate(inode)))?;
         let mut at = offset;
         loop {
             self.masters.check_wait()?;
