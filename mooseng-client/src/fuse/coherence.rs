@@ -141,7 +141,7 @@ impl FuseFs {
         }
         for _ in 0..YIELDS_MAX {
             let cpu_time = await_sleep();
-            self.dispatcher.await_queued(clock);
+            self.dispatcher.await_queued(WAIT_MAX, clock);
             call.await_reads(inode, |reader, pages| read.must_follow(reader, pages, size))?;
             let has_woken = cpu_time.is_some() && await_sleep() != cpu_time;
             if !has_woken {

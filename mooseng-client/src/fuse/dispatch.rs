@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::polling::Polling;
-use super::settling::{self, PAUSE, WAIT_MAX};
+use super::settling::{self, PAUSE};
 use crate::runtime::heap::IdleTrim;
 
 /// The queue is checked after this many requests. The number is odd because sequential requests come in pairs: the
@@ -29,6 +29,8 @@ use crate::runtime::heap::IdleTrim;
 const CHECK_EVERY: u64 = 7;
 /// A thread that waits for a remote reply watches the kernel's queue for this long; then another thread takes over.
 const WATCH: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+/// The queue of a busy mount is never empty. A request is taken to have left it once this many others have.
+const QUEUED_MAX: u64 = 1024;
 const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// If requests wait and none was read for this long, the active threads are blocked without having announced it. An
 /// interrupt may be queued, so this is well below a second.
@@ -172,11 +174,12 @@ impl Dispatcher {
         RequestGuard { dispatcher: self, was_alone }
     }
 
-    /// Waits until the requests that the kernel has queued so far have reached their handlers.
-    pub(super) fn await_queued(&self, clock: &dyn Clock) {
-        let until = clock.monotonic() + WAIT_MAX;
+    /// Waits until the requests that the kernel has queued so far have reached their handlers, for `time` at most.
+    pub(super) fn await_queued(&self, time: Duration, clock: &dyn Clock) {
+        let (until, begun) = (clock.monotonic() + time, || self.begun.load(Ordering::Relaxed));
+        let last = begun() + QUEUED_MAX;
         waits::begin();
-        while self.has_queued() && clock.monotonic() < until {
+        while self.has_queued() && begun() < last && clock.monotonic() < until {
             clock.sleep(PAUSE);
         }
         // A thread may have been preempted just after it has read one.

@@ -80,6 +80,8 @@ struct SentAttr {
     shrunk_from: u64,
     /// Whether the kernel may have got pages since all were last dropped.
     has_pages: bool,
+    /// Whether a write or a refused read may have left a page without content since then.
+    has_unfilled_pages: bool,
     turns: Turns,
     /// The mode and the owners.
     access: Access,
@@ -185,6 +187,7 @@ impl Kernel {
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
             has_pages: last.is_none_or(|sent| sent.has_pages),
+            has_unfilled_pages: last.is_some_and(|sent| sent.has_unfilled_pages),
             turns: last.map(|sent| sent.turns).unwrap_or_default(),
             access: access_of(attr),
             access_change: last.and_then(|sent| sent.access_change_with(attr)).and_then(

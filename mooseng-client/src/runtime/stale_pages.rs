@@ -103,6 +103,11 @@ impl StalePages {
         next
     }
 
+    /// Whether a file waits for the consumer.
+    pub(crate) fn has_due(&self) -> bool {
+        !self.state.lock().files.is_empty()
+    }
+
     /// Whether a cache of the file has yet to be dropped.
     pub(crate) fn is_noted(&self, inode: InodeId) -> bool {
         self.state.lock().has(inode)

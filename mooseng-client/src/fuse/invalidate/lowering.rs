@@ -59,9 +59,10 @@ impl Kernel {
         self.shard(inode).lock().sent.get_mut(&inode).is_some_and(|sent| sent.note_size(size))
     }
 
-    /// Whether the kernel is known to have a greater length than the file.
-    pub(super) fn is_shrinking(&self, inode: InodeId) -> bool {
-        self.shard(inode).lock().sent.get(&inode).is_some_and(|sent| sent.shrunk_from > 0)
+    /// Whether the kernel may learn a lower length from a synchronous read that no refusal has announced.
+    pub(super) fn may_lower_unannounced(&self, inode: InodeId) -> bool {
+        let may_lower = |sent: &SentAttr| sent.shrunk_from > 0 && sent.has_unfilled_pages;
+        self.shard(inode).lock().sent.get(&inode).is_some_and(may_lower)
     }
 
     /// Whether a short read may have to lower the kernel's length to this size.
@@ -79,7 +80,9 @@ impl Kernel {
 
     /// Records that the kernel is writing pages of a file.
     pub(in crate::fuse) fn record_written_pages(&self, inode: InodeId) {
-        self.shard(inode).lock().change(inode, |sent| sent.has_pages = true);
+        self.shard(inode)
+            .lock()
+            .change(inode, |sent| (sent.has_pages, sent.has_unfilled_pages) = (true, true));
     }
 
     /// Records that the kernel is getting pages of a file of this size.
@@ -108,8 +111,12 @@ impl Kernel {
         let (answer, mut sequel) = (read.answer(size, prospect, is_read_ahead), Sequel::Nothing);
         self.shard(inode).lock().change(inode, |sent| match answer {
             Answer::Data => sequel = sent.note_short_read(read.end(), size, prospect),
-            Answer::Refusal if turn.is_some() => sent.turns.note_refusal(read),
-            Answer::Refusal => {}
+            Answer::Refusal => {
+                sent.has_unfilled_pages = true;
+                if turn.is_some() {
+                    sent.turns.note_refusal(read);
+                }
+            }
         });
         reply(answer);
         let next = match answer {
@@ -129,7 +136,10 @@ impl Kernel {
     /// Records that all pages of a file are about to be dropped. Returns `false` if there are none, and the
     /// invalidation would only make the kernel miss a lower length.
     pub(super) fn begin_drop(&self, inode: InodeId) -> bool {
-        let is_needed = |sent: &mut SentAttr| std::mem::take(&mut sent.has_pages) || sent.shrunk_from == 0;
+        let is_needed = |sent: &mut SentAttr| {
+            sent.has_unfilled_pages = false;
+            std::mem::take(&mut sent.has_pages) || sent.shrunk_from == 0
+        };
         self.shard(inode).lock().sent.get_mut(&inode).is_none_or(is_needed)
     }
 }

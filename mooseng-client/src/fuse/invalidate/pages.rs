@@ -4,6 +4,7 @@
 //! its own, so that other files do not keep stale pages for as long as the outage lasts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mooseng_env::{Clock, Threads};
 use mooseng_types::InodeId;
@@ -15,6 +16,8 @@ use crate::runtime::stale_pages::StalePages;
 
 /// The reads of a truncated file that an invalidation lets go first: one behind the end, and that of the end.
 const LOWERING_READS: u32 = 2;
+/// How long it waits for each to leave the kernel's queue.
+const QUEUE_WAIT: Duration = Duration::from_millis(25);
 
 /// Runs until the mount ends. It starts at most one thread for each stalled read.
 pub(crate) fn run_invalidator(
@@ -26,7 +29,14 @@ pub(crate) fn run_invalidator(
 ) {
     let threads = Threads::default();
     while let Some((inode, written)) = changes.next() {
-        await_lowering_reads(inode, kernel, calls, dispatcher, &**clock);
+        // The kernel would ignore the length from a queued read, and that of a partly written page cannot be refused. Other
+        // files must not keep stale pages for this.
+        let may_wait = |_: &u32| kernel.may_lower_unannounced(inode) && !changes.has_due();
+        for _ in (0..LOWERING_READS).take_while(may_wait) {
+            kernel.await_applied(inode);
+            dispatcher.await_queued(QUEUE_WAIT, &**clock);
+            calls.await_reads(inode);
+        }
         if calls.await_reads(inode) {
             match written {
                 Some(ranges) => ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range)),
@@ -42,24 +52,6 @@ pub(crate) fn run_invalidator(
             {
                 invalidate_deferred(kernel, inode, &**clock);
             }
-        }
-    }
-}
-
-/// Waits for the reads of a truncated file that the kernel has queued. An invalidation would make it ignore their length, and
-/// the synchronous read of a partly written page cannot be refused.
-fn await_lowering_reads(
-    inode: InodeId,
-    kernel: &Kernel,
-    calls: &Calls,
-    dispatcher: &Dispatcher,
-    clock: &dyn Clock,
-) {
-    for _ in (0..LOWERING_READS).take_while(|_| kernel.is_shrinking(inode)) {
-        kernel.await_applied(inode);
-        dispatcher.await_queued(clock);
-        if !calls.await_reads(inode) {
-            return;
         }
     }
 }

@@ -160,3 +160,14 @@ fn repeated_page_behind_the_end_drops_no_pages() {
     assert_eq!(sequel_after(&[]), (Answer::Data, Sequel::Nothing));
     assert_eq!(sequel_after(&[ATTRIBUTES]), (Answer::Data, Sequel::DropPages));
 }
+
+#[test]
+fn only_unfilled_pages_of_a_shrunk_file_delay_a_drop() {
+    let kernel = kernel_after(&[WRITE]);
+    let is_delayed = || kernel.may_lower_unannounced(INODE);
+    kernel.record_written_pages(INODE);
+    assert!(!is_delayed(), "it has not shrunk");
+    assert!(kernel.note_size(INODE, 10) && is_delayed());
+    assert!(kernel.begin_drop(INODE) && !is_delayed());
+    assert_eq!((read(&kernel, &pages(9)).0, is_delayed()), (Answer::Refusal, true));
+}
