@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 use parking_lot::{Condvar, Mutex};
 
@@ -19,6 +19,8 @@ const EVENTS_MAX: usize = 1_000_000;
 const FAILURES_MAX: usize = 100_000;
 /// Maximum number of imports whose traffic is unreported. The leader charges any others in full.
 const IMPORTS_MAX: usize = 4096;
+/// Comparisons per report. Each has up to 512 ranges.
+const COMPARISONS_MAX: usize = 256;
 /// Maximum number of unreported descriptions of shards. The leader asks again for any others.
 const DESCRIBED_MAX: usize = 16_384;
 
@@ -96,6 +98,7 @@ struct Inbox {
     by_replica: BTreeMap<ReplicaId, CopyEvent>,
     failed: BTreeMap<ReplicaId, FailedFetch>,
     imported: BTreeMap<ChunkId, u64>,
+    comparisons: Vec<schema::Comparison>,
     described: Vec<pb::DescribedShard>,
     measured: Vec<pb::MeasuredTail>,
     overflowed: bool,
@@ -166,6 +169,14 @@ impl CopyEvents {
         {
             inbox.imported.insert(chunk, bytes);
         }
+    }
+
+    /// Records the result of a clone that has only compared. The leader repeats the command if it is dropped.
+    pub(crate) fn compared(&self, comparison: &schema::Comparison) {
+        self.for_all(|inbox| {
+            inbox.comparisons.extend((inbox.comparisons.len() < COMPARISONS_MAX).then(|| comparison.clone()));
+            inbox.urgent = true;
+        });
     }
 
     /// Records the answer to a `MeasureTail` command.
@@ -251,6 +262,11 @@ impl Subscription {
     /// Takes the traffic of the imports that have ended.
     pub(crate) fn take_imported(&self) -> BTreeMap<ChunkId, u64> {
         self.inbox(|inbox| std::mem::take(&mut inbox.imported))
+    }
+
+    /// Takes the results of comparisons.
+    pub(crate) fn take_comparisons(&self) -> Vec<schema::Comparison> {
+        self.inbox(|inbox| std::mem::take(&mut inbox.comparisons))
     }
 
     /// Takes the descriptions of shards.

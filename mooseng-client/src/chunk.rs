@@ -93,12 +93,12 @@ pub struct Granted<A = Attr> {
     pub below: Option<PatchBase>,
 }
 
-/// The erasure-coded chunk beneath a patch.
+/// The chunk beneath a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchBase {
-    /// The erasure-coded chunk.
+    /// The erasure-coded or shared chunk. It may be a patch too.
     pub chunk: Arc<Located>,
-    /// The ranges stored in the patch; all others are in the shards.
+    /// The ranges stored in the patch; all others are beneath it.
     pub patched: ByteRanges,
 }
 
@@ -121,6 +121,18 @@ pub struct Located {
     pub code: Option<Code>,
     /// Set if the chunk is a patch.
     pub below: Option<PatchBase>,
+}
+
+impl Located {
+    /// Returns this chunk and those beneath it.
+    pub(crate) fn stack(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |it| it.below.as_ref().map(|below| &*below.chunk))
+    }
+
+    /// Whether a chunk is this one, or lies beneath it.
+    pub(crate) fn includes(&self, chunk: ChunkId) -> bool {
+        self.stack().any(|it| it.chunk.chunk == chunk)
+    }
 }
 
 /// The result of opening or locating a file.

@@ -261,7 +261,11 @@ impl Service {
 
     /// Sends a message at the end of this turn. It is dropped if it is for a leader and none is known.
     pub fn send_cell_message(&mut self, to: Recipient, body: pb::cell_message::Body) {
-        self.cell_messages.send(to, body);
+        let message = mooseng_protocol::schema::CellMessage::from(pb::CellMessage {
+            body: Some(body),
+            ..Default::default()
+        });
+        message.body.into_iter().for_each(|body| self.cell_messages.send(to, body));
     }
 
     /// Handles the Hello of an authenticated node.

@@ -213,6 +213,7 @@ pub(crate) struct CloneChunk {
     /// The version that it gets.
     pub(crate) version: ChunkVersion,
     pub(crate) source: ExtentSource,
+    pub(crate) scope: crate::multiregion::extent_source::CloneScope,
     /// Whether writes are blocked until the copy exists.
     pub(crate) awaited: bool,
     /// For an import, the limit in bytes per second, or 0 for none. The limits of repair do not apply.

@@ -13,12 +13,12 @@ pub use crate::compat::Below;
 /// [`ChunkRow::valid_length`] of a chunk whose bytes are all valid.
 pub(crate) const FULL_LENGTH: u32 = CHUNK_SIZE as u32;
 
-/// The erasure-coded chunk underneath a patch (see docs/design/erasure-coding.md).
+/// The chunk underneath a patch (see docs/design/patches.md).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PatchBase {
-    /// The erasure-coded chunk.
+    /// The erasure-coded or shared chunk. A shared one may be a patch itself.
     pub chunk: ChunkId,
-    /// The byte ranges stored in the patch; all other bytes are in the shards.
+    /// The byte ranges stored in the patch; all other bytes are underneath it.
     pub patched: ByteRanges,
 }
 
@@ -54,7 +54,7 @@ pub struct ChunkRow {
     /// Whether a writer's session ended while it held the lease, so that its writes may have reached only some copies.
     /// All readers must then read the same copy.
     pub differs: bool,
-    /// Set if this chunk is a patch: replicated data that overlays an erasure-coded chunk with later writes.
+    /// Set if this chunk is a patch: replicated data that overlays an immutable chunk with later writes.
     pub below: Option<PatchBase>,
     /// The blocks that are known to hold no data. Those of a committed patch apply to the underlying chunk too.
     pub holes: ByteRanges,
@@ -74,8 +74,7 @@ impl ChunkRow {
         self.lease.is_none() && !self.differs && self.committed == self.granted
     }
 
-    /// Whether the patch has reached its range limit. It must be merged with the underlying chunk into full copies
-    /// before further writes.
+    /// Whether the patch has reached its range limit. It must be merged before further writes.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.below.as_ref().is_some_and(|below| below.patched.len() >= PATCH_RANGES_MAX)

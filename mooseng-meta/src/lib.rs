@@ -62,6 +62,7 @@ pub mod shared;
 #[doc(hidden)]
 pub mod sharing;
 pub mod snapshot;
+mod stack;
 pub mod staged_chunks;
 pub mod state;
 pub mod store;

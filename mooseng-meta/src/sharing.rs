@@ -10,7 +10,7 @@ use crate::key::{self, tree};
 /// What refers to a shared chunk: a position in a file, now or in the past.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Holder {
-    /// [`Self::LIVE_FILE`], the table of a snapshot's image, or [`Self::PIN`] and a mirror's snapshot.
+    /// [`Self::LIVE_FILE`], the table of a snapshot's image, or from [`Self::PIN`] on a holder that users do not see.
     pub(crate) table: u64,
     pub(crate) at: (InodeId, ChunkIndex),
 }
@@ -18,7 +18,12 @@ pub(crate) struct Holder {
 impl Holder {
     /// In place of a table: the file as it is now.
     pub(crate) const LIVE_FILE: u64 = 0;
+    /// Added to the number of a mirror's snapshot.
     pub(crate) const PIN: u64 = 1 << 63;
+    /// The [stand-in](crate::op::stand_in) of a leased chunk.
+    pub(crate) const STAND_IN: u64 = Self::PIN | 1 << 61;
+    /// Added to the cell from which a patch is imported.
+    pub(crate) const STAGED: u64 = Self::PIN | 1 << 62;
 
     pub(crate) fn file(at: (InodeId, ChunkIndex)) -> Self {
         Self { table: Self::LIVE_FILE, at }
@@ -84,6 +89,6 @@ pub struct PendingCopy {
     pub chunk: ChunkId,
     /// The patch, its version and its length. If one changes, the copy is worthless.
     pub source: (ChunkId, ChunkVersion, u32),
-    /// Whether it also gets the bytes underneath the patch.
+    /// Whether it becomes a whole chunk. Otherwise it is a patch that replaces only the newest ones.
     pub merges: bool,
 }

@@ -3,7 +3,7 @@
 //! A staged chunk is a detached chunk that is reserved for one position of one file. A position has at most one per
 //! source, so rounds that are abandoned again and again do not accumulate versions.
 
-use mooseng_types::{CellId, ChunkId, ChunkIndex, ClassId, InodeId};
+use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkIndex, ChunkVersion, ClassId, InodeId};
 
 use crate::snapshot::ContentTag;
 
@@ -42,4 +42,14 @@ pub struct StagedChunk {
     pub position: Position,
     /// The detached chunk. It is complete once it is committed.
     pub chunk: ChunkId,
+}
+
+/// How a wanted extent differs from a chunk of this cell, according to a chunkserver.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub struct ChangedBlocks {
+    /// The chunk or patch that it was compared with, its version and its valid length.
+    pub base: (ChunkId, ChunkVersion, u32),
+    /// The bytes outside these ranges are equal.
+    pub ranges: ByteRanges,
 }

@@ -304,6 +304,9 @@ impl Tables {
         }
         if let Some(old) = row.lease {
             self.rows.delete(&key::lease(old, chunk));
+            if self.lapsed.contains_key(&old) {
+                self.drop_stand_in(row.position());
+            }
         }
         if let Some(new) = holder {
             self.rows.put(&key::lease(new, chunk), Bytes::from_static(PRESENT));
@@ -325,7 +328,7 @@ impl Tables {
         self.chunk_at(row.inode, row.index).filter(|(placed, _)| *placed != chunk)
     }
 
-    /// Removes a chunk, and any chunk underneath it, from its file. The servers delete the data later, unless a
+    /// Removes a chunk, and all chunks underneath it, from its file. The servers delete the data later, unless a
     /// snapshot pins it.
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
         self.drop_tail(chunk, &row);
@@ -338,13 +341,6 @@ impl Tables {
             self.kill_base(below.chunk, row.position());
         }
         self.kill_row(chunk, row);
-    }
-
-    /// Removes the chunk underneath the patch at a position.
-    pub(crate) fn kill_base(&mut self, chunk: ChunkId, at: (InodeId, ChunkIndex)) {
-        if let Some(row) = self.chunk_in(chunk, at) {
-            self.kill_row(chunk, row);
-        }
     }
 
     /// Removes a patch; the underlying chunk takes its place.

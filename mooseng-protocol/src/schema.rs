@@ -2,6 +2,7 @@
 //!
 //! A type that has not grown is the one in [`pb`](crate::pb). Any other is generated again, and converts to and from its
 //! frozen form with `From`. `docs/design/protocol.md` gives the reasons.
+#![expect(clippy::large_enum_variant, reason = "generated")]
 
 include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 

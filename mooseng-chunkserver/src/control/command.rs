@@ -24,7 +24,7 @@ pub(crate) enum Command {
     /// The copy, and the number that identifies the question.
     Measure(ReplicaId, u64),
     Reconcile(ReconcileTarget),
-    Copy(ReplicaId, Box<pb::CopyChunk>),
+    Copy(ReplicaId, Box<schema::CopyChunk>),
     Void(Voiding),
 }
 
@@ -53,7 +53,7 @@ impl Command {
             pb::DescribeShards::KIND => Self::decode_describe(body),
             pb::MeasureTail::KIND => Self::decode_measure(body),
             pb::SettleChunk::KIND => Self::decode_reconcile(body),
-            pb::CopyChunk::KIND => Self::decode_copy(body),
+            schema::CopyChunk::KIND => Self::decode_copy(body),
             schema::VoidTokens::KIND => Self::decode_void(body),
             _ => return None,
         };
@@ -132,7 +132,7 @@ impl Command {
     }
 
     fn decode_copy(body: &Bytes) -> Result<Self, CallError> {
-        let command = pb::CopyChunk::decode(body.clone()).map_err(malformed)?;
+        let command = schema::CopyChunk::decode(body.clone()).map_err(malformed)?;
         Ok(Self::Copy(convert::replica(command.chunk, command.part)?, Box::new(command)))
     }
 }
@@ -269,8 +269,8 @@ mod tests {
         let command = pb::VerifyChunks { parts: vec![reference(0), reference(48)] };
         let Some(Command::Verify(replicas)) = decode(&command) else { panic!() };
         assert_eq!(replicas, [replica(0), replica(48)]);
-        let command = pb::CopyChunk { chunk: 7, part: 3, ..Default::default() };
+        let command = schema::CopyChunk { chunk: 7, part: 3, ..Default::default() };
         assert!(matches!(decode(&command), Some(Command::Copy(one, _)) if one == replica(3)));
-        assert!(decode(&pb::CopyChunk { part: 49, ..command }).is_none());
+        assert!(decode(&schema::CopyChunk { part: 49, ..command }).is_none());
     }
 }

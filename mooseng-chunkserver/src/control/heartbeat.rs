@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::ReplicaId;
 
 use crate::config::Config;
@@ -89,6 +89,8 @@ pub struct HeartbeatState {
     in_flight: Option<PendingReport>,
     /// The fetch failures in the report in flight.
     failed_in_flight: Vec<(ReplicaId, FailedFetch)>,
+    /// They belong to the last report, whose released type has no field for them.
+    comparisons: Vec<schema::Comparison>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -157,7 +159,10 @@ impl HeartbeatState {
                 PendingReport::Incremental(events) => {
                     let failed = subscription.take_failed(REPORT_MAX);
                     let (described, tails) = (subscription.take_described(), subscription.take_measured());
-                    if events.is_empty() && failed.is_empty() && described.is_empty() && tails.is_empty() {
+                    self.comparisons = subscription.take_comparisons();
+                    let has_answers =
+                        !(described.is_empty() && tails.is_empty() && self.comparisons.is_empty());
+                    if events.is_empty() && failed.is_empty() && !has_answers {
                         return None;
                     }
                     let mut report =
@@ -193,6 +198,13 @@ impl HeartbeatState {
         let page = self.full.as_mut()?.next_page(&reporter.store, server);
         self.full.take_if(|_| page.last);
         Some(page)
+    }
+
+    /// Returns the last report in the current schema, if it has more than its released form can hold.
+    #[doc(hidden)]
+    pub fn extended_report(&mut self, report: &pb::ChunkReportRequest) -> Option<schema::ChunkReportRequest> {
+        let comparisons = Some(std::mem::take(&mut self.comparisons)).filter(|it| !it.is_empty())?;
+        Some(schema::ChunkReportRequest { comparisons, ..report.clone().into() })
     }
 
     /// Begins a full report. It covers earlier events; later ones follow it.

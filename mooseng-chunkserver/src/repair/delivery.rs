@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{checksum, convert, pb};
+use mooseng_protocol::{checksum, convert, pb, schema};
 use mooseng_types::ReplicaId;
 
 /// A piece to send to another server.
@@ -26,7 +26,7 @@ pub struct Deliveries {
 
 impl Deliveries {
     /// Reads the targets from a command. Returns `None` if it names a shard twice, or one outside its code.
-    pub(crate) fn of(command: &pb::CopyChunk) -> Option<Self> {
+    pub(crate) fn of(command: &schema::CopyChunk) -> Option<Self> {
         let indexes = 1..=command.data_parts.saturating_add(command.parity_parts);
         let mut targets: Vec<(ReplicaId, pb::PartTarget)> = Vec::new();
         for target in &command.others {

@@ -4,6 +4,8 @@
 //! The chunk is divided into sections of at most a block, each of which lies in one replica of the source and in one of
 //! the base. The servers of both return the sections' digests. Each section is then zeros, or read from the base if the
 //! digests are equal, or else from the source. The base is never trusted: its data must have the source's digest.
+//!
+//! A delta that *compares* ends after the digests if few blocks differ. The leader then orders a patch of those blocks.
 
 mod layout;
 #[cfg(test)]
@@ -12,8 +14,9 @@ mod tests;
 use std::collections::VecDeque;
 
 use mooseng_protocol::digest::{self, Digest, SECTIONS_MAX};
-use mooseng_protocol::{checksum, pb};
-use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE};
+use mooseng_protocol::{checksum, convert, pb, schema};
+use mooseng_types::allocation::blocks_touching;
+use mooseng_types::{BLOCK_SIZE, ByteRanges, CHUNK_SIZE};
 
 use self::layout::{Layout, Place, Replica};
 
@@ -34,6 +37,8 @@ struct Section {
     base: Option<Place>,
     /// The digest at the source.
     digest: Digest,
+    /// The digest in the base, if it is known.
+    base_digest: Option<Digest>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,18 +72,20 @@ pub(crate) struct Delta {
     output: Vec<u8>,
     /// Output is released in whole rows of the source, so that an ordinary clone can continue after it.
     row_bytes: usize,
+    /// Whether [`Self::take_changes`] has yet to decide if any data is read.
+    compares: bool,
 }
 
 impl Delta {
     /// Whether a command is worth the round trip for digests.
-    pub(crate) fn suits(command: &pb::CopyChunk) -> bool {
+    pub(crate) fn suits(command: &schema::CopyChunk) -> bool {
         command.is_remote
             && command.source_chunk != 0
             && (WHOLE_MAX + 1..=CHUNK_SIZE as u32).contains(&command.length)
     }
 
     /// Returns `None` if the chunk must be read whole, for example to decode a missing data shard.
-    pub(crate) fn new(command: &pb::CopyChunk) -> Option<Self> {
+    pub(crate) fn new(command: &schema::CopyChunk) -> Option<Self> {
         if !Self::suits(command) {
             return None;
         }
@@ -90,11 +97,19 @@ impl Delta {
         let first_of_base = replicas.len();
         let base = command.base.as_ref().and_then(|base| Layout::of(base, &mut replicas));
         let (mut sections, mut offset) = (Vec::new(), 0);
+        let (only, compares) = (convert::ranges(&command.only).ok()?, command.compares && base.is_some());
         while offset < command.length {
             let (source, end) = source.locate(offset);
             let (base, base_end) = base.as_ref().map_or((None, end), |base| base.locate(offset));
-            let length = end.min(base_end).min(command.length) - offset;
-            sections.push(Section { length, source, base, digest: digest::ZEROS });
+            let (is_wanted, wanted_end) = match only.overlapping(offset..end).next() {
+                Some(range) if range.start <= offset => (true, range.end),
+                Some(range) => (false, range.start),
+                None => (only.is_empty(), end),
+            };
+            let length = end.min(base_end).min(wanted_end).min(command.length) - offset;
+            let (source, base_digest) =
+                (source.filter(|_| is_wanted), base.is_none().then_some(digest::ZEROS));
+            sections.push(Section { length, source, base, digest: digest::ZEROS, base_digest });
             offset += length;
         }
         let mut delta = Self {
@@ -106,6 +121,7 @@ impl Delta {
             assembled: 0,
             output: Vec::new(),
             row_bytes: (command.data_parts.max(1) * BLOCK) as usize,
+            compares,
         };
         delta.plan();
         (!delta.steps.is_empty()).then_some(delta)
@@ -113,13 +129,30 @@ impl Delta {
 
     /// Returns where this phase reads a section, if it does.
     fn place_of(&self, section: &Section) -> Option<Place> {
-        let source = section.source?;
         let base = section.base.filter(|place| self.replicas[place.replica].attempts > 0);
         match self.phase {
-            Phase::SourceDigests => Some(source),
-            Phase::BaseDigests => base,
-            Phase::Data => base.or(Some(source)),
+            Phase::SourceDigests => section.source,
+            // Zeros in the source are a change if the base has data there.
+            Phase::BaseDigests if self.compares => base,
+            Phase::BaseDigests => section.source.and(base),
+            Phase::Data => section.source.map(|source| base.unwrap_or(source)),
         }
+    }
+
+    /// Ends a comparison once all digests are known. Returns the changed blocks if they are at most half of the chunk;
+    /// otherwise the delta continues.
+    pub(crate) fn take_changes(&mut self) -> Option<ByteRanges> {
+        if self.phase != Phase::Data || !std::mem::take(&mut self.compares) {
+            return None;
+        }
+        let (mut changed, mut offset) = (ByteRanges::new(), 0);
+        for section in &self.sections {
+            if section.base_digest != Some(section.digest) {
+                changed.insert(blocks_touching(offset..offset + section.length));
+            }
+            offset += section.length;
+        }
+        (changed.iter().map(|range| range.end - range.start).sum::<u32>() <= offset / 2).then_some(changed)
     }
 
     /// Lists the steps of this phase.
@@ -233,8 +266,10 @@ impl Delta {
         let is_base = self.reads_base();
         let Some(step) = self.steps.pop_front() else { return false };
         let replica = &self.replicas[step.replica];
-        let is_sound = is_base
-            || (reply.copy_length >= replica.length_min
+        // A comparison relies on the base's digests alone.
+        let is_sound = (is_base && !self.compares)
+            || (reply.version == replica.version
+                && reply.copy_length >= replica.length_min
                 && checksum::matches(replica.id, reply.offset.into(), piece, &reply.checksums));
         let is_taken = is_sound
             && match self.phase {
@@ -262,8 +297,9 @@ impl Delta {
             if self.phase == Phase::SourceDigests {
                 section.digest = *found;
                 section.source.take_if(|_| *found == digest::ZEROS);
-            } else if *found != section.digest {
-                section.base = None;
+            } else {
+                section.base_digest = Some(*found);
+                section.base.take_if(|_| *found != section.digest);
             }
         }
         true
@@ -313,6 +349,9 @@ impl Delta {
     /// Returns the next bytes of the chunk if they are ready, and whether they are its last.
     pub(crate) fn next_output(&mut self) -> Option<(Vec<u8>, bool)> {
         static HOLE: [u8; BLOCK as usize] = [0; BLOCK as usize];
+        if self.compares {
+            return None;
+        }
         while self.output.len() < self.row_bytes.max(READ_LENGTH as usize)
             && let Some(zeros) = self.sections.get(self.assembled).filter(|it| it.source.is_none())
         {

@@ -2,20 +2,21 @@
 //! the transport: a connection or the simulated network.
 //!
 //! Data that no server stores is computed. A server with a full copy encodes a shard as it sends it. Shards are decoded
-//! locally, a few rows at a time, reading one server after another. The chunk's patch is then applied on top.
+//! locally, a few rows at a time, reading one server after another. The chunk's patches are then applied on top.
 //!
 //! A range that is damaged on one source is read from the command's spare sources. If too few can supply all of it, it
 //! is fetched one block at a time.
 
 mod clone;
 mod error;
+mod patched;
 mod small;
 
 use std::sync::Arc;
 
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 pub use self::error::FetchError;
@@ -24,7 +25,7 @@ use crate::copy_events::{CopyEvents, FailedFetch};
 use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
 use crate::repair::delivery::Deliveries;
 use crate::repair::delta::Delta;
-use crate::repair::patch::Patch;
+use crate::repair::patch::Patches;
 use crate::store::{Chunk, Relocation, StagedCopy, Store, StoreError};
 
 /// Bytes per read request.
@@ -40,12 +41,12 @@ pub struct Fetch {
     chunk: Arc<Chunk>,
     /// The copy on a draining or full disk that this one replaces.
     relocation: Option<Relocation>,
-    command: pb::CopyChunk,
+    command: schema::CopyChunk,
     incoming: Option<StagedCopy>,
     /// Pieces gathered from shards, which are read in turn.
     gathered: Option<ShardPieces>,
-    /// The patch to apply over the shards.
-    patch: Option<Patch>,
+    /// The patches to apply over the source.
+    patch: Option<Patches>,
     /// Decides all requests while it lasts. If it fails, the rest of the chunk is read whole.
     delta: Option<Delta>,
     /// Bytes received from the source, as opposed to a delta's base.
@@ -75,7 +76,7 @@ impl Fetch {
         store: &Arc<Store>,
         events: &Arc<CopyEvents>,
         replica: ReplicaId,
-        command: pb::CopyChunk,
+        command: schema::CopyChunk,
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
         let Some(mut fetch) = Self::prepare(store, events, replica, command, unix_s)? else {
@@ -90,7 +91,7 @@ impl Fetch {
         store: &Arc<Store>,
         events: &Arc<CopyEvents>,
         replica: ReplicaId,
-        command: pb::CopyChunk,
+        command: schema::CopyChunk,
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
         let deliveries = Deliveries::of(&command)
@@ -129,7 +130,7 @@ impl Fetch {
                 _ => return Err(report_failure(events, replica, &command.source, FetchError::Code)),
             },
         };
-        let patch = command.patch.clone().filter(|_| replica.is_full_copy()).map(Patch::new).transpose();
+        let patch = if replica.is_full_copy() { Patches::of(&command) } else { Ok(None) };
         let patch = patch.map_err(|_| report_failure(events, replica, &command.source, FetchError::Code))?;
         let (store, events) = (Arc::clone(store), Arc::clone(events));
         Ok(Some(Self {
@@ -161,7 +162,7 @@ impl Fetch {
         let incoming = StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|it| it.with_origin(origin));
         let incoming = incoming.map(|it| it.with_encoding(self.command.encoding.unwrap_or_default()));
         self.incoming = Some(incoming.map_err(|error| self.report_failure(error.into()))?);
-        Ok(())
+        self.skip_base().map_err(|error| self.report_failure(error))
     }
 
     /// Returns the id of the copy or shard.
@@ -185,7 +186,7 @@ impl Fetch {
         if let Some(address) = self.delta.as_ref().and_then(Delta::address) {
             return address;
         }
-        let patch = self.patch.as_ref().and_then(Patch::source);
+        let patch = self.patch.as_ref().and_then(Patches::source);
         patch.unwrap_or_else(|| self.shard_source().map_or(&self.command.source, |shard| &shard.address))
     }
 
@@ -225,7 +226,7 @@ impl Fetch {
         if let Some(request) = self.delta.as_ref().and_then(Delta::request) {
             return request;
         }
-        if let Some(patch_request) = self.patch.as_ref().and_then(Patch::request) {
+        if let Some(patch_request) = self.patch.as_ref().and_then(Patches::request) {
             return pb::ReadChunkRequest { verify: self.verify_at_source, ..patch_request };
         }
         let (offset, length) = self.shard_range().unwrap_or((self.length, self.read_length()));
@@ -250,7 +251,9 @@ impl Fetch {
 
     /// Returns how many sources are read in turn, if the pieces after `request` are likely to be wanted next.
     pub(crate) fn sequential_sources(&self, request: &pb::ReadChunkRequest) -> Option<usize> {
-        let is_regular = request.chunk == self.source_chunk() && !request.verify && !self.found_damage;
+        let skips = self.patch.as_ref().is_some_and(Patches::is_partial);
+        let is_regular =
+            request.chunk == self.source_chunk() && !request.verify && !self.found_damage && !skips;
         is_regular.then(|| self.gathered.as_ref().map_or(1, |gathered| gathered.code().data().into()))
     }
 
@@ -266,12 +269,14 @@ impl Fetch {
         &mut self.deliveries
     }
 
-    /// Processes a reply. Returns `true` once the copy is complete and published. An error ends the fetch and is
+    /// Processes a reply. Returns `true` once the copy is published, or a comparison reported. An error ends the fetch and is
     /// reported to the leader.
     pub fn take(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let taken = self.take_piece(reply, piece).map_err(|error| self.report_failure(error))?;
         if taken {
             self.events.fetched(self.replica());
+        } else {
+            self.skip_base().map_err(|error| self.report_failure(error))?;
         }
         Ok(taken)
     }
@@ -365,44 +370,6 @@ impl Fetch {
         let span_bytes = length * u64::from(gathered.code().data());
         let decoded = gathered.decode_chunk().ok_or(FetchError::Code)?;
         self.append_span(trim_to_chunk(self.length, &decoded), span_bytes)
-    }
-
-    /// Appends the base's bytes of a span, once any patch is applied to them.
-    fn append_span(&mut self, decoded: &[u8], span_bytes: u64) -> Result<bool, FetchError> {
-        if let Some(patch) = &mut self.patch {
-            self.is_last = patch.is_last(self.length + span_bytes, self.is_last);
-            patch.begin(self.length, decoded, span_bytes);
-            return self.append_patched();
-        }
-        self.append_decoded(decoded)
-    }
-
-    /// Processes patch data for the current span.
-    fn take_patch_piece(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
-        let Some(patch) = &mut self.patch else { return Ok(true) };
-        let (wanted, replica) = (patch.version(), patch.replica());
-        if reply.version != wanted {
-            return Err(FetchError::Version { found: reply.version, wanted });
-        }
-        if !checksum::matches(replica, reply.offset.into(), piece, &reply.checksums) {
-            if std::mem::replace(&mut self.verify_at_source, true) {
-                return Err(StoreError::DamagedOnTheWay { part: replica }.into());
-            }
-            return Ok(false);
-        }
-        self.verify_at_source = false;
-        if !patch.take(reply.offset, piece) {
-            return Err(FetchError::Short);
-        }
-        self.append_patched()
-    }
-
-    /// Appends the current span once the patch is fully applied.
-    fn append_patched(&mut self) -> Result<bool, FetchError> {
-        match self.patch.as_mut().filter(|patch| patch.source().is_none()).map(Patch::finish) {
-            Some(span) => self.append_decoded(&span),
-            None => Ok(false),
-        }
     }
 
     /// Appends locally decoded data. Returns `true` if the copy is complete.

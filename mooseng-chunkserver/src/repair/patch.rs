@@ -1,18 +1,26 @@
-//! Applies a patch, the bytes written since a chunk was encoded, to data decoded from shards
-//! (`docs/design/erasure-coding.md`). Does no I/O.
+//! Applies a stack of patches to the data of the chunk underneath them, and keeps only some ranges if the result is a
+//! patch too (`docs/design/patches.md`). Does no I/O.
+
+use std::ops::Range;
 
 use mooseng_protocol::convert::{self, BadMessage};
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{ByteRanges, ChunkId, ReplicaId};
 
 /// Bytes per read request.
 const READ_LENGTH: u32 = 256 << 10;
 
-/// A patch, and the span of the chunk to which it is being applied.
+/// The patches of a command, and the span of the chunk to which they are being applied.
 #[derive(Debug)]
-pub(crate) struct Patch {
-    source: pb::PatchSource,
-    patched: ByteRanges,
+pub(crate) struct Patches {
+    /// Each with the ranges that the result takes from it.
+    sources: Vec<(pb::PatchSource, ByteRanges)>,
+    /// The ranges that the result takes from the chunk underneath.
+    from_base: ByteRanges,
+    /// The result has at least this length.
+    end: u32,
+    /// Whether the result is a patch, which ends at `end`.
+    is_partial: bool,
     span: Option<Span>,
 }
 
@@ -21,92 +29,134 @@ struct Span {
     /// The span's offset in the chunk.
     from: u32,
     bytes: Vec<u8>,
-    /// The patched ranges still to fetch.
-    missing: ByteRanges,
+    /// The ranges still to fetch, by the index of their source. None is empty, and the last is next.
+    missing: Vec<(usize, ByteRanges)>,
 }
 
-impl Patch {
-    /// Reads the patch description from a command.
-    pub(crate) fn new(source: pb::PatchSource) -> Result<Self, BadMessage> {
-        let patched = convert::ranges(&source.patched)?;
-        if source.addresses.is_empty() {
-            return Err(BadMessage { field: "addresses" });
+/// Returns the parts of some ranges that lie within another.
+fn within(ranges: &ByteRanges, bounds: Range<u32>) -> ByteRanges {
+    if bounds.is_empty() {
+        return ByteRanges::new();
+    }
+    ranges.overlapping(&bounds).map(|it| it.start.max(bounds.start)..it.end.min(bounds.end)).collect()
+}
+
+impl Patches {
+    /// Reads a command. Returns `None` if the result is simply the chunk that it names.
+    pub(crate) fn of(command: &schema::CopyChunk) -> Result<Option<Self>, BadMessage> {
+        let only = convert::ranges(&command.only)?;
+        let is_partial = !only.is_empty();
+        if command.patch.is_none() && !is_partial {
+            return Ok(None);
         }
-        Ok(Self { source, patched, span: None })
+        let mut end = only.last().map_or(0, |range| range.end);
+        let mut wanted = if is_partial { only } else { std::iter::once(0..u32::MAX).collect() };
+        let mut sources = Vec::new();
+        for source in command.patch.iter().chain(&command.upper_patches).rev() {
+            if source.addresses.is_empty() {
+                return Err(BadMessage { field: "addresses" });
+            }
+            let taken: ByteRanges = convert::ranges(&source.patched)?.intersection(&wanted).collect();
+            taken.iter().for_each(|range| wanted.remove(range.clone()));
+            end = end.max(taken.last().map_or(0, |range| range.end));
+            sources.push((source.clone(), taken));
+        }
+        let from_base = within(&wanted, 0..command.patch.as_ref().map_or(u32::MAX, |it| it.below_length));
+        Ok(Some(Self { sources, from_base, end, is_partial, span: None }))
+    }
+
+    /// Whether the result is a patch.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// Whether a span can be built without reading the chunk underneath. The last one never is, so that every fetch ends
+    /// with a reply.
+    pub(crate) fn skips_base(&self, span: Range<u64>) -> bool {
+        let span = span.start as u32..span.end as u32;
+        let has_request = || self.sources.iter().any(|(_, taken)| taken.overlaps(&span));
+        self.is_partial && !self.from_base.overlaps(&span) && (span.end < self.end || has_request())
     }
 
     /// Whether a span that ends at `end` is the last one.
-    pub(crate) fn is_last(&self, end: u64, shards_have_ended: bool) -> bool {
-        end >= self.end() && (shards_have_ended || end >= self.source.below_length.into())
+    pub(crate) fn is_last(&self, end: u64, base_has_ended: bool) -> bool {
+        let base_end = self.from_base.last().map_or(0, |range| range.end);
+        end >= self.end.into() && (base_has_ended || end >= base_end.into())
     }
 
-    /// The end of the last byte that was written.
-    fn end(&self) -> u64 {
-        self.patched.last().map_or(0, |range| range.end.into())
-    }
-
-    /// Starts the next span of up to `max_length` bytes, with `decoded` decoded from the shards.
-    pub(crate) fn begin(&mut self, from: u64, decoded: &[u8], max_length: u64) {
-        let clamp = |end: u64| end.clamp(from, from + max_length) - from;
-        let below = usize::try_from(clamp(self.source.below_length.into())).unwrap_or(usize::MAX);
-        let mut bytes = decoded[..decoded.len().min(below)].to_vec();
-        bytes.resize(bytes.len().max(clamp(self.end()) as usize), 0);
-        let (from, end) = (from as u32, (from + bytes.len() as u64) as u32);
-        let missing = self.patched.overlapping(from..end);
-        let missing = missing.map(|range| range.start.max(from)..range.end.min(end)).collect();
+    /// Starts the next span of up to `max_length` bytes, given those of the chunk underneath.
+    pub(crate) fn begin(&mut self, from: u64, base: &[u8], max_length: u64) {
+        let (from, limit) = (from as u32, (from + max_length) as u32);
+        let from_base = within(&self.from_base, from..from + base.len() as u32);
+        let end = self.end.clamp(from, limit).max(from_base.last().map_or(0, |range| range.end));
+        let mut bytes = vec![0; (end - from) as usize];
+        for range in from_base {
+            let range = (range.start - from) as usize..(range.end - from) as usize;
+            bytes[range.clone()].copy_from_slice(&base[range]);
+        }
+        let missing = self.sources.iter().map(|(_, taken)| within(taken, from..end)).enumerate();
+        let missing = missing.filter(|(_, ranges)| !ranges.is_empty()).collect();
         self.span = Some(Span { from, bytes, missing });
+    }
+
+    /// Returns the patch that is read next, and what the span lacks of it.
+    fn next(&self) -> Option<(&pb::PatchSource, &ByteRanges)> {
+        let (index, missing) = self.span.as_ref()?.missing.last()?;
+        Some((&self.sources[*index].0, missing))
     }
 
     /// Returns the address to read from, if the span still lacks patch data.
     pub(crate) fn source(&self) -> Option<&str> {
-        let is_missing = self.span.as_ref().is_some_and(|span| !span.missing.is_empty());
-        self.source.addresses.first().filter(|_| is_missing).map(String::as_str)
+        self.next()?.0.addresses.first().map(String::as_str)
     }
 
     /// Moves on to the next server that has the patch. Returns `false` if there is none.
     pub(crate) fn drop_source(&mut self) -> bool {
-        let has_another = self.source.addresses.len() > 1;
+        let Some((index, _)) = self.span.as_ref().and_then(|span| span.missing.last()) else { return false };
+        let addresses = &mut self.sources[*index].0.addresses;
+        let has_another = addresses.len() > 1;
         if has_another {
-            self.source.addresses.remove(0);
+            addresses.remove(0);
         }
         has_another
     }
 
-    /// The version that the source must have.
-    pub(crate) fn version(&self) -> u32 {
-        self.source.version
+    /// Returns the copy that is read next, and the version that it must have.
+    pub(crate) fn replica(&self) -> Option<(ReplicaId, u32)> {
+        let (source, _) = self.next()?;
+        Some((ReplicaId::full_copy(ChunkId::from_raw(source.chunk)), source.version))
     }
 
-    /// Returns the id of the copy to read.
-    pub(crate) fn replica(&self) -> ReplicaId {
-        ReplicaId::full_copy(ChunkId::from_raw(self.source.chunk))
-    }
-
-    /// Builds the next read request.
+    /// Builds the next read request. It covers the following ranges of the same patch too, if they are near.
     pub(crate) fn request(&self) -> Option<pb::ReadChunkRequest> {
-        let next = self.span.as_ref()?.missing.first()?;
+        let (source, missing) = self.next()?;
+        let offset = missing.first()?.start;
+        let end = within(missing, offset..offset + READ_LENGTH).last()?.end;
         Some(pb::ReadChunkRequest {
-            token: self.source.token.clone(),
-            chunk: self.source.chunk,
-            version: self.source.version,
-            offset: next.start,
-            length: (next.end - next.start).min(READ_LENGTH),
+            token: source.token.clone(),
+            chunk: source.chunk,
+            version: source.version,
+            offset,
+            length: end - offset,
             whole: true,
             ..Default::default()
         })
     }
 
-    /// Applies the source's bytes at `offset`. Returns `false` if they lack the requested data.
+    /// Applies the source's bytes at `offset`. Returns `false` if they lack the start of the requested data.
     pub(crate) fn take(&mut self, offset: u32, piece: &[u8]) -> bool {
-        let Some(span) = &mut self.span else { return false };
-        let Some(next) = span.missing.first().cloned() else { return false };
-        let end = next.end.min(offset.saturating_add(piece.len() as u32));
-        if offset > next.start || end <= next.start {
+        let Some(Span { from, bytes, missing: all }) = &mut self.span else { return false };
+        let Some((_, missing)) = all.last_mut() else { return false };
+        let received = offset..offset.saturating_add(piece.len() as u32);
+        if !missing.first().is_some_and(|next| received.contains(&next.start)) {
             return false;
         }
-        let new = &piece[(next.start - offset) as usize..(end - offset) as usize];
-        span.bytes[(next.start - span.from) as usize..][..new.len()].copy_from_slice(new);
-        span.missing.remove(next.start..end);
+        for range in within(missing, received.clone()) {
+            let new = &piece[(range.start - offset) as usize..(range.end - offset) as usize];
+            bytes[(range.start - *from) as usize..][..new.len()].copy_from_slice(new);
+        }
+        missing.remove(received);
+        all.retain(|(_, ranges)| !ranges.is_empty());
         true
     }
 
@@ -122,47 +172,64 @@ mod tests {
 
     use super::*;
 
+    fn ranges() -> impl Strategy<Value = ByteRanges> {
+        let range = (0..900u32, 1..200u32).prop_map(|(from, length)| from..from + length);
+        prop::collection::vec(range, 0..6).prop_map(ByteRanges::from_iter)
+    }
+
+    fn copy_of(patch: u64) -> Vec<u8> {
+        (0..1200).map(|at| (20 + patch * 50 + at % 49) as u8).collect()
+    }
+
     proptest! {
         #[test]
-        fn patch_overlays_base_and_zero_fills_gaps(
+        fn newest_patch_wins_and_everything_else_is_zero(
             below in prop::collection::vec(1..9u8, 0..500),
             cut in 0..600u32,
-            written in prop::collection::vec((0..900u32, 1..200u32), 0..9),
+            stack in prop::collection::vec(ranges(), 1..5),
+            only in prop_oneof![Just(ByteRanges::new()), ranges()],
             max_length in 1..300usize,
             reply_length in 1..99usize,
         ) {
-            let patched: ByteRanges = written.iter().map(|(from, length)| *from..from + length).collect();
-            let copy: Vec<u8> = (0..1200).map(|at| 100 + (at % 99) as u8).collect();
             let mut wanted = below.clone();
             wanted.truncate(cut as usize);
-            for range in patched.iter() {
+            for (number, range) in (0..).zip(&stack).flat_map(|(it, ranges)| ranges.iter().map(move |range| (it, range))) {
                 wanted.resize(wanted.len().max(range.end as usize), 0);
                 let range = range.start as usize..range.end as usize;
-                wanted[range.clone()].copy_from_slice(&copy[range]);
+                wanted[range.clone()].copy_from_slice(&copy_of(number)[range]);
+            }
+            if let Some(last) = only.last() {
+                wanted.resize(last.end as usize, 0);
+                (0..).zip(&mut wanted).filter(|(at, _)| !only.contains(at)).for_each(|(_, byte)| *byte = 0);
             }
 
-            let source = pb::PatchSource {
+            let mut sources = (0..).zip(&stack).map(|(chunk, patched)| pb::PatchSource {
                 addresses: vec!["s1".into()],
-                patched: convert::ranges_to_wire(&patched),
+                chunk,
+                patched: convert::ranges_to_wire(patched),
                 below_length: cut,
                 ..Default::default()
-            };
-            let mut patch = Patch::new(source).unwrap();
+            });
+            let (patch, only) = (sources.next(), convert::ranges_to_wire(&only));
+            let command = schema::CopyChunk { patch, upper_patches: sources.collect(), only, ..Default::default() };
+            let mut patches = Patches::of(&command).unwrap().unwrap();
             let mut output = Vec::new();
             let mut is_last = false;
             while !is_last {
-                let from = output.len().min(below.len());
-                is_last = patch.is_last((output.len() + max_length) as u64, from + max_length >= below.len());
-                let decoded = &below[from..(from + max_length).min(below.len())];
-                patch.begin(output.len() as u64, decoded, max_length as u64);
-                while let Some(request) = patch.request() {
-                    prop_assert!(patch.source().is_some());
+                let span = output.len() as u64..(output.len() + max_length) as u64;
+                let (from, skips) = (output.len().min(below.len()), patches.skips_base(span.clone()));
+                is_last = patches.is_last(span.end, !skips && from + max_length >= below.len());
+                let base = if skips { &[] } else { &below[from..(from + max_length).min(below.len())] };
+                patches.begin(span.start, base, max_length as u64);
+                prop_assert!(!(skips && is_last) || patches.request().is_some(), "the fetch ends without a reply");
+                while let Some(request) = patches.request() {
+                    prop_assert!(patches.source().is_some());
                     // A server may send more or less than requested.
                     let from = request.offset as usize / 7 * 7;
-                    let to = (request.offset + request.length) as usize;
-                    prop_assert!(patch.take(from as u32, &copy[from..to.min(request.offset as usize + reply_length)]));
+                    let to = ((request.offset + request.length) as usize).min(request.offset as usize + reply_length);
+                    prop_assert!(patches.take(from as u32, &copy_of(request.chunk)[from..to]));
                 }
-                let span = patch.finish();
+                let span = patches.finish();
                 prop_assert!(is_last || span.len() == max_length, "a gap");
                 output.extend(span);
             }

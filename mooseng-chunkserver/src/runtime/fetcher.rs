@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_protocol::handshake::Caller;
-use mooseng_protocol::pb;
+use mooseng_protocol::schema;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ReplicaId;
@@ -52,7 +52,7 @@ enum Kind {
 }
 
 impl Kind {
-    fn of(command: &pb::CopyChunk) -> Self {
+    fn of(command: &schema::CopyChunk) -> Self {
         match (is_small(command), command.is_import) {
             (false, false) => Self::Repair,
             (false, true) => Self::Import,
@@ -97,10 +97,10 @@ pub(crate) struct Fetcher {
 
 #[derive(Debug)]
 struct State {
-    queue: FetchQueue<pb::CopyChunk>,
-    imports: FetchQueue<pb::CopyChunk>,
-    small_repairs: FetchQueue<pb::CopyChunk>,
-    small_imports: FetchQueue<pb::CopyChunk>,
+    queue: FetchQueue<schema::CopyChunk>,
+    imports: FetchQueue<schema::CopyChunk>,
+    small_repairs: FetchQueue<schema::CopyChunk>,
+    small_imports: FetchQueue<schema::CopyChunk>,
     /// Transfers ready to request their next piece.
     ready: VecDeque<Transfer>,
     /// Unused connections to distant servers, each with its address and the time of its last use.
@@ -125,7 +125,7 @@ struct Transfer {
 }
 
 impl State {
-    fn queue_of(&mut self, kind: Kind) -> &mut FetchQueue<pb::CopyChunk> {
+    fn queue_of(&mut self, kind: Kind) -> &mut FetchQueue<schema::CopyChunk> {
         match kind {
             Kind::Repair => &mut self.queue,
             Kind::Import => &mut self.imports,
@@ -175,7 +175,7 @@ impl Fetcher {
     }
 
     /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
-    pub(crate) fn enqueue(self: &Arc<Self>, replica: ReplicaId, command: pb::CopyChunk) {
+    pub(crate) fn enqueue(self: &Arc<Self>, replica: ReplicaId, command: schema::CopyChunk) {
         let disk =
             self.service.store.disk_for_fetch(replica, placed_like(replica, &command)).unwrap_or_default();
         let (kind, awaited) = (Kind::of(&command), command.awaited && !is_small(&command));
@@ -284,7 +284,7 @@ impl Fetcher {
     }
 
     /// Returns the fetch for a command, unless the copy is present or has no place.
-    fn prepare(&self, replica: ReplicaId, command: pb::CopyChunk) -> Option<Fetch> {
+    fn prepare(&self, replica: ReplicaId, command: schema::CopyChunk) -> Option<Fetch> {
         let Service { store, events, .. } = &*self.service;
         Fetch::prepare(store, events, replica, command, self.service.now().unix_s).unwrap_or_else(|error| {
             self.count_failure(replica, &error);

@@ -189,6 +189,19 @@ fn connect(
     Ok(mux)
 }
 
+fn send_report(
+    mux: &Mux,
+    state: &mut HeartbeatState,
+    report: &pb::ChunkReportRequest,
+) -> Result<(), CallError> {
+    let result = match state.extended_report(report) {
+        Some(extended) => mux.call(&extended, &[], CALL_TIMEOUT),
+        None => mux.call(report, &[], CALL_TIMEOUT),
+    };
+    state.on_report_result(result.is_ok());
+    result.map(drop)
+}
+
 /// Sends registration, heartbeats and reports until the connection ends.
 fn exchange(
     context: &LinkContext,
@@ -244,9 +257,7 @@ fn exchange(
                 }
             }
             MasterMessage::Report(request) => {
-                let result = mux.call(&request, &[], CALL_TIMEOUT);
-                heartbeat_state.on_report_result(result.is_ok());
-                result?;
+                send_report(mux, &mut heartbeat_state, &request)?;
                 if !request.full {
                     reporter.events.wait_for_stop(REPORT_PAUSE);
                 }

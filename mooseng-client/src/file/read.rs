@@ -1,6 +1,7 @@
 //! Read planning: the locally available data, and the location of the rest. Pure.
 
 pub(crate) mod ahead;
+pub(crate) mod gather;
 pub(crate) mod group;
 pub(crate) mod hedge;
 pub(crate) mod range;
@@ -174,13 +175,7 @@ impl File {
             return Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]);
         }
         match self.content.located(extent.index) {
-            Some(Location::Copies(located)) => {
-                let source = Source::of(located);
-                Ok(match &located.below {
-                    Some(below) => patch::spans(extent, &below.patched, &source, &Source::of(&below.chunk)),
-                    None => vec![Span::Copies(extent, source)],
-                })
-            }
+            Some(Location::Copies(located)) => Ok(patch::located_spans(extent, located)),
             Some(Location::Inline(content)) => {
                 Ok(vec![Span::Here(cut(content, extent.offset, extent.length))])
             }

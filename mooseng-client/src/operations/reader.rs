@@ -3,6 +3,7 @@
 mod groups;
 mod seek;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_env::{Clock, Condvar};
 use mooseng_types::geometry::ChunkExtent;
-use mooseng_types::{FsError, snapshot};
+use mooseng_types::{ChunkId, ChunkIndex, FsError, snapshot};
 use smallvec::SmallVec;
 
 use super::attr_reader::AttrReader;
@@ -20,9 +21,9 @@ use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
 use super::services::Base;
 use crate::cache::neighbours::SMALL_BYTES;
-use crate::chunk::Located;
 use crate::config::ClientConfig;
 use crate::file::read::ahead::{Position, Timing};
+use crate::file::read::gather::gathered;
 use crate::file::write::buffer::{self, PIECE_SIZE};
 use crate::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span};
 use crate::interrupt::{self, POLL_INTERVAL};
@@ -212,35 +213,42 @@ impl Reader {
     /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
     fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
         let mut search_pauses = SEARCH_PAUSES.into_iter().filter(|_| mode == Mode::Demand);
-        'plan: loop {
-            let plan = self.plan(inode, offset, length, mode)?;
-            let mut buffers = SmallVec::new();
-            for span in &plan.base {
-                match span {
-                    Span::Zeros(length) => buffers.push(zeros(*length)),
-                    Span::Here(bytes) => buffers.push(bytes.clone()),
-                    Span::Copies(extent, source) => {
-                        let end = extent.offset + extent.length;
-                        let mut at = extent.offset;
-                        while at < end {
-                            let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
-                            let range = ChunkExtent { index: extent.index, offset: at, length };
-                            let bytes = match buffer::covers(&plan.over, range.index.start() + at, length) {
-                                true => Some(zeros(length)),
-                                false => {
-                                    self.read_or_search(inode, range, source, mode, &mut search_pauses)?
-                                }
-                            };
-                            let Some(bytes) = bytes else { continue 'plan };
-                            buffers.push(bytes);
-                            at += length;
-                        }
-                    }
-                }
+        // A failure may concern only bytes that a patch hides, so any further attempt reads exactly what it needs.
+        let plan = self.plan(inode, offset, length, mode)?;
+        if plan.base.len() > 2 {
+            match self.read_gathered(inode, &plan, mode) {
+                Ok(Some(bytes)) => return Ok(bytes),
+                Ok(None) | Err(ClientError::Unreadable(Unreadable::NoWholeCopy)) => {}
+                Err(error) => return Err(error),
             }
-            let base = if plan.base.is_empty() { Bytes::new() } else { joined(buffers, plan.length) };
-            return Ok(plan.finish(base));
         }
+        let mut first_plan = Some(plan).filter(|plan| plan.base.len() <= 2);
+        loop {
+            let plan = first_plan.take().map_or_else(|| self.plan(inode, offset, length, mode), Ok)?;
+            let read = |range, source: &Source, _: &[Span]| {
+                self.read_or_search(inode, range, source, mode, &mut search_pauses)
+            };
+            if let Some(bytes) = assemble(&plan, read)? {
+                return Ok(bytes);
+            }
+        }
+    }
+
+    /// Executes a plan with one request for the neighbouring spans of each chunk. Returns `None` if it is outdated.
+    fn read_gathered(&self, inode: &Inode, plan: &Plan, mode: Mode) -> Result<Option<Bytes>> {
+        let mut fetched: BTreeMap<(ChunkIndex, ChunkId), (u64, Bytes)> = BTreeMap::new();
+        assemble(plan, |range, source, later| {
+            let (key, end) = ((range.index, source.chunk.chunk), range.offset + range.length);
+            if fetched.get(&key).is_none_or(|(from, bytes)| from + (bytes.len() as u64) < end) {
+                let wanted = gathered(range, source, later);
+                let Some(bytes) = self.read_from_copies(inode, wanted, &mut source.clone(), mode)? else {
+                    return Ok(None);
+                };
+                fetched.insert(key, (range.offset, bytes));
+            }
+            let (from, bytes) = &fetched[&key];
+            Ok(Some(bytes.slice((range.offset - from) as usize..(end - from) as usize)))
+        })
     }
 
     fn plan(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Plan> {
@@ -288,10 +296,7 @@ impl Reader {
             found => found?,
         };
         let failed = source.chunk.chunk;
-        let is_same = |it: Located| {
-            it.chunk.chunk == failed || it.below.is_some_and(|below| below.chunk.chunk.chunk == failed)
-        };
-        if failed.cell() == inode.id.cell() && found.is_none_or(is_same) {
+        if failed.cell() == inode.id.cell() && found.is_none_or(|it| it.includes(failed)) {
             return result;
         }
         inode.lock().file.unreadable(range.index, source, None, self.clock.monotonic());
@@ -362,6 +367,38 @@ impl Reader {
         }
         Ok(())
     }
+}
+
+/// Executes a plan. `read` gets each range of at most a piece, its source and the later spans. It returns `None` if the
+/// read needs a new plan.
+fn assemble(
+    plan: &Plan,
+    mut read: impl FnMut(ChunkExtent, &Source, &[Span]) -> Result<Option<Bytes>>,
+) -> Result<Option<Bytes>> {
+    let mut buffers = SmallVec::new();
+    for (number, span) in plan.base.iter().enumerate() {
+        match span {
+            Span::Zeros(length) => buffers.push(zeros(*length)),
+            Span::Here(bytes) => buffers.push(bytes.clone()),
+            Span::Copies(extent, source) => {
+                let end = extent.offset + extent.length;
+                let mut at = extent.offset;
+                while at < end {
+                    let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
+                    let range = ChunkExtent { index: extent.index, offset: at, length };
+                    let bytes = match buffer::covers(&plan.over, range.index.start() + at, length) {
+                        true => Some(zeros(length)),
+                        false => read(range, source, &plan.base[number + 1..])?,
+                    };
+                    let Some(bytes) = bytes else { return Ok(None) };
+                    buffers.push(bytes);
+                    at += length;
+                }
+            }
+        }
+    }
+    let base = if plan.base.is_empty() { Bytes::new() } else { joined(buffers, plan.length) };
+    Ok(Some(plan.finish(base)))
 }
 
 fn zeros(length: u64) -> Bytes {

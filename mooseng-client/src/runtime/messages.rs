@@ -132,11 +132,8 @@ pub(crate) fn parse_grant(reply: pb::GrantWriteReply) -> Result<Granted<Attribut
 
 /// Parses the base chunk of a patch.
 fn patch_base(it: pb::Below) -> Result<PatchBase, BadMessage> {
-    let shards = it.chunk.ok_or(BadMessage { field: "below" })?;
-    if shards.below.is_some() {
-        return Err(BadMessage { field: "below" });
-    }
-    Ok(PatchBase { chunk: Arc::new(location(*shards)?), patched: convert::ranges(&it.patched)? })
+    let base = it.chunk.ok_or(BadMessage { field: "below" })?;
+    Ok(PatchBase { chunk: Arc::new(location(*base)?), patched: convert::ranges(&it.patched)? })
 }
 
 /// Builds the request that commits written data.

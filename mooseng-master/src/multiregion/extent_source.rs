@@ -5,14 +5,32 @@ use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code};
 /// The stored form of an extent. It holds no token: the leader that sends the command signs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ExtentSource {
-    /// The chunk to read. With a patch, this is the chunk underneath it.
+    /// The chunk to read. With patches, this is the chunk underneath them.
     pub(crate) chunk: ChunkId,
     /// The version that every piece must have.
     pub(crate) version: ChunkVersion,
     /// The valid bytes of the extent; no more are copied.
     pub(crate) length: u32,
     pub(crate) replicas: SourceReplicas,
-    pub(crate) patch: Option<Patch>,
+    /// The lowest first.
+    pub(crate) patches: Vec<Patch>,
+}
+
+/// What a clone stores of its source.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum CloneScope {
+    Whole,
+    /// Nothing if few blocks differ from its base; the server then reports those. Otherwise everything.
+    WholeUnlessSimilar,
+    /// These ranges, as a patch.
+    Only(ByteRanges),
+}
+
+impl CloneScope {
+    /// Returns the scope of a patch with these ranges, or of a whole chunk.
+    pub(crate) fn of(ranges: Option<ByteRanges>) -> Self {
+        ranges.map_or(Self::Whole, Self::Only)
+    }
 }
 
 /// The servers that can supply an extent, by address, in order of preference.
@@ -40,7 +58,7 @@ pub(crate) struct Patch {
 impl ExtentSource {
     /// Whether it lists enough servers to be read.
     pub(crate) fn is_readable(&self) -> bool {
-        self.patch.iter().all(|patch| !patch.addresses.is_empty())
+        self.patches.iter().all(|patch| !patch.addresses.is_empty())
             && match &self.replicas {
                 SourceReplicas::Copies(addresses) => !addresses.is_empty(),
                 SourceReplicas::Shards { code, shards } => shards.len() >= code.data().into(),
@@ -60,7 +78,7 @@ impl ExtentSource {
         if let SourceReplicas::Copies(addresses) = &mut self.replicas {
             addresses.sort_by_key(|address| address != own);
         }
-        self.patch.iter_mut().for_each(|patch| patch.addresses.sort_by_key(|address| address != own));
+        self.patches.iter_mut().for_each(|patch| patch.addresses.sort_by_key(|address| address != own));
         self
     }
 
@@ -73,7 +91,7 @@ impl ExtentSource {
             SourceReplicas::Copies(addresses) => rotate(addresses, steps),
             SourceReplicas::Shards { shards, .. } => rotate(shards, steps),
         }
-        self.patch.iter_mut().for_each(|patch| rotate(&mut patch.addresses, steps));
+        self.patches.iter_mut().for_each(|patch| rotate(&mut patch.addresses, steps));
         self
     }
 }

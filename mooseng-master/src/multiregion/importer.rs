@@ -4,6 +4,9 @@
 //! Each wanted extent gets a staged chunk. Its first server clones it, from a local chunk with the same tag if there is
 //! one, and otherwise from the source cell. The other servers copy it from the first, and then it is committed. Every
 //! step follows from the rows and the reports, so a new leader needs only the list of wanted extents.
+//!
+//! If the first server finds that few blocks differ from the chunk that is replaced, the extent gets a staged patch
+//! instead, which is filled in the same way.
 
 mod budget;
 mod feed;
@@ -15,15 +18,15 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::staged_chunks::{Position, WantedExtent};
+use mooseng_meta::staged_chunks::{ChangedBlocks, Position, WantedExtent};
 use mooseng_meta::{ContentTag, STAGE_STEPS_MAX, StageStep};
-use mooseng_types::{CellId, ChunkId, ServerId};
+use mooseng_types::{ByteRanges, CellId, ChunkId, ServerId};
 
 use self::budget::Budget;
 pub(crate) use self::feed::{Feed, RoundExtents};
 use self::job::Job;
 pub(crate) use self::search::Search;
-use super::extent_source::ExtentSource;
+use super::extent_source::{CloneScope, ExtentSource};
 
 /// The maximum number of extents that are pending, and of finished ones that are remembered.
 const PENDING_MAX: usize = 2048;
@@ -101,6 +104,10 @@ pub(crate) trait ImportView {
     fn local_source(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
     /// Returns a chunk of this cell that probably has most of them.
     fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
+    /// Returns the chunk over which the extent may be staged as a patch.
+    fn patch_base(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
+    /// Returns the ranges of the staged chunk, if it is a patch.
+    fn patched(&self, wanted: &WantedExtent) -> Option<ByteRanges>;
     /// Chooses at least one server for a new chunk.
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem>;
 }
@@ -116,6 +123,7 @@ pub(crate) enum Transfer {
         source: ExtentSource,
         rate: Option<u64>,
         base: Option<Box<ExtentSource>>,
+        scope: CloneScope,
     },
     /// Copy the staged chunk from another server of this cell.
     Copy { server: ServerId, chunk: ChunkId, from: ServerId, length: u32 },
@@ -304,6 +312,21 @@ impl Imports {
         let mut jobs = self.0.values_mut().flat_map(|importer| importer.jobs.values_mut());
         if let Some(job) = jobs.find(|job| job.chunk == Some(chunk)) {
             job.received(server, bytes);
+        }
+    }
+
+    /// Handles a server's report that a chunk differs little from its base, and was therefore not created.
+    pub(crate) fn compared(
+        &mut self,
+        now: Duration,
+        server: ServerId,
+        chunk: ChunkId,
+        changes: &ChangedBlocks,
+    ) {
+        for Importer { jobs, link, .. } in self.0.values_mut() {
+            if let Some(job) = jobs.values_mut().find(|job| job.chunk == Some(chunk)) {
+                job.compared(now, server, changes, link);
+            }
         }
     }
 

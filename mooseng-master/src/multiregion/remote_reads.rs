@@ -80,7 +80,7 @@ impl RemoteReads {
 
     /// Records where another cell has an extent, unless a writer could change it there under the offered version.
     pub(crate) fn note_offer(&mut self, wanted: &WantedExtent, source: &ExtentSource, now: Duration) {
-        let written = source.patch.as_ref().map_or(source.chunk, |patch| patch.chunk);
+        let written = source.patches.last().map_or(source.chunk, |patch| patch.chunk);
         if written == wanted.tag.chunk && !wanted.tag.is_settled() {
             return;
         }
@@ -137,7 +137,13 @@ mod tests {
     fn offer(cell: u16) -> ExtentSource {
         let (chunk, version) =
             (ChunkId::from_raw(CellId::from_raw(cell).root().raw()), ChunkVersion::from_raw(1));
-        ExtentSource { chunk, version, length: 10, replicas: SourceReplicas::Copies(Vec::new()), patch: None }
+        ExtentSource {
+            chunk,
+            version,
+            length: 10,
+            replicas: SourceReplicas::Copies(Vec::new()),
+            patches: Vec::new(),
+        }
     }
 
     #[test]

@@ -18,30 +18,35 @@ impl Registry {
         row: &ChunkRow,
         now: Duration,
     ) -> Option<ExtentSource> {
-        let (length, mut patch) = (row.valid_length, None);
-        let (chunk, row) = match &row.below {
-            None => (chunk, row.clone()),
-            Some(below) => {
-                let base = state.base_of(row)?.1;
-                patch = (!row.is_uncommitted()).then(|| Patch {
-                    chunk,
-                    version: self.stored_version(chunk, row, now),
-                    addresses: self.holders(chunk, row, now).into_iter().map(|it| it.0).collect(),
-                    patched: below.patched.clone(),
-                    below_length: base.valid_length,
-                });
-                (below.chunk, base)
-            }
+        self.stack_source([vec![(chunk, row.clone())], state.bases_of(row)].concat(), now)
+    }
+
+    /// Like [`Self::extent_source`], given a chunk and all those underneath it.
+    pub(crate) fn stack_source(
+        &self,
+        mut stack: Vec<(ChunkId, ChunkRow)>,
+        now: Duration,
+    ) -> Option<ExtentSource> {
+        stack.retain(|(_, row)| !row.is_uncommitted());
+        let patch = |[(chunk, row), (_, base)]: &[(ChunkId, ChunkRow); 2]| {
+            Some(Patch {
+                chunk: *chunk,
+                version: self.stored_version(*chunk, row, now),
+                addresses: self.holders(*chunk, row, now).into_iter().map(|it| it.0).collect(),
+                patched: row.below.as_ref()?.patched.clone(),
+                below_length: base.valid_length,
+            })
         };
-        let length = if patch.is_some() { length } else { row.valid_length };
+        let patches = stack.array_windows().rev().map(patch).collect::<Option<_>>()?;
+        let length = stack.first()?.1.valid_length;
+        let (chunk, row) = stack.pop().filter(|(_, bottom)| bottom.below.is_none())?;
         let holders = self.holders(chunk, &row, now);
         let replicas = match row.layout.code() {
             Some(code) => SourceReplicas::Shards { code, shards: holders },
             None => SourceReplicas::Copies(holders.into_iter().map(|it| it.0).collect()),
         };
-        let source =
-            ExtentSource { chunk, version: self.stored_version(chunk, &row, now), length, replicas, patch };
-        (!row.is_uncommitted() && source.is_readable()).then_some(source)
+        let version = self.stored_version(chunk, &row, now);
+        Some(ExtentSource { chunk, version, length, replicas, patches }).filter(ExtentSource::is_readable)
     }
 
     /// Returns a server that is up and has a full copy of at least version `from`, although the row does not list it.

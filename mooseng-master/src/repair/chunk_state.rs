@@ -93,8 +93,9 @@ impl<'a> Inspector<'a> {
             }
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();
-                // Once the file is no longer changing, the chunk and its patch are merged.
-                view.wanted.take_if(|_| state.is_idle(row.inode, now));
+                // Once the file is no longer changing, the chunk is merged with a large patch, or for another code.
+                let is_due = view.wanted != code || state.merge_pays(patch);
+                view.wanted.take_if(|_| is_due && state.is_idle(row.inode, now));
             }
             if state.is_layout_pinned(&row) {
                 view.wanted = code;

@@ -106,7 +106,7 @@ impl Inspector<'_> {
         let merged = self.present(successor).filter(|(.., copy)| versions.contains(&copy.version));
         let servers: BTreeSet<ServerId> = merged.map(|(server, ..)| server).collect();
         let is_whole = self.exists(patch, row)
-            && self.state.base_of(row).is_some_and(|(base, row)| self.exists(base, &row));
+            && self.state.bases_of(row).iter().all(|(base, row)| self.exists(*base, row));
         (!servers.is_empty() && !is_whole).then(|| Step::FollowMerge(servers.into_iter().collect()))
     }
 

@@ -20,7 +20,7 @@ pub(crate) enum Readability {
 }
 
 impl Readability {
-    /// Judges a chunk together with any chunk underneath it.
+    /// Judges a chunk together with all chunks underneath it.
     pub(crate) fn of(
         chunk: ChunkId,
         state: &MetaState,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::cell_message::Body;
+use mooseng_protocol::schema::cell_message::Body;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, MasterId};
 use prost::Message as _;
 
@@ -63,8 +63,9 @@ impl CellMessages {
                 Recipient::Leader(cell) => (Some(cell.raw().into()), Vec::from_iter(groups.leader_of(cell))),
                 Recipient::All => (None, groups.all_masters()),
             };
-            let bytes =
-                Bytes::from(pb::CellMessage { from: own.raw(), leader_of, body: Some(body) }.encode_to_vec());
+            let bytes = Bytes::from(
+                schema::CellMessage { from: own.raw(), leader_of, body: Some(body) }.encode_to_vec(),
+            );
             if bytes.len() > MESSAGE_MAX {
                 tracing::error!(bytes = bytes.len(), "dropped a cell message that exceeds the size limit");
                 continue;

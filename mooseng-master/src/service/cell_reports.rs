@@ -35,7 +35,7 @@ impl CellMessages {
             self.reported.insert(group.cell(), Sent { at: now.mono, summary });
             let report = build(view, groups, group, now);
             let report = pb::CellReport { root: root_directory(group), ..to_wire(&report) };
-            self.send(Recipient::All, pb::cell_message::Body::Report(report));
+            self.send(Recipient::All, mooseng_protocol::schema::cell_message::Body::Report(report));
         }
     }
 

@@ -104,6 +104,11 @@ impl Cells {
                 cell.imports.received(server, chunk, bytes);
             }
         }
+        for (chunk, changes) in &scope.compared {
+            if let Some(cell) = self.led_mut(chunk.cell()) {
+                cell.imports.compared(now, server, *chunk, changes);
+            }
+        }
         for &FailedFetch { chunk, is_full, source } in &scope.failed {
             if let Some(cell) = self.led_mut(chunk.cell()) {
                 cell.snapshots.copier.failed(chunk);

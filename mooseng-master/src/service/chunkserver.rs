@@ -6,6 +6,7 @@ pub(super) mod registration;
 use std::time::Duration;
 
 use mooseng_erasure::Sketch;
+use mooseng_meta::staged_chunks::ChangedBlocks;
 use mooseng_protocol::convert::replica;
 use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
 use mooseng_protocol::pb;
@@ -128,6 +129,16 @@ pub(crate) struct ReportScope {
     pub(super) failed: Vec<FailedFetch>,
     /// The bytes that imports have received from other cells.
     pub(super) imported: Vec<(ChunkId, u64)>,
+    /// The imports that have ended with a comparison.
+    pub(super) compared: Vec<(ChunkId, ChangedBlocks)>,
+}
+
+fn comparison(it: &mooseng_protocol::schema::Comparison) -> Result<(ChunkId, ChangedBlocks), CallError> {
+    let base = (ChunkId::from_raw(it.base_chunk), ChunkVersion::from_raw(it.base_version), it.base_length);
+    Ok((
+        ChunkId::from_raw(it.chunk),
+        ChangedBlocks { base, ranges: mooseng_protocol::convert::ranges(&it.changed)? },
+    ))
 }
 
 /// Handles a server's report of its copies.
@@ -135,7 +146,7 @@ pub(super) fn report(
     registry: &mut Registry,
     groups: &Groups,
     now: Duration,
-    it: &pb::ChunkReportRequest,
+    it: &mooseng_protocol::schema::ChunkReportRequest,
 ) -> Result<ReportScope, CallError> {
     if !groups.lead_any() {
         return Err(groups.root().not_leader().into());
@@ -175,6 +186,7 @@ pub(super) fn report(
         everything: report.full && report.last,
         chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
         imported: it.imported.iter().map(|it| (ChunkId::from_raw(it.chunk), it.bytes)).collect(),
+        compared: it.comparisons.iter().map(comparison).collect::<Result<_, _>>()?,
         failed: it.failed.iter().map(|failure| FailedFetch::of(failure, registry)).collect(),
     };
     let mut failed = it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map));

@@ -347,7 +347,7 @@ fn receive_report(
     service: &mut Service,
     groups: &Groups,
     now: Now,
-    report: &pb::ChunkReportRequest,
+    report: &schema::ChunkReportRequest,
 ) -> Result<Action, CallError> {
     let scope = chunkserver::report(&mut service.cluster.registry, groups, now.mono, report)?;
     service.cells.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);

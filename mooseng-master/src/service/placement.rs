@@ -207,7 +207,7 @@ impl Placer<'_> {
                     && state.pending_copy(at).is_none()
                     && !self.cluster.is_young(now)
                     && {
-                        let choice = place(self.cluster, state, now, at.0, None, &[]);
+                        let choice = place_copy(self.cluster, state, now, at.0, &[]);
                         choice.placed.is_empty() && !choice.must_wait
                     };
             }
@@ -234,6 +234,20 @@ pub(crate) fn place(
     leave_out: &[ServerId],
 ) -> Choice {
     place_in(cluster, state, now, state.class_for(inode).as_ref(), writer, leave_out)
+}
+
+/// Like [`place`], for a chunk that its servers fetch. They refuse that without space for a whole chunk, whereas a writer
+/// may use their last bytes.
+pub(crate) fn place_copy(
+    cluster: &Cluster,
+    state: &MetaState,
+    now: Duration,
+    inode: InodeId,
+    leave_out: &[ServerId],
+) -> Choice {
+    let full = cluster.registry.iter().filter(|(_, server)| server.is_up(now) && !server.can_fetch());
+    let left_out: Vec<ServerId> = full.map(|(id, _)| id).chain(leave_out.iter().copied()).collect();
+    place(cluster, state, now, inode, None, &left_out)
 }
 
 /// Returns the placement of a new chunk of a class, as full copies.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_meta::{Command, Request};
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::cell_message::Body;
 use mooseng_protocol::principal::Principal;
+use mooseng_protocol::schema::cell_message::Body;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, FsError, MasterId};
 use prost::Message as _;
 
@@ -177,7 +177,7 @@ impl Service {
         bytes: Bytes,
     ) -> Option<CellId> {
         // A later release may send messages that this one does not know.
-        let pb::CellMessage { from, leader_of, body } = pb::CellMessage::decode(bytes).ok()?;
+        let schema::CellMessage { from, leader_of, body } = schema::CellMessage::decode(bytes).ok()?;
         let cell = leader_of.map(crate::wire::read_cell).transpose().ok()?;
         if cell.is_some_and(|cell| !groups.get(cell).is_some_and(crate::group::Group::leads)) {
             return None;

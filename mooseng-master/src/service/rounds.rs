@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::{Command, Reply, RoleState};
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::schema;
+use mooseng_protocol::schema::round_message::Body;
 use mooseng_types::{CellId, FsError, TimeNs};
 
 use self::inbound::{Inbound, SubscriberHandler};
@@ -176,7 +176,13 @@ impl RoundHandler<'_> {
     }
 
     /// Handles a message for the leader of `cell`.
-    pub(super) fn receive(&mut self, groups: &mut Groups, cell: CellId, now: Now, message: pb::RoundMessage) {
+    pub(super) fn receive(
+        &mut self,
+        groups: &mut Groups,
+        cell: CellId,
+        now: Now,
+        message: schema::RoundMessage,
+    ) {
         let (Ok(from), Some(body)) = (crate::wire::read_cell(message.cell), message.body) else { return };
         let is_replaced = groups.reports().latest(from).is_some_and(|report| report.epoch > message.epoch);
         let map = groups.root().state().cell_map();
@@ -228,8 +234,8 @@ fn send_round_message(
     body: Body,
 ) {
     let (cell, epoch) = (group.cell().raw().into(), group.members().epoch);
-    let message = pb::RoundMessage { cell, epoch, peer_epoch, body: Some(body) };
-    messages.send(Recipient::Leader(to), pb::cell_message::Body::Round(message));
+    let message = schema::RoundMessage { cell, epoch, peer_epoch, body: Some(body) };
+    messages.send(Recipient::Leader(to), schema::cell_message::Body::Round(message));
 }
 
 /// Whether the log accepts bulk work.

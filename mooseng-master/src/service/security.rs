@@ -111,7 +111,9 @@ impl SecurityWork {
         let seen = credentials.unrecorded(state, now.wall, NODE_BATCH_MAX);
         if !seen.is_empty() {
             let certificates = seen.iter().map(convert::to_status).collect();
-            let body = pb::cell_message::Body::Certificates(pb::SeenCertificates { certificates });
+            let body = mooseng_protocol::schema::cell_message::Body::Certificates(pb::SeenCertificates {
+                certificates,
+            });
             messages.send(Recipient::Leader(CellId::ROOT), body);
         }
     }

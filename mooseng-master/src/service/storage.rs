@@ -122,7 +122,7 @@ impl StorageReports {
         };
         if is_due {
             self.record(id, own.clone(), now);
-            messages.send(Recipient::All, pb::cell_message::Body::Storage(own));
+            messages.send(Recipient::All, mooseng_protocol::schema::cell_message::Body::Storage(own));
         }
         self.received.retain(|_, it| now < it.at + REPORT_STALE_AFTER);
         if groups.root().must_serve_reads(now).is_ok() {

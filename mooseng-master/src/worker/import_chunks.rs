@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mooseng_meta::staged_chunks::{Position, StagedChunk, WantedExtent};
 use mooseng_meta::{ChunkRow, MetaState, STAGE_STEPS_MAX, ServerMode, StageCommand, StageStep};
-use mooseng_types::{CHUNK_SIZE, CellId, ChunkId, ChunkVersion, ReplicaId, ServerId};
+use mooseng_types::{ByteRanges, CHUNK_SIZE, CellId, ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::{CloneChunk, Fetch, Round, ServerCommand, Source, Worker};
 use crate::multiregion::extent_source::ExtentSource;
@@ -110,12 +110,13 @@ fn replace_lost(round: &mut Round<'_>, mut finished: Vec<WantedExtent>) {
 /// Local transfers are sent as awaited, so that they do not queue behind those from the source.
 fn send(round: &mut Round<'_>, transfer: Transfer) {
     let command = match transfer {
-        Transfer::Clone { server, chunk, source, rate, base } => ServerCommand::Clone(
+        Transfer::Clone { server, chunk, source, rate, base, scope } => ServerCommand::Clone(
             server,
             CloneChunk {
                 chunk,
                 version: VERSION,
                 source,
+                scope,
                 awaited: rate.is_none(),
                 import_rate: rate.or(Some(0)),
                 is_remote: rate.is_some(),
@@ -232,6 +233,14 @@ impl ImportView for View<'_, '_> {
 
     fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
         self.first_readable(&self.round.state().bases_for(self.source, wanted))
+    }
+
+    fn patch_base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
+        self.first_readable(self.round.state().patch_base_for(self.source, wanted).as_slice())
+    }
+
+    fn patched(&self, wanted: &WantedExtent) -> Option<ByteRanges> {
+        Some(self.round.state().staged_for(self.source, wanted)?.1.below?.patched)
     }
 
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {

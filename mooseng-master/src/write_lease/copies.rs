@@ -30,6 +30,8 @@ pub(crate) enum Purpose {
     Clone,
     /// The file, in place of its patch. The copy is retried as long as it is wanted.
     Private,
+    /// The snapshots of trees, in place of a chunk that a lapsed session has leased. It is retried like a private copy.
+    StandIn,
 }
 
 /// A server that has yet to report a pending chunk.
@@ -100,8 +102,8 @@ impl Job {
             (CopyView::Pending(chunk, awaited), Purpose::Clone) => {
                 Some(self.advance_clone(Some((chunk, awaited[0])), is_late))
             }
-            (CopyView::Needed, Purpose::Private) => self.begin_private(now),
-            (CopyView::Pending(chunk, awaited), Purpose::Private) => {
+            (CopyView::Needed, Purpose::Private | Purpose::StandIn) => self.begin_private(now),
+            (CopyView::Pending(chunk, awaited), Purpose::Private | Purpose::StandIn) => {
                 Some(self.advance_private(chunk, &awaited, now))
             }
         }

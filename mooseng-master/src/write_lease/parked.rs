@@ -146,8 +146,10 @@ fn blocking_chunk(
 /// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
 pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
-        Some(below) => (row.is_full() && row.lease.is_none() && !state.needs_copy((row.inode, row.index)))
-            .then_some(below.chunk),
+        Some(below) => {
+            let is_own = || !state.is_immutable(chunk, row) && !state.needs_copy((row.inode, row.index));
+            (row.is_full() && row.lease.is_none() && is_own()).then_some(below.chunk)
+        }
         None => {
             (row.layout.code().is_some() && state.format_version() < FormatVersion::PATCHES).then_some(chunk)
         }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::tree_snapshot::NewSnapshot;
-use mooseng_meta::{Command, ContentCommand, LeaseConflict, MetaState};
+use mooseng_meta::{Command, ContentCommand, ExtentId, LeaseConflict, MetaState};
 use mooseng_types::{FileName, InodeId, SessionId};
 
 use super::NO_SESSION;
+use super::copies::COPIES_MAX;
 use super::cut::Cutter;
 use super::recalls::RECALLS_MAX;
 use crate::group::Proposal;
@@ -49,6 +50,8 @@ struct Cut {
 pub(crate) struct CutWork {
     pub(crate) recalls: Vec<LeaseConflict>,
     pub(crate) proposals: Vec<NewSnapshot>,
+    /// The chunks of lapsed sessions that need a stand-in.
+    pub(crate) stand_ins: Vec<ExtentId>,
     /// Whether parked writers may continue.
     pub(crate) releases: bool,
 }
@@ -75,6 +78,16 @@ impl Cut {
             (self.delegated, self.passes) =
                 (delegated.filter(|it| is_within(*it)).collect(), self.passes + 1);
         }
+    }
+
+    /// Returns whether chunks of lapsed sessions have yet to be copied. Other writers run meanwhile.
+    fn awaits_stand_ins(&mut self, state: &MetaState, now: Duration, work: &mut CutWork) -> bool {
+        let missing = state.missing_stand_ins(self.wanted.root, COPIES_MAX);
+        let Some(first) = missing.first() else { return false };
+        work.releases |= std::mem::take(&mut self.cutter).is_holding();
+        (self.blocker, self.turn_at) = (Some(first.holder), now + PAUSED_TURN);
+        work.stand_ins.extend(missing.iter().map(|lease| (lease.inode, lease.index)));
+        true
     }
 
     fn turn(&mut self, state: &MetaState, now: Duration, rtt: Duration, work: &mut CutWork) {
@@ -138,7 +151,7 @@ impl TreeCuts {
         let mut work = CutWork::default();
         self.0.retain(|_, cut| now < cut.asked_at + REQUEST_LIFETIME);
         for cut in self.0.values_mut().filter(|cut| cut.turn_at <= now && cut.cutter.is_due(now)) {
-            if cut.recall_delegations(state, leases, now) {
+            if cut.recall_delegations(state, leases, now) && !cut.awaits_stand_ins(state, now, &mut work) {
                 cut.turn(state, now, rtt, &mut work);
             }
         }

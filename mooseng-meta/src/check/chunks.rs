@@ -204,15 +204,13 @@ fn check_row(
         let is_immutable = |base: &ChunkRow| {
             t.is_shared_chunk(below.chunk) || base.layout.code().is_some() && !row.is_shared()
         };
-        findings.require(
-            t.base_of(row).is_some_and(|(_, base)| base.below.is_none() && is_immutable(&base)),
-            || {
-                format!(
-                    "{chunk} is a patch over {}, which is not erasure-coded or shared with it",
-                    below.chunk
-                )
-            },
-        );
+        findings.require(t.base_of(row).is_some_and(|(_, base)| is_immutable(&base)), || {
+            format!("{chunk} is a patch over {}, which is not erasure-coded or shared with it", below.chunk)
+        });
+        let patches_max = if t.supports_integrity() { crate::stack::PATCHES_MAX } else { 1 };
+        findings.require(t.stack_ids(below.chunk).len() <= patches_max, || {
+            format!("{chunk} lies over more than {patches_max} chunks")
+        });
     }
     if let Some(session) = row.lease {
         let listed = leases.contains(&(session, chunk));

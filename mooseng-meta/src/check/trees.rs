@@ -1,24 +1,24 @@
 //! Checks the images of snapshots, and the references to shared chunks.
 
-use mooseng_types::ChunkId;
+use mooseng_types::{CellId, ChunkId};
 
 use super::id_set::IdSet;
 use super::{Findings, each};
 use crate::codec::v1::row::{Number, decode};
 use crate::key::{self, tree};
-use crate::pin::Pin;
+use crate::pin::{ExtentId, Pin};
 use crate::sharing::{Holder, PendingCopy};
 use crate::tables::Tables;
 use crate::tree_snapshot::{Head, TreeImage};
 
-/// Adds the detached chunks of pending copies to `owned`.
+/// Adds the detached chunks of pending copies and stand-ins to `owned`.
 pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdSet) {
     let (state, mut referenced) = (findings.state, IdSet::default());
     each(state, tree::REFERENCES, |key, _| {
         let (chunk, holder) = (ChunkId::from_raw(tree::number(key)), Holder::in_key(key));
         referenced.insert(chunk.raw());
-        let has = top_of(&state.tables, holder)
-            .is_some_and(|top| with_base(&state.tables, top).any(|it| it == chunk));
+        let has =
+            top_of(&state.tables, holder).is_some_and(|top| state.tables.stack_ids(top).contains(&chunk));
         findings.require(has && shared.contains(chunk.raw()), || {
             format!("{chunk} has a stray reference from {holder:?}")
         });
@@ -28,6 +28,11 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
     }
     each(state, tree::COPIES, |key, value| {
         owned.insert(decode::<PendingCopy>(key, value).chunk.raw());
+    });
+    each(state, tree::STAND_INS, |key, value| {
+        let chunk = decode::<Number>(key, value).chunk();
+        owned.insert(chunk.raw());
+        check_stand_in(findings, tree::extent(key), chunk);
     });
     each(state, tree::SUCCESSORS, |key, _| {
         let patch = ChunkId::from_raw(tree::number(key));
@@ -39,8 +44,15 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
     check_images(findings);
 }
 
-fn with_base(t: &Tables, top: ChunkId) -> impl Iterator<Item = ChunkId> {
-    t.chunk(top).and_then(|row| Some(row.below?.chunk)).into_iter().chain([top])
+fn check_stand_in(findings: &mut Findings<'_>, at: ExtentId, chunk: ChunkId) {
+    let t = &findings.state.tables;
+    let holder = t.chunk_at(at.0, at.1).and_then(|(_, row)| row.lease);
+    findings.require(holder.is_some_and(|it| t.lapsed.contains_key(&it)), || {
+        format!("{chunk} stands in for {} {:?}, which no lapsed session has leased", at.0, at.1)
+    });
+    if t.is_shared_chunk(chunk) {
+        check_holder(findings, chunk, Holder { table: Holder::STAND_IN, at });
+    }
 }
 
 /// Returns the chunk that a holder's own row names.
@@ -48,6 +60,8 @@ fn top_of(t: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
     let key = key::file_chunk(at.0, at.1);
     match table {
         Holder::LIVE_FILE => t.row(&key).map(Number::chunk),
+        Holder::STAGED.. => Some(t.staged_at(CellId::from_raw(table as u16), at)?.1.below?.chunk),
+        Holder::STAND_IN => t.stand_in(at),
         Holder::PIN.. => match t.row(&key::pin::pin(table - Holder::PIN, at))? {
             Pin::Preserved(extent) => Some(extent.chunk),
             Pin::Shared(_) | Pin::Released => None,
@@ -56,10 +70,10 @@ fn top_of(t: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
     }
 }
 
-/// Checks that a holder has references to a chunk, and to any chunk underneath it.
+/// Checks that a holder has references to a chunk, and to all chunks underneath it.
 pub(super) fn check_holder(findings: &mut Findings<'_>, top: ChunkId, holder: Holder) {
     let t = &findings.state.tables;
-    for chunk in with_base(t, top) {
+    for chunk in t.stack_ids(top) {
         findings.require(t.rows.contains(&holder.key(chunk)), || {
             format!("{holder:?} has {chunk} without a reference")
         });

@@ -5,9 +5,9 @@ use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, FsError, ServerId};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::mirror::OmitCause;
-use crate::op::{install, stage};
+use crate::op::{install, stage, staged_patch};
 use crate::reply::Reply;
-use crate::staged_chunks::{Position, WantedExtent};
+use crate::staged_chunks::{ChangedBlocks, Position, WantedExtent};
 use crate::tables::Tables;
 
 /// The maximum number of steps in one command.
@@ -35,6 +35,8 @@ pub enum StageStep {
     Replace(Position),
     /// Lets the round go on without this extent's file.
     Omit(Position, OmitCause),
+    /// Like `Allocate`, for a patch that holds only these changes. It is skipped if a whole chunk is better.
+    AllocatePatch(WantedExtent, Vec<ServerId>, ChangedBlocks),
 }
 
 /// Step tags. A tag is never reused.
@@ -45,6 +47,7 @@ mod step {
     pub(super) const REPLACE: u8 = 3;
     pub(super) const OMIT_LOST: u8 = 4;
     pub(super) const OMIT_NO_SPACE: u8 = 5;
+    pub(super) const ALLOCATE_PATCH: u8 = 6;
 }
 
 impl From<StageCommand> for Command {
@@ -60,7 +63,10 @@ impl StageCommand {
         }
         for step in &self.steps {
             match step {
-                StageStep::Allocate(wanted, servers) => stage::allocate(t, self.source, wanted, servers),
+                StageStep::Allocate(wanted, servers) => _ = stage::allocate(t, self.source, wanted, servers),
+                StageStep::AllocatePatch(wanted, servers, changes) => {
+                    _ = staged_patch::allocate(t, self.source, wanted, servers, changes);
+                }
                 StageStep::Commit(at, chunk, servers) => stage::commit(t, self.source, *at, *chunk, servers),
                 StageStep::Drop(at, chunk) => stage::drop_chunk(t, self.source, *at, *chunk),
                 _ if t.format_version < FormatVersion::RESILIENCE => {}
@@ -77,6 +83,7 @@ impl StageCommand {
         w.each(&self.steps, |w, it| {
             let (kind, (inode, index)) = match it {
                 StageStep::Allocate(wanted, _) => (step::ALLOCATE, wanted.position()),
+                StageStep::AllocatePatch(wanted, ..) => (step::ALLOCATE_PATCH, wanted.position()),
                 StageStep::Commit(at, ..) => (step::COMMIT, *at),
                 StageStep::Drop(at, _) => (step::DROP, *at),
                 StageStep::Replace(at) => (step::REPLACE, *at),
@@ -87,7 +94,7 @@ impl StageCommand {
             w.inode(inode);
             w.index(index);
             match it {
-                StageStep::Allocate(wanted, servers) => {
+                StageStep::Allocate(wanted, servers) | StageStep::AllocatePatch(wanted, servers, _) => {
                     w.content_tag(wanted.tag);
                     w.var(wanted.valid_length.into());
                     w.var(wanted.class.raw().into());
@@ -100,6 +107,13 @@ impl StageCommand {
                 StageStep::Drop(_, chunk) => w.chunk(*chunk),
                 StageStep::Replace(_) | StageStep::Omit(..) => {}
             }
+            if let StageStep::AllocatePatch(.., ChangedBlocks { base: (chunk, version, length), ranges }) = it
+            {
+                w.chunk(*chunk);
+                w.version(*version);
+                w.var((*length).into());
+                w.ranges(ranges);
+            }
         });
     }
 
@@ -107,15 +121,18 @@ impl StageCommand {
         let source = CellId::from_raw(r.narrow()?);
         let steps = r.list(|r| {
             let (kind, inode, index) = (r.u8()?, r.inode()?, r.index()?);
+            let wanted = |r: &mut Reader<'_>| -> Result<WantedExtent, CodecError> {
+                let (tag, valid_length, class) =
+                    (r.content_tag()?, r.narrow()?, ClassId::from_raw(r.narrow()?));
+                Ok(WantedExtent { inode, index, tag, valid_length, class })
+            };
             Ok(match kind {
-                step::ALLOCATE => {
-                    let (tag, valid_length, class) =
-                        (r.content_tag()?, r.narrow()?, ClassId::from_raw(r.narrow()?));
-                    StageStep::Allocate(
-                        WantedExtent { inode, index, tag, valid_length, class },
-                        r.list(Reader::server)?,
-                    )
-                }
+                step::ALLOCATE => StageStep::Allocate(wanted(r)?, r.list(Reader::server)?),
+                step::ALLOCATE_PATCH => StageStep::AllocatePatch(
+                    wanted(r)?,
+                    r.list(Reader::server)?,
+                    ChangedBlocks { base: (r.chunk()?, r.version()?, r.narrow()?), ranges: r.ranges()? },
+                ),
                 step::COMMIT => StageStep::Commit((inode, index), r.chunk()?, r.list(Reader::server)?),
                 step::DROP => StageStep::Drop((inode, index), r.chunk()?),
                 step::REPLACE => StageStep::Replace((inode, index)),

@@ -6,7 +6,7 @@ use super::pin::{extent, write_extent};
 use super::{ClusterCommand, Command, LeaseChanges, tag};
 use crate::codec::v1::row::tree::Fields as _;
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{adopt, private_copy, successor, tree_snapshot, tree_sweep};
+use crate::op::{adopt, private_copy, stand_in, successor, tree_snapshot, tree_sweep};
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -15,7 +15,7 @@ use crate::tree_snapshot::{NewSnapshot, Schedule};
 /// A command of the leader. Snapshots are named by their numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TreeCommand {
-    /// Takes a snapshot, unless a committed chunk in the tree is leased.
+    /// Takes a snapshot, unless a committed chunk in the tree is leased and has no stand-in.
     Create(NewSnapshot),
     /// Postpones the expiry of a temporary snapshot.
     Renew(u64),
@@ -35,6 +35,10 @@ pub enum TreeCommand {
     FollowMerge(ChunkId, Vec<ServerId>),
     /// Shares the restored chunk underneath a patch, so that no adoption of it replaces the patch.
     KeepPatch(ChunkId),
+    /// Allocates the stand-in into which these servers copy a chunk that a lapsed session has leased.
+    BeginStandIn(ExtentId, Vec<ServerId>),
+    /// Makes that chunk available to snapshots if it is complete, and otherwise discards it.
+    EndStandIn(ExtentId, ChunkId, bool),
 }
 
 impl From<TreeCommand> for Command {
@@ -46,7 +50,11 @@ impl From<TreeCommand> for Command {
 impl TreeCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
-            Self::BeginMerge(..) | Self::FollowMerge(..) | Self::KeepPatch(_) => FormatVersion::INTEGRITY,
+            Self::BeginMerge(..)
+            | Self::FollowMerge(..)
+            | Self::KeepPatch(_)
+            | Self::BeginStandIn(..)
+            | Self::EndStandIn(..) => FormatVersion::INTEGRITY,
             _ => FormatVersion::RESILIENCE,
         }
     }
@@ -67,6 +75,8 @@ impl TreeCommand {
             Self::BeginMerge(at, servers) => successor::begin_merge(t, *at, servers),
             Self::FollowMerge(patch, servers) => successor::follow_merge(t, *patch, servers),
             Self::KeepPatch(base) => adopt::keep_patch(t, *base),
+            Self::BeginStandIn(at, servers) => stand_in::begin(t, *at, servers),
+            Self::EndStandIn(at, chunk, is_complete) => stand_in::end(t, *at, *chunk, *is_complete),
         }
     }
 
@@ -83,6 +93,8 @@ impl TreeCommand {
             Self::BeginMerge(..) => 7,
             Self::FollowMerge(..) => 8,
             Self::KeepPatch(_) => 9,
+            Self::BeginStandIn(..) => 10,
+            Self::EndStandIn(..) => 11,
         });
         match self {
             Self::Create(new) => new.write(w),
@@ -91,7 +103,9 @@ impl TreeCommand {
                 w.inode(*root);
                 w.option(schedule.as_ref(), |w, schedule| schedule.write(w));
             }
-            Self::BeginCopy(at, servers) | Self::BeginMerge(at, servers) => {
+            Self::BeginCopy(at, servers)
+            | Self::BeginMerge(at, servers)
+            | Self::BeginStandIn(at, servers) => {
                 write_extent(w, *at);
                 w.list(servers, Writer::server);
             }
@@ -100,7 +114,7 @@ impl TreeCommand {
                 w.chunk(*patch);
                 w.list(servers, Writer::server);
             }
-            Self::EndCopy(at, chunk, is_complete) => {
+            Self::EndCopy(at, chunk, is_complete) | Self::EndStandIn(at, chunk, is_complete) => {
                 write_extent(w, *at);
                 w.chunk(*chunk);
                 w.u8((*is_complete).into());
@@ -120,6 +134,8 @@ impl TreeCommand {
             7 => Self::BeginMerge(extent(r)?, r.list(Reader::server)?),
             8 => Self::FollowMerge(r.chunk()?, r.list(Reader::server)?),
             9 => Self::KeepPatch(r.chunk()?),
+            10 => Self::BeginStandIn(extent(r)?, r.list(Reader::server)?),
+            11 => Self::EndStandIn(extent(r)?, r.chunk()?, r.bool()?),
             _ => return Err(CodecError::Value("command")),
         })
     }

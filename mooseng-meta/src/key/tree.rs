@@ -7,7 +7,7 @@
 //! Vp count         `.snapshots`          Vt inode       schedule      Vz class    its images of inodes
 //! Vr chunk table inode index   reference to a shared chunk
 //! Vu inode index   pending private copy  Vm inode index patch whose base nothing else refers to
-//! Vn chunk         a patch's successor
+//! Vn chunk         a patch's successor   Vw inode index stand-in of a chunk that a lapsed session has leased
 //! ```
 
 use mooseng_types::InodeId;
@@ -28,6 +28,7 @@ pub(crate) const REFERENCES: &[u8] = b"Vr";
 pub(crate) const COPIES: &[u8] = b"Vu";
 pub(crate) const MERGEABLE: &[u8] = b"Vm";
 pub(crate) const SUCCESSORS: &[u8] = b"Vn";
+pub(crate) const STAND_INS: &[u8] = b"Vw";
 /// The back-references of `op::places`.
 pub(crate) const LINKS: &[u8] = b"El";
 

@@ -46,7 +46,7 @@ pub(crate) fn set(
     if let Some(size) = change.size {
         let recount = Recount::begin(t, (inode, &row), size, cut.iter().map(|(_, chunk)| chunk.index));
         if size < row.size {
-            shorten(t, inode, size, cut);
+            shorten(t, inode, (row.size, size), cut);
         }
         if size != row.size {
             row.count_change();
@@ -119,20 +119,32 @@ pub(crate) fn lease_conflict(
         .find_map(|(_, chunk)| LeaseConflict::of(&t.chunk(chunk)?, session))
 }
 
-fn shorten(t: &mut Tables, inode: InodeId, size: u64, cut: Vec<(ChunkId, ChunkRow)>) {
-    for (chunk, mut row) in cut {
+/// Ends the lease of a patch that lies over another, and returns the chunk that is then in its place. The pins of a
+/// suspended lease record only two lengths, so they must become holders of an idle stack before it is truncated.
+fn end_lease_of_stack(
+    t: &mut Tables,
+    chunk: ChunkId,
+    row: ChunkRow,
+    file_size: u64,
+) -> Option<(ChunkId, ChunkRow)> {
+    if row.lease.is_none() || t.base_of(&row).is_none_or(|(_, base)| base.below.is_none()) {
+        return Some((chunk, row));
+    }
+    let (inode, index) = row.position();
+    super::lease::end(t, chunk, row, file_size);
+    t.chunk_at(inode, index)
+}
+
+fn shorten(t: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), cut: Vec<(ChunkId, ChunkRow)>) {
+    for (chunk, row) in cut {
         if row.index.start() >= size {
             t.kill_chunk(chunk, row);
-        } else {
+        } else if let Some((chunk, mut row)) = end_lease_of_stack(t, chunk, row, old_size) {
             t.preserve_extent(row.position());
             t.record_pins(chunk, &row);
-            let below = row.below.as_ref().map(|below| below.chunk);
-            if let Some((encoded, mut below)) = t.base_of(&row) {
-                below.invalidate_beyond(size);
-                t.put_chunk(encoded, &below);
-            }
-            match below {
-                Some(encoded) if row.is_uncommitted() => t.kill_patch(chunk, row, encoded),
+            t.shorten_bases(&row, size);
+            match row.below.as_ref().map(|below| below.chunk) {
+                Some(base) if row.is_uncommitted() => t.kill_patch(chunk, row, base),
                 _ => {
                     super::lapse::end_suspension(t, chunk);
                     t.set_lease(chunk, &mut row, None);

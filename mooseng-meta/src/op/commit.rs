@@ -38,14 +38,17 @@ pub(crate) struct FileUpdate {
     pub(crate) stamp: TimeNs,
 }
 
-/// Drops the underlying chunk once a patch covers every byte. Outside its ranges, a patch's copies may hold data left
-/// by a dead writer.
+/// Drops the patches that a patch hides, and the lowest chunk once the patch covers every byte. Outside its ranges, a
+/// patch's copies may hold data left by a dead writer.
 fn drop_covered(t: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
-    let length = patch.valid_length;
+    let (length, at) = (patch.valid_length, patch.position());
     let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
     if let Some(below) = patch.below.take_if(is_covered) {
-        t.kill_base(below.chunk, patch.position());
+        t.kill_base(below.chunk, at);
         t.drop_successor(chunk);
+    } else if let Some(below) = &mut patch.below {
+        let visible = t.first_visible(below.chunk, at, &below.patched);
+        t.kill_bases_above(std::mem::replace(&mut below.chunk, visible), Some(visible), at);
     }
 }
 

@@ -149,8 +149,8 @@ fn move_content(t: &mut Tables, inode: InodeId) -> Result<(InodeId, usize), FsEr
     for &(index, chunk) in &chunks {
         t.preserve_extent((inode, index));
         t.rows.delete(&key::file_chunk(inode, index));
-        let below = t.chunk(chunk).and_then(|it| Some(it.below?.chunk));
-        for id in below.into_iter().chain([chunk]) {
+        let stack = t.stack_ids(chunk);
+        for &id in stack.iter().rev() {
             if let Some(reference) = t.row(&Holder::file((inode, index)).key(id)) {
                 t.set_reference(id, Holder::file((copy, index)), Some(&reference));
                 t.set_reference(id, Holder::file((inode, index)), None);
@@ -160,7 +160,7 @@ fn move_content(t: &mut Tables, inode: InodeId) -> Result<(InodeId, usize), FsEr
             }
         }
         t.place_chunk(chunk, copy, index);
-        below.into_iter().for_each(|below| t.thaw(below));
+        stack.into_iter().skip(1).for_each(|base| t.thaw(base));
     }
     if row.is_file() {
         // The cell's used bytes stay the same.

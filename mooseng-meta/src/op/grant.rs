@@ -183,15 +183,14 @@ fn patch(
     t: &mut Tables,
     session: SessionId,
     place: Place,
-    encoded: ChunkId,
+    base: ChunkId,
     row: ChunkRow,
     servers: Servers<'_>,
     attr: Attributes,
 ) -> Result<Reply, FsError> {
     let chosen = new_chain(t, servers)?;
-    invalidate_merge(t, encoded)?;
-    let below = PatchBase { chunk: encoded, patched: ByteRanges::new() };
-    debug_assert!(row.below.is_none(), "no patch lies over another");
+    invalidate_merge(t, base)?;
+    let below = PatchBase { chunk: base, patched: ByteRanges::new() };
     let patch = t.new_chunk()?;
     t.preserve_extent(row.position());
     Ok(begin(t, session, place, patch, Layout::Copies(chosen), Some(below), attr))

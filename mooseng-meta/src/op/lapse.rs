@@ -32,6 +32,7 @@ pub(crate) fn begin(t: &mut Tables, stamp: TimeNs, session: SessionId) -> Reply 
 pub(crate) fn end(t: &mut Tables, session: SessionId) {
     if t.lapsed.remove(&session).is_some() {
         t.rows.delete(&key::lapse(session));
+        t.drop_stand_ins_of(session);
     }
 }
 

@@ -19,7 +19,7 @@ use crate::detached::{DetachedGoal, NO_FILE};
 use crate::key::pin as key;
 use crate::pin::{ExtentId, PendingClone, Pin, PinnedExtent, UNPIN_MAX};
 use crate::reply::Reply;
-use crate::sharing::Holder;
+use crate::sharing::{Holder, Reference};
 use crate::snapshot::SnapshotId;
 use crate::tables::Tables;
 
@@ -39,6 +39,27 @@ impl Tables {
                 self.unchanged_extent(snapshot, chunk, &row)
             }
         }
+    }
+
+    /// See [`crate::MetaState::pinned_stack`].
+    pub(crate) fn pinned_stack(
+        &self,
+        snapshot: Option<SnapshotId>,
+        at: ExtentId,
+        extent: &PinnedExtent,
+    ) -> Option<Vec<(ChunkId, ChunkRow)>> {
+        let mut stack = vec![(extent.chunk, extent.apply_to(self.chunk(extent.chunk)?))];
+        let Some((below, length)) = &extent.below else { return Some(stack) };
+        for chunk in self.stack_ids(below.chunk) {
+            let held = snapshot.and_then(|it| self.row::<Reference>(&holder(it, at).key(chunk)));
+            let view = match held {
+                Some(reference) => reference.view(self.chunk(chunk)?, at),
+                None => self.chunk_in(chunk, at)?,
+            };
+            let valid_length = if chunk == below.chunk { *length } else { view.valid_length };
+            stack.push((chunk, ChunkRow { valid_length, ..view }));
+        }
+        Some(stack)
     }
 
     /// Returns what readers see of a file's chunk: until its first commit, the chunk underneath it or nothing.

@@ -1,4 +1,4 @@
-//! Replaces a patch by a private copy, so that no patch ever lies over another.
+//! Replaces the newest patches of a full stack, or all of it, by a private copy (docs/design/patches.md).
 
 use mooseng_types::{ChunkId, FsError, PATCH_RANGES_MAX, ServerId};
 
@@ -14,19 +14,33 @@ use crate::sharing::PendingCopy;
 use crate::tables::Tables;
 
 impl Tables {
-    /// Whether a file's chunk must be copied before it is leased.
+    /// Whether a file's chunk must be copied before it is leased. Below format version 21, no patch lies over another.
     pub(crate) fn needs_copy(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
-        row.below.as_ref().is_some_and(|below| {
-            self.is_immutable(chunk, row)
-                || row.is_full() && row.lease.is_none() && self.is_shared_chunk(below.chunk)
-        })
+        let Some(below) = &row.below else { return false };
+        if self.is_immutable(chunk, row) {
+            return !self.supports_integrity() || self.stack_of(row).is_full();
+        }
+        row.is_full() && row.lease.is_none() && self.is_shared_chunk(below.chunk)
     }
 
-    /// Returns the patch at a position, if its copies are identical and stay so.
+    /// Returns the patch at a position, if its copies and those underneath it are identical and stay so.
     pub(crate) fn idle_patch(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
-        let is_settled =
-            |row: &ChunkRow| row.is_quiet() && self.base_of(row).is_some_and(|(_, base)| !base.differs);
+        let is_settled = |row: &ChunkRow| {
+            row.below.is_some() && row.is_quiet() && self.bases_of(row).iter().all(|(_, base)| !base.differs)
+        };
         self.chunk_at(at.0, at.1).filter(|(_, row)| is_settled(row))
+    }
+
+    /// Whether the copy of a patch should be a whole chunk. A large patch would save little, and leave the writer with
+    /// the slower kind of chunk.
+    fn merges_all(&self, patch: ChunkId, row: &ChunkRow) -> bool {
+        if self.supports_integrity() {
+            let stack = self.stack_of(row);
+            return !stack.prefers(&stack.merge());
+        }
+        row.own_bytes() * 2 > u64::from(row.valid_length)
+            || row.below.as_ref().is_some_and(|below| below.patched.len() * 2 > PATCH_RANGES_MAX)
+            || !self.is_immutable(patch, row)
     }
 
     /// Returns the patch that a pending copy will replace, unless it has changed.
@@ -52,10 +66,9 @@ pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Resul
     if let Some(earlier) = t.row::<PendingCopy>(&key::of_extent(key::COPIES, at)) {
         successor::discard(t, &earlier);
     }
-    // Copying a large patch saves little, and leaves the writer with the slower kind of chunk.
-    let is_large = row.own_bytes() * 2 > u64::from(row.valid_length)
-        || row.below.as_ref().is_some_and(|below| below.patched.len() * 2 > PATCH_RANGES_MAX);
-    let merges = is_large || !t.is_immutable(source, &row);
+    // A patch over a file's own shards is merged by decoding them.
+    let has_shared_base = row.below.as_ref().is_some_and(|below| t.is_shared_chunk(below.chunk));
+    let merges = t.merges_all(source, &row) || !(has_shared_base || t.is_immutable(source, &row));
     if !merges {
         t.reserve_successor(chunk);
     }
@@ -77,7 +90,7 @@ pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: boo
         return Ok(Reply::Done);
     };
     let (tag, birth) = (t.tag_to_keep(source, &row), t.birth(source));
-    let below = row.below.clone().filter(|_| !copy.merges);
+    let below = if copy.merges { None } else { t.merged_patch(&row) };
     let new = ChunkRow { committed: granted, granted, layout, below, ..row.clone() };
     replace(t, (source, row), chunk, &new);
     // The bytes are the same, so mirrors need not fetch them again.
@@ -86,15 +99,15 @@ pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: boo
     Ok(Reply::Done)
 }
 
-/// Puts a new chunk in the place of a patch. Unless it is a patch too, it also replaces the chunk underneath.
+/// Puts a new chunk in the place of a patch, and of the chunks underneath that, down to its own base.
 pub(super) fn replace(t: &mut Tables, (patch, row): (ChunkId, ChunkRow), chunk: ChunkId, new: &ChunkRow) {
     let at = row.position();
     t.preserve_extent(at);
     t.note_layout(None, &new.layout);
     t.store_chunk(chunk, new);
     t.place_chunk(chunk, at.0, at.1);
-    if let Some(base) = row.below.as_ref().filter(|_| new.below.is_none()) {
-        t.kill_base(base.chunk, at);
+    if let Some(base) = &row.below {
+        t.kill_bases_above(base.chunk, new.below.as_ref().map(|kept| kept.chunk), at);
     }
     t.kill_row(patch, row);
     if let Some(base) = new.below.as_ref().filter(|_| t.supports_integrity()) {

@@ -16,7 +16,7 @@ use crate::pin::ExtentId;
 use crate::sharing::{Holder, Reference};
 use crate::tables::Tables;
 use crate::timeline;
-use crate::tree_snapshot::TreeImage;
+use crate::tree_snapshot::{Cover, TreeImage};
 
 impl ChunkRow {
     /// Returns the bytes of data in the chunk itself.
@@ -51,12 +51,6 @@ impl Tables {
             }
         };
         Some(self.row::<Reference>(&holder.key(chunk))?.view(row, at))
-    }
-
-    /// Returns the chunk underneath a patch, as the patch's position sees it.
-    pub(crate) fn base_of(&self, patch: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
-        let base = patch.below.as_ref()?.chunk;
-        Some((base, self.chunk_in(base, patch.position())?))
     }
 
     /// Returns up to `limit` chunks of a file from `first` on, as it sees them.
@@ -101,37 +95,43 @@ impl Tables {
         if !self.shares_chunks() || !may_be_needed {
             return;
         }
-        // No snapshot contains a committed chunk that was leased at its cut, and later grants have passed here.
+        // A chunk that was leased at a cut got its image then, and later grants have passed here.
         let idle = self.chunk_at(at.0, at.1).filter(|(chunk, row)| {
             row.lease.is_none() && !row.is_uncommitted() && !self.is_tail(*chunk, row)
         });
-        if let Some((table, cover)) = due {
-            if let Some((chunk, row)) = &idle {
-                self.hold_extent(*chunk, row, Holder { table, at });
-            }
-            let value = idle.as_ref().map(|(chunk, _)| Number(chunk.raw()).encode().into());
-            self.rows.put_tree_image(table, &key, &TreeImage { cover, value });
+        if let Some(due) = due {
+            self.put_extent_image(at, due, idle.as_ref());
         }
         if let Some((chunk, row)) = idle {
             self.hold_for_pins(chunk, &row, self.pins_on(chunk, &row));
         }
     }
 
-    /// Adds a holder to an idle chunk, and to any chunk underneath it.
+    /// Records in a snapshot's table which chunk a position has, if any.
+    pub(super) fn put_extent_image(
+        &mut self,
+        at: ExtentId,
+        (table, cover): (u64, Cover),
+        extent: Option<&(ChunkId, ChunkRow)>,
+    ) {
+        if let Some((chunk, row)) = extent {
+            self.hold_extent(*chunk, row, Holder { table, at });
+        }
+        let value = extent.map(|(chunk, _)| Number(chunk.raw()).encode().into());
+        self.rows.put_tree_image(table, &key::file_chunk(at.0, at.1), &TreeImage { cover, value });
+    }
+
+    /// Adds a holder to an idle chunk, and to all chunks underneath it.
     pub(crate) fn hold_extent(&mut self, chunk: ChunkId, view: &ChunkRow, holder: Holder) {
-        for (chunk, view) in self.base_of(view).into_iter().chain([(chunk, view.clone())]) {
+        for (chunk, view) in self.bases_of(view).into_iter().rev().chain([(chunk, view.clone())]) {
             self.freeze(chunk);
             self.set_reference(chunk, holder, Some(&self.reference_to(&view)));
         }
     }
 
-    /// Removes a holder from a shared chunk, and from any chunk underneath it.
+    /// Removes a holder from a shared chunk, and from all chunks underneath it.
     pub(crate) fn release_extent(&mut self, chunk: ChunkId, holder: Holder) {
-        let base = self.chunk(chunk).and_then(|row| row.below);
-        self.release(chunk, holder);
-        if let Some(base) = base {
-            self.release(base.chunk, holder);
-        }
+        self.stack_ids(chunk).into_iter().for_each(|chunk| self.release(chunk, holder));
     }
 
     /// Makes a file's own chunk a shared one.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkIndex, ChunkVersion, InodeId, ServerId};
 
+use super::staged_patch;
 use crate::chunk::{ChunkRow, FULL_LENGTH};
 use crate::codec::v1::row::{Number, decode};
 use crate::detached::{DetachedGoal, NO_FILE};
@@ -55,13 +56,20 @@ pub(super) fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
     }
 }
 
-pub(crate) fn allocate(t: &mut Tables, source: CellId, wanted: &WantedExtent, servers: &[ServerId]) {
+/// Returns the new chunk, unless the step is invalid.
+pub(crate) fn allocate(
+    t: &mut Tables,
+    source: CellId,
+    wanted: &WantedExtent,
+    servers: &[ServerId],
+) -> Option<(ChunkId, ChunkRow)> {
     let is_distinct = servers.iter().collect::<BTreeSet<_>>().len() == servers.len();
     if servers.is_empty() || !is_distinct || wanted.valid_length > FULL_LENGTH {
-        return;
+        return None;
     }
-    let Ok(chunk) = t.new_chunk() else { return };
+    let chunk = t.new_chunk().ok()?;
     if let Some((old, row)) = t.staged_at(source, wanted.position()) {
+        staged_patch::release_bases(t, source, wanted.position(), &row);
         t.kill_row(old, row);
     }
     let none = ChunkVersion::from_raw(0);
@@ -82,6 +90,7 @@ pub(crate) fn allocate(t: &mut Tables, source: CellId, wanted: &WantedExtent, se
     let tag = tag_bytes(wanted.tag);
     t.rows.put(&index_key(&tag, chunk), Bytes::from_static(&[1]));
     t.rows.put(&imported_key(chunk), tag.into());
+    Some((chunk, row))
 }
 
 pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
@@ -100,6 +109,7 @@ pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkI
 pub(crate) fn drop_chunk(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
     if let Some((_, row)) = t.staged_at(source, at).filter(|(it, _)| *it == chunk) {
         t.rows.delete(&position_key(source, at));
+        staged_patch::release_bases(t, source, at, &row);
         t.kill_row(chunk, row);
     }
 }
@@ -126,7 +136,7 @@ impl Tables {
         is_known.then_some(WantedExtent { inode, index, tag, valid_length: row.valid_length, class })
     }
 
-    fn staged_at(&self, source: CellId, at: Position) -> Option<(ChunkId, ChunkRow)> {
+    pub(crate) fn staged_at(&self, source: CellId, at: Position) -> Option<(ChunkId, ChunkRow)> {
         let chunk = self.row::<Number>(&position_key(source, at))?.chunk();
         Some((chunk, self.chunk(chunk)?))
     }
@@ -171,6 +181,7 @@ impl Tables {
         (row.inode, row.index, row.valid_length, row.holes) =
             (inode, wanted.index, wanted.valid_length, holes);
         self.place_chunk(chunk, inode, wanted.index);
+        staged_patch::hand_over_bases(self, source, wanted.position(), &mut row);
         self.put_chunk(chunk, &row);
         self.set_content_tag(chunk, &row, wanted.tag);
         Some(chunk)
@@ -201,8 +212,8 @@ impl Tables {
             // A staged chunk is never written, and gets its tag only when it is attached.
             let is_staged = || row.is_detached() && *chunk != wanted.tag.chunk && row.committed.raw() == 1;
             row.is_quiet()
-                // Only a holder knows how much of its base a shared patch has.
-                && !(row.is_shared() && row.below.is_some())
+                // Only a holder knows how much of its base a shared or staged patch has.
+                && !(row.inode == NO_FILE && row.below.is_some())
                 && row.valid_length >= wanted.valid_length
                 && (is_staged() || (!row.is_detached() && self.content_tag(*chunk, row) == wanted.tag))
         };
@@ -216,15 +227,18 @@ impl Tables {
         let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, key.len() - size_of::<u64>()));
         let imported = self.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().rev();
         let imported = imported.filter_map(|chunk| Some((chunk, self.chunk(chunk)?)));
+        imported.filter(|(_, row)| !row.is_uncommitted()).chain(self.replaced_by(source, wanted)).collect()
+    }
+
+    /// Returns the chunk that a wanted one will replace.
+    pub(super) fn replaced_by(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
         // The members of a shared directory number their files independently.
         let file = if self.rows.contains(&key::install::known(source)) {
-            let base = self.row(&key::install::base(source, wanted.inode));
-            base.map(|Number(raw)| InodeId::from_raw(raw))
+            InodeId::from_raw(self.row::<Number>(&key::install::base(source, wanted.inode))?.0)
         } else {
-            Some(wanted.inode)
+            wanted.inode
         };
-        let replaced = file.and_then(|file| self.chunk_at(file, wanted.index));
-        imported.filter(|(_, row)| !row.is_uncommitted()).chain(replaced).collect()
+        self.chunk_at(file, wanted.index)
     }
 
     /// Removes a dying chunk from the index of imported chunks.

@@ -33,11 +33,25 @@ impl Tables {
     }
 
     /// Returns the leases under which the committed data of a tree may change. Those of lapsed sessions count.
-    pub(crate) fn tree_leases(&self, root: InodeId) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
+    fn tree_leases(&self, root: InodeId) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
         let mut is_within = self.within(root);
         self.leased_chunks(|_| true)
             .chain(self.other_tails(|_| true))
             .filter(move |(_, row)| (!row.is_uncommitted() || row.below.is_some()) && is_within(row.inode))
+    }
+
+    /// Returns those of [`Self::tree_leases`] that a snapshot must wait for.
+    pub(crate) fn snapshot_blockers(&self, root: InodeId) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
+        self.tree_leases(root).filter(|(chunk, row)| self.substitute(*chunk, row).is_none())
+    }
+
+    /// Returns the chunks of a tree that need a stand-in before its next snapshot.
+    pub(crate) fn missing_stand_ins(&self, root: InodeId) -> impl Iterator<Item = ChunkRow> {
+        let mut is_within = self.within(root);
+        let leased =
+            (!self.lapsed.is_empty()).then(|| self.leased_chunks(|it| self.lapsed.contains_key(&it)));
+        let lacking = leased.into_iter().flatten().filter(|(chunk, row)| self.lacks_stand_in(*chunk, row));
+        lacking.map(|(_, row)| row).filter(move |row| is_within(row.inode))
     }
 
     /// Checks that a directory can have snapshots.
@@ -87,9 +101,8 @@ pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result
         new.name = FileName::parse(snapshot::dated_name("auto-", stamp).as_bytes())?;
     }
     let (pages, first_page) = t.admit_snapshot(new)?;
-    if t.tree_leases(new.root).next().is_some() {
-        return Err(FsError::LeaseHeld);
-    }
+    let substitutes = t.tree_leases(new.root).map(|(chunk, row)| t.substitute(chunk, &row));
+    let substitutes: Vec<_> = substitutes.collect::<Option<_>>().ok_or(FsError::LeaseHeld)?;
 
     open_portal(t, Portal { inherits: false, directory: new.root });
     if t.cell != CellId::ROOT {
@@ -110,6 +123,12 @@ pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result
         TreeSnapshot { wanted: new.clone(), created: stamp, renewed: t.steady_now(), pages, first_page },
     );
     t.rows.trees.covers.clear();
+    for extent in substitutes {
+        let at = extent.1.position();
+        if let Some(due) = t.rows.image_due(&key::file_chunk(at.0, at.1), at.0) {
+            t.put_extent_image(at, due, Some(&extent));
+        }
+    }
     prune(t, stamp, new);
     Ok(Reply::Done)
 }

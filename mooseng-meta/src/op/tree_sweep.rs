@@ -42,7 +42,7 @@ fn pass_on(t: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
         (b'f', Some(value)) => {
             let (chunk, holder) =
                 (decode::<Number>(key, value).chunk(), Holder { table, at: tree::extent(key) });
-            for chunk in t.chunk(chunk).and_then(|row| Some(row.below?.chunk)).into_iter().chain([chunk]) {
+            for chunk in t.stack_ids(chunk).into_iter().rev() {
                 if let Some((table, reference)) = heir.zip(t.row(&holder.key(chunk))) {
                     t.set_reference(chunk, Holder { table, ..holder }, Some(&reference));
                 }

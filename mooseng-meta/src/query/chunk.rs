@@ -44,11 +44,8 @@ impl MetaState {
         limit: usize,
     ) -> Result<Vec<ChunkId>, FsError> {
         self.tables.need_file(inode)?;
-        let with_below = |(_, chunk)| {
-            let below = self.tables.chunk(chunk).and_then(|row| row.below);
-            std::iter::once(chunk).chain(below.map(|below| below.chunk))
-        };
-        Ok(self.tables.chunks_from(inode, first, limit).into_iter().flat_map(with_below).collect())
+        let tops = self.tables.chunks_from(inode, first, limit).into_iter();
+        Ok(tops.flat_map(|(_, top)| self.tables.stack_ids(top)).collect())
     }
 
     /// Returns a chunk's row, or `None` if it is dead or never existed.

@@ -32,6 +32,19 @@ impl MetaState {
         self.snapshots().is_open(snapshot).then(|| self.tables.pinned_extent(snapshot, at)).flatten()
     }
 
+    /// Returns the chunks of a pinned extent, the highest first, as they were at the cut. Without a snapshot, they must
+    /// still be in their file.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn pinned_stack(
+        &self,
+        snapshot: Option<SnapshotId>,
+        at: ExtentId,
+        extent: &PinnedExtent,
+    ) -> Option<Vec<(ChunkId, ChunkRow)>> {
+        self.tables.pinned_stack(snapshot, at, extent)
+    }
+
     /// Returns the bytes that must be cloned before the extent may be written, if any.
     #[must_use]
     pub fn extent_to_clone(&self, at: ExtentId) -> Option<PinnedExtent> {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use mooseng_types::{ChunkId, ChunkVersion, InodeId, TimeNs};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, InodeId, TimeNs};
 
 use crate::chunk::ChunkRow;
 use crate::key::tree as key;
@@ -16,6 +16,18 @@ impl MetaState {
     #[must_use]
     pub fn base_of(&self, patch: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         self.tables.base_of(patch)
+    }
+
+    /// Returns all chunks underneath a patch, the highest first, as the patch's position sees them.
+    #[must_use]
+    pub fn bases_of(&self, patch: &ChunkRow) -> Vec<(ChunkId, ChunkRow)> {
+        self.tables.bases_of(patch)
+    }
+
+    /// Returns a chunk and those underneath it.
+    #[must_use]
+    pub fn stack_ids(&self, top: ChunkId) -> Vec<ChunkId> {
+        self.tables.stack_ids(top)
     }
 
     /// Returns a position that has a chunk. For a shared one it is the first, and may be one of the past.
@@ -45,10 +57,8 @@ impl MetaState {
         from: ExtentId,
         limit: usize,
     ) -> Vec<(mooseng_types::ChunkIndex, ChunkId)> {
-        let with_base = |(chunk, row): (ChunkId, ChunkRow)| {
-            [Some(chunk), row.below.map(|it| it.chunk)].map(|it| Some((row.index, it?)))
-        };
-        self.tables.extents_from(from.0, from.1, limit).into_iter().flat_map(with_base).flatten().collect()
+        let with_bases = |(index, top)| self.stack_ids(top).into_iter().map(move |chunk| (index, chunk));
+        self.tables.chunks_from(from.0, from.1, limit).into_iter().flat_map(with_bases).collect()
     }
 
     /// Whether the next lease at a position is that of a new patch, because the chunk must keep its bytes.
@@ -69,13 +79,51 @@ impl MetaState {
         self.tables.idle_patch(at)
     }
 
-    /// Whether merging the patch at a position would free the chunk underneath it.
+    /// Whether the patches at a position are idle, and their merge would pay and free the chunks underneath.
     #[must_use]
     pub fn is_worth_merging(&self, at: ExtentId, now: TimeNs) -> bool {
-        let is_alone = |row: &ChunkRow| {
-            row.below.as_ref().is_some_and(|it| self.tables.references(it.chunk, 2).len() == 1)
+        let is_alone = |patch: ChunkId| {
+            self.stack_ids(patch).last().is_some_and(|bottom| self.tables.references(*bottom, 2).len() == 1)
         };
-        self.is_idle(at.0, now) && self.tables.mergeable_patch(at).is_some_and(|(_, row)| is_alone(&row))
+        self.is_idle(at.0, now)
+            && self
+                .tables
+                .mergeable_patch(at)
+                .is_some_and(|(patch, row)| is_alone(patch) && self.merge_pays(&row))
+    }
+
+    /// Whether a patch has changed enough to justify rewriting the whole chunk.
+    #[must_use]
+    pub fn merge_pays(&self, patch: &ChunkRow) -> bool {
+        self.tables.stack_of(patch).is_worth_merging()
+    }
+
+    /// Returns the ranges that the private copy of a patch gets, unless it becomes a whole chunk.
+    #[must_use]
+    pub fn merged_ranges(&self, patch: &ChunkRow) -> Option<ByteRanges> {
+        self.tables.merged_patch(patch).map(|merged| merged.patched)
+    }
+
+    /// Returns the chunk at a position if it needs a stand-in, and the ranges to copy unless that is all.
+    #[must_use]
+    pub fn stand_in_source(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow, Option<ByteRanges>)> {
+        let (chunk, row) = self.tables.needing_stand_in(at)?;
+        let ranges = row.stand_in_ranges().cloned();
+        Some((chunk, row, ranges))
+    }
+
+    /// Returns the stand-in that is being filled for a position.
+    #[must_use]
+    pub fn pending_stand_in(&self, at: ExtentId) -> Option<ChunkId> {
+        self.tables.stand_in(at).filter(|chunk| !self.tables.is_shared_chunk(*chunk))
+    }
+
+    /// Returns the positions whose stand-ins are being filled.
+    #[must_use]
+    pub fn pending_stand_ins(&self) -> Vec<ExtentId> {
+        let mut all = self.tables.rows.collect(key::STAND_INS, &[], usize::MAX, |key, _| key::extent(key));
+        all.retain(|at| self.pending_stand_in(*at).is_some());
+        all
     }
 
     /// For a restored patch, returns its successor, and the versions that show that a lost history has merged it.

@@ -26,6 +26,13 @@ impl MetaState {
         self.tables.bases_for(source, wanted)
     }
 
+    /// Returns the chunk over which the wanted extent may be staged as a patch.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn patch_base_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        self.tables.patch_base_for(source, wanted)
+    }
+
     /// Returns chunks of this cell from which the wanted bytes can be cloned.
     #[must_use]
     pub fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {

@@ -80,11 +80,21 @@ impl MetaState {
     /// Returns up to `limit` leases that prevent a snapshot.
     #[must_use]
     pub fn snapshot_blockers(&self, root: InodeId, limit: usize) -> Vec<CutBlocker> {
-        let leases = self.tables.tree_leases(root).take(limit);
+        let leases = self.tables.snapshot_blockers(root).take(limit);
         leases
             .filter_map(|(chunk, row)| {
                 Some(CutBlocker { lease: LeaseConflict::of(&row, None)?, chunk, version: row.granted })
             })
+            .collect()
+    }
+
+    /// Returns up to `limit` leases of lapsed sessions whose chunks need a stand-in before a snapshot.
+    #[must_use]
+    pub fn missing_stand_ins(&self, root: InodeId, limit: usize) -> Vec<LeaseConflict> {
+        self.tables
+            .missing_stand_ins(root)
+            .take(limit)
+            .filter_map(|row| LeaseConflict::of(&row, None))
             .collect()
     }
 

@@ -7,6 +7,7 @@ mod merge;
 mod pair;
 mod promotion;
 mod quotas;
+mod stacks;
 mod successors;
 mod trash;
 mod trees;

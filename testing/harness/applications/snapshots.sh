@@ -10,6 +10,7 @@ fails_with() {
 
 as_user() { setpriv --reuid 4242 --regid 4242 --clear-groups "$@"; }
 overwrite() { head -c "$3" /dev/urandom | dd of="$1" seek="$2" bs=1M oflag=seek_bytes conv=notrunc status=none; }
+disk_kib() { { find "$DATA" -name '*.data' -printf '%k\n' 2>/dev/null || true; } | awk '{ sum += $1 } END { print sum + 0 }'; }
 chunks() { mooseng fsck --json | grep -o '"chunks": *[0-9]*' | tr -dc 0-9; }
 
 describe() (
@@ -58,6 +59,36 @@ kinds() {
         mooseng snapshot remove t "$round"
     done
     rmdir t
+}
+
+# Rolling snapshots fill the stacks of patches, and a truncation cuts through one. Space follows the changes.
+rolling() {
+    mkdir -p s/coded
+    mooseng file class --set coded s/coded
+    local round file before
+    for file in image coded/image; do overwrite "s/$file" 0 16M; done
+    sync s/image s/coded/image
+    cp s/image "$LOCAL/image"
+    cp s/coded/image "$LOCAL/coded"
+    before=$(disk_kib)
+    for round in {1..40}; do
+        mooseng snapshot create s "$round"
+        if ((round % 10 == 0)); then cat "$LOCAL"/{image,coded} | cksum >"$LOCAL/sum$round"; fi
+        head -c 5000 /dev/urandom >"$LOCAL/new"
+        for file in s/image "$OTHER/s/coded/image" "$LOCAL"/{image,coded}; do
+            if ((round == 25)); then truncate -s 11000000 "$file"; fi
+            dd if="$LOCAL/new" of="$file" seek=$((round * 2654435 % 16000000)) oflag=seek_bytes bs=5000 conv=notrunc,fsync status=none
+        done
+    done
+    # A change takes one block, on two servers, in two files.
+    (($(disk_kib) - before < 40 * 64 * 2 * 2))
+    cmp "$OTHER/s/image" "$LOCAL/image"
+    cmp s/coded/image "$LOCAL/coded"
+    for round in 10 20 30 40; do
+        diff "$LOCAL/sum$round" <(cat "$OTHER/s/.snapshots/$round"/{image,coded/image} | cksum)
+    done
+    mooseng snapshot remove s {1..40}
+    rm -r s
 }
 
 # A clone takes no space, also if it makes the first copies on its mount.

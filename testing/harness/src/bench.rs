@@ -21,6 +21,7 @@ mod netns;
 mod rebuild;
 mod regions;
 mod report;
+mod rolling;
 mod s3;
 mod scale;
 mod seaweedfs;
@@ -171,6 +172,7 @@ pub(crate) fn run(
         Some(SuiteName::S3) => return s3::run(root, args, scratch.path()),
         Some(SuiteName::Import) => return import::run(root, args, scratch.path()),
         Some(SuiteName::Snapshots) => return snapshots::run(root, args, scratch.path()),
+        Some(SuiteName::Rolling) => return rolling::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
         Some(SuiteName::Cells) => return cells::run(root, args, scratch.path()),

@@ -149,6 +149,16 @@ impl Cluster {
         self.pids().into_iter().map(|(name, pid)| (name, shell::serving(pid))).collect()
     }
 
+    /// Returns the bytes that the running chunkservers have sent to their disks.
+    pub(crate) fn chunkserver_writes(&self) -> Result<u64> {
+        let written = |(_, pid): (String, u32)| -> Result<u64> {
+            let counters = fs::read_to_string(format!("/proc/{pid}/io"))?;
+            let value = counters.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+            Ok(value.context("the kernel counts no I/O")?.parse()?)
+        };
+        self.pids().into_iter().filter(|(name, _)| name.starts_with("chunkserver")).map(written).sum()
+    }
+
     pub(crate) fn pid(&self, name: &str) -> Result<u32> {
         self.pids().get(name).copied().with_context(|| format!("{name} is not running"))
     }

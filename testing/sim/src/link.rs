@@ -142,6 +142,7 @@ impl Link {
                         ServerId::from_raw(request.server),
                         verified(&request),
                     ));
+                    let request = heartbeat.extended_report(&request).unwrap_or_else(|| request.into());
                     let reported = port.call_master(self.master, &request, CALL_TIMEOUT).await;
                     heartbeat.on_report_result(reported.is_ok());
                     reported?;

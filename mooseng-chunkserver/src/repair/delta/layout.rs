@@ -1,7 +1,7 @@
 //! The layout of a chunk that is cloned: which copy, data shard or patch stores each byte, and where.
 
 use bytes::Bytes;
-use mooseng_protocol::{convert, pb};
+use mooseng_protocol::{convert, schema};
 use mooseng_types::{ByteRanges, ReplicaId};
 
 use super::BLOCK;
@@ -36,19 +36,20 @@ pub(super) struct Place {
 /// Maps the offsets of a chunk to places.
 #[derive(Debug)]
 pub(super) struct Layout {
-    /// The blocks are striped over `width` replicas from this one. The patch follows them.
+    /// The blocks are striped over `width` replicas from this one. The patches follow them.
     first: usize,
     width: u32,
     /// The valid bytes of the stripes.
     length: u32,
-    patched: ByteRanges,
+    /// The ranges of each patch, the lowest first.
+    patches: Vec<ByteRanges>,
 }
 
 impl Layout {
     /// Reads a clone's command, and appends its replicas to the list. Returns `None` if it is invalid.
-    pub(super) fn of(command: &pb::CopyChunk, replicas: &mut Vec<Replica>) -> Option<Self> {
+    pub(super) fn of(command: &schema::CopyChunk, replicas: &mut Vec<Replica>) -> Option<Self> {
         let (first, width) = (replicas.len(), command.data_parts.max(1));
-        let mut layout = Self { first, width, length: command.length, patched: ByteRanges::new() };
+        let mut layout = Self { first, width, length: command.length, patches: Vec::new() };
         let replica = |index, addresses| {
             let id = convert::replica(command.source_chunk, index).ok()?;
             Some(Replica::new(id, command.made_of, &command.token, addresses))
@@ -61,14 +62,16 @@ impl Layout {
             let holders = command.parts.iter().filter(|shard| shard.index == index);
             replicas.push(replica(index, holders.map(|shard| shard.address.clone()).collect())?);
         }
-        if let Some(patch) = &command.patch {
-            layout.length = layout.length.min(patch.below_length);
-            layout.patched = convert::ranges(&patch.patched).ok()?;
+        layout.length = command.patch.as_ref().map_or(layout.length, |it| it.below_length.min(layout.length));
+        for patch in command.patch.iter().chain(&command.upper_patches) {
+            let mut patched = convert::ranges(&patch.patched).ok()?;
+            patched.remove(command.length..u32::MAX);
             let id = convert::replica(patch.chunk, 0).ok()?;
             replicas.push(Replica {
-                length_min: layout.patched.last().map_or(0, |range| range.end.min(command.length)),
+                length_min: patched.last().map_or(0, |range| range.end),
                 ..Replica::new(id, patch.version, &patch.token, patch.addresses.clone())
             });
+            layout.patches.push(patched);
         }
         Some(layout)
     }
@@ -77,17 +80,17 @@ impl Layout {
     /// which the following bytes are adjacent to it.
     pub(super) fn locate(&self, offset: u32) -> (Option<Place>, u32) {
         let block = offset / BLOCK;
-        let end = (block + 1) * BLOCK;
-        let end = match self.patched.overlapping(offset..end).next() {
-            Some(range) if range.start <= offset => {
-                return (
-                    Some(Place { replica: self.first + self.width as usize, offset }),
-                    end.min(range.end),
-                );
+        let mut end = (block + 1) * BLOCK;
+        for (number, patched) in self.patches.iter().enumerate().rev() {
+            match patched.overlapping(offset..end).next() {
+                Some(range) if range.start <= offset => {
+                    let replica = self.first + self.width as usize + number;
+                    return (Some(Place { replica, offset }), end.min(range.end));
+                }
+                Some(range) => end = range.start,
+                None => {}
             }
-            Some(range) => range.start,
-            None => end,
-        };
+        }
         if offset >= self.length {
             return (None, end);
         }

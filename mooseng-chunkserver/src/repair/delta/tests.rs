@@ -17,7 +17,7 @@ const FORMS: [Form; 4] = [(0, None), (3, None), (2, Some((1000, 200_000))), (3, 
 struct Servers(BTreeMap<(u64, u32), Vec<u8>>);
 
 impl Servers {
-    fn store(&mut self, chunk: u64, bytes: &[u8], (data_parts, patched): Form) -> pb::CopyChunk {
+    fn store(&mut self, chunk: u64, bytes: &[u8], (data_parts, patched): Form) -> schema::CopyChunk {
         let (mut below, length) = (bytes.to_vec(), bytes.len() as u32);
         let patch = patched.map(|(from, to)| {
             let mut patch = vec![0xEE; to as usize];
@@ -38,7 +38,7 @@ impl Servers {
             self.0.entry((chunk, index)).or_default().extend_from_slice(block);
         }
         let parts = (1..=data_parts).map(|index| pb::PartSource { address: String::new(), index }).collect();
-        pb::CopyChunk {
+        schema::CopyChunk {
             source_chunk: chunk,
             length,
             data_parts,
@@ -67,7 +67,7 @@ impl Servers {
 fn run(new: (&[u8], Form), old: (&[u8], Form), disturb: impl Fn(usize, &mut Servers)) -> (usize, usize) {
     let mut servers = Servers::default();
     let base = Some(Box::new(servers.store(BASE, old.0, old.1)));
-    let mut delta = Delta::new(&pb::CopyChunk { base, ..servers.store(SOURCE, new.0, new.1) }).unwrap();
+    let mut delta = Delta::new(&schema::CopyChunk { base, ..servers.store(SOURCE, new.0, new.1) }).unwrap();
     let (mut output, mut sent, mut crossed, mut round_trips) = (Vec::new(), Vec::new(), 0, 0);
     for number in 0..1000 {
         disturb(number, &mut servers);
@@ -150,4 +150,51 @@ fn source_without_valid_digests_ends_the_delta() {
     assert!(!delta().take(&reply, &vec![0; piece.len()]), "damaged digests are not holes");
     let (reply, piece) = servers.serve(&pb::ReadChunkRequest { digests_of: Vec::new(), ..request }).unwrap();
     assert!(!delta().take(&reply, &piece));
+}
+
+/// Feeds a delta until it has compared, or has produced its last byte.
+fn drive(command: &schema::CopyChunk, servers: &Servers) -> Result<Vec<u8>, ByteRanges> {
+    let (mut delta, mut output) = (Delta::new(command).unwrap(), Vec::new());
+    loop {
+        match servers.serve(&delta.request().unwrap()) {
+            Some((reply, piece)) => assert!(delta.take(&reply, &piece)),
+            None => assert!(delta.failed()),
+        }
+        if let Some(changed) = delta.take_changes() {
+            return Err(changed);
+        }
+        while let Some((bytes, is_last)) = delta.next_output() {
+            output.extend(bytes);
+            if is_last {
+                return Ok(output);
+            }
+        }
+    }
+}
+
+#[test]
+fn comparison_finds_changed_blocks_and_new_holes_and_the_patch_holds_only_those() {
+    let (old, new) = versions(20);
+    for (source, base) in FORMS.into_iter().flat_map(|source| FORMS.map(|base| (source, base))) {
+        let mut servers = Servers::default();
+        let base = Some(Box::new(servers.store(BASE, &old, base)));
+        let command = schema::CopyChunk { base, compares: true, ..servers.store(SOURCE, &new, source) };
+        let changed = drive(&command, &servers).unwrap_err();
+        let blocks = Vec::from_iter(changed.iter().flat_map(|it| it.start / BLOCK..it.end / BLOCK));
+        assert_eq!(blocks, [0, 4, 5, 7, 19, 20][..blocks.len().max(5)]);
+
+        let only = convert::ranges_to_wire(&std::iter::once(4 * BLOCK..8 * BLOCK).collect());
+        let patch =
+            drive(&schema::CopyChunk { only, length: 8 * BLOCK, compares: false, ..command }, &servers);
+        assert!(patch.unwrap() == [&vec![0; 4 * B], &new[4 * B..8 * B]].concat());
+    }
+}
+
+#[test]
+fn comparison_with_an_unreadable_base_stores_everything() {
+    let ((old, new), mut servers) = (versions(20), Servers::default());
+    let base = Some(Box::new(servers.store(BASE, &old, FORMS[0])));
+    let command = schema::CopyChunk { base, compares: true, ..servers.store(SOURCE, &new, FORMS[0]) };
+    servers.0.remove(&(BASE, 0));
+    assert!(drive(&command, &servers).unwrap() == new);
 }

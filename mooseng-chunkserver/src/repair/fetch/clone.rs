@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mooseng_protocol::{checksum, pb};
-use mooseng_types::{ChunkId, ReplicaId};
+use mooseng_protocol::{checksum, convert, pb, schema};
+use mooseng_types::{ByteRanges, ChunkId, ReplicaId};
 
 use super::{Fetch, FetchError};
 use crate::repair::delta::Delta;
@@ -19,10 +19,12 @@ const WINDOW_MS: u64 = 2000;
 const WINDOW_MIN: u64 = 1 << 20;
 
 /// Whether a command is no clone, or a valid one.
-pub(super) fn is_valid(command: &pb::CopyChunk) -> bool {
+pub(super) fn is_valid(command: &schema::CopyChunk) -> bool {
     let reads_shards = command.data_parts != 0;
-    command.source_chunk == 0
-        || (command.source_chunk != command.chunk
+    (command.source_chunk == 0 && command.only.is_empty())
+        || (command.source_chunk != 0
+            && command.only.last().is_none_or(|last| last.to == command.length)
+            && command.source_chunk != command.chunk
             && command.part == 0
             && command.others.is_empty()
             && reads_shards != command.parts.is_empty())
@@ -86,11 +88,32 @@ impl Fetch {
             return Err(FetchError::Version { found: reply.version, wanted });
         }
         self.delta.take_if(|delta| !delta.take(reply, piece));
+        if let Some(changed) = self.delta.as_mut().and_then(Delta::take_changes) {
+            self.end_with_comparison(&changed);
+            return Ok(true);
+        }
         while let Some((bytes, is_last)) = self.delta.as_mut().and_then(Delta::next_output) {
             self.is_last = is_last;
             self.append_decoded(&bytes)?;
         }
         Ok(self.is_last)
+    }
+
+    /// Discards the copy, and tells the leader in which blocks the source differs from the base.
+    fn end_with_comparison(&mut self, changed: &ByteRanges) {
+        self.incoming = None;
+        self.report_traffic();
+        let Some(base) = &self.command.base else { return };
+        let highest = base.upper_patches.last().or(base.patch.as_ref());
+        let (base_chunk, base_version) =
+            highest.map_or((base.source_chunk, base.made_of), |it| (it.chunk, it.version));
+        self.events.compared(&schema::Comparison {
+            chunk: self.command.chunk,
+            base_chunk,
+            base_version,
+            base_length: base.length,
+            changed: convert::ranges_to_wire(changed),
+        });
     }
 
     /// Returns how many bytes may be requested beyond the next piece, when the fetch has run for `elapsed`.

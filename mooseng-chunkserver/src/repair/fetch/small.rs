@@ -1,6 +1,6 @@
 //! The parts of a fetch that are specific to small full copies, which are read and published in batches.
 
-use mooseng_protocol::pb;
+use mooseng_protocol::schema;
 use mooseng_types::{ChunkId, ReplicaId};
 
 use super::{Fetch, FetchError, READ_LENGTH};
@@ -11,14 +11,14 @@ const RUN_BITS: u32 = 8;
 
 /// Whether a command fetches a full copy that one request is expected to read. Except for an import, its length is a
 /// hint, and 0 means unknown. A copy that writers await joins no batch.
-pub(crate) fn is_small(command: &pb::CopyChunk) -> bool {
+pub(crate) fn is_small(command: &schema::CopyChunk) -> bool {
     let is_plain = command.part == 0 && command.source_chunk == 0 && command.length > 0 && !command.awaited;
     let is_whole = command.data_parts == 0 && command.others.is_empty();
     (command.is_import || is_plain) && is_whole && command.length <= READ_LENGTH
 }
 
 /// Returns the copy whose id chooses the disk for the result of a command.
-pub(crate) fn placed_like(replica: ReplicaId, command: &pb::CopyChunk) -> ReplicaId {
+pub(crate) fn placed_like(replica: ReplicaId, command: &schema::CopyChunk) -> ReplicaId {
     let run = ChunkId::from_raw(replica.chunk().raw() >> RUN_BITS);
     if is_small(command) { ReplicaId::full_copy(run) } else { replica }
 }

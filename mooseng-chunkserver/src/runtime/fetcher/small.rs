@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::Mux;
-use mooseng_protocol::{pb, token};
+use mooseng_protocol::{pb, schema, token};
 use mooseng_types::ReplicaId;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -73,9 +73,9 @@ struct Member {
 type Piece = Result<(pb::ReadChunkReply, Vec<u8>), CallError>;
 
 /// Returns the test of whether a command joins a batch. Copies that cannot be packed gain nothing from one.
-fn joins(is_packing: bool) -> impl FnMut(&[(ReplicaId, pb::CopyChunk)], &pb::CopyChunk) -> bool {
+fn joins(is_packing: bool) -> impl FnMut(&[(ReplicaId, schema::CopyChunk)], &schema::CopyChunk) -> bool {
     let may_be_packed =
-        move |it: &pb::CopyChunk| is_packing && it.length > 0 && token::origin(&it.token) == 0;
+        move |it: &schema::CopyChunk| is_packing && it.length > 0 && token::origin(&it.token) == 0;
     let mut later_bytes = 0;
     move |batch, command| {
         let Some((_, first)) = batch.first() else { return true };
@@ -116,12 +116,12 @@ impl Fetcher {
         }
     }
 
-    fn take_batch(&self, kind: Kind, lane: usize) -> Vec<(ReplicaId, pb::CopyChunk)> {
+    fn take_batch(&self, kind: Kind, lane: usize) -> Vec<(ReplicaId, schema::CopyChunk)> {
         let joins = joins(self.service.store.is_packing());
         self.lock().queue_of(kind).take_batch(lane, joins)
     }
 
-    fn fetch_batch(&self, kind: Kind, commands: Vec<(ReplicaId, pb::CopyChunk)>) {
+    fn fetch_batch(&self, kind: Kind, commands: Vec<(ReplicaId, schema::CopyChunk)>) {
         let mut left = VecDeque::new();
         for (replica, command) in commands {
             match self.prepare(replica, command) {

@@ -1,6 +1,7 @@
 //! Receives a fetched copy into staging files and publishes it atomically. A small full copy is kept in memory
 //! instead, and published as a record in a container.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use mooseng_env::{DiskFile, disk::OpenMode};
@@ -18,6 +19,10 @@ use crate::store::sidecar::{SIDECAR_SIZE, TABLE_OFFSET, encode_table};
 
 /// Bytes written between syncs. Any other sync on the disk waits for all its unsaved data.
 const SYNC_EVERY: u64 = 4 << 20;
+/// The unit in which file systems allocate space.
+const PAGE: usize = 4096;
+/// Fewer zeros between two pieces of data are written, because a hole would cost more than it saves.
+const HOLE_MIN: usize = 4 * PAGE;
 
 /// A copy being received.
 #[derive(Debug)]
@@ -29,6 +34,8 @@ pub(crate) struct StagedCopy {
     /// The bytes received until then; at most [`PACKED_BYTES_MAX`].
     small: Vec<u8>,
     length: u64,
+    /// Bytes written since the last sync.
+    unsynced: u64,
     table: Vec<u32>,
     sketcher: Option<Sketcher>,
     /// The existing copy's change count when the fetch began.
@@ -55,6 +62,7 @@ impl StagedCopy {
             data: None,
             small,
             length: 0,
+            unsynced: 0,
             table,
             sketcher,
             changes,
@@ -137,8 +145,11 @@ impl StagedCopy {
         } else {
             let data = self.file()?;
             let written = write_around_holes(&*data, self.length, bytes);
-            self.chunk.disk.consume_space(written.map_err(|source| self.classify_error(source))?);
-            if self.length / SYNC_EVERY != end / SYNC_EVERY {
+            let written = written.map_err(|source| self.classify_error(source))?;
+            self.chunk.disk.consume_space(written);
+            self.unsynced += written;
+            if self.unsynced >= SYNC_EVERY {
+                self.unsynced = 0;
                 data.sync_data().map_err(|source| self.classify_error(source))?;
             }
         }
@@ -258,28 +269,36 @@ impl StagedCopy {
     }
 }
 
-/// Writes data at `from`, skipping zero blocks so that sparse copies stay sparse. Returns the number of bytes written.
+/// Writes data at `from`, skipping runs of zeros so that sparse copies and patches stay sparse. Returns the number of
+/// bytes written.
 fn write_around_holes(file: &dyn DiskFile, from: u64, bytes: &[u8]) -> std::io::Result<u64> {
-    let (mut at, mut rest, mut written) = (from, bytes, 0);
-    while !rest.is_empty() {
-        let (hole, after) = rest.split_at(leading(rest, is_zeros));
-        at += hole.len() as u64;
-        if after.is_empty() {
-            file.set_len(at)?;
-        }
-        let (data, after) = after.split_at(leading(after, |block| !is_zeros(block)));
-        if !data.is_empty() {
+    let (runs, mut written) = (data_runs(bytes), 0);
+    if runs.last().map_or(0, |last| last.end) < bytes.len() {
+        file.set_len(from + bytes.len() as u64)?;
+    }
+    for run in runs {
+        let (at, data) = (from + run.start as u64, &bytes[run]);
+        if data.len() < BLOCK_SIZE as usize {
+            file.write_all_at(data, at)?;
+        } else {
             file.write_bulk_at(data, at)?;
-            file.start_writeback(at, data.len() as u64);
         }
-        (at, written, rest) = (at + data.len() as u64, written + data.len() as u64, after);
+        file.start_writeback(at, data.len() as u64);
+        written += data.len() as u64;
     }
     Ok(written)
 }
 
-/// Returns the length of the leading blocks that satisfy `is_like`.
-fn leading(bytes: &[u8], is_like: impl Fn(&[u8]) -> bool) -> usize {
-    bytes.chunks(BLOCK_SIZE as usize).take_while(|block| is_like(block)).map(<[u8]>::len).sum()
+/// Returns the pages that have data, joined across the gaps that are too short for a hole.
+fn data_runs(bytes: &[u8]) -> Vec<Range<usize>> {
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    for (start, page) in (0..).step_by(PAGE).zip(bytes.chunks(PAGE)).filter(|(_, page)| !is_zeros(page)) {
+        match runs.last_mut().filter(|last| start - last.end < HOLE_MIN) {
+            Some(last) => last.end = start + page.len(),
+            None => runs.push(start..start + page.len()),
+        }
+    }
+    runs
 }
 
 fn is_zeros(block: &[u8]) -> bool {

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mooseng_protocol::checksum;
-use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::ChunkCause;
 
 use super::{ROOT, check_content, id, memory, pattern, verified_event};
@@ -13,8 +13,8 @@ use crate::copy_events::{CopyEvents, FailedFetch, FetchReason, PendingReport};
 use crate::repair::fetch::{Fetch, FetchError};
 use crate::store::{Store, StoreError};
 
-fn command() -> pb::CopyChunk {
-    pb::CopyChunk { chunk: 1, version: 3, source: "s:2".into(), ..Default::default() }
+fn command() -> schema::CopyChunk {
+    schema::CopyChunk { chunk: 1, version: 3, source: "s:2".into(), ..Default::default() }
 }
 
 fn begin(store: &Arc<Store>, events: &Arc<CopyEvents>) -> Result<Option<Fetch>, FetchError> {
@@ -127,7 +127,7 @@ fn fetch_moves_a_current_or_stale_copy_off_a_full_disk() {
         let events = Arc::<CopyEvents>::default();
         let store = Arc::new(Store::open(roots.collect(), super::CLUSTER, 0, Arc::clone(&events)).unwrap());
         let fetch = |version| {
-            let command = pb::CopyChunk { version, replace: true, ..command() };
+            let command = schema::CopyChunk { version, replace: true, ..command() };
             let mut fetch = Fetch::begin(&store, &events, id(1), command, 0).unwrap().unwrap();
             assert!(fetch.take(&pb::ReadChunkReply { version, ..piece(b"bytes") }, b"bytes").unwrap());
             let copy = store.find(id(1)).unwrap();

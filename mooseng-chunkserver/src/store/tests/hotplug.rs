@@ -1,6 +1,6 @@
 //! Tests making disks read-only, draining, removing and re-adding them while the server runs.
 
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::CHUNK_SIZE;
 
 use super::super::{DiskBalancer, DiskState};
@@ -42,7 +42,7 @@ fn read(store: &Store, raw: u64) -> Vec<u8> {
 
 /// Fetches a copy again, as the leader would command, from a server that has `bytes`.
 fn refetch(server: &Server, raw: u64, meanwhile: impl FnOnce(), bytes: &[u8]) -> Result<bool, String> {
-    let command = pb::CopyChunk { chunk: raw, version: 1, replace: true, ..Default::default() };
+    let command = schema::CopyChunk { chunk: raw, version: 1, replace: true, ..Default::default() };
     let begun = Fetch::begin(&server.store, &server.events, id(raw), command, 1000);
     let Some(mut fetch) = begun.map_err(|error| error.to_string())? else { return Ok(false) };
     meanwhile();

@@ -1,5 +1,5 @@
 //! Patches: writes to an erasure-coded or shared chunk go to full copies that overlay it, and both together form the
-//! chunk (docs/design/erasure-coding.md). Pure.
+//! chunk (docs/design/patches.md). Pure.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::file::read::{Source, Span};
 #[derive(Debug)]
 pub(crate) struct Patch {
     below: Arc<Located>,
-    /// A read did not find the base shards, which can be repaired and moved while the lease lasts.
+    /// A read did not find a chunk beneath the patch, which can be repaired and moved while the lease lasts.
     may_have_moved: bool,
     committed: ByteRanges,
     /// Ranges synced on all copies but not committed.
@@ -40,21 +40,19 @@ impl Patch {
 
     /// Records that this source could not be read.
     pub(crate) fn unreadable(&mut self, source: &Source) {
-        self.may_have_moved |= source.chunk.chunk == self.below.chunk.chunk;
+        self.may_have_moved |= self.below.includes(source.chunk.chunk);
     }
 
-    /// Whether the base shards must be located again.
+    /// Whether the chunks beneath the patch must be located again.
     pub(crate) fn may_have_moved(&self) -> bool {
         self.may_have_moved
     }
 
-    /// Applies a new location. For a patch without a commit, the masters may report only the base.
+    /// Applies a new location. It may lack this patch, before its first commit, and any that this one hides.
     pub(crate) fn located(&mut self, place: &Location) {
         self.may_have_moved = false;
-        let Location::Copies(located) = place else { return };
-        let below = located.below.as_ref().map_or(located, |below| &below.chunk);
-        if below.chunk.chunk == self.below.chunk.chunk && below.chunk.version >= self.below.chunk.version {
-            self.below = Arc::clone(below);
+        if let Location::Copies(located) = place {
+            self.below = Arc::new(relocated(&self.below, located));
         }
     }
 
@@ -101,7 +99,7 @@ impl Patch {
         let within = extent.offset as u32..(extent.offset + extent.length) as u32;
         let all = [&self.committed, &self.synced, &self.confirmed].into_iter();
         let patched = all.flat_map(|ranges| ranges.overlapping(within.clone())).cloned().collect();
-        spans(extent, &patched, patch, &Source::of(&self.below))
+        spans(extent, &patched, patch, &self.below)
     }
 }
 
@@ -112,22 +110,39 @@ fn pass_on(ranges: &ByteRanges, from: &mut ByteRanges, to: &mut ByteRanges) {
     }
 }
 
-/// Splits a range into `patched` and `below` spans.
-pub(crate) fn spans(extent: ChunkExtent, patched: &ByteRanges, patch: &Source, below: &Source) -> Vec<Span> {
-    let end = extent.offset + extent.length;
-    let within = extent.offset as u32..end as u32;
-    let span = |from: u32, to: u32, source: &Source| {
-        let extent = ChunkExtent { offset: from.into(), length: (to - from).into(), ..extent };
-        (from < to).then(|| Span::Copies(extent, source.clone()))
+/// Returns a stack whose chunks have the servers and versions that they have in `new`, unless those are older.
+fn relocated(old: &Located, new: &Located) -> Located {
+    let is_newer = |it: &&Located| it.chunk.chunk == old.chunk.chunk && it.chunk.version >= old.chunk.version;
+    let below = old.below.as_ref().map(|PatchBase { chunk, patched }| PatchBase {
+        chunk: Arc::new(relocated(chunk, new)),
+        patched: patched.clone(),
+    });
+    Located { below, valid_length: old.valid_length, ..new.stack().find(is_newer).unwrap_or(old).clone() }
+}
+
+/// Maps a range of a located chunk to the sources that store it.
+pub(crate) fn located_spans(extent: ChunkExtent, located: &Located) -> Vec<Span> {
+    match &located.below {
+        Some(below) => spans(extent, &below.patched, &Source::of(located), &below.chunk),
+        None => vec![Span::Copies(extent, Source::of(located))],
+    }
+}
+
+/// Splits a range into the spans of a patch and those beneath it.
+fn spans(extent: ChunkExtent, patched: &ByteRanges, patch: &Source, below: &Located) -> Vec<Span> {
+    let within = extent.offset as u32..(extent.offset + extent.length) as u32;
+    let part = |from: u32, to: u32| {
+        (from < to).then(|| ChunkExtent { offset: from.into(), length: (to - from).into(), ..extent })
     };
+    let beneath = |from, to| part(from, to).into_iter().flat_map(|gap| located_spans(gap, below));
     let (mut spans, mut at) = (Vec::new(), within.start);
     for range in patched.overlapping(within.clone()) {
         let (from, to) = (range.start.max(at), range.end.min(within.end));
-        spans.extend(span(at, from, below));
-        spans.extend(span(from, to, patch));
+        spans.extend(beneath(at, from));
+        spans.extend(part(from, to).map(|extent| Span::Copies(extent, patch.clone())));
         at = to;
     }
-    spans.extend(span(at, within.end, below));
+    spans.extend(beneath(at, within.end));
     spans
 }
 
@@ -153,6 +168,37 @@ mod tests {
             code: None,
             below: None,
         }
+    }
+
+    fn over(chunk: u64, range: std::ops::Range<u32>, base: Located) -> Located {
+        let below = PatchBase { chunk: Arc::new(base), patched: std::iter::once(range).collect() };
+        Located { below: Some(below), ..located(chunk) }
+    }
+
+    /// Returns the offset, the chunk and the version of each span of the first bytes.
+    fn sources(patch: &Patch) -> Vec<(u64, u64, u32)> {
+        let extent = ChunkExtent { index: ChunkIndex::from_raw(0), offset: 0, length: LENGTH as u64 };
+        let describe = |span| match span {
+            Span::Copies(part, source) => (part.offset, source.chunk.chunk.raw(), source.chunk.version.raw()),
+            other => panic!("{other:?}"),
+        };
+        patch.spans(extent, &Source::of(&located(9))).into_iter().map(describe).collect()
+    }
+
+    #[test]
+    fn highest_patch_supplies_each_byte_and_a_stale_location_removes_none() {
+        let stack = over(3, 20..40, over(2, 10..30, located(1)));
+        let mut patch = Patch::new(PatchBase { chunk: Arc::new(stack), patched: ByteRanges::new() });
+        patch.confirm(25, 5);
+        let expected = |base| [(0, 1, base), (10, 2, 1), (20, 3, 1), (25, 9, 1), (30, 3, 1), (40, 1, base)];
+        assert_eq!(sources(&patch), expected(1));
+
+        patch.unreadable(&Source::of(&located(1)));
+        assert!(patch.may_have_moved());
+        let mut moved = located(1);
+        moved.chunk.version = ChunkVersion::from_raw(2);
+        patch.located(&Location::Copies(Arc::new(over(2, 10..30, moved))));
+        assert_eq!(sources(&patch), expected(2));
     }
 
     #[derive(Debug, Clone, Copy)]

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use mooseng_meta::staged_chunks::WantedExtent;
+use mooseng_meta::staged_chunks::{ChangedBlocks, WantedExtent};
 use mooseng_meta::{OmitCause, StageStep};
 use mooseng_types::{ChunkId, ServerId};
 
 use super::{Holding, IN_FLIGHT_BYTES_MAX, ImportProblem, ImportView, Link, Plan, Staged, Transfer};
-use crate::multiregion::extent_source::ExtentSource;
+use crate::multiregion::extent_source::{CloneScope, ExtentSource};
 
 /// A command without a result is sent again after this time. A server ignores it while it is working on it.
 const RESEND: Duration = Duration::from_secs(5);
@@ -34,6 +34,16 @@ struct Running {
     received: Option<u64>,
 }
 
+/// The progress of the comparison that decides whether an extent is staged as a patch.
+#[derive(Debug)]
+enum Comparison {
+    Due,
+    /// The masters have yet to get the result.
+    Reported(ChangedBlocks),
+    /// The staged chunk is final, whether or not it has become a patch.
+    Done,
+}
+
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) wanted: WantedExtent,
@@ -47,6 +57,7 @@ pub(super) struct Job {
     obstacle: Option<(OmitCause, Duration, Duration)>,
     location: Option<ExtentSource>,
     running: Option<Running>,
+    comparison: Comparison,
     /// When the first copy was seen.
     copying_since: Option<Duration>,
     resend_at: Duration,
@@ -68,6 +79,7 @@ impl Job {
             obstacle: None,
             location: None,
             running: None,
+            comparison: Comparison::Due,
             copying_since: None,
             resend_at: Duration::ZERO,
             targets: Vec::new(),
@@ -149,6 +161,11 @@ impl Job {
             }
         };
         self.chunk = Some(chunk);
+        if let Comparison::Reported(changes) = &self.comparison {
+            plan.steps.push(StageStep::AllocatePatch(self.wanted, servers, changes.clone()));
+            self.comparison = Comparison::Done;
+            return false;
+        }
         let with = |holding| -> Vec<ServerId> {
             servers.iter().copied().filter(|server| view.holding(*server, chunk) == holding).collect()
         };
@@ -182,7 +199,7 @@ impl Job {
 
     fn allocate(&mut self, now: Duration, view: &mut impl ImportView, link: &mut Link, plan: &mut Plan) {
         self.stop(now, link);
-        (self.chunk, self.copying_since) = (None, None);
+        (self.chunk, self.copying_since, self.comparison) = (None, None, Comparison::Due);
         match view.place(&self.wanted, &self.avoid) {
             Ok(servers) => {
                 self.problem.take_if(|problem| *problem == ImportProblem::NoServer || self.failures == 0);
@@ -230,15 +247,41 @@ impl Job {
             self.failed(now, server, false, link);
             self.avoid_server(server);
         } else if self.resend_at <= now {
+            let (scope, base) = self.scope(view, rate.is_some());
+            let (server, source, rate, base) = (*server, source.clone(), *rate, base.map(Box::new));
             self.resend_at = now + RESEND;
-            self.targets = vec![*server];
-            plan.transfers.push(Transfer::Clone {
-                server: *server,
-                chunk,
-                source: source.clone(),
-                rate: *rate,
-                base: rate.and_then(|_| view.base(&self.wanted)).map(Box::new),
-            });
+            self.targets = vec![server];
+            plan.transfers.push(Transfer::Clone { server, chunk, source, rate, base, scope });
+        }
+    }
+
+    /// Returns what the first server stores, and the chunk that spares it the link.
+    fn scope(&self, view: &impl ImportView, is_remote: bool) -> (CloneScope, Option<ExtentSource>) {
+        let patched = view.patched(&self.wanted);
+        let may_compare = is_remote && patched.is_none() && matches!(self.comparison, Comparison::Due);
+        match may_compare.then(|| view.patch_base(&self.wanted)).flatten() {
+            Some(base) => (CloneScope::WholeUnlessSimilar, Some(base)),
+            None => (CloneScope::of(patched), is_remote.then(|| view.base(&self.wanted)).flatten()),
+        }
+    }
+
+    /// Takes the result of the running clone, which has only compared. The next one reads from the same location.
+    pub(super) fn compared(
+        &mut self,
+        now: Duration,
+        server: ServerId,
+        changes: &ChangedBlocks,
+        link: &mut Link,
+    ) {
+        let Some(running) = self.running.as_ref().filter(|it| it.server == server && it.rate.is_some())
+        else {
+            return;
+        };
+        if matches!(self.comparison, Comparison::Due) {
+            (self.location, self.comparison) =
+                (Some(running.source.clone()), Comparison::Reported(changes.clone()));
+            self.targets.clear();
+            self.account(now, link, false);
         }
     }
 

@@ -18,11 +18,20 @@ struct Cell {
     down: BTreeSet<u32>,
     issued: u64,
     omitted: BTreeMap<InodeId, OmitCause>,
+    /// The chunk that every wanted extent replaces.
+    replaced: Option<ChunkId>,
+    patches: BTreeMap<ChunkId, ByteRanges>,
 }
 
 fn source(chunk: ChunkId) -> ExtentSource {
     let replicas = SourceReplicas::Copies(vec!["a".into(), "b".into()]);
-    ExtentSource { chunk, version: ChunkVersion::from_raw(1), length: 64 * MIB, replicas, patch: None }
+    ExtentSource {
+        chunk,
+        version: ChunkVersion::from_raw(1),
+        length: 64 * MIB,
+        replicas,
+        patches: Vec::new(),
+    }
 }
 
 impl ImportView for Cell {
@@ -49,6 +58,14 @@ impl ImportView for Cell {
 
     fn base(&self, _: &WantedExtent) -> Option<ExtentSource> {
         None
+    }
+
+    fn patch_base(&self, _: &WantedExtent) -> Option<ExtentSource> {
+        self.replaced.map(source)
+    }
+
+    fn patched(&self, wanted: &WantedExtent) -> Option<ByteRanges> {
+        self.patches.get(&self.rows.get(&wanted.position())?.1).cloned()
     }
 
     fn place(&mut self, _: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
@@ -108,6 +125,12 @@ impl World {
                     self.cell.issued += 1;
                     let chunk = ChunkId::from_raw(self.cell.issued);
                     self.cell.rows.insert(wanted.position(), (wanted, chunk, servers, false));
+                }
+                StageStep::AllocatePatch(wanted, servers, changes) => {
+                    self.cell.issued += 1;
+                    let chunk = ChunkId::from_raw(self.cell.issued);
+                    self.cell.rows.insert(wanted.position(), (wanted, chunk, servers, false));
+                    self.cell.patches.insert(chunk, changes.ranges);
                 }
                 StageStep::Commit(at, chunk, servers) => {
                     assert!(servers.iter().all(|server| self.cell.copies.contains(&(*server, chunk))));

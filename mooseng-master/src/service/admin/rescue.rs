@@ -2,6 +2,7 @@
 //! accept an older copy.
 
 use mooseng_protocol::pb;
+use mooseng_protocol::schema::CopyChunk;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
 use prost::Message as _;
@@ -24,7 +25,7 @@ const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: 
 const GIVEN_UP: &str = "it still has no copy, and its last appends are now given up for good; the file's other chunks can be read";
 
 /// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
-pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: pb::CopyChunk) -> pb::CopyChunk {
+pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: CopyChunk) -> CopyChunk {
     let is_plain_copy = command.data_parts == 0;
     let version = ChunkVersion::from_raw(if is_plain_copy { command.version } else { command.made_of });
     for (address, index) in registry.repair_sources(ChunkId::from_raw(command.chunk), version, now.mono) {

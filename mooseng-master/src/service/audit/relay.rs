@@ -96,7 +96,10 @@ impl AuditState {
                 self.next_send = now.mono;
             } else if now.mono >= self.next_send {
                 self.next_send = now.mono + RESEND_EVERY;
-                messages.send(Recipient::Leader(CellId::ROOT), pb::cell_message::Body::Actions(batch));
+                messages.send(
+                    Recipient::Leader(CellId::ROOT),
+                    mooseng_protocol::schema::cell_message::Body::Actions(batch),
+                );
             }
         }
         let is_done = self.queue.is_empty();

@@ -1,11 +1,11 @@
 //! Encodes the workers' commands and pushes them to chunkservers.
 
 use mooseng_protocol::convert::ranges_to_wire;
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{ChunkVersion, Code, ReplicaId, SessionId};
 
 use crate::group::Now;
-use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
+use crate::multiregion::extent_source::{CloneScope, ExtentSource, Patch, SourceReplicas};
 use crate::service::admin::rescue;
 use crate::service::cluster::Cluster;
 use crate::service::outbox::Outbox;
@@ -61,8 +61,12 @@ pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, comman
     }
 }
 
-fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> pb::CopyChunk {
-    pb::CopyChunk {
+fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> schema::CopyChunk {
+    let only = if let CloneScope::Only(ranges) = &clone.scope { ranges_to_wire(ranges) } else { Vec::new() };
+    schema::CopyChunk {
+        length: only.last().map_or(clone.source.length, |last| last.to),
+        only,
+        compares: clone.scope == CloneScope::WholeUnlessSimilar,
         chunk: clone.chunk.raw(),
         version: clone.version.raw(),
         awaited: clone.awaited,
@@ -75,10 +79,12 @@ fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> pb::CopyChunk 
 }
 
 /// Returns the fields of a clone's command that say where to read.
-fn clone_source(tokens: &Tokens, now: Now, source: ExtentSource) -> pb::CopyChunk {
-    let ExtentSource { chunk, version, length, replicas, patch } = source;
-    let mut command = pb::CopyChunk {
-        patch: patch.map(|patch| patch_source(tokens, now, patch)),
+fn clone_source(tokens: &Tokens, now: Now, source: ExtentSource) -> schema::CopyChunk {
+    let ExtentSource { chunk, version, length, replicas, patches } = source;
+    let mut patches = patches.into_iter().map(|patch| patch_source(tokens, now, patch));
+    let mut command = schema::CopyChunk {
+        patch: patches.next(),
+        upper_patches: patches.collect(),
         source_chunk: chunk.raw(),
         made_of: version.raw(),
         length,
@@ -124,10 +130,10 @@ fn encoding(source: &Source) -> Option<pb::ShardEncoding> {
     })
 }
 
-fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
+fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
     let Fetch { replica, version, source, replace, awaited } = fetch;
     let token = |version| tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version);
-    let command = pb::CopyChunk {
+    let command = schema::CopyChunk {
         chunk: replica.chunk().raw(),
         part: replica.index().into(),
         version: version.raw(),
@@ -136,7 +142,7 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
         encoding: encoding(&source).filter(|_| !replica.is_full_copy()),
         ..Default::default()
     };
-    let made = |version: ChunkVersion, code: Code| pb::CopyChunk {
+    let made = |version: ChunkVersion, code: Code| schema::CopyChunk {
         token: token(version),
         made_of: version.raw(),
         data_parts: code.data().into(),
@@ -145,19 +151,19 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
     };
     match source {
         Source::Same(source) | Source::Shard { address: source, .. } => {
-            pb::CopyChunk { source, token: token(version), ..command }
+            schema::CopyChunk { source, token: token(version), ..command }
         }
         Source::Small { address, length } => {
-            pb::CopyChunk { source: address, length, token: token(version), ..command }
+            schema::CopyChunk { source: address, length, token: token(version), ..command }
         }
         Source::Leased { address, origin } => {
             let token = tokens.for_fetching(now, replica.chunk(), version, origin);
-            pb::CopyChunk { source: address, token, ..command }
+            schema::CopyChunk { source: address, token, ..command }
         }
         Source::Staged { address, length } => {
-            pb::CopyChunk { source: address, length, is_import: true, token: token(version), ..command }
+            schema::CopyChunk { source: address, length, is_import: true, token: token(version), ..command }
         }
-        Source::Copy { address, version, code, length_bytes } => pb::CopyChunk {
+        Source::Copy { address, version, code, length_bytes } => schema::CopyChunk {
             source: address,
             length: u32::try_from(length_bytes).unwrap_or(u32::MAX),
             ..made(version, code)
@@ -170,7 +176,7 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
             };
             let others = others.into_iter().map(other).collect();
             let patch = patch.map(|patch| patch_source(tokens, now, patch));
-            pb::CopyChunk {
+            schema::CopyChunk {
                 parts: shards.into_iter().map(part_source).collect(),
                 patch,
                 others,

@@ -54,7 +54,11 @@ pub(in crate::service) fn poll(
 }
 
 /// Records the lengths in a chunkserver's report, and the copies that it lacks.
-pub(in crate::service) fn measured(cells: &mut Cells, groups: &Groups, report: &pb::ChunkReportRequest) {
+pub(in crate::service) fn measured(
+    cells: &mut Cells,
+    groups: &Groups,
+    report: &mooseng_protocol::schema::ChunkReportRequest,
+) {
     for chunk in report.lost.iter().map(|chunk| ChunkId::from_raw(*chunk)) {
         if let Some((cell, group)) = cells.led_mut(chunk.cell()).zip(groups.get(chunk.cell())) {
             cell.leases.tails.denied(group.state(), chunk, ServerId::from_raw(report.server));

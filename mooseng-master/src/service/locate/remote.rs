@@ -81,7 +81,7 @@ impl Locator<'_> {
                 token: self.cluster.tokens.for_reading_exactly(self.now, self.session, chunk, version),
                 ..Default::default()
             };
-        let length = source.patch.as_ref().map_or(source.length, |patch| patch.below_length);
+        let length = source.patches.first().map_or(source.length, |patch| patch.below_length);
         let base = match &source.replicas {
             SourceReplicas::Copies(servers) => location(source.chunk, source.version, length, servers),
             SourceReplicas::Shards { code, shards } => {
@@ -94,12 +94,14 @@ impl Locator<'_> {
                 }
             }
         };
-        let Some(patch) = &source.patch else { return base };
-        let below = pb::Below { chunk: Some(Box::new(base)), patched: ranges_to_wire(&patch.patched) };
-        pb::ChunkLocation {
-            below: Some(Box::new(below)),
-            ..location(patch.chunk, patch.version, source.length, &patch.addresses)
-        }
+        let lengths = source.patches.iter().skip(1).map(|upper| upper.below_length).chain([source.length]);
+        source.patches.iter().zip(lengths).fold(base, |base, (patch, length)| {
+            let below = pb::Below { chunk: Some(Box::new(base)), patched: ranges_to_wire(&patch.patched) };
+            pb::ChunkLocation {
+                below: Some(Box::new(below)),
+                ..location(patch.chunk, patch.version, length, &patch.addresses)
+            }
+        })
     }
 
     /// Identifies servers by their addresses. An unknown one keeps its position, and counts as unreachable.

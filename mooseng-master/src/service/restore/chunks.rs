@@ -78,7 +78,7 @@ fn restored_chunks(
     view: &ChunkRow,
 ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
     std::iter::once(top)
-        .chain(view.below.as_ref().map(|it| it.chunk))
+        .chain(view.below.iter().flat_map(|below| state.stack_ids(below.chunk)))
         .filter_map(|chunk| Some((chunk, state.chunk(chunk)?)))
         .filter(|(chunk, row)| !state.lost_versions(*chunk, row).is_empty())
 }

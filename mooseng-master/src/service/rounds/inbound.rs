@@ -8,8 +8,8 @@ use mooseng_meta::{
     InboundPhase, InboundRound, InstallCommand, InstallStep, MetaState, Omitted, Record, RoleStage,
     RoleState, SourceCut, StagePosition,
 };
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::schema::round_message::Body;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, ClassId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
@@ -88,7 +88,7 @@ impl Inbound {
                 importer.charge(now, page.encoded_len() as u64);
                 self.subscriber.receive(messages::read_page(page));
             }
-            Body::Located(pb::RoundLocated { snapshot, extents })
+            Body::Located(schema::RoundLocated { snapshot, extents })
                 if self
                     .round
                     .as_ref()
@@ -449,7 +449,7 @@ impl Progress {
             return None;
         }
         self.kept_alive_at = now;
-        Some(Body::Locate(pb::RoundLocate { snapshot: self.cut.snapshot, extents, fetched }))
+        Some(Body::Locate(schema::RoundLocate { snapshot: self.cut.snapshot, extents, fetched }))
     }
 }
 

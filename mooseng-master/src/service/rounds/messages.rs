@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use mooseng_meta::ObjectId;
 use mooseng_meta::staged_chunks::{self, WantedExtent};
-use mooseng_protocol::pb::round_message::Body;
-use mooseng_protocol::{convert, pb};
+use mooseng_protocol::schema::round_message::Body;
+use mooseng_protocol::{convert, pb, schema};
 use mooseng_types::{CHUNK_SIZE, CellId, ChunkId, ChunkIndex, ChunkVersion, ID_COUNT_MAX, InodeId};
 
 use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
@@ -13,6 +13,28 @@ use crate::multiregion::replication::{Answer, Ask, AskId, Held, Page, Position, 
 
 /// The maximum number of extents in a list.
 pub(super) const EXTENTS_MAX: usize = 256;
+
+/// The bytes of a list of located extents. A single one stays far below the size limit of a cell message.
+const LOCATED_BYTES_MAX: usize = 512 << 10;
+
+/// Splits located extents into lists that each fit into a message. The location of patches can take 40 KiB.
+pub(super) fn in_batches<T: prost::Message>(extents: Vec<T>) -> Vec<Vec<T>> {
+    let (mut batches, mut bytes): (Vec<Vec<T>>, usize) = (Vec::new(), 0);
+    for extent in extents {
+        let length = extent.encoded_len();
+        match batches.last_mut().filter(|_| bytes + length <= LOCATED_BYTES_MAX) {
+            Some(batch) => {
+                batch.push(extent);
+                bytes += length;
+            }
+            None => {
+                batches.push(vec![extent]);
+                bytes = length;
+            }
+        }
+    }
+    batches
+}
 
 pub(super) fn micros(time: Duration) -> u64 {
     time.as_micros().try_into().unwrap_or(u64::MAX)
@@ -80,8 +102,8 @@ pub(super) fn read_page(page: pb::RoundPage) -> Page {
     Page { stream, snapshot, number, records, end, is_last: last, checksum }
 }
 
-pub(super) fn extent(wanted: &WantedExtent) -> pb::RoundExtent {
-    pb::RoundExtent {
+pub(super) fn extent(wanted: &WantedExtent) -> schema::RoundExtent {
+    schema::RoundExtent {
         object: wanted.inode.raw() & ID_COUNT_MAX,
         index: wanted.index.raw(),
         ..Default::default()
@@ -89,26 +111,35 @@ pub(super) fn extent(wanted: &WantedExtent) -> pb::RoundExtent {
 }
 
 /// Returns an extent's position in `cell`.
-pub(super) fn read_position(extent: &pb::RoundExtent, cell: CellId) -> Option<staged_chunks::Position> {
+pub(super) fn read_position(extent: &schema::RoundExtent, cell: CellId) -> Option<staged_chunks::Position> {
     let object = (extent.object <= ID_COUNT_MAX).then(|| ObjectId::of(InodeId::from_raw(extent.object)))?;
     Some((object.in_cell(cell), ChunkIndex::from_raw(extent.index)))
 }
 
 pub(super) fn extent_source(
-    ExtentSource { chunk, version, length, replicas, patch }: ExtentSource,
-) -> pb::ExtentSource {
-    let patch = patch.map(|Patch { chunk, version, addresses, patched, below_length }| pb::ExtentPatch {
+    ExtentSource { chunk, version, length, replicas, patches }: ExtentSource,
+) -> schema::ExtentSource {
+    let mut patches =
+        patches.into_iter().map(|Patch { chunk, version, addresses, patched, below_length }| {
+            pb::ExtentPatch {
+                chunk: chunk.raw(),
+                version: version.raw(),
+                addresses,
+                patched: convert::ranges_to_wire(&patched),
+                below_length,
+            }
+        });
+    let whole = schema::ExtentSource {
         chunk: chunk.raw(),
         version: version.raw(),
-        addresses,
-        patched: convert::ranges_to_wire(&patched),
-        below_length,
-    });
-    let whole =
-        pb::ExtentSource { chunk: chunk.raw(), version: version.raw(), length, patch, ..Default::default() };
+        length,
+        patch: patches.next(),
+        upper_patches: patches.collect(),
+        ..Default::default()
+    };
     match replicas {
-        SourceReplicas::Copies(addresses) => pb::ExtentSource { addresses, ..whole },
-        SourceReplicas::Shards { code, shards } => pb::ExtentSource {
+        SourceReplicas::Copies(addresses) => schema::ExtentSource { addresses, ..whole },
+        SourceReplicas::Shards { code, shards } => schema::ExtentSource {
             data_shards: code.data().into(),
             parity_shards: code.parity().into(),
             shards: shards.iter().map(|(_, index)| u32::from(*index)).collect(),
@@ -119,9 +150,18 @@ pub(super) fn extent_source(
 }
 
 /// Returns `None` if the source is invalid.
-pub(super) fn read_extent_source(source: pb::ExtentSource) -> Option<ExtentSource> {
-    let pb::ExtentSource { chunk, version, length, addresses, data_shards, parity_shards, shards, patch } =
-        source;
+pub(super) fn read_extent_source(source: schema::ExtentSource) -> Option<ExtentSource> {
+    let schema::ExtentSource {
+        chunk,
+        version,
+        length,
+        addresses,
+        data_shards,
+        parity_shards,
+        shards,
+        patch,
+        upper_patches,
+    } = source;
     let read_patch = |it: pb::ExtentPatch| {
         let (chunk, version) = (ChunkId::from_raw(it.chunk), ChunkVersion::from_raw(it.version));
         let patched = convert::ranges(&it.patched).ok()?;
@@ -137,7 +177,7 @@ pub(super) fn read_extent_source(source: pb::ExtentSource) -> Option<ExtentSourc
         }
     };
     let source = ExtentSource {
-        patch: patch.map_or(Some(None), |it| read_patch(it).map(Some))?,
+        patches: patch.into_iter().chain(upper_patches).map(read_patch).collect::<Option<_>>()?,
         chunk: ChunkId::from_raw(chunk),
         version: ChunkVersion::from_raw(version),
         length,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_meta::{CellMap, ExportCursor, MetaState, PinCommand, RoleStage, SnapshotCommand, SnapshotId};
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::schema;
+use mooseng_protocol::schema::round_message::Body;
 use mooseng_types::CellId;
 
 use super::messages::{self, EXTENTS_MAX};
@@ -216,7 +216,7 @@ impl SourceHandler<'_> {
 
     /// Releases the extents that a subscriber has fetched, unless another one shares the snapshot. Returns whether that
     /// takes a proposal.
-    fn unpin(&mut self, group: &mut Group, from: CellId, locate: &pb::RoundLocate) -> bool {
+    fn unpin(&mut self, group: &mut Group, from: CellId, locate: &schema::RoundLocate) -> bool {
         let snapshot = Some(SnapshotId::from_raw(locate.snapshot));
         let users = group.state().snapshots().subscribers.iter().filter(|(_, it)| it.open == snapshot);
         if locate.fetched.is_empty() || !users.map(|(cell, _)| *cell).eq([from]) || !may_log(group) {
@@ -233,8 +233,8 @@ impl SourceHandler<'_> {
         true
     }
 
-    fn locate_for(&mut self, group: &Group, to: (CellId, u64), locate: pb::RoundLocate, now: Duration) {
-        let pb::RoundLocate { snapshot, mut extents, .. } = locate;
+    fn locate_for(&mut self, group: &Group, to: (CellId, u64), locate: schema::RoundLocate, now: Duration) {
+        let schema::RoundLocate { snapshot, mut extents, .. } = locate;
         if extents.is_empty() || snapshots_of(group.state(), to.0).1 != snapshot {
             return;
         }
@@ -257,7 +257,14 @@ impl SourceHandler<'_> {
             extent.lost = has_servers && found == Some(None) && at.is_some_and(is_lost);
             extent.source = found.flatten().map(messages::extent_source);
         }
-        send_round_message(self.messages, group, to, Body::Located(pb::RoundLocated { snapshot, extents }));
+        for extents in messages::in_batches(extents) {
+            send_round_message(
+                self.messages,
+                group,
+                to,
+                Body::Located(schema::RoundLocated { snapshot, extents }),
+            );
+        }
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use mooseng_meta::staged_chunks::{Position, WantedExtent};
 use mooseng_meta::{CellMap, Command, ContentCommand, ContentTag, LeaseConflict, MetaState};
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::schema;
+use mooseng_protocol::schema::round_message::Body;
 use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, snapshot};
 
 use super::messages::{self, EXTENTS_MAX};
@@ -25,8 +25,8 @@ const ROOM_MIN: usize = 4 * EXTENTS_MAX;
 
 /// Returns the missing chunk at a position.
 pub(in crate::service) fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
-    let (chunk, row) = state.placed_chunk(at)?;
-    std::iter::once(chunk).chain(row.below.map(|below| below.chunk)).find(|it| ledger.is_missing(*it))
+    let (top, _) = state.placed_chunk(at)?;
+    state.stack_ids(top).into_iter().find(|it| ledger.is_missing(*it))
 }
 
 /// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
@@ -82,7 +82,7 @@ impl Refetcher<'_> {
                 self.messages,
                 group,
                 (to.id, 0),
-                Body::Find(pb::LostExtents { extents: extents.clone() }),
+                Body::Find(schema::LostExtents { extents: extents.clone() }),
             );
         }
     }
@@ -143,7 +143,7 @@ impl Refetcher<'_> {
         let requests = siblings.iter().map(|it| (it.id, &awaited)).chain([(asked.id, &batch)]);
         for (to, lost) in requests.filter(|(_, lost)| !lost.is_empty()) {
             let extents = lost.iter().map(|it| lost_extent(state, it)).collect();
-            send_round_message(self.messages, group, (to, 0), Body::Find(pb::LostExtents { extents }));
+            send_round_message(self.messages, group, (to, 0), Body::Find(schema::LostExtents { extents }));
         }
     }
 
@@ -169,9 +169,9 @@ impl Refetcher<'_> {
 
     /// Tells another cell where this one has the extents that it has lost. They need no pin: if one changes, the
     /// transfer fails, because it requires the exact version.
-    pub(super) fn find_for(&mut self, group: &Group, to: CellId, lost: pb::LostExtents, now: Duration) {
+    pub(super) fn find_for(&mut self, group: &Group, to: CellId, lost: schema::LostExtents, now: Duration) {
         let state = group.state();
-        let find = |mut lost: pb::LostExtent| {
+        let find = |mut lost: schema::LostExtent| {
             let chunks = state.replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
             let mut readable =
                 chunks.iter().filter(|it| self.readability(state, it.0, now) == Readability::Readable);
@@ -181,8 +181,9 @@ impl Refetcher<'_> {
             Some(lost)
         };
         let extents: Vec<_> = lost.extents.into_iter().take(EXTENTS_MAX).filter_map(find).collect();
-        if !extents.is_empty() && group.node().may_serve_reads(now) {
-            send_round_message(self.messages, group, (to, 0), Body::Found(pb::LostExtents { extents }));
+        for extents in messages::in_batches(extents).into_iter().filter(|_| group.node().may_serve_reads(now))
+        {
+            send_round_message(self.messages, group, (to, 0), Body::Found(schema::LostExtents { extents }));
         }
     }
 
@@ -193,10 +194,10 @@ impl Refetcher<'_> {
         rounds: &mut Rounds,
         state: &MetaState,
         siblings: usize,
-        found: pb::LostExtents,
+        found: schema::LostExtents,
         now: Duration,
     ) {
-        let current = |found: pb::LostExtent| {
+        let current = |found: schema::LostExtent| {
             let asked = read_lost_extent(&found, state.cell())?;
             let wanted = state.extent_to_refetch(asked.position()).filter(|it| it.tag == asked.tag)?;
             Some((wanted, messages::read_extent_source(found.extent?.source?)?))
@@ -214,8 +215,8 @@ impl Refetcher<'_> {
     }
 }
 
-fn lost_extent(state: &MetaState, wanted: &WantedExtent) -> pb::LostExtent {
-    pb::LostExtent {
+fn lost_extent(state: &MetaState, wanted: &WantedExtent) -> schema::LostExtent {
+    schema::LostExtent {
         extent: Some(messages::extent(wanted)),
         tag_chunk: wanted.tag.chunk.raw(),
         tag_change: wanted.tag.change,
@@ -225,7 +226,7 @@ fn lost_extent(state: &MetaState, wanted: &WantedExtent) -> pb::LostExtent {
 }
 
 /// Returns the extent at its position in `cell`, without its class.
-fn read_lost_extent(lost: &pb::LostExtent, cell: CellId) -> Option<WantedExtent> {
+fn read_lost_extent(lost: &schema::LostExtent, cell: CellId) -> Option<WantedExtent> {
     let (inode, index) = messages::read_position(lost.extent.as_ref()?, cell)?;
     let tag = ContentTag { chunk: ChunkId::from_raw(lost.tag_chunk), change: lost.tag_change };
     Some(WantedExtent { inode, index, tag, valid_length: lost.length, class: ClassId::from_raw(0) })

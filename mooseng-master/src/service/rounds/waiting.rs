@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mooseng_meta::{CellPhase, SnapshotId};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
-use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::schema::round_message::Body;
 use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 

@@ -1,19 +1,19 @@
-//! Carries out the steps of copies: clones for writers of pinned extents, and private copies for writers of shared patches
-//! or to free the chunks under idle ones.
+//! Carries out the steps of copies: clones for writers of pinned extents, private copies that merge patches, and stand-ins
+//! for the chunks of lapsed writers.
 
 use std::time::Duration;
 
 use mooseng_meta::command::TreeCommand;
-use mooseng_meta::{Command, ContentCommand, DetachedGoal, ExtentId, MetaState, PinCommand};
-use mooseng_types::{ChunkId, ServerId};
+use mooseng_meta::{ChunkRow, Command, ContentCommand, DetachedGoal, ExtentId, MetaState, PinCommand};
+use mooseng_types::{ChunkId, FormatVersion, ServerId};
 
-use super::{SnapshotHandler, pinned, propose};
+use super::{SnapshotHandler, propose};
 use crate::group::{Group, Now};
-use crate::multiregion::extent_source::ExtentSource;
+use crate::multiregion::extent_source::{CloneScope, ExtentSource};
 use crate::registry::Registry;
 use crate::repair::Readability;
 use crate::service::chunkserver::commands::send_command;
-use crate::service::placement::place;
+use crate::service::placement::place_copy;
 use crate::worker::{CloneChunk, ServerCommand};
 use crate::write_lease::NO_SESSION;
 use crate::write_lease::copies::{Awaited, COPIES_MAX, CopyStep, CopyView, Purpose};
@@ -22,6 +22,13 @@ use crate::write_lease::parked::blocking_pin;
 /// The patches that one review examines, and the copies up to which it starts merges.
 const EXAMINED_MAX: usize = 128;
 const MERGES_MAX: usize = 8;
+
+/// Whether anything waits for a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Urgency {
+    Awaited,
+    Optional,
+}
 
 /// Returns the servers that have not reported a new chunk.
 fn awaited(registry: &Registry, state: &MetaState, chunk: ChunkId, now: Duration) -> Vec<Awaited> {
@@ -60,6 +67,7 @@ fn view(registry: &Registry, state: &MetaState, purpose: Purpose, at: ExtentId, 
                 (None, blocks_writers || state.is_worth_merging(at, now.wall))
             }
         },
+        Purpose::StandIn => (state.pending_stand_in(at), state.stand_in_source(at).is_some()),
     };
     match pending {
         Some(chunk) if is_of_use => CopyView::Pending(chunk, awaited(registry, state, chunk, now.mono)),
@@ -69,34 +77,45 @@ fn view(registry: &Registry, state: &MetaState, purpose: Purpose, at: ExtentId, 
     }
 }
 
-/// Returns where a copy's data is; `None` while it cannot be read.
+/// Returns where a copy's data is, and what it stores of that; `None` while it cannot be read.
 fn source(
     registry: &Registry,
     state: &MetaState,
     purpose: Purpose,
     at: ExtentId,
     now: Duration,
-) -> Option<ExtentSource> {
-    match purpose {
-        Purpose::Clone => pinned::source(registry, state, &state.extent_to_clone(at)?, now),
-        Purpose::Private => {
-            let (copy, _) = state.pending_copy(at)?;
-            let (patch, mut row) = state.idle_patch(at)?;
-            if !copy.merges {
-                row.below = None;
-            }
-            registry.extent_source(state, patch, &row, now)
+) -> Option<(ExtentSource, CloneScope)> {
+    let (chunk, row, ranges) = match purpose {
+        Purpose::Clone => {
+            let stack = state.pinned_stack(None, at, &state.extent_to_clone(at)?)?;
+            return Some((registry.stack_source(stack, now)?, CloneScope::Whole));
         }
-    }
+        Purpose::StandIn => state.stand_in_source(at)?,
+        Purpose::Private => match (state.pending_copy(at)?.0.merges, state.idle_patch(at)?) {
+            (true, (patch, row)) => (patch, row, None),
+            (false, (patch, row)) if state.format_version() >= FormatVersion::INTEGRITY => {
+                let ranges = state.merged_ranges(&row);
+                (patch, row, ranges)
+            }
+            // Earlier chunkservers know no ranges, and copy the single patch as it is.
+            (false, (patch, row)) => (patch, ChunkRow { below: None, ..row }, None),
+        },
+    };
+    Some((registry.extent_source(state, chunk, &row, now)?, CloneScope::of(ranges)))
 }
 
 impl SnapshotHandler<'_> {
-    /// Finds the private copies that no parked writer leads to.
+    /// Finds the copies that no parked writer and no snapshot leads to.
     pub(super) fn find_copies(&mut self, state: &MetaState, now: Now) {
         let copier = &mut self.work.copier;
         for at in state.pending_copies(COPIES_MAX) {
             if !copier.has(Purpose::Private, at) {
                 copier.want(Purpose::Private, at, now.mono);
+            }
+        }
+        for at in state.pending_stand_ins() {
+            if !copier.has(Purpose::StandIn, at) {
+                copier.want(Purpose::StandIn, at, now.mono);
             }
         }
         for at in state.merge_candidates(self.work.merged_to.take(), EXAMINED_MAX) {
@@ -110,7 +129,7 @@ impl SnapshotHandler<'_> {
         }
     }
 
-    /// Starts private copies for the parked writers of shared patches, and advances those in progress.
+    /// Starts private copies for the parked writers of full stacks, and advances those and the stand-ins.
     pub(super) fn poll_copies(&mut self, group: &mut Group, now: Now) {
         let (state, copier) = (group.state(), &mut self.work.copier);
         let parked = self.parked.requests.iter().filter(|request| request.lease.holder == NO_SESSION);
@@ -119,6 +138,7 @@ impl SnapshotHandler<'_> {
             .filter(|at| state.needs_copy(*at))
             .for_each(|at| copier.want(Purpose::Private, at, now.mono));
         self.advance_copies(group, now, Purpose::Private);
+        self.advance_copies(group, now, Purpose::StandIn);
     }
 
     /// Starts clones for the parked writers of pinned extents, and advances those in progress.
@@ -183,6 +203,10 @@ impl SnapshotHandler<'_> {
             (CopyStep::Begin(failed), Purpose::Private) => {
                 self.begin_private_copy(group, now, extent, &failed)
             }
+            (CopyStep::Begin(failed), Purpose::StandIn) => {
+                let servers = self.copy_targets(group.state(), now.mono, extent, &failed, Urgency::Awaited);
+                servers.into_iter().for_each(|it| propose(group, TreeCommand::BeginStandIn(extent, it)));
+            }
             (CopyStep::Fill(chunk), _) => {
                 let sent = self.fill_copy(group.state(), now, purpose, extent, chunk);
                 if sent.is_none() && purpose == Purpose::Clone {
@@ -195,6 +219,9 @@ impl SnapshotHandler<'_> {
             }
             (CopyStep::Install(chunk) | CopyStep::Discard(chunk), Purpose::Private) => {
                 propose(group, TreeCommand::EndCopy(extent, chunk, is_complete));
+            }
+            (CopyStep::Install(chunk) | CopyStep::Discard(chunk), Purpose::StandIn) => {
+                propose(group, TreeCommand::EndStandIn(extent, chunk, is_complete));
             }
             (CopyStep::Abandon(why), _) => return Err(why),
         }
@@ -243,17 +270,29 @@ impl SnapshotHandler<'_> {
             (false, true) => TreeCommand::BeginCopy,
             (false, false) => return,
         };
-        // Only a waiting writer justifies fewer copies than the goal has, and only once all servers had time to connect.
-        let may_degrade =
-            state.needs_copy(at) && !(self.cluster.is_young(now) && self.cluster.registry.awaits(failed));
-        let mut choices =
-            [failed, &[]].into_iter().map(|left_out| place(self.cluster, state, now, at.0, None, left_out));
-        if let Some(choice) =
-            choices.find(|choice| !choice.placed.is_empty() && (choice.missing.is_empty() || may_degrade))
-        {
-            choice.servers().into_iter().for_each(|server| self.cluster.registry.record_assignment(server));
-            propose(group, begin(at, choice.servers()));
+        let urgency = if state.needs_copy(at) { Urgency::Awaited } else { Urgency::Optional };
+        if let Some(servers) = self.copy_targets(state, now, at, failed, urgency) {
+            propose(group, begin(at, servers));
         }
+    }
+
+    /// Chooses the servers of a private copy or a stand-in, if possible without those that have failed.
+    fn copy_targets(
+        &mut self,
+        state: &MetaState,
+        now: Duration,
+        at: ExtentId,
+        failed: &[ServerId],
+        urgency: Urgency,
+    ) -> Option<Vec<ServerId>> {
+        // Only a waiting caller justifies fewer copies than the goal has, and only once all servers had time to connect.
+        let may_degrade = urgency == Urgency::Awaited
+            && !(self.cluster.is_young(now) && self.cluster.registry.awaits(failed));
+        let mut choices =
+            [failed, &[]].into_iter().map(|left_out| place_copy(self.cluster, state, now, at.0, left_out));
+        let choice = choices.find(|it| !it.placed.is_empty() && (it.missing.is_empty() || may_degrade))?;
+        choice.servers().into_iter().for_each(|server| self.cluster.registry.record_assignment(server));
+        Some(choice.servers())
     }
 
     /// Returns `None` while the source cannot be read.
@@ -265,14 +304,15 @@ impl SnapshotHandler<'_> {
         at: ExtentId,
         chunk: ChunkId,
     ) -> Option<()> {
-        let source = source(&self.cluster.registry, state, purpose, at, now.mono)?;
+        let (source, scope) = source(&self.cluster.registry, state, purpose, at, now.mono)?;
         for Awaited { server, .. } in awaited(&self.cluster.registry, state, chunk, now.mono) {
             let source = source.clone().preferring(&self.cluster.registry.get(server)?.address);
             let clone = CloneChunk {
                 chunk,
                 version: state.chunk(chunk)?.granted,
                 source,
-                awaited: purpose == Purpose::Clone || state.needs_copy(at),
+                scope: scope.clone(),
+                awaited: purpose != Purpose::Private || state.needs_copy(at),
                 import_rate: None,
                 is_remote: false,
                 base: None,

@@ -2,26 +2,11 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{ExtentId, MetaState, PinnedExtent, SnapshotId};
+use mooseng_meta::{ExtentId, MetaState, SnapshotId};
 
 use crate::multiregion::extent_source::ExtentSource;
-use crate::registry::Registry;
 use crate::repair::{Ledger, Readability};
 use crate::service::cluster::Cluster;
-
-pub(super) fn source(
-    registry: &Registry,
-    state: &MetaState,
-    extent: &PinnedExtent,
-    now: Duration,
-) -> Option<ExtentSource> {
-    let row = extent.apply_to(state.chunk(extent.chunk)?);
-    let mut source = registry.extent_source(state, extent.chunk, &row, now)?;
-    if let (Some(patch), Some((_, length))) = (&mut source.patch, &extent.below) {
-        patch.below_length = *length;
-    }
-    Some(source)
-}
 
 /// Locates an extent as of an open snapshot; `Some(None)` while it cannot be read. Returns `None` if
 /// the round cannot be completed. That includes an unavailable clone, since a later round does not need it.
@@ -36,7 +21,8 @@ pub(crate) fn locate_pinned(
     let pinned = state.pinned_extent(snapshot, extent)?;
     let is_readable =
         Readability::of(pinned.chunk, state, &cluster.registry, ledger, now) == Readability::Readable;
-    let source = source(&cluster.registry, state, &pinned, now).filter(|_| is_readable);
+    let stack = state.pinned_stack(Some(snapshot), extent, &pinned).filter(|_| is_readable);
+    let source = stack.and_then(|stack| cluster.registry.stack_source(stack, now));
     let is_lost = source.is_none() && !cluster.is_young(now) && state.chunk(pinned.chunk)?.is_detached();
     (!is_lost).then_some(source)
 }

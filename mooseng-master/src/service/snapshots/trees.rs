@@ -11,6 +11,7 @@ use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
 use super::{SnapshotHandler, SnapshotWork, propose};
 use crate::group::{Group, Now};
 use crate::lease::{LeaseTable, Waits};
+use crate::write_lease::copies::Purpose;
 use crate::write_lease::tree_cuts::Delegations;
 
 /// The interval at which schedules and patches are examined.
@@ -85,6 +86,7 @@ impl SnapshotHandler<'_> {
         if !work.recalls.is_empty() {
             self.recaller.send_recalls(now.mono);
         }
+        work.stand_ins.into_iter().for_each(|at| self.work.copier.want(Purpose::StandIn, at, now.mono));
         work.proposals.into_iter().for_each(|new| propose(group, TreeCommand::Create(new)));
         if work.releases {
             self.release_writers(group, now.mono);

@@ -177,11 +177,7 @@ fn set_extents(
             Some((chunk, mut row)) => {
                 run.t.preserve_extent(row.position());
                 let end = extent.index.start() + u64::from(extent.valid_length);
-                // A later write may extend a patch, which must not expose the bytes underneath it.
-                if let Some((below, mut base)) = run.t.base_of(&row) {
-                    base.invalidate_beyond(end);
-                    run.t.put_chunk(below, &base);
-                }
+                run.t.shorten_bases(&row, end);
                 row.invalidate_beyond(end);
                 row.holes.clone_from(&extent.holes);
                 run.t.put_chunk(chunk, &row);

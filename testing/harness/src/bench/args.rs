@@ -139,6 +139,8 @@ pub(crate) enum SuiteName {
     S3,
     /// Snapshots and clones, and what they and quotas cost other calls.
     Snapshots,
+    /// PostgreSQL and a disk image under 200 rolling snapshots and a mirror: space, disk writes and speed.
+    Rolling,
     /// Startup time and memory of a chunkserver with a million small copies on one disk.
     Start,
     /// Three regions 100 ms apart: small files, creates, stats, streams, repair and the loss of a region.

@@ -3,6 +3,7 @@
 
 mod content;
 mod overwrite;
+mod patches;
 mod promotion;
 mod resume;
 mod snapshots;
@@ -37,7 +38,7 @@ const CLUSTERS: [Steps; 2] = [
         ],
         &[("resume", resume::run)],
     ),
-    (&[], &[("isolated", content::isolated), ("forced", promotion::forced)]),
+    (&[], &[("isolated", content::isolated), ("forced", promotion::forced), ("patches", patches::run)]),
 ];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {

@@ -1,5 +1,7 @@
 //! Snapshots and clones on real mounts, of every kind of file and of a PostgreSQL that runs under faults.
 
+mod frozen_writer;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,8 @@ const SCRIPT: &str = concat!(
 struct Script {
     mooseng: Command,
     mounts: [PathBuf; 2],
+    /// The directory that holds the disks.
+    data: PathBuf,
     local: tempfile::TempDir,
 }
 
@@ -36,7 +40,11 @@ impl Script {
         command.args(["-Eeuo", "pipefail"]).arg(self.local.path().join("script")).arg(function);
         command.arg(self.mooseng.get_program()).args(self.mooseng.get_args());
         command.envs(self.mooseng.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command.env("LC_ALL", "C").env("LOCAL", self.local.path()).env("OTHER", &self.mounts[1]);
+        command
+            .env("LC_ALL", "C")
+            .env("LOCAL", self.local.path())
+            .env("OTHER", &self.mounts[1])
+            .env("DATA", &self.data);
         shell::stdout_within(command.current_dir(&self.mounts[0]), limit).map(drop)
     }
 }
@@ -48,12 +56,20 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = Cluster::start(&context.options())?;
     let other = ExtraMount::start(&cluster, "other", "")?;
     let mounts = [cluster.mount_point().to_owned(), other.point().to_owned()];
-    let script = Script { mooseng: cluster.mooseng(&[]), mounts, local: tempfile::tempdir()? };
+    let script = Script {
+        mooseng: cluster.mooseng(&[]),
+        mounts,
+        data: cluster.data().to_owned(),
+        local: tempfile::tempdir()?,
+    };
     fs::write(script.local.path().join("script"), SCRIPT)?;
     fs::set_permissions(script.local.path(), fs::Permissions::from_mode(0o1777))?;
-    for function in ["first_copies", "kinds", "access", "restore", "limited_memory", "schedule", "backup"] {
+    for function in
+        ["first_copies", "kinds", "rolling", "access", "restore", "limited_memory", "schedule", "backup"]
+    {
         script.call(function, LIMIT)?;
     }
+    frozen_writer::run(&cluster)?;
     let rounds = if context.full { 20 } else { 3 };
     thread::scope(|scope| {
         let load = scope.spawn(|| script.call("load", 4 * LIMIT));

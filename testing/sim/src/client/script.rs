@@ -106,6 +106,8 @@ pub(crate) enum Step {
     RemoveSnapshots,
     /// Adds a file to the tree, takes a snapshot, and changes a few of the file's bytes.
     PatchTree,
+    /// Adds a file to the tree, and changes a few of its bytes after each of many snapshots.
+    RollTree,
     /// Creates the directory that gets a quota.
     CreateLimited,
     /// Makes a random change there.
@@ -191,6 +193,7 @@ impl Client {
             Step::CheckTrees => self.check_trees().await,
             Step::RemoveTrees => self.remove_trees().await?,
             Step::RemoveSnapshots => self.remove_snapshots().await?,
+            Step::RollTree => self.roll_tree().await?,
             Step::PatchTree => self.patch_tree().await?,
             Step::CreateLimited => self.create_limited().await?,
             Step::UseQuota => self.use_quota().await?,

@@ -186,13 +186,17 @@ impl Client {
         Ok(self.must("hold", reply)?.is_taken)
     }
 
-    /// Takes a snapshot of any directory. If there are many, it first removes any one.
-    async fn replace_snapshot(&self) -> Result<(), Expired> {
-        if let Some((key, model)) =
-            self.snapshots().get(self.draw(SNAPSHOTS_MAX)).filter(|_| self.snapshots().len() > 2)
-        {
-            self.remove_snapshot(*key, model.as_ref()).await?;
+    /// Removes any one snapshot if there are many.
+    async fn make_room_for_snapshot(&self) -> Result<(), Expired> {
+        match self.snapshots().get(self.draw(SNAPSHOTS_MAX)).filter(|_| self.snapshots().len() > 2) {
+            Some((key, model)) => self.remove_snapshot(*key, model.as_ref()).await,
+            None => Ok(()),
         }
+    }
+
+    /// Takes a snapshot of any directory.
+    async fn replace_snapshot(&self) -> Result<(), Expired> {
+        self.make_room_for_snapshot().await?;
         self.take_snapshot(self.draw(2) * self.pick(self.tree.dirs()).unwrap_or(0)).await
     }
 
@@ -204,6 +208,23 @@ impl Client {
         self.change_tree(Op::Write { node, offset: 0, data }).await?;
         self.take_snapshot(0).await?;
         self.change_tree(Op::Write { node, offset: 100, data: b"patch".into() }).await
+    }
+
+    /// Fills a stack of patches twice. Each patch is small and hides no other, so only merges bound the stack.
+    pub(super) async fn roll_tree(&mut self) -> Result<(), Expired> {
+        const NAME: &str = "rolled";
+        self.change_tree(Op::Unlink { dir: 0, name: NAME.into() }).await?;
+        self.change_tree(Op::Create { dir: 0, name: NAME.into() }).await?;
+        let (node, data) =
+            (self.tree.find(0, NAME).ok_or(Expired)?, self.call.port.rng(|rng| rng.bytes(70_000)));
+        self.change_tree(Op::Write { node, offset: 0, data }).await?;
+        for _ in 0..36 {
+            self.make_room_for_snapshot().await?;
+            self.take_snapshot(0).await?;
+            let (offset, data) = (self.draw(70_000), self.call.port.rng(|rng| rng.bytes(200)));
+            self.change_tree(Op::Write { node, offset, data }).await?;
+        }
+        Ok(())
     }
 
     async fn take_snapshot(&self, dir: NodeId) -> Result<(), Expired> {

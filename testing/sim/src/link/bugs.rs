@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use mooseng_chunkserver::{Fetch, Request};
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::token::{Token, TokenKey};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
@@ -30,24 +30,25 @@ impl Link {
                 self.claim(server, copies.map(|(part, version, _)| (part, version)).collect());
                 None
             }
-            Some(Bug::CountUnfetched) if kind == pb::CopyChunk::KIND => {
-                let command = pb::CopyChunk::decode(body.clone()).ok()?;
+            Some(Bug::CountUnfetched) if kind == schema::CopyChunk::KIND => {
+                let command = schema::CopyChunk::decode(body.clone()).ok()?;
                 let part = ReplicaId::full_copy(ChunkId::from_raw(command.chunk));
                 self.claim(server, vec![(part, ChunkVersion::from_raw(command.version))]);
                 Some((kind, body.clone()))
             }
-            Some(Bug::ForgetJobs) if kind == pb::CopyChunk::KIND => {
-                let command = pb::CopyChunk::decode(body.clone()).ok()?;
+            Some(Bug::ForgetJobs) if kind == schema::CopyChunk::KIND => {
+                let command = schema::CopyChunk::decode(body.clone()).ok()?;
                 let chunk = ChunkId::from_raw(command.chunk);
                 let first = *self.first_requester.borrow_mut().entry(chunk).or_insert(self.master);
                 (first == self.master).then(|| (kind, body.clone()))
             }
-            Some(Bug::ForgetPatch) if kind == pb::CopyChunk::KIND => {
-                let command = pb::CopyChunk { patch: None, ..pb::CopyChunk::decode(body.clone()).ok()? };
+            Some(Bug::ForgetPatch) if kind == schema::CopyChunk::KIND => {
+                let command =
+                    schema::CopyChunk { patch: None, ..schema::CopyChunk::decode(body.clone()).ok()? };
                 Some((kind, command.encode_to_vec().into()))
             }
-            Some(Bug::ImportShort) if kind == pb::CopyChunk::KIND => {
-                let mut command = pb::CopyChunk::decode(body.clone()).ok()?;
+            Some(Bug::ImportShort) if kind == schema::CopyChunk::KIND => {
+                let mut command = schema::CopyChunk::decode(body.clone()).ok()?;
                 if command.is_import {
                     command.length = command.length.div_ceil(2);
                 }

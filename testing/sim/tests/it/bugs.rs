@@ -221,6 +221,11 @@ fn snapshots_clones_and_totals_match_their_models() {
 }
 
 #[test]
+fn full_stacks_are_merged_under_faults() {
+    assert_passes("trees-with-full-stacks");
+}
+
+#[test]
 fn quota_refuses_exactly_what_exceeds_it() {
     assert_passes("quota-through-restarts");
 }

@@ -18,6 +18,9 @@ use crate::suite::differential::FileCall;
 use crate::{shell, wait};
 
 pub(super) const SNAPSHOTS: [&str; 3] = ["s1", "s2", "s3"];
+/// The share of the snapshot steps that fill a stack of patches, and the snapshots that this takes.
+const ROLL_PERCENT: u64 = 8;
+const ROLLED: u64 = 18;
 /// The classes with their goals. All survive the loss of a server.
 const CLASSES: [(&str, &str); 3] = [("two", "2"), ("coded", "@2+1"), ("three", "3")];
 const QUOTA_BYTES: u64 = 1 << 40;
@@ -58,6 +61,7 @@ impl Run<'_> {
         let is_calm = self.weather == Weather::Calm;
         match element {
             Element::Encoding => self.change_class(),
+            Element::Snapshots if self.chance(ROLL_PERCENT) => self.roll_snapshots(),
             Element::Snapshots => self.snapshot(),
             Element::Clones => self.clone_file(),
             Element::Quota => self.exceed_quota(),
@@ -148,6 +152,30 @@ impl Run<'_> {
             self.tree.take_snapshot(name);
         }
         look(self).map(|()| true)
+    }
+
+    /// Changes a few bytes of one file after each of many snapshots, so that its patches must be merged.
+    fn roll_snapshots(&mut self) -> Result<bool> {
+        let (top, (path, id)) = (format!("/{TOP}"), self.file(is_live));
+        let is_open_elsewhere = self.held.iter().any(|it| it.id == id && it.lock.is_some());
+        if self.weather != Weather::Calm || is_open_elsewhere {
+            return Ok(false);
+        }
+        for _ in 0..ROLLED {
+            self.note("create and remove a snapshot");
+            self.admin_until(&["snapshot", "create", &top, "rolling"], || self.exists(".snapshots/rolling"))?;
+            let (via, length) = (self.via(), self.tree.objects[id].content.size());
+            let (handle, offset) =
+                (self.open(via, (&path, id), rustix::fs::OFlags::RDWR)?, self.random.below(length + 1));
+            self.write(&handle, offset, 50)?;
+            handle.sync_data()?;
+            self.close(handle)?;
+            self.admin_until(&["snapshot", "remove", &top, "rolling"], || {
+                !self.exists(".snapshots/rolling")
+            })?;
+        }
+        let via = self.via();
+        self.verify(via, &path).map(|()| true)
     }
 
     fn clone_file(&mut self) -> Result<bool> {

@@ -9,7 +9,7 @@ use mooseng_types::{CellId, InodeId, TimeNs};
 use super::Scenario;
 use super::driver::Driver;
 use super::leases::boot_with_read_leases;
-use crate::client::Step::{CheckTrees, ReleaseLeases, RemoveTrees, UseTree};
+use crate::client::Step::{CheckTrees, ReleaseLeases, RemoveTrees, RollTree, UseTree};
 use crate::rows::Rows;
 use crate::world::{Event, Shape, World};
 
@@ -19,6 +19,7 @@ pub(super) const ALL: &[Scenario] = &[
         run(driver, GOALS, |it| it.transfer_leadership())
     }),
     Scenario::new("trees-under-random-faults", Shape::Erasure, |driver| run(driver, GOALS, start_faults)),
+    Scenario::new("trees-with-full-stacks", Shape::Erasure, full_stacks),
 ];
 
 const GOALS: &[&str] = &["2", "@2+1", "@2+1", "2", "@3+2"];
@@ -64,6 +65,23 @@ fn run(driver: &mut Driver<'_>, goals: &[&str], incident: fn(&mut Driver<'_>)) {
         let trees = &world.oracles[&CellId::ROOT].borrow().trees;
         trees.compared >= 10 && trees.cloned > 0
     });
+    driver.run(0, [RemoveTrees, ReleaseLeases]);
+    await_space(driver);
+}
+
+/// Stacks of patches over copies and over shards fill up and are merged, amid random faults.
+fn full_stacks(driver: &mut Driver<'_>) {
+    boot_with_read_leases(driver);
+    driver.world.set_goal("2");
+    driver.run(0, [UseTree]);
+    for keep in ["2", "@2+1"] {
+        set_goal_with_trash(driver, keep);
+        start_faults(driver);
+        driver.start(0, vec![RollTree]);
+        serve_restores(driver);
+        driver.world.stop_faults();
+        driver.run(0, [CheckTrees]);
+    }
     driver.run(0, [RemoveTrees, ReleaseLeases]);
     await_space(driver);
 }

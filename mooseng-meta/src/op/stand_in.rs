@@ -1,0 +1,130 @@
+//! Stand-ins: what snapshots get instead of a chunk that a lapsed session has leased (docs/design/snapshots.md).
+//!
+//! The holder may return and go on writing, so it keeps its chunk. Chunkservers copy that once, and all snapshots share
+//! the copy until the holder is back or its lease ends.
+
+use mooseng_types::{ByteRanges, ChunkId, FsError, ServerId, SessionId};
+
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::Number;
+use crate::detached::{DetachedGoal, NO_FILE, SHARED};
+use crate::key::{self, tree};
+use crate::layout::Layout;
+use crate::pin::ExtentId;
+use crate::reply::Reply;
+use crate::sharing::Holder;
+use crate::tables::Tables;
+
+fn row_key(at: ExtentId) -> Vec<u8> {
+    tree::of_extent(tree::STAND_INS, at)
+}
+
+fn holder(at: ExtentId) -> Holder {
+    Holder { table: Holder::STAND_IN, at }
+}
+
+impl ChunkRow {
+    /// Returns the ranges that a stand-in needs, or `None` if it is a whole chunk.
+    pub(crate) fn stand_in_ranges(&self) -> Option<&ByteRanges> {
+        self.below.as_ref().map(|below| &below.patched).filter(|patched| !patched.is_empty())
+    }
+}
+
+impl Tables {
+    /// Whether a lapsed session holds a chunk's lease, and the masters know its length.
+    fn is_abandoned(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        self.supports_integrity()
+            && row.lease.is_some_and(|holder| self.lapsed.contains_key(&holder))
+            && !self.is_tail(chunk, row)
+    }
+
+    /// Returns the chunk of a stand-in. It is detached until it is complete, and shared afterwards.
+    pub(crate) fn stand_in(&self, at: ExtentId) -> Option<ChunkId> {
+        self.row(&row_key(at)).map(Number::chunk)
+    }
+
+    /// Returns what a snapshot gets in place of a leased chunk, or `None` if it must wait.
+    pub(crate) fn substitute(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+        if !self.is_abandoned(chunk, row) {
+            return None;
+        }
+        if row.is_uncommitted() {
+            return self.base_of(row);
+        }
+        let stand_in = self.stand_in(row.position())?;
+        let stored = self.chunk(stand_in).filter(ChunkRow::is_shared)?;
+        Some((stand_in, ChunkRow { inode: row.inode, index: row.index, ..stored }))
+    }
+
+    /// Whether only the lack of a stand-in keeps snapshots from passing a chunk's lease.
+    pub(crate) fn lacks_stand_in(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        self.is_abandoned(chunk, row) && !row.is_uncommitted() && self.substitute(chunk, row).is_none()
+    }
+
+    /// Returns the chunk at a position if it lacks a stand-in.
+    pub(crate) fn needing_stand_in(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
+        self.chunk_at(at.0, at.1).filter(|(chunk, row)| self.lacks_stand_in(*chunk, row))
+    }
+
+    /// Gives up the stand-in at a position, if any. Snapshots that have it keep it.
+    pub(crate) fn drop_stand_in(&mut self, at: ExtentId) {
+        let Some(chunk) = self.stand_in(at) else { return };
+        self.rows.delete(&row_key(at));
+        if self.is_shared_chunk(chunk) {
+            self.release_extent(chunk, holder(at))
+        } else {
+            self.kill_detached(chunk)
+        }
+    }
+
+    /// Gives up the stand-ins of a session's chunks, because it may write again.
+    pub(super) fn drop_stand_ins_of(&mut self, session: SessionId) {
+        let leased = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
+        for chunk in self.rows.collect(&key::leases(session), &[], usize::MAX, leased) {
+            if let Some(row) = self.chunk(chunk) {
+                self.drop_stand_in(row.position());
+            }
+        }
+    }
+}
+
+/// Allocates the stand-in that these servers are to fill. It replaces any earlier attempt.
+pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
+    t.needing_stand_in(at).ok_or(FsError::Stale)?;
+    servers.first().ok_or(FsError::Invalid)?;
+    let (goal, layout) = (DetachedGoal::Class(t.need(at.0)?.class), Layout::Copies(servers.to_vec()));
+    t.must_allow(&layout)?;
+    let chunk = t.new_chunk()?;
+
+    t.drop_stand_in(at);
+    t.put_chunk(chunk, &ChunkRow::detached(goal, layout));
+    t.rows.put(&row_key(at), Number(chunk.raw()).encode().into());
+    Ok(Reply::Done)
+}
+
+/// Makes a complete stand-in available to snapshots, or discards it.
+pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: bool) -> Result<Reply, FsError> {
+    let (_, leased) =
+        t.needing_stand_in(at).filter(|_| t.stand_in(at) == Some(chunk)).ok_or(FsError::Stale)?;
+    let ChunkRow { layout, granted, .. } = t.chunk(chunk).ok_or(FsError::Stale)?;
+
+    if !is_complete || t.must_allow(&layout).is_err() {
+        t.drop_stand_in(at);
+        return Ok(Reply::Done);
+    }
+    let view = ChunkRow {
+        committed: granted,
+        granted,
+        lease: None,
+        // The holder may have died in the middle of a write, and may have written into holes.
+        differs: layout.replicas(chunk).count() > 1,
+        holes: ByteRanges::new(),
+        layout,
+        below: leased.stand_in_ranges().and(leased.below.clone()),
+        ..leased
+    };
+    t.note_layout(None, &view.layout);
+    t.store_chunk(chunk, &ChunkRow { inode: NO_FILE, index: SHARED, ..view.clone() });
+    t.hold_extent(chunk, &view, holder(at));
+    Ok(Reply::Done)
+}
