@@ -6,7 +6,7 @@
 //! step follows from the rows and the reports, so a new leader needs only the list of wanted extents.
 //!
 //! If the first server finds that few blocks differ from the chunk that is replaced, the extent gets a staged patch
-//! instead, which is filled in the same way.
+//! instead, which is filled in the same way. If that chunk has the wanted tag, it is staged itself.
 
 mod budget;
 mod feed;
@@ -104,6 +104,8 @@ pub(crate) trait ImportView {
     fn local_source(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
     /// Returns a chunk of this cell that probably has most of them.
     fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
+    /// Whether the chunk that the extent will replace has the wanted bytes, and can be read.
+    fn is_unchanged(&self, wanted: &WantedExtent) -> bool;
     /// Returns the chunk over which the extent may be staged as a patch.
     fn patch_base(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
     /// Returns the ranges of the staged chunk, if it is a patch.

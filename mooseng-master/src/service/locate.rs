@@ -77,17 +77,21 @@ impl Locator<'_> {
     }
 
     /// Returns the location of the chunk underlying a patch.
-    pub(super) fn below(&self, row: &ChunkRow) -> Result<Option<pb::Below>, CallError> {
+    pub(super) fn below(
+        &self,
+        reader: Option<&Place<'_>>,
+        row: &ChunkRow,
+    ) -> Result<Option<pb::Below>, CallError> {
         let parts = row.below.as_ref().and_then(|below| Some((below, self.state.base_of(row)?.1)));
         let Some((below, parts)) = parts else { return Ok(None) };
-        let chunk = self.location(None, &(row.index, below.chunk, parts))?;
+        let chunk = self.location(reader, &(row.index, below.chunk, parts))?;
         Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
     }
 
     /// Returns the location of a file's chunk for a session, the nearest copy first.
     fn location(
         &self,
-        reader: Option<&Place<'_>>,
+        place: Option<&Place<'_>>,
         found: &(ChunkIndex, ChunkId, ChunkRow),
     ) -> Result<pb::ChunkLocation, CallError> {
         let Self { cluster, state, now, session, .. } = *self;
@@ -95,7 +99,7 @@ impl Locator<'_> {
         // A reader whose location is unknown avoids slow servers too.
         let is_slow = |(server, _)| cluster.registry.get(server).is_some_and(|it| it.is_slow());
         let nowhere = &Place { region: "", rack: "", host: "" };
-        let reader = reader.or_else(|| row.layout.replicas(*chunk).any(is_slow).then_some(nowhere));
+        let reader = place.or_else(|| row.layout.replicas(*chunk).any(is_slow).then_some(nowhere));
         let (servers, nearest) = match &row.layout {
             Layout::Striped(stripe) => (cluster.registry.in_order(stripe.servers()), 0),
             // If copies differ or may diverge, all readers must try them in the same order.
@@ -130,7 +134,7 @@ impl Locator<'_> {
             // A lapsed writer may have died in the middle of a write.
             differs: row.differs || row.lease.is_some_and(|holder| !state.session_is_active(holder)),
             data_parts: code.map_or(0, |code| code.data().into()),
-            below: self.below(row)?.map(Box::new),
+            below: self.below(place, row)?.map(Box::new),
         })
     }
 

@@ -214,7 +214,7 @@ impl Replier<'_> {
         let row = state.chunk(grant.chunk);
         let code = row.as_ref().filter(|row| row.lease == Some(session)).and_then(|row| row.layout.code());
         let locator = Locator { cluster: self.cluster, ledger: &self.cell.ledger, state, now, session };
-        let below = row.as_ref().map(|row| locator.below(row)).transpose()?.flatten();
+        let below = row.as_ref().map(|row| locator.below(None, row)).transpose()?.flatten();
         let (registry, tokens) = (&self.cluster.registry, &self.cluster.tokens);
         let writer = self.cluster.location_of(conn).map_or("", |place| place.region);
         let date = self.cell.snapshots.voider.date(super::tokens::unix_seconds(now));

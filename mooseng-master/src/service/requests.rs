@@ -141,6 +141,9 @@ impl Service {
         if cell.placer(&mut self.cluster, &mut self.out).cannot_merge_patch(group.state(), lease, now) {
             return self.pending.fail(&mut self.out, ticket, &FsError::NoSpace.into());
         }
+        if cell.parking(&mut self.out).awaits_lost_data(group.state(), &self.cluster.registry, lease, now) {
+            return self.pending.fail(&mut self.out, ticket, &FsError::Io.into());
+        }
         cell.parking(&mut self.out).recall_blocking(group.state(), lease, now);
         if !cell.parked.park(proposal, lease, now, deadline) {
             self.pending.fail(&mut self.out, ticket, &CallError::Refused(FsError::LeaseHeld));

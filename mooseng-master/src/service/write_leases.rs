@@ -12,10 +12,11 @@ use mooseng_types::{FsError, InodeId};
 
 use self::recall::Recaller;
 use super::pending::PendingProposals;
-use super::rounds::blocking_loss;
+use super::rounds::{blocking_loss, missing_at};
 use crate::group::{Group, Proposal};
 use crate::multiregion::importer::Search;
-use crate::repair::Ledger;
+use crate::registry::Registry;
+use crate::repair::{Ledger, Readability};
 use crate::write_lease::cut::Cutter;
 use crate::write_lease::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode, is_held};
 
@@ -38,6 +39,23 @@ impl Parking<'_> {
         blocking_loss(self.search, self.ledger, state, &proposal.command)
             .or_else(|| blocking_lease(state, &self.ledger.quiescer, self.cutter, proposal))
             .or_else(|| self.parked.tree_cuts.blocking(state, proposal))
+    }
+
+    /// Whether a writer waits for the merge of a stack that has lost a chunk, which nothing is going to bring back.
+    pub(super) fn awaits_lost_data(
+        &self,
+        state: &MetaState,
+        registry: &Registry,
+        lease: LeaseConflict,
+        now: Duration,
+    ) -> bool {
+        let at = (lease.inode, lease.index);
+        let is_lost = |chunk| Readability::of(chunk, state, registry, self.ledger, now) == Readability::Lost;
+        lease.holder == NO_SESSION
+            && missing_at(state, self.ledger, at).is_some_and(is_lost)
+            && state.needs_copy(at)
+            && !self.ledger.holds_deletions
+            && !self.search.is_some_and(|search| search.has_hope(at))
     }
 
     /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked

@@ -235,6 +235,10 @@ impl ImportView for View<'_, '_> {
         self.first_readable(&self.round.state().bases_for(self.source, wanted))
     }
 
+    fn is_unchanged(&self, wanted: &WantedExtent) -> bool {
+        self.first_readable(self.round.state().unchanged_chunk(self.source, wanted).as_slice()).is_some()
+    }
+
     fn patch_base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
         self.first_readable(self.round.state().patch_base_for(self.source, wanted).as_slice())
     }

@@ -11,7 +11,7 @@ use crate::op::stage::{BY_TAG, IMPORTED, index_key};
 /// Staged chunks that are read at once. The first round of a mirror stages all.
 const PAGE: usize = 4096;
 
-/// Returns the staged chunks.
+/// Returns the staged chunks, except shared ones, whose references `trees` checks.
 pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
     let (state, mut imported, mut index) = (findings.state, IdSet::default(), Balance::new(0));
     let fact = |key: &[u8]| [xxhash_rust::xxh3::xxh3_64(key), 0];
@@ -32,7 +32,8 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
     loop {
         let mut page = state.staged_chunks(from.as_ref(), PAGE + 1);
         from = if page.len() > PAGE { page.pop() } else { None };
-        for chunk in page.into_iter().map(|it| it.chunk) {
+        for chunk in page.into_iter().map(|it| it.chunk).filter(|chunk| !state.tables.is_shared_chunk(*chunk))
+        {
             let is_detached = || state.tables.chunk(chunk).is_some_and(|row| row.is_detached());
             findings.require(imported.contains(chunk.raw()) && is_detached(), || {
                 format!("{chunk} is staged, but is not a detached chunk with a tag")

@@ -60,7 +60,10 @@ fn top_of(t: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
     let key = key::file_chunk(at.0, at.1);
     match table {
         Holder::LIVE_FILE => t.row(&key).map(Number::chunk),
-        Holder::STAGED.. => Some(t.staged_at(CellId::from_raw(table as u16), at)?.1.below?.chunk),
+        Holder::STAGED.. => {
+            let (chunk, row) = t.staged_at(CellId::from_raw(table as u16), at)?;
+            crate::op::staged_patch::first_shared(chunk, &row)
+        }
         Holder::STAND_IN => t.stand_in(at),
         Holder::PIN.. => match t.row(&key::pin::pin(table - Holder::PIN, at))? {
             Pin::Preserved(extent) => Some(extent.chunk),

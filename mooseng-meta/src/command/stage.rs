@@ -37,6 +37,8 @@ pub enum StageStep {
     Omit(Position, OmitCause),
     /// Like `Allocate`, for a patch that holds only these changes. It is skipped if a whole chunk is better.
     AllocatePatch(WantedExtent, Vec<ServerId>, ChangedBlocks),
+    /// Stages the chunk that this extent will replace, if that has the same content.
+    Share(WantedExtent),
 }
 
 /// Step tags. A tag is never reused.
@@ -48,12 +50,19 @@ mod step {
     pub(super) const OMIT_LOST: u8 = 4;
     pub(super) const OMIT_NO_SPACE: u8 = 5;
     pub(super) const ALLOCATE_PATCH: u8 = 6;
+    pub(super) const SHARE: u8 = 7;
 }
 
 impl From<StageCommand> for Command {
     fn from(command: StageCommand) -> Self {
         ClusterCommand::Stage(command).into()
     }
+}
+
+fn write_content(w: &mut Writer, wanted: &WantedExtent) {
+    w.content_tag(wanted.tag);
+    w.var(wanted.valid_length.into());
+    w.var(wanted.class.raw().into());
 }
 
 impl StageCommand {
@@ -67,6 +76,7 @@ impl StageCommand {
                 StageStep::AllocatePatch(wanted, servers, changes) => {
                     _ = staged_patch::allocate(t, self.source, wanted, servers, changes);
                 }
+                StageStep::Share(wanted) => staged_patch::share(t, self.source, wanted),
                 StageStep::Commit(at, chunk, servers) => stage::commit(t, self.source, *at, *chunk, servers),
                 StageStep::Drop(at, chunk) => stage::drop_chunk(t, self.source, *at, *chunk),
                 _ if t.format_version < FormatVersion::RESILIENCE => {}
@@ -84,6 +94,7 @@ impl StageCommand {
             let (kind, (inode, index)) = match it {
                 StageStep::Allocate(wanted, _) => (step::ALLOCATE, wanted.position()),
                 StageStep::AllocatePatch(wanted, ..) => (step::ALLOCATE_PATCH, wanted.position()),
+                StageStep::Share(wanted) => (step::SHARE, wanted.position()),
                 StageStep::Commit(at, ..) => (step::COMMIT, *at),
                 StageStep::Drop(at, _) => (step::DROP, *at),
                 StageStep::Replace(at) => (step::REPLACE, *at),
@@ -95,11 +106,10 @@ impl StageCommand {
             w.index(index);
             match it {
                 StageStep::Allocate(wanted, servers) | StageStep::AllocatePatch(wanted, servers, _) => {
-                    w.content_tag(wanted.tag);
-                    w.var(wanted.valid_length.into());
-                    w.var(wanted.class.raw().into());
+                    write_content(w, wanted);
                     w.list(servers, Writer::server);
                 }
+                StageStep::Share(wanted) => write_content(w, wanted),
                 StageStep::Commit(_, chunk, servers) => {
                     w.chunk(*chunk);
                     w.list(servers, Writer::server);
@@ -133,6 +143,7 @@ impl StageCommand {
                     r.list(Reader::server)?,
                     ChangedBlocks { base: (r.chunk()?, r.version()?, r.narrow()?), ranges: r.ranges()? },
                 ),
+                step::SHARE => StageStep::Share(wanted(r)?),
                 step::COMMIT => StageStep::Commit((inode, index), r.chunk()?, r.list(Reader::server)?),
                 step::DROP => StageStep::Drop((inode, index), r.chunk()?),
                 step::REPLACE => StageStep::Replace((inode, index)),

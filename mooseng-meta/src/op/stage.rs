@@ -68,10 +68,7 @@ pub(crate) fn allocate(
         return None;
     }
     let chunk = t.new_chunk().ok()?;
-    if let Some((old, row)) = t.staged_at(source, wanted.position()) {
-        staged_patch::release_bases(t, source, wanted.position(), &row);
-        t.kill_row(old, row);
-    }
+    put_in_place(t, source, wanted.position(), chunk);
     let none = ChunkVersion::from_raw(0);
     let row = ChunkRow {
         inode: NO_FILE,
@@ -86,11 +83,18 @@ pub(crate) fn allocate(
         holes: ByteRanges::new(),
     };
     t.put_chunk(chunk, &row);
-    t.rows.put(&position_key(source, wanted.position()), Number(chunk.raw()).encode().into());
     let tag = tag_bytes(wanted.tag);
     t.rows.put(&index_key(&tag, chunk), Bytes::from_static(&[1]));
     t.rows.put(&imported_key(chunk), tag.into());
     Some((chunk, row))
+}
+
+/// Makes a chunk the staged one of a position, instead of any other.
+pub(super) fn put_in_place(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
+    if let Some(old) = t.staged_at(source, at) {
+        staged_patch::remove(t, source, at, old);
+    }
+    t.rows.put(&position_key(source, at), Number(chunk.raw()).encode().into());
 }
 
 pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
@@ -109,8 +113,7 @@ pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkI
 pub(crate) fn drop_chunk(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
     if let Some((_, row)) = t.staged_at(source, at).filter(|(it, _)| *it == chunk) {
         t.rows.delete(&position_key(source, at));
-        staged_patch::release_bases(t, source, at, &row);
-        t.kill_row(chunk, row);
+        staged_patch::remove(t, source, at, (chunk, row));
     }
 }
 
@@ -144,6 +147,9 @@ impl Tables {
     /// Returns the chunk that is staged for this content, committed or not.
     pub(crate) fn staged_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
         self.staged_at(source, wanted.position()).filter(|(chunk, row)| {
+            if row.is_shared() {
+                return self.shares_wanted(source, wanted, *chunk, row);
+            }
             row.valid_length >= wanted.valid_length
                 && self.rows.contains(&index_key(&tag_bytes(wanted.tag), *chunk))
         })
@@ -178,10 +184,13 @@ impl Tables {
             self.kill_chunk(old, old_row);
         }
         self.rows.delete(&position_key(source, wanted.position()));
+        self.place_chunk(chunk, inode, wanted.index);
+        if let Some(first) = staged_patch::first_shared(chunk, &row) {
+            staged_patch::hand_over(self, source, wanted, inode, first);
+        }
         (row.inode, row.index, row.valid_length, row.holes) =
             (inode, wanted.index, wanted.valid_length, holes);
-        self.place_chunk(chunk, inode, wanted.index);
-        staged_patch::hand_over_bases(self, source, wanted.position(), &mut row);
+        row.below.iter_mut().for_each(|below| below.patched.remove(wanted.valid_length..u32::MAX));
         self.put_chunk(chunk, &row);
         self.set_content_tag(chunk, &row, wanted.tag);
         Some(chunk)

@@ -1,8 +1,9 @@
-//! Stages a small change from another cell as a patch over the chunk that it replaces (docs/design/patches.md).
+//! Stages an extent from another cell with the help of the chunk that it replaces: as that chunk itself if it is unchanged,
+//! and as a patch over it if the change is small (docs/design/patches.md).
 //!
-//! The staged patch is a holder of its bases, so it stays valid whatever happens to the file before it is installed.
+//! The staged position is a holder of the chunks that it uses, so it stays valid whatever happens to the file.
 
-use mooseng_types::{BLOCK_SIZE, ByteRanges, CellId, ChunkId, ServerId};
+use mooseng_types::{BLOCK_SIZE, ByteRanges, CellId, ChunkId, InodeId, ServerId};
 
 use super::{allocation, stage};
 use crate::chunk::{ChunkRow, PatchBase};
@@ -19,22 +20,50 @@ fn holder(source: CellId, at: Position) -> Holder {
 }
 
 impl Tables {
+    /// Returns the chunk that a wanted one will replace, if its bytes can be shared.
+    fn sharable(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        let (top, row) = (self.supports_integrity() && source != self.cell)
+            .then(|| self.replaced_by(source, wanted))??;
+        let is_stable = (row.is_quiet() || self.is_shared_chunk(top) && !row.differs)
+            && !self.is_tail(top, &row)
+            && self.bases_of(&row).iter().all(|(_, base)| !base.differs);
+        is_stable.then_some((top, row))
+    }
+
+    /// Returns the chunk that a wanted one will replace, if it has the wanted bytes.
+    pub(crate) fn unchanged_chunk(
+        &self,
+        source: CellId,
+        wanted: &WantedExtent,
+    ) -> Option<(ChunkId, ChunkRow)> {
+        self.sharable(source, wanted).filter(|(top, row)| {
+            self.content_tag(*top, row) == wanted.tag && row.valid_length >= wanted.valid_length
+        })
+    }
+
+    /// Whether a shared chunk that is staged has the wanted bytes.
+    pub(super) fn shares_wanted(
+        &self,
+        source: CellId,
+        wanted: &WantedExtent,
+        chunk: ChunkId,
+        row: &ChunkRow,
+    ) -> bool {
+        let reference = self.row::<Reference>(&holder(source, wanted.position()).key(chunk));
+        reference.is_some_and(|it| it.valid_length >= wanted.valid_length)
+            && self.content_tag(chunk, row) == wanted.tag
+    }
+
     /// Returns the chunk over which a wanted extent may be staged as a patch.
     pub(crate) fn patch_base_for(
         &self,
         source: CellId,
         wanted: &WantedExtent,
     ) -> Option<(ChunkId, ChunkRow)> {
-        if !self.supports_integrity() || source == self.cell || wanted.valid_length <= WHOLE_MAX {
-            return None;
-        }
-        let (top, row) = self.replaced_by(source, wanted)?;
-        let is_stable = (row.is_quiet() || self.is_shared_chunk(top) && !row.differs)
-            && !self.is_tail(top, &row)
-            && self.bases_of(&row).iter().all(|(_, base)| !base.differs);
+        let (top, row) = (wanted.valid_length > WHOLE_MAX).then(|| self.sharable(source, wanted))??;
         // Another chunk is the better base if it was imported from the same one, as after a rename over this file.
         let likeliest = self.bases_for(source, wanted).first().map(|(chunk, _)| *chunk)?;
-        (is_stable && self.stack_ids(top).contains(&likeliest)).then_some((top, row))
+        self.stack_ids(top).contains(&likeliest).then_some((top, row))
     }
 
     /// Returns the patch that holds some changes to a chunk, or `None` if a whole chunk is better. If the stack is full,
@@ -76,38 +105,57 @@ pub(crate) fn allocate(
     let (chunk, row) = stage::allocate(t, source, wanted, servers)?;
 
     t.reserve_successor(chunk);
-    let (bases, length) = (t.bases_of(&compared.1), compared.1.valid_length);
-    let kept: Vec<_> =
-        std::iter::once(compared).chain(bases).skip_while(|(it, _)| *it != below.chunk).collect();
-    for (base, view) in kept.into_iter().rev() {
-        let reference = Reference { valid_length: view.valid_length.min(length), ..t.reference_to(&view) };
-        t.freeze(base);
-        t.set_reference(base, holder(source, wanted.position()), Some(&reference));
-    }
+    hold_from(t, holder(source, wanted.position()), compared, below.chunk);
     t.put_chunk(chunk, &ChunkRow { below: Some(below), ..row });
     Some(())
 }
 
-/// Must precede the removal of a staged chunk.
-pub(super) fn release_bases(t: &mut Tables, source: CellId, at: Position, staged: &ChunkRow) {
-    if let Some(below) = &staged.below {
-        t.release_extent(below.chunk, holder(source, at));
+/// Stages the chunk that a wanted one will replace, if that is unchanged.
+pub(crate) fn share(t: &mut Tables, source: CellId, wanted: &WantedExtent) {
+    let Some((top, row)) = t.unchanged_chunk(source, wanted) else { return };
+    stage::put_in_place(t, source, wanted.position(), top);
+    hold_from(t, holder(source, wanted.position()), (top, row), top);
+}
+
+/// Adds a holder to a file's stack, from the chunk `first` down.
+fn hold_from(t: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
+    let (bases, length) = (t.bases_of(&top.1), top.1.valid_length);
+    let held: Vec<_> = std::iter::once(top).chain(bases).skip_while(|(chunk, _)| *chunk != first).collect();
+    for (chunk, view) in held.into_iter().rev() {
+        let reference = Reference { valid_length: view.valid_length.min(length), ..t.reference_to(&view) };
+        t.freeze(chunk);
+        t.set_reference(chunk, holder, Some(&reference));
     }
 }
 
-/// Makes a file the holder of the bases of a patch that was staged at this position, and that it has just got.
-pub(super) fn hand_over_bases(t: &mut Tables, source: CellId, staged_at: Position, patch: &mut ChunkRow) {
-    let (staged, file, length) =
-        (holder(source, staged_at), Holder::file(patch.position()), patch.valid_length);
-    let Some(below) = &mut patch.below else { return };
-    below.patched.remove(length..u32::MAX);
-    for base in t.stack_ids(below.chunk) {
-        let Some(reference) = t.row::<Reference>(&staged.key(base)) else { continue };
-        t.set_reference(
-            base,
-            file,
-            Some(&Reference { valid_length: reference.valid_length.min(length), ..reference }),
-        );
-        t.release(base, staged);
+/// Returns the highest shared chunk that a staged one is, or lies over.
+pub(crate) fn first_shared(chunk: ChunkId, staged: &ChunkRow) -> Option<ChunkId> {
+    if staged.is_shared() { Some(chunk) } else { staged.below.as_ref().map(|below| below.chunk) }
+}
+
+/// Deletes a staged chunk, or only the references to it if it is shared.
+pub(super) fn remove(t: &mut Tables, source: CellId, at: Position, (chunk, row): (ChunkId, ChunkRow)) {
+    if let Some(first) = first_shared(chunk, &row) {
+        t.release_extent(first, holder(source, at));
+    }
+    if !row.is_shared() {
+        t.kill_row(chunk, row);
+    }
+}
+
+/// Passes the references of a staged position, from the chunk `first` down, to the file that has just got its chunk.
+pub(super) fn hand_over(
+    t: &mut Tables,
+    source: CellId,
+    wanted: &WantedExtent,
+    file: InodeId,
+    first: ChunkId,
+) {
+    let (staged, file) = (holder(source, wanted.position()), Holder::file((file, wanted.index)));
+    for chunk in t.stack_ids(first) {
+        let Some(reference) = t.row::<Reference>(&staged.key(chunk)) else { continue };
+        let valid_length = reference.valid_length.min(wanted.valid_length);
+        t.set_reference(chunk, file, Some(&Reference { valid_length, ..reference }));
+        t.release(chunk, staged);
     }
 }

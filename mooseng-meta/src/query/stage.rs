@@ -26,6 +26,13 @@ impl MetaState {
         self.tables.bases_for(source, wanted)
     }
 
+    /// Returns the chunk that the wanted one will replace, if it has the wanted bytes and can be shared.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn unchanged_chunk(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        self.tables.unchanged_chunk(source, wanted)
+    }
+
     /// Returns the chunk over which the wanted extent may be staged as a patch.
     #[must_use]
     #[doc(hidden)]

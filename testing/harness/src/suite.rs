@@ -56,6 +56,7 @@ mod shard_loss;
 mod shared;
 mod shared_dirs;
 mod signals;
+mod small_changes;
 mod small_files;
 mod smoke;
 mod snapshots;

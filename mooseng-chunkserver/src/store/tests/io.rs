@@ -141,7 +141,7 @@ fn fetched_copy_stays_sparse() {
     incoming.publish(version(1), false).unwrap();
     check_content(&chunk, &bytes);
     let data = directory.path().join("01/0000000000000001.data");
-    assert_eq!(std::fs::metadata(data).unwrap().blocks() * 512, 2 * BLOCK_SIZE);
+    assert_eq!(std::fs::metadata(data).unwrap().blocks() * 512, 2 * 4096);
 }
 
 #[test]

@@ -57,6 +57,8 @@ pub(super) struct Job {
     obstacle: Option<(OmitCause, Duration, Duration)>,
     location: Option<ExtentSource>,
     running: Option<Running>,
+    /// Whether it has asked for a staged chunk before.
+    has_begun: bool,
     comparison: Comparison,
     /// When the first copy was seen.
     copying_since: Option<Duration>,
@@ -79,6 +81,7 @@ impl Job {
             obstacle: None,
             location: None,
             running: None,
+            has_begun: false,
             comparison: Comparison::Due,
             copying_since: None,
             resend_at: Duration::ZERO,
@@ -155,6 +158,13 @@ impl Job {
             }
             _ if self.problem == Some(ImportProblem::SourceLost) && self.omit(link, plan) => return false,
             Staged::Allocated(chunk, servers) => (chunk, servers),
+            // Only once, in case the chunk then turns out to have no usable copy.
+            Staged::None
+                if !std::mem::replace(&mut self.has_begun, true) && view.is_unchanged(&self.wanted) =>
+            {
+                plan.steps.push(StageStep::Share(self.wanted));
+                return false;
+            }
             Staged::None => {
                 self.allocate(now, view, link, plan);
                 return false;

@@ -60,6 +60,10 @@ impl ImportView for Cell {
         None
     }
 
+    fn is_unchanged(&self, wanted: &WantedExtent) -> bool {
+        self.replaced == Some(wanted.tag.chunk)
+    }
+
     fn patch_base(&self, _: &WantedExtent) -> Option<ExtentSource> {
         self.replaced.map(source)
     }
@@ -126,6 +130,9 @@ impl World {
                     let chunk = ChunkId::from_raw(self.cell.issued);
                     self.cell.rows.insert(wanted.position(), (wanted, chunk, servers, false));
                 }
+                StageStep::Share(wanted) => {
+                    self.cell.rows.insert(wanted.position(), (wanted, wanted.tag.chunk, Vec::new(), true));
+                }
                 StageStep::AllocatePatch(wanted, servers, changes) => {
                     self.cell.issued += 1;
                     let chunk = ChunkId::from_raw(self.cell.issued);
@@ -142,11 +149,23 @@ impl World {
             }
         }
         for transfer in plan.transfers {
+            let compares = matches!(transfer, Transfer::Clone { scope: CloneScope::WholeUnlessSimilar, .. });
+            if let Transfer::Clone { chunk, scope, .. } = &transfer
+                && let Some(ranges) = self.cell.patches.get(chunk)
+            {
+                assert_eq!(*scope, CloneScope::Only(ranges.clone()));
+            }
             let is_remote = matches!(transfer, Transfer::Clone { rate: Some(_), .. });
             let (Transfer::Clone { server, chunk, .. } | Transfer::Copy { server, chunk, .. }) = transfer;
             self.remote.extend(is_remote.then_some(now));
             if let Some(bytes) = self.reported_bytes {
                 self.imports.received(server, chunk, bytes);
+            }
+            if compares {
+                let changed = std::iter::once(0..MIB).collect();
+                let base = (ChunkId::from_raw(0), ChunkVersion::from_raw(1), 64 * MIB);
+                self.imports.compared(now, server, chunk, &ChangedBlocks { base, ranges: changed });
+                continue;
             }
             let is_full = self.full.contains(&server.raw());
             if is_full || (is_remote && self.is_cut_off) {
@@ -298,4 +317,15 @@ fn found_extent_is_fetched_without_asking_and_forgotten_if_that_fails() {
         world.importer().drop_unlocated();
         assert!(world.imports.is_idle());
     }
+}
+
+#[test]
+fn small_change_becomes_a_patch_and_an_unchanged_chunk_is_shared() {
+    let mut world = World::default();
+    world.cell.replaced = Some(ChunkId::from_raw(70));
+    [extent(1, 70, 64 * MIB), extent(2, 71, 64 * MIB)].into_iter().for_each(|it| world.importer().want(it));
+    assert_eq!(world.run(20).done, 2);
+    let staged = Vec::from_iter(world.cell.rows.values().map(|row| row.1));
+    assert_eq!(staged, [ChunkId::from_raw(70), *world.cell.patches.keys().next().unwrap()]);
+    assert_eq!(world.remote.len(), 2, "one comparison and one patch");
 }

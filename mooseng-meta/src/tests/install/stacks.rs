@@ -148,6 +148,14 @@ impl Site {
         ));
     }
 
+    /// Does what repair does after a lease has ended without a commit.
+    fn reconcile(&mut self) {
+        let (chunk, row) = self.pair.primary.state.placed_chunk(self.at()).unwrap();
+        if row.lease.is_none() && !row.is_quiet() {
+            self.pair.primary.done(crate::RepairCommand::EndSettle { chunk, version: row.granted });
+        }
+    }
+
     fn snapshot(&mut self) {
         let world = &mut self.pair.primary;
         world.done(create(PRIMARY.root(), &world.state.applied_index().to_string(), Origin::Manual));
@@ -336,6 +344,7 @@ proptest! {
                 24 => {
                     site.lease();
                     site.truncate(site.expected.len().max(2) as u32 - 1);
+                    site.reconcile();
                 }
                 25..=27 => site.lapse(&units, scale % 2 == 0),
                 28..=32 => {

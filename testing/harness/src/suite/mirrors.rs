@@ -3,7 +3,6 @@
 
 mod content;
 mod overwrite;
-mod patches;
 mod promotion;
 mod resume;
 mod snapshots;
@@ -38,7 +37,14 @@ const CLUSTERS: [Steps; 2] = [
         ],
         &[("resume", resume::run)],
     ),
-    (&[], &[("isolated", content::isolated), ("forced", promotion::forced), ("patches", patches::run)]),
+    (
+        &[],
+        &[
+            ("isolated", content::isolated),
+            ("forced", promotion::forced),
+            ("patches", super::small_changes::mirrored),
+        ],
+    ),
 ];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {

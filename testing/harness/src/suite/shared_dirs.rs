@@ -43,6 +43,7 @@ const CLUSTERS: [Steps; 2] = [
             ("tombstones", members::tombstones),
             ("eviction", members::eviction),
             ("refusals", |regions, load| names::refusals(regions, load)),
+            ("patches", super::small_changes::shared),
             ("losses", losses::run),
         ],
     ),
