@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 use mooseng_types::{InodeId, SessionId, TimeNs};
 
 /// The most quotas in a cell. The masters keep them in memory.
@@ -20,6 +20,8 @@ pub struct Quota {
     pub grace_s: u32,
     /// Where the directory was when the quota was set, from the cell's root.
     pub path: Bytes,
+    /// What its limits on bytes apply to.
+    pub counts: ByteCount,
 }
 
 /// The state of a quota that is nearly used up, or exceeded.
@@ -50,6 +52,8 @@ pub struct CreditRequest {
     pub inode: InodeId,
     /// The least that helps.
     pub need: Amount,
+    /// The bytes of the account's other files that are open and have no name. Only the leader knows which are open.
+    pub unlinked_bytes: u64,
 }
 
 /// Why a request for credit cannot be granted.
@@ -88,6 +92,11 @@ pub(crate) struct Quotas {
 impl Quotas {
     pub(crate) fn has_directories(&self) -> bool {
         matches!(self.limits.first_key_value(), Some((Account::Directory(_), _)))
+    }
+
+    /// Returns which bytes an account's quota counts.
+    pub(crate) fn counts(&self, account: Account) -> ByteCount {
+        self.limits.get(&account).map(|quota| quota.counts).unwrap_or_default()
     }
 
     pub(crate) fn credit(&self, account: Account, session: SessionId) -> Credit {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 use mooseng_types::{ClassId, INLINE_MAX, InodeId};
 
 use crate::inode::InodeRow;
@@ -54,8 +54,9 @@ impl Usage {
     }
 
     /// Returns what quotas count. Of a change, that is the growth.
-    pub(crate) fn amount(&self) -> Amount {
-        Amount { inodes: clamped(self.files + self.directories + self.others), bytes: clamped(self.length) }
+    pub(crate) fn amount(&self, counts: ByteCount) -> Amount {
+        let bytes = clamped(counts.choose(self.length, self.allocated));
+        Amount { inodes: clamped(self.files + self.directories + self.others), bytes }
     }
 
     pub(crate) fn counts(&self) -> [i128; 5] {

@@ -15,6 +15,33 @@ pub enum Account {
     Group(u32),
 }
 
+/// Which bytes of a file a quota counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum ByteCount {
+    /// Its length.
+    #[default]
+    Length,
+    /// Its length without holes.
+    Allocated,
+}
+
+impl ByteCount {
+    /// Returns the one of two values that applies.
+    pub fn choose<T>(self, length: T, allocated: T) -> T {
+        match self {
+            Self::Length => length,
+            Self::Allocated => allocated,
+        }
+    }
+
+    /// Converts the flag that messages have.
+    #[must_use]
+    pub fn of(counts_allocated: bool) -> Self {
+        if counts_allocated { Self::Allocated } else { Self::Length }
+    }
+}
+
 impl Account {
     /// Returns its kind and id, as keys and messages hold them.
     #[must_use]

@@ -172,8 +172,8 @@ impl Client {
         let executor = Executor::new(&base, &attr_sender);
         let small_files = SmallFiles::new(&base);
         let closed_files = ClosedFiles::new(&base, &executor, &small_files);
-        let quotas = Quotas::new(&base, &attrs, &executor, &closed_files);
         let reader = Reader::new(&base, &attrs, &executor);
+        let quotas = Quotas::new(&base, &attrs, &executor, &closed_files, &reader);
         let data_sync = DataSync::new(&base, &executor);
         let writer = Writer::new(&base, &executor, &closed_files, &reader, &data_sync, &quotas);
         let attr_writer =

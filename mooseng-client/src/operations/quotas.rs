@@ -1,22 +1,24 @@
 //! Spends credit before a change is accepted, so that a quota never refuses its write-back.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Clock;
 use mooseng_types::quota::{Account, Amount, UNLIMITED};
-use mooseng_types::{Attributes, FileKind, FsError, InodeId, SetAttr};
+use mooseng_types::{Attributes, BLOCK_SIZE, FileKind, FsError, InodeId, SetAttr};
 
 use super::attr_reader::AttrReader;
 use super::closed_files::ClosedFiles;
 use super::executor::Executor;
 use super::inode::Inode;
 use super::inode_table::InodeTable;
+use super::reader::Reader;
 use super::services::Base;
 use crate::runtime::master::MasterClient;
 use crate::runtime::workers::Workers;
 use crate::types::{Caller, FsStats};
-use crate::writeback::credits::{Spending, Tree};
+use crate::writeback::credits::{Need, Spending, Tree};
 use crate::{Result, interrupt};
 
 const SET_GID: u16 = 0o2000;
@@ -36,6 +38,7 @@ pub(crate) struct Quotas {
     attrs: Arc<AttrReader>,
     executor: Arc<Executor>,
     closed_files: Arc<ClosedFiles>,
+    reader: Arc<Reader>,
 }
 
 /// Spent credit. The caller keeps it until its change is buffered or applied, and spends no other meanwhile.
@@ -54,12 +57,23 @@ fn owners(attr: &Attributes) -> [Account; 2] {
     [Account::User(attr.uid), Account::Group(attr.gid)]
 }
 
+/// The accounts of a change, and what it adds to them.
+type Demand = Option<(Vec<Account>, Need)>;
+
+/// Returns what an object adds to an account that gets it.
+fn whole(attr: &Attributes) -> Need {
+    let length = if attr.kind == FileKind::File { attr.size } else { 0 };
+    let allocated = attr.allocated.map_or(length, |allocated| allocated.min(length));
+    Need { length: Amount::object(length), allocated: Some(Amount::object(allocated)) }
+}
+
 impl Quotas {
     pub(super) fn new(
         base: &Base<'_>,
         attrs: &Arc<AttrReader>,
         executor: &Arc<Executor>,
         closed_files: &Arc<ClosedFiles>,
+        reader: &Arc<Reader>,
     ) -> Arc<Self> {
         Arc::new(Self {
             clock: Arc::clone(&base.services.clock),
@@ -69,6 +83,7 @@ impl Quotas {
             attrs: Arc::clone(attrs),
             executor: Arc::clone(executor),
             closed_files: Arc::clone(closed_files),
+            reader: Arc::clone(reader),
         })
     }
 
@@ -109,12 +124,13 @@ impl Quotas {
     pub(super) fn for_create(&self, parent: InodeId, caller: Caller) -> Result<Option<Spent<'_>>> {
         let spent = self.spend(parent, || {
             if parent == InodeId::LOST_AND_FOUND {
-                return Ok(Default::default());
+                return Ok(None);
             }
             let has_owners = self.masters.credits.lock().summary().has_owners;
             let directory = has_owners.then(|| self.attrs.current_attr(parent)).transpose()?;
             let gid = directory.filter(|it| it.mode & SET_GID != 0).map_or(caller.gid, |it| it.gid);
-            Ok((self.accounts(parent, [Account::User(caller.uid), Account::Group(gid)])?, Amount::object(0)))
+            let accounts = self.accounts(parent, [Account::User(caller.uid), Account::Group(gid)])?;
+            Ok(Some((accounts, Amount::object(0).into())))
         });
         spent.map(Some).or_else(|error| if error.is(FsError::QuotaExceeded) { Ok(None) } else { Err(error) })
     }
@@ -122,22 +138,72 @@ impl Quotas {
     /// Spends the credit for a link, which only a file without a name needs.
     pub(super) fn for_link(&self, inode: InodeId, parent: InodeId) -> Result<Spent<'_>> {
         self.spend(parent, || match self.inodes.loaded_attr(inode).filter(|attr| attr.nlink == 0) {
-            Some(attr) => Ok((self.accounts(parent, owners(&attr))?, Amount::object(attr.size))),
-            None => Ok(Default::default()),
+            Some(attr) => Ok(Some((self.accounts(parent, owners(&attr))?, whole(&attr)))),
+            None => Ok(None),
         })
     }
 
-    /// Spends the credit for the part of a range that is beyond the end of a file. `None` is that end.
+    fn visible(&self, file: &Inode) -> Result<Attributes> {
+        let known = file.lock().visible();
+        known.map_or_else(|| self.attrs.fetch_attr(file.id), Ok)
+    }
+
+    /// Returns the demand of a change that makes a file at least `end` bytes long. Working out what it `allocates` may take
+    /// a request, so that is done only for a quota that counts it.
+    fn growth(&self, attr: &Attributes, end: u64, allocates: impl FnOnce() -> Result<u64>) -> Result<Demand> {
+        let accounts = self.accounts(attr.inode, owners(attr))?;
+        let is_counted = self.masters.credits.lock().counts_allocated(&accounts);
+        let allocated = is_counted.then(allocates).transpose()?.map(Amount::of_bytes);
+        Ok(Some((accounts, Need { length: Amount::of_bytes(end.saturating_sub(attr.size)), allocated })))
+    }
+
+    /// Spends the credit for a write. `None` is the end of the file.
     pub(super) fn for_write(&self, file: &Inode, offset: Option<u64>, length: u64) -> Result<Spent<'_>> {
         self.spend(file.id, || {
-            let known = file.lock().visible();
-            let attr = known.map_or_else(|| self.attrs.fetch_attr(file.id), Ok)?;
-            match offset.map_or(length, |offset| offset.saturating_add(length).saturating_sub(attr.size)) {
-                growth @ 1.. if length > 0 => {
-                    Ok((self.accounts(file.id, owners(&attr))?, Amount::of_bytes(growth)))
+            let attr = self.visible(file)?;
+            let start = offset.unwrap_or(attr.size);
+            let (end, is_dense) =
+                (start.saturating_add(length), attr.allocated.is_none() && start <= attr.size);
+            match end.saturating_sub(attr.size) {
+                _ if length == 0 => Ok(None),
+                _ if !is_dense => {
+                    self.growth(&attr, end, || self.filled_by_write(file, attr.size, start..end))
                 }
-                _ => Ok(Default::default()),
+                0 => Ok(None),
+                growth => Ok(Some((self.accounts(file.id, owners(&attr))?, Amount::of_bytes(growth).into()))),
             }
+        })
+    }
+
+    /// Returns the most that a write adds to the allocated bytes of a file of this size. Data takes whole blocks, except
+    /// at the end of the file.
+    fn filled_by_write(&self, file: &Inode, size: u64, range: Range<u64>) -> Result<u64> {
+        let start = range.start - range.start % BLOCK_SIZE;
+        let end = range.end.checked_next_multiple_of(BLOCK_SIZE).unwrap_or(u64::MAX).min(size.max(range.end));
+        let former_last_block = size.next_multiple_of(BLOCK_SIZE).min(start).saturating_sub(size);
+        Ok(end - start - self.reader.data_bytes(file, start..end)? + former_last_block)
+    }
+
+    /// Spends the credit for extending a file to `size` bytes without writing to it.
+    pub(super) fn for_extension(&self, file: &Inode, size: u64) -> Result<Spent<'_>> {
+        self.spend(file.id, || {
+            let attr = self.visible(file)?;
+            if size > attr.size { self.growth(&attr, size, || Ok(0)) } else { Ok(None) }
+        })
+    }
+
+    /// Spends the credit for giving a range of a file the chunks that another has at `from`.
+    pub(super) fn for_share(
+        &self,
+        file: &Inode,
+        range: Range<u64>,
+        (source, from): (&Inode, u64),
+    ) -> Result<Spent<'_>> {
+        self.spend(file.id, || {
+            self.growth(&self.visible(file)?, range.end, || {
+                let gained = self.reader.data_bytes(source, from..from + (range.end - range.start))?;
+                Ok(gained.saturating_sub(self.reader.data_bytes(file, range.clone())?))
+            })
         })
     }
 
@@ -147,27 +213,23 @@ impl Quotas {
             let is_chown =
                 change.uid.or(change.gid).is_some() && self.masters.credits.lock().summary().has_owners;
             if !is_chown && change.size.unwrap_or(0) == 0 {
-                return Ok(Default::default());
+                return Ok(None);
             }
             let attr = self.attrs.current_attr(inode)?;
             if let Some(size) = change.size.filter(|size| *size > attr.size) {
-                return Ok((self.accounts(inode, owners(&attr))?, Amount::of_bytes(size - attr.size)));
+                return self.growth(&attr, size, || Ok(0));
             }
             let new = change.uid.map(Account::User).into_iter().chain(change.gid.map(Account::Group));
-            let length = if attr.kind == FileKind::File { attr.size } else { 0 };
-            Ok((new.filter(|it| !owners(&attr).contains(it)).collect(), Amount::object(length)))
+            Ok(Some((new.filter(|it| !owners(&attr).contains(it)).collect(), whole(&attr))))
         })
     }
 
     /// `demand` gives the accounts and the amount, which may change during a wait.
-    fn spend(
-        &self,
-        inode: InodeId,
-        demand: impl Fn() -> Result<(Vec<Account>, Amount)>,
-    ) -> Result<Spent<'_>> {
+    fn spend(&self, inode: InodeId, demand: impl Fn() -> Result<Demand>) -> Result<Spent<'_>> {
         let (mut returned, mut short_since, mut pause) = (Vec::new(), None, PAUSE_MIN);
-        while self.exist() {
-            let (accounts, need) = demand()?;
+        while self.exist()
+            && let Some((accounts, need)) = demand()?
+        {
             let spending = self.masters.credits.lock().spend(accounts, need, self.clock.monotonic());
             match spending {
                 Spending::Spent(accounts) => return Ok(Spent(&self.masters, accounts)),
@@ -206,13 +268,16 @@ impl Quotas {
     ) -> Result<bool> {
         let summary = self.masters.credits.lock().summary();
         let granted = self.masters.take_credit(account, inode, lack);
-        let is_short = matches!(granted, Ok(Some(Amount::ZERO)));
+        let is_short = matches!(granted, Ok((Some(Amount::ZERO), None)));
         if is_short && !returned.contains(&account) {
             returned.push(account);
             return self.give_back(account).map(|()| true);
         }
         let mut credits = self.masters.credits.lock();
-        granted.iter().for_each(|credit| credits.granted(account, *credit, summary));
+        if let Ok((credit, counts)) = &granted {
+            credits.granted(account, *credit, summary);
+            counts.iter().for_each(|counts| credits.set_counts(account, *counts, summary));
+        }
         credits.release(account, false);
         match granted {
             // The object is under other quotas now.

@@ -172,20 +172,17 @@ impl Ranges {
     ) -> Result<()> {
         let (size, hole) = (if keep_size { 0 } else { range.end }, if punch { range.clone() } else { 0..0 });
         let request = || self.masters.fallocate(inode.id, &range, keep_size, punch);
-        self.change_at_masters(inode, size, request, |file, result, at| {
-            file.apply_fallocate(result, hole, at)
-        })
+        let _spent = self.writer.quotas.for_extension(inode, size)?;
+        self.change_at_masters(inode, request, |file, result, at| file.apply_fallocate(result, hole, at))
     }
 
-    /// Pauses the writes for a request that extends the file to at least `size`.
+    /// Pauses the writes for a request that changes the file. The caller has spent the credit for it.
     fn change_at_masters(
         &self,
         inode: &Arc<Inode>,
-        size: u64,
         request: impl FnOnce() -> Result<Attributes>,
         apply: impl FnOnce(&mut File, Result<Attributes>, EventTime) -> Result<()>,
     ) -> Result<()> {
-        let _spent = self.writer.quotas.for_write(inode, Some(0), size)?;
         self.closed_files.flush_closed(Some(inode.id))?;
         // This also sends the deferred attributes of a new file.
         self.executor.flush_and_commit(inode, false)?;

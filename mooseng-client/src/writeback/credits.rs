@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_types::InodeId;
-use mooseng_types::quota::{Account, Amount, QuotaSummary};
+use mooseng_types::quota::{Account, Amount, ByteCount, QuotaSummary};
 
 /// Unused credit is returned after this time.
 const IDLE: Duration = Duration::from_secs(5);
@@ -16,6 +16,20 @@ const CACHED_MAX: usize = 1 << 16;
 
 /// The directory quotas that limit an object.
 pub(crate) type Tree = Arc<[Account]>;
+
+/// What a change adds to a quota, depending on which bytes that counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Need {
+    pub(crate) length: Amount,
+    /// `None` if it was not worked out, because no account was known to count it.
+    pub(crate) allocated: Option<Amount>,
+}
+
+impl From<Amount> for Need {
+    fn from(amount: Amount) -> Self {
+        Self { length: amount, allocated: Some(amount) }
+    }
+}
 
 #[derive(Debug, Default)]
 struct Balance {
@@ -33,7 +47,7 @@ struct Balance {
 pub(crate) enum Spending {
     /// These accounts were debited. [`Credits::end_spending`] must follow.
     Spent(Vec<Account>),
-    /// The account lacks this much. It is busy until [`Credits::release`].
+    /// The account lacks this much, or for zero the knowledge of what it counts. It is busy until [`Credits::release`].
     Lacks(Account, Amount),
     /// Another thread is busy with one of the accounts.
     Wait,
@@ -48,6 +62,8 @@ pub(crate) struct Credits {
     trees: BTreeMap<InodeId, Tree>,
     trees_since: Duration,
     unlimited: BTreeSet<Account>,
+    /// Which bytes quotas count, where that has mattered.
+    counts: BTreeMap<Account, ByteCount>,
     balances: BTreeMap<Account, Balance>,
 }
 
@@ -78,6 +94,7 @@ impl Credits {
     pub(crate) fn void(&mut self) {
         self.trees.clear();
         self.unlimited.clear();
+        self.counts.clear();
         self.balances.values_mut().for_each(|it| (it.left, it.is_recalled) = (Amount::ZERO, true));
     }
 
@@ -108,25 +125,56 @@ impl Credits {
             && !self.unlimited.contains(&account)
     }
 
+    /// Whether one of these accounts is known to count allocated bytes.
+    pub(crate) fn counts_allocated(&self, accounts: &[Account]) -> bool {
+        accounts.iter().any(|account| self.counts.get(account) == Some(&ByteCount::Allocated))
+    }
+
+    /// Caches an answer to a question that was asked under this summary.
+    pub(crate) fn set_counts(&mut self, account: Account, counts: ByteCount, asked_under: QuotaSummary) {
+        if self.counts.len() >= CACHED_MAX {
+            self.counts.clear();
+        }
+        if asked_under == self.summary {
+            self.counts.insert(account, counts);
+        }
+    }
+
     /// Debits all accounts or none, so that no caller holds one while it waits for another.
-    pub(crate) fn spend(&mut self, mut accounts: Vec<Account>, need: Amount, now: Duration) -> Spending {
-        accounts.retain(|account| self.may_limit(*account));
-        for account in &accounts {
-            let balance = self.balances.entry(*account).or_default();
-            balance.used_at = now;
-            if !need.fits(balance.left) {
-                let was_busy = std::mem::replace(&mut balance.is_busy, true);
-                return if was_busy {
-                    Spending::Wait
-                } else {
-                    Spending::Lacks(*account, need - balance.left)
-                };
+    pub(crate) fn spend(&mut self, accounts: Vec<Account>, need: impl Into<Need>, now: Duration) -> Spending {
+        let (Need { length, allocated }, mut debits) = (need.into(), Vec::new());
+        for account in accounts {
+            let amount = match self.counts.get(&account) {
+                _ if !self.may_limit(account) => continue,
+                _ if allocated == Some(length) => length,
+                Some(ByteCount::Allocated) if allocated.is_none() => return Spending::Wait,
+                Some(counts) => counts.choose(length, allocated.unwrap_or(length)),
+                None => return self.lacks(account, Amount::ZERO, now),
+            };
+            let left = self.balances.get(&account).map_or(Amount::ZERO, |balance| balance.left);
+            if !amount.fits(left) {
+                return self.lacks(account, amount - left, now);
+            }
+            if amount != Amount::ZERO {
+                self.update(account, |it| it.used_at = now);
+                debits.push((account, amount));
             }
         }
-        for account in &accounts {
-            self.update(*account, |it| (it.left, it.spenders) = (it.left - need, it.spenders + 1));
+        for (account, amount) in &debits {
+            self.update(*account, |it| (it.left, it.spenders) = (it.left - *amount, it.spenders + 1));
         }
-        Spending::Spent(accounts)
+        Spending::Spent(debits.into_iter().map(|(account, _)| account).collect())
+    }
+
+    /// Makes an account busy for the caller, unless it is so for another.
+    fn lacks(&mut self, account: Account, lack: Amount, now: Duration) -> Spending {
+        let balance = self.balances.entry(account).or_default();
+        balance.used_at = now;
+        if std::mem::replace(&mut balance.is_busy, true) {
+            Spending::Wait
+        } else {
+            Spending::Lacks(account, lack)
+        }
     }
 
     pub(crate) fn end_spending(&mut self, accounts: &[Account]) {
@@ -186,6 +234,24 @@ mod tests {
     const GROUP: Account = Account::Group(1);
     const SUMMARY: QuotaSummary = QuotaSummary { generation: 1, has_directories: false, has_owners: true };
     const NOW: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn each_account_is_debited_by_what_it_counts_once_that_is_known() {
+        let mut credits = with_credit(100);
+        let need = |allocated: Option<u64>| Need {
+            length: Amount::of_bytes(90),
+            allocated: allocated.map(Amount::of_bytes),
+        };
+        assert_eq!(credits.spend(vec![USER], need(None), NOW), Spending::Lacks(USER, Amount::ZERO));
+        credits.set_counts(USER, ByteCount::Allocated, SUMMARY);
+        credits.release(USER, false);
+        assert_eq!(credits.spend(vec![USER], need(None), NOW), Spending::Wait);
+        assert_eq!(credits.spend(vec![USER], need(Some(10)), NOW), Spending::Spent(vec![USER]));
+        assert_eq!(
+            credits.spend(vec![USER], need(Some(91)), NOW),
+            Spending::Lacks(USER, Amount::of_bytes(1))
+        );
+    }
 
     fn with_credit(bytes: u64) -> Credits {
         let mut credits = Credits::default();

@@ -301,7 +301,8 @@ fn ask_group(
         }
         0x0588..=0x058f => admin::snapshots::dispatch(service.cell(cell), group, now, header.kind, body),
         0x0580..=0x0587 => {
-            admin::usage::dispatch(&mut service.cell(cell).leases, group, now, header.kind, body)
+            let cell = service.cell(cell);
+            admin::usage::dispatch((&mut cell.leases, &cell.sessions), group, now, header.kind, body)
         }
         pb::PurgeTrashRequest::KIND => trash::purge(group, decode(body)?),
         pb::ListConflictsRequest::KIND => admin::conflicts::list(group, now.mono, &decode(body)?),

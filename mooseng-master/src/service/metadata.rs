@@ -12,6 +12,7 @@ pub(super) mod packed;
 mod reads;
 pub(crate) mod sessions;
 mod sparse;
+pub(super) mod unlinked;
 mod writes;
 
 use bytes::Bytes;

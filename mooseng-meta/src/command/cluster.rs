@@ -195,7 +195,8 @@ impl ClusterCommand {
             Self::Merge(command) => command.format_version(),
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
-            Self::Timeline(_) | Self::AdvanceUsage | Self::Quota(_) => FormatVersion::RESILIENCE,
+            Self::Timeline(_) | Self::AdvanceUsage => FormatVersion::RESILIENCE,
+            Self::Quota(command) => command.format_version(),
             Self::Tree(command) => command.format_version(),
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
@@ -427,7 +428,9 @@ impl ClusterCommand {
             tag::INDEX_CHUNKS => Self::IndexChunks { from: r.chunk()?, count: r.narrow()? },
             tag::RESERVE_INODES => Self::ReserveInodes,
             tag::ADVANCE_USAGE => Self::AdvanceUsage,
-            tag::SET_QUOTA..=tag::RETURN_CREDIT => Self::Quota(Box::new(QuotaCommand::decode(tag, r)?)),
+            tag::SET_QUOTA..=tag::RETURN_CREDIT | tag::GRANT_CREDIT_BESIDE_UNLINKED => {
+                Self::Quota(Box::new(QuotaCommand::decode(tag, r)?))
+            }
             tag::CHANGE_TREES => Self::Tree(Box::new(TreeCommand::decode(r)?)),
             tag::REFUSE_GROWTH => Self::RefuseGrowth,
             tag::RESERVE_CHUNKS => Self::ReserveChunks(Box::new(ReserveChunks::decode(r)?)),

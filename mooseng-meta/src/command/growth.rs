@@ -1,11 +1,12 @@
 //! Checks commands against the quotas. A missing object passes, so that the command reports it.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 use mooseng_types::{FsError, InodeId, SetAttr, TimeNs};
 
 use super::exempt::exempt_commands;
 use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, TrashCommand};
+use crate::inode::InodeRow;
 use crate::op::usage;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -52,7 +53,7 @@ impl Command {
             Self::Trash(TrashCommand::Restore { inode, parent, .. }) => check_first_name(t, *inode, *parent),
             // The changes inside these are checked when they run.
             Self::Batch(_) | Self::Late(_) | Self::Lock(_) => Ok(()),
-            // Quotas count only inodes and lengths.
+            // Quotas count only inodes and bytes.
             Self::Attr(
                 AttrCommand::SetXattr { .. }
                 | AttrCommand::RemoveXattr { .. }
@@ -102,12 +103,12 @@ fn check_name(t: &Tables, command: &NameCommand) -> Result<(), FsError> {
 fn check_create(t: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<(), FsError> {
     let Some(directory) = t.inode(parent) else { return Ok(()) };
     let gid = if directory.mode & SET_GID == 0 { gid } else { directory.gid };
-    t.check_growth(&accounts(t, parent, uid, gid), Amount::object(0), t.context.is_write_back)
+    t.check_growth(&accounts(t, parent, uid, gid), |_| Amount::object(0), t.context.is_write_back)
 }
 
 fn check_first_name(t: &Tables, inode: InodeId, parent: InodeId) -> Result<(), FsError> {
     let Some(row) = t.inode(inode).filter(|row| row.nlink == 0) else { return Ok(()) };
-    t.check_growth(&accounts(t, parent, row.uid, row.gid), Usage::of(&row).amount(), false)
+    t.check_growth(&accounts(t, parent, row.uid, row.gid), |counts| Usage::of(&row).amount(counts), false)
 }
 
 /// Clients have spent the credit of an object's present quotas on its dirty data, so it must stay under those.
@@ -123,7 +124,10 @@ fn check_attributes(t: &Tables, inode: InodeId, change: &SetAttr) -> Result<(), 
     let Some(row) = t.inode(inode) else { return Ok(()) };
     let user = change.uid.filter(|uid| *uid != row.uid).map(Account::User);
     let group = change.gid.filter(|gid| *gid != row.gid).map(Account::Group);
-    let whole = change.size.map_or_else(|| Usage::of(&row).amount(), Amount::object);
+    let whole = |counts| {
+        let resized = change.size.filter(|_| counts == ByteCount::Length);
+        resized.map_or_else(|| Usage::of(&row).amount(counts), Amount::object)
+    };
     t.check_growth(&user.into_iter().chain(group).collect::<Vec<_>>(), whole, t.context.is_write_back)?;
     check_length(t, inode, change.size.unwrap_or(0), false)
 }
@@ -134,7 +138,9 @@ fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
         ContentCommand::Fallocate(it) if !it.keep_size => {
             return check_length(t, inode, it.offset.saturating_add(it.length), false);
         }
-        ContentCommand::Share(it) => return check_length(t, inode, it.end(), false),
+        ContentCommand::Share(it) => {
+            return check_length(t, inode, it.end(), false).and(check_data(t, inode, it.end()));
+        }
         ContentCommand::GrantWrite { index, .. } | ContentCommand::GrantParts { index, .. } => {
             index.start() + 1
         }
@@ -145,10 +151,23 @@ fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
         | ContentCommand::JoinChain { .. }
         | ContentCommand::ReleaseLease { .. } => 0,
     };
-    check_length(t, inode, end, true)
+    check_length(t, inode, end, true).and(check_data(t, inode, end))
+}
+
+/// Checks a change that may give a file more data, up to `end`. Only the client knows how much, so this merely stops a
+/// session that has exhausted its overdraft.
+fn check_data(t: &Tables, inode: InodeId, end: u64) -> Result<(), FsError> {
+    let may_grow = |row: &InodeRow| row.is_file() && end > 0 && (end > row.size || row.allocated.is_some());
+    let Some(row) = t.inode(inode).filter(may_grow) else { return Ok(()) };
+    t.check_growth(
+        &accounts(t, inode, row.uid, row.gid),
+        |counts| Amount::of_bytes(counts.choose(0, 1)),
+        true,
+    )
 }
 
 fn check_length(t: &Tables, inode: InodeId, length: u64, is_write_back: bool) -> Result<(), FsError> {
     let Some(row) = t.inode(inode).filter(|row| row.is_file() && length > row.size) else { return Ok(()) };
-    t.check_growth(&accounts(t, inode, row.uid, row.gid), Amount::of_bytes(length - row.size), is_write_back)
+    let growth = |counts: ByteCount| Amount::of_bytes(counts.choose(length - row.size, 0));
+    t.check_growth(&accounts(t, inode, row.uid, row.gid), growth, is_write_back)
 }

@@ -1,7 +1,7 @@
 //! Commands on quotas and credit.
 
-use mooseng_types::quota::Account;
-use mooseng_types::{FsError, SessionId};
+use mooseng_types::quota::{Account, ByteCount};
+use mooseng_types::{FormatVersion, FsError, SessionId};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::v1::row::RowValue as _;
@@ -30,6 +30,14 @@ impl From<QuotaCommand> for Command {
 }
 
 impl QuotaCommand {
+    pub(super) fn format_version(&self) -> FormatVersion {
+        match self {
+            Self::Set(_, Some(quota)) if quota.counts != ByteCount::Length => FormatVersion::INTEGRITY,
+            Self::Grant(request) if request.unlinked_bytes > 0 => FormatVersion::INTEGRITY,
+            Self::Set(..) | Self::Grant(_) | Self::Return(..) => FormatVersion::RESILIENCE,
+        }
+    }
+
     pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::Set(account, new) => quota::set(t, *account, new.as_ref()),
@@ -67,11 +75,13 @@ impl QuotaCommand {
                 w.option(quota.as_ref(), |w, quota| w.bytes(&quota.encode()));
             }
             Self::Grant(request) => {
-                w.u8(tag::GRANT_CREDIT);
+                let unlinked = Some(request.unlinked_bytes).filter(|bytes| *bytes > 0);
+                w.u8(unlinked.map_or(tag::GRANT_CREDIT, |_| tag::GRANT_CREDIT_BESIDE_UNLINKED));
                 w.session(request.session);
                 w.account(request.account);
                 w.inode(request.inode);
                 w.amount(request.need);
+                unlinked.into_iter().for_each(|bytes| w.var(bytes));
             }
             Self::Return(session, account) => {
                 w.u8(tag::RETURN_CREDIT);
@@ -85,11 +95,12 @@ impl QuotaCommand {
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(match tag {
             tag::SET_QUOTA => Self::Set(r.account()?, r.option(|r| Quota::decode(r.slice()?))?),
-            tag::GRANT_CREDIT => Self::Grant(CreditRequest {
+            tag::GRANT_CREDIT | tag::GRANT_CREDIT_BESIDE_UNLINKED => Self::Grant(CreditRequest {
                 session: r.session()?,
                 account: r.account()?,
                 inode: r.inode()?,
                 need: r.amount()?,
+                unlinked_bytes: if tag == tag::GRANT_CREDIT { 0 } else { r.var()? },
             }),
             _ => Self::Return(r.session()?, r.account()?),
         })

@@ -1,12 +1,13 @@
 //! Grants credit under quotas, and debits what sessions add.
 
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 use mooseng_types::{FsError, SessionId, TimeNs};
 
 use crate::key::usage as key;
 use crate::quota::{Credit, CreditRequest, Shortage};
 use crate::reply::Reply;
 use crate::tables::Tables;
+use crate::usage::Usage;
 
 /// The most credit that a session gets beyond its need.
 const SURPLUS_MAX: Amount = Amount { inodes: 4096, bytes: 256 << 20 };
@@ -33,17 +34,18 @@ impl Tables {
         let promised = self
             .credit_holders(account)
             .map(|(_, left)| left)
-            .chain(carries.iter().map(|(_, carry)| carry.amount()));
+            .chain(carries.iter().map(|(_, carry)| carry.amount(status.quota.counts)));
         let room = status.limit - status.used;
         (room, promised.fold(room, |free, promised| free - promised))
     }
 
     /// Returns the credit that a request gets.
     pub(crate) fn assess_credit(&self, request: &CreditRequest, now: TimeNs) -> Result<Amount, Shortage> {
-        let CreditRequest { session, account, inode, need } = *request;
+        let CreditRequest { session, account, inode, need, unlinked_bytes } = *request;
         // A file without a name is in no total, but must not outgrow the quota.
-        let nameless =
-            Amount::of_bytes(self.inode(inode).filter(|row| row.nlink == 0).map_or(0, |row| row.size));
+        let own = self.inode(inode).filter(|row| row.nlink == 0);
+        let own_bytes = own.map_or(0, |row| Usage::of(&row).amount(self.quotas.counts(account)).bytes);
+        let nameless = Amount::of_bytes(own_bytes.saturating_add(unlinked_bytes));
         let (room, free) = self.room(account, now);
         if !need.fits(free - nameless) {
             return Err(if need.fits(room - nameless) { Shortage::Held } else { Shortage::Exceeded });
@@ -64,10 +66,11 @@ impl Tables {
     pub(crate) fn check_growth(
         &self,
         accounts: &[Account],
-        need: Amount,
+        need: impl Fn(ByteCount) -> Amount,
         is_write_back: bool,
     ) -> Result<(), FsError> {
         let is_allowed = |account: &Account| {
+            let need = need(self.quotas.counts(*account));
             let credit =
                 self.context.session.map(|session| self.quotas.credit(*account, session)).unwrap_or_default();
             let may_overdraw = is_write_back && credit.overdraft.fits(OVERDRAFT_MAX);

@@ -37,7 +37,7 @@ impl Tables {
             Amount { inodes: in_force(inodes, quota.soft.inodes), bytes: in_force(bytes, quota.soft.bytes) };
         Some(QuotaStatus {
             quota,
-            used: self.usage(account).amount(),
+            used: self.usage(account).amount(quota.counts),
             limit: quota.hard.zip(soft, u64::min),
             grace_left_s: inodes.into_iter().chain(bytes).min(),
             is_near: alarm.is_some(),
@@ -95,7 +95,7 @@ pub(super) fn install(t: &mut Tables, holder: InodeId, shipped: &BTreeMap<Bytes,
 
 /// Must follow every change of an account's quota or totals.
 pub(super) fn update_alarm(t: &mut Tables, account: Account) {
-    let (key, used) = (key::of(key::ALARMS, account), t.usage(account).amount());
+    let (key, used) = (key::of(key::ALARMS, account), t.usage(account).amount(t.quotas.counts(account)));
     let old: Option<Alarm> = t.row(&key);
     let threshold = |soft: u64, hard: u64| match soft.min(hard) {
         UNLIMITED => UNLIMITED,

@@ -115,7 +115,7 @@ fn apply(t: &mut Tables, changes: Changes) {
     totals.retain(|account, _| t.quotas.limits.contains_key(account));
     for (account, change) in totals {
         quota::update_alarm(t, account);
-        credit::debit(t, account, change.amount());
+        credit::debit(t, account, change.amount(t.quotas.counts(account)));
     }
 }
 

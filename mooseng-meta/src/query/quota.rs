@@ -8,6 +8,7 @@ use mooseng_types::{InodeId, SessionId, TimeNs};
 use crate::key::usage as key;
 use crate::quota::{CreditRequest, QuotaStatus, Shortage};
 use crate::state::MetaState;
+use crate::usage::Usage;
 
 #[doc(hidden)]
 impl MetaState {
@@ -41,6 +42,18 @@ impl MetaState {
     #[must_use]
     pub fn quotas_around(&self, inode: InodeId) -> Vec<Account> {
         self.tables.quotas_around(inode)
+    }
+
+    /// Returns the quotas that limit a file, each with the bytes that it counts of the file.
+    #[must_use]
+    pub fn quota_charges(&self, inode: InodeId) -> Vec<(Account, u64)> {
+        let t = &self.tables;
+        let Some(row) = t.inode(inode).filter(|row| row.is_file() && row.size > 0) else { return Vec::new() };
+        let accounts =
+            t.quotas_around(inode).into_iter().chain([Account::User(row.uid), Account::Group(row.gid)]);
+        let charge =
+            |account| Some((account, Usage::of(&row).amount(t.quotas.limits.get(&account)?.counts).bytes));
+        accounts.filter_map(charge).collect()
     }
 
     /// Returns the first accounts that have used nine tenths of a limit.

@@ -1,6 +1,6 @@
 //! The totals of trees.
 
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 use mooseng_types::{ClassId, FormatVersion, FsError, InodeId};
 
 use crate::state::MetaState;
@@ -24,7 +24,13 @@ impl MetaState {
     /// Returns what a quota of this account would count.
     #[must_use]
     pub fn used_by(&self, account: Account) -> Amount {
-        self.tables.usage(account).amount()
+        self.counted_by(account, ByteCount::Length)
+    }
+
+    /// Like [`Self::used_by`], for a quota that counts these bytes.
+    #[must_use]
+    pub fn counted_by(&self, account: Account, counts: ByteCount) -> Amount {
+        self.tables.usage(account).amount(counts)
     }
 
     /// Returns the totals of an object and everything below it.

@@ -1,7 +1,7 @@
 //! Quotas and credit.
 
 use bytes::Bytes;
-use mooseng_types::quota::{Account, Amount, UNLIMITED};
+use mooseng_types::quota::{Account, Amount, ByteCount, UNLIMITED};
 use mooseng_types::{CellId, FileKind, FormatVersion, FsError, InodeId, SessionId, SetAttr, TimeNs};
 
 use crate::command::QuotaCommand;
@@ -16,7 +16,13 @@ const FULL: FsError = FsError::QuotaExceeded;
 const NOW: TimeNs = TimeNs::from_raw(0);
 
 pub(super) fn hard(inodes: u64, bytes: u64) -> Option<Quota> {
-    Some(Quota { soft: Amount::UNLIMITED, hard: Amount { inodes, bytes }, grace_s: 60, path: Bytes::new() })
+    Some(Quota {
+        soft: Amount::UNLIMITED,
+        hard: Amount { inodes, bytes },
+        grace_s: 60,
+        path: Bytes::new(),
+        counts: ByteCount::Length,
+    })
 }
 
 /// Returns a directory with a quota, and an empty file in it.
@@ -35,6 +41,7 @@ fn request(session: SessionId, directory: InodeId, bytes: u64) -> CreditRequest 
         account: Account::Directory(directory),
         inode: directory,
         need: Amount::of_bytes(bytes),
+        unlinked_bytes: 0,
     }
 }
 
@@ -137,4 +144,42 @@ fn new_owner_needs_room_for_the_whole_file() {
     world.attr(World::truncate(inode, 9, None));
     world.attr(chgrp);
     world.refused(FULL, World::truncate(inode, 10, None));
+}
+
+/// Like `limited`, at format version 21.
+fn limited_to(bytes: u64, counts: ByteCount) -> (World, InodeId, InodeId) {
+    let (mut world, directory, file) = limited(None);
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::INTEGRITY });
+    let quota = hard(UNLIMITED, bytes).map(|it| Quota { counts, ..it });
+    world.done(QuotaCommand::Set(Account::Directory(directory), quota));
+    (world, directory, file)
+}
+
+#[test]
+fn quota_on_allocated_bytes_admits_a_thin_image_and_counts_its_data() {
+    let (mut world, directory, file) = limited_to(1 << 20, ByteCount::Allocated);
+    world.attr(World::truncate(file, 1 << 40, None));
+    let used = |world: &World| {
+        world.state.quota(Account::Directory(directory), TimeNs::from_raw(0)).unwrap().used.bytes
+    };
+    assert_eq!(used(&world), 0);
+    let grant = world.grant(file, 0);
+    let mut commit = world.commit(file, 1 << 16, 0, &grant, true);
+    if let ContentCommand::CommitWrite { chunks, .. } = &mut commit {
+        let blocks = chunks[0].blocks.insert(Default::default());
+        blocks.written.insert(0..1 << 16);
+    }
+    world.attr(commit);
+    assert_eq!(used(&world), 1 << 16);
+}
+
+#[test]
+fn open_unlinked_files_shrink_the_credit() {
+    let (mut world, directory, _) = limited_to(1000, ByteCount::Length);
+    let beside = |need| CreditRequest { unlinked_bytes: 900, ..request(world.session, directory, need) };
+    assert_eq!(world.state.assess_credit(&beside(101), TimeNs::from_raw(0)), Err(Shortage::Exceeded));
+    world.done(QuotaCommand::Grant(beside(50)));
+    assert!(
+        (50..=100).contains(&world.state.last_credit(Account::Directory(directory), world.session).bytes)
+    );
 }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
-use clap::{ArgGroup, Args};
-use mooseng_protocol::{pb, quota};
+use clap::{ArgGroup, Args, ValueEnum};
+use mooseng_protocol::{pb, quota, schema};
 use mooseng_types::quota::{Account, UNLIMITED};
 use mooseng_types::{size, time};
 use serde_json::json;
@@ -38,13 +38,13 @@ pub(crate) struct AccountArgs {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     account: AccountArgs,
-    /// The hard limit on the length of all files, such as 100GiB, or `none`
+    /// The hard limit on the bytes of all files, such as 100GiB, or `none`
     #[arg(long, group = "limits", value_name = "SIZE", value_parser = bytes)]
     bytes: Option<u64>,
     /// The hard limit on the number of files and directories, or `none`
     #[arg(long, group = "limits", value_name = "COUNT", value_parser = count)]
     inodes: Option<u64>,
-    /// The length that may be exceeded only for the grace period
+    /// The bytes that may be exceeded only for the grace period
     #[arg(long, group = "limits", value_name = "SIZE", value_parser = bytes)]
     soft_bytes: Option<u64>,
     /// The number that may be exceeded only for the grace period
@@ -53,6 +53,17 @@ pub(crate) struct SetArgs {
     /// The grace period [default: 7d]
     #[arg(long, group = "limits", value_name = "TIME", value_parser = seconds)]
     grace: Option<u32>,
+    /// Which bytes of a file count [default: length]
+    #[arg(long, group = "limits", value_name = "BYTES", ignore_case = true)]
+    count: Option<Counted>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Counted {
+    /// Its length, including holes
+    Length,
+    /// Its length without holes, so that thin images fit
+    Allocated,
 }
 
 fn user(text: &str) -> Result<Account, &'static str> {
@@ -89,7 +100,7 @@ pub(in crate::command) fn seconds(text: &str) -> anyhow::Result<u32> {
 fn send(
     target: &Target,
     args: &AccountArgs,
-    limits: pb::SetQuotaRequest,
+    limits: schema::SetQuotaRequest,
 ) -> anyhow::Result<(String, pb::SetQuotaReply)> {
     let (cells, owner) = (Cells::open(target)?, args.user.or(args.group));
     let (masters, path) =
@@ -100,7 +111,7 @@ fn send(
         None => output::raw_name(&masters.full_path(&path)),
     };
     let account = Some(owner.map(Into::into).unwrap_or_default());
-    let request = pb::SetQuotaRequest { account, path: path.into(), dry_run: args.dry_run, ..limits };
+    let request = schema::SetQuotaRequest { account, path: path.into(), dry_run: args.dry_run, ..limits };
     let reply = admin::call_leader(&masters, &request).with_context(|| name.clone())?;
     Ok((name, reply))
 }
@@ -124,12 +135,13 @@ fn report(args: &AccountArgs, name: &str, reply: &pb::SetQuotaReply, done: &str)
 pub(super) fn set(target: &Target, args: &SetArgs) -> anyhow::Result<()> {
     let SetArgs { bytes: hard_bytes, inodes: hard_inodes, soft_bytes, soft_inodes, grace: grace_s, .. } =
         *args;
-    let limits = pb::SetQuotaRequest {
+    let limits = schema::SetQuotaRequest {
         soft_inodes,
         hard_inodes,
         soft_bytes,
         hard_bytes,
         grace_s,
+        counts_allocated: args.count.map(|counted| counted == Counted::Allocated),
         ..Default::default()
     };
     let (name, reply) = send(target, &args.account, limits)?;
@@ -151,7 +163,7 @@ pub(super) fn remove(target: &Target, args: &AccountArgs) -> anyhow::Result<()> 
     let (name, reply) = send(
         target,
         args,
-        pb::SetQuotaRequest { soft_inodes, hard_inodes, soft_bytes, hard_bytes, ..Default::default() },
+        schema::SetQuotaRequest { soft_inodes, hard_inodes, soft_bytes, hard_bytes, ..Default::default() },
     )?;
     ensure!(reply.existed, "{name} has no quota: see `mooseng quota list`");
     report(args, &name, &reply, "removed")

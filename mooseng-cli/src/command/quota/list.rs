@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use mooseng_client::FileRequest;
-use mooseng_protocol::{pb, quota};
-use mooseng_types::quota::UNLIMITED;
+use mooseng_protocol::{pb, quota, schema};
+use mooseng_types::quota::{ByteCount, UNLIMITED};
 use serde::Serialize;
 
 use crate::admin::{self, Cells, Masters};
@@ -34,6 +34,8 @@ struct Row {
     path: Option<String>,
     cell: u32,
     state: &'static str,
+    /// Which bytes count: `length` or `allocated`.
+    counts: &'static str,
     used_bytes: u64,
     soft_bytes: Option<u64>,
     hard_bytes: Option<u64>,
@@ -45,7 +47,7 @@ struct Row {
 }
 
 impl Row {
-    fn new(it: &pb::QuotaStatus) -> Self {
+    fn new((it, counts): &Listed) -> Self {
         let ([used, soft, hard], account) =
             ([it.used, it.soft, it.hard].map(quota::amount), it.account.unwrap_or_default());
         let limit = |limit: u64| (limit != UNLIMITED).then_some(limit);
@@ -64,6 +66,7 @@ impl Row {
                 None if it.is_near => "near",
                 None => "ok",
             },
+            counts: counts.choose("length", "allocated"),
             used_bytes: used.bytes,
             soft_bytes: limit(soft.bytes),
             hard_bytes: limit(hard.bytes),
@@ -81,14 +84,25 @@ impl Row {
         let inodes = [Some(self.used_inodes), self.soft_inodes, self.hard_inodes].map(output::or_dash);
         let grace =
             output::or_dash(self.grace_left_s.map(|left| output::duration(Duration::from_secs(left))));
-        [&[name, self.cell.to_string()][..], &bytes, &inodes, &[self.state.into(), grace]].concat()
+        [&[name, self.cell.to_string()][..], &bytes, &inodes, &[self.state.into(), grace, self.counts.into()]]
+            .concat()
     }
 }
 
-fn of_cell(masters: &Masters, all: &mut Vec<pb::QuotaStatus>) -> anyhow::Result<()> {
+/// A quota, and which bytes it counts.
+type Listed = (pb::QuotaStatus, ByteCount);
+
+fn listed(schema::QuotasReply { quotas, counting_allocated }: schema::QuotasReply) -> Vec<Listed> {
+    let counts =
+        |it: &pb::QuotaStatus| ByteCount::of(it.account.is_some_and(|it| counting_allocated.contains(&it)));
+    quotas.iter().map(|it| (it.clone(), counts(it))).collect()
+}
+
+fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
     let (id, mut after) = (|it: &pb::QuotaStatus| it.account.unwrap_or_default().id, None);
     loop {
-        let mut page = admin::call_leader(masters, &pb::ListQuotasRequest { after })?.quotas;
+        let mut reply = admin::call_leader(masters, &schema::ListQuotasRequest { after })?;
+        let page = &mut reply.quotas;
         let Some(last) = page.last() else { return Ok(()) };
         after = last.account;
         let moved =
@@ -98,7 +112,7 @@ fn of_cell(masters: &Masters, all: &mut Vec<pb::QuotaStatus>) -> anyhow::Result<
             it.has_moved &= found.is_none();
             it.path = masters.full_path(found.map_or(&it.path, |path| path)).into();
         }
-        all.extend(page);
+        all.extend(listed(reply));
     }
 }
 
@@ -107,16 +121,17 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
     if let Some(path) = &args.path {
         let access = Access::new(target);
         let object = access.object(path)?;
-        let request = pb::GetQuotasRequest { inode: object.stat.ino(), owners: true };
-        quotas = access.or_as_admin(&object, FileRequest::Quotas.ask(&object.path), &request)?.quotas;
+        let request = schema::GetQuotasRequest { inode: object.stat.ino(), owners: true };
+        quotas = listed(access.or_as_admin(&object, FileRequest::Quotas.ask(&object.path), &request)?);
     } else {
         unanswered = Some(Cells::open(target)?.each(|masters| of_cell(masters, &mut quotas))?);
     }
-    let rows: Vec<Row> = quotas.iter().filter(|it| it.is_near || !args.near).map(Row::new).collect();
+    let rows: Vec<Row> = quotas.iter().filter(|(it, _)| it.is_near || !args.near).map(Row::new).collect();
     if args.json {
         output::json(&serde_json::json!({ "quotas": rows }))?;
     } else {
-        let head = ["QUOTA", "CELL", "BYTES", "SOFT", "HARD", "INODES", "SOFT", "HARD", "STATE", "GRACE"];
+        let head =
+            ["QUOTA", "CELL", "BYTES", "SOFT", "HARD", "INODES", "SOFT", "HARD", "STATE", "GRACE", "COUNTS"];
         output::table(&head, &rows.iter().map(Row::cells).collect::<Vec<_>>());
     }
     unanswered.map_or(Ok(()), admin::Unanswered::require_none)

@@ -133,7 +133,9 @@ impl Transfer<'_> {
         ranges.executor.release_leases(source)?;
         self.target.check_fence()?;
         let request = || ranges.masters.share_chunks((source.id, from), (target.id, range.start), length);
-        match ranges.change_at_masters(target, range.start + length, request, File::apply_share) {
+        let _spent =
+            ranges.writer.quotas.for_share(target, range.start..range.start + length, (source, from))?;
+        match ranges.change_at_masters(target, request, File::apply_share) {
             Err(error) if error.is(FsError::NotSupported) => Ok(None),
             shared => shared.map(|()| Some(range.start + length)),
         }

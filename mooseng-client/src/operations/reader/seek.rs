@@ -1,5 +1,6 @@
 //! `SEEK_DATA` and `SEEK_HOLE` of `lseek(2)`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::Reader;
@@ -21,6 +22,24 @@ impl Reader {
 
     fn seek(&self, inode: &Inode, offset: u64, whence: Whence) -> Result<Option<u64>> {
         self.attrs.past_own_change(inode.id, || Ok(self.attrs.revalidate(inode)))?;
+        self.seek_as_known(inode, offset, whence)
+    }
+
+    /// Returns the bytes of a range that are not holes, including those that are not written back yet.
+    pub(crate) fn data_bytes(&self, inode: &Inode, range: Range<u64>) -> Result<u64> {
+        let (mut at, mut bytes) = (range.start, 0);
+        while at < range.end
+            && let Some(data) = self.seek_as_known(inode, at, Whence::Data)?.filter(|data| *data < range.end)
+            && let Some(hole) = self.seek_as_known(inode, data, Whence::Hole)?
+        {
+            at = hole.clamp(data + 1, range.end);
+            bytes += at - data;
+        }
+        Ok(bytes)
+    }
+
+    /// Seeks without a revalidation.
+    fn seek_as_known(&self, inode: &Inode, offset: u64, whence: Whence) -> Result<Option<u64>> {
         let mut at = offset;
         loop {
             self.masters.check_wait()?;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mooseng_protocol::{pb, quota};
+use mooseng_protocol::{pb, quota, schema};
 use mooseng_types::InodeId;
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 use prost::Message as _;
 
 use super::MasterClient;
@@ -44,21 +44,22 @@ impl MasterClient {
         reply.quotas.iter().map(convert).collect()
     }
 
-    /// Returns the granted credit: zero while sessions hold the rest, and `None` if the account has no quota.
+    /// Returns the granted credit: zero while sessions hold the rest, and `None` if the account has no quota. For a need of
+    /// zero, it also returns which bytes the quota counts.
     pub(crate) fn take_credit(
         &self,
         account: Account,
         inode: InodeId,
         need: Amount,
-    ) -> Result<Option<Amount>> {
-        let (account, inode, need) = (Some(account.into()), inode.raw(), Some(need.into()));
-        let reply = self.mutate("take credit", |meta| pb::TakeCreditRequest {
+    ) -> Result<(Option<Amount>, Option<ByteCount>)> {
+        let reply = self.mutate("take credit", |meta| schema::TakeCreditRequest {
             meta: Some(meta),
-            account,
-            inode,
-            need,
+            account: Some(account.into()),
+            inode: inode.raw(),
+            need: Some(need.into()),
         })?;
-        Ok((!reply.is_unlimited).then(|| quota::amount(reply.granted)))
+        let counts = (need == Amount::ZERO).then_some(ByteCount::of(reply.counts_allocated));
+        Ok(((!reply.is_unlimited).then(|| quota::amount(reply.granted)), counts))
     }
 
     pub(crate) fn return_credit(&self, account: Account) -> Result<()> {

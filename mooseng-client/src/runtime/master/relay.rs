@@ -41,7 +41,7 @@ impl MasterClient {
                 self.send_relayed(&pb::GetUsageRequest { inode: inode.raw() })?.encode_to_vec()
             }
             FileRequest::Quotas | FileRequest::DirectoryQuotas => self
-                .send_relayed(&pb::GetQuotasRequest {
+                .send_relayed(&mooseng_protocol::schema::GetQuotasRequest {
                     inode: inode.raw(),
                     owners: *request == FileRequest::Quotas,
                 })?

@@ -5,16 +5,18 @@ use mooseng_meta::MetaState;
 use mooseng_meta::command::QuotaCommand;
 use mooseng_meta::quota::{QUOTAS_MAX, Quota};
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{pb, quota};
-use mooseng_types::quota::{Account, Amount, UNLIMITED};
-use mooseng_types::{FileName, InodeId, SYMLINK_MAX, TimeNs};
+use mooseng_protocol::{pb, quota, schema};
+use mooseng_types::quota::{Account, Amount, ByteCount, UNLIMITED};
+use mooseng_types::{FileName, FormatVersion, InodeId, SYMLINK_MAX, TimeNs};
 use prost::Message as _;
 
 use super::exports::walk;
 use super::usage::{junctions_below, require_totals};
 use crate::group::{Group, Now};
 use crate::lease::{Access, LeaseTable};
-use crate::service::dispatch::{Action, Context, at_most, rejected, respond};
+use crate::registry::sessions::Sessions;
+use crate::service::dispatch::{Action, Context, at_most, rejected, require_version, respond};
+use crate::service::metadata::unlinked;
 
 /// The quotas in a page of the list, and in the health report.
 const PAGE: usize = 200;
@@ -73,21 +75,49 @@ fn status(state: &MetaState, account: Account, now: TimeNs) -> Option<pb::QuotaS
     })
 }
 
-fn reply(group: &Group, now: Now, accounts: impl Iterator<Item = Account>) -> Result<Action, CallError> {
-    let quotas = accounts.filter_map(|account| status(group.state(), account, group.steady_time(now)));
-    respond(&pb::QuotasReply { quotas: quotas.take(PAGE).collect() })
+/// Describes quotas. Their usage includes the open, unlinked files.
+fn reply(
+    (group, sessions): (&Group, &Sessions),
+    now: Now,
+    accounts: impl Iterator<Item = Account>,
+) -> Result<Action, CallError> {
+    let (state, now, mut reply) = (group.state(), group.steady_time(now), schema::QuotasReply::default());
+    let found: Vec<_> = accounts.filter_map(|it| Some((it, status(state, it, now)?))).take(PAGE).collect();
+    let counts_unlinked = state.format_version() >= FormatVersion::INTEGRITY;
+    let files = unlinked::charges(state, sessions, |account| {
+        counts_unlinked && found.iter().any(|it| it.0 == account)
+    });
+    for (account, mut quota) in found {
+        let open = Amount::of_bytes(unlinked::total(files.iter().filter(|file| file.account == account)));
+        quota.used = Some((quota::amount(quota.used) + open).into());
+        if state.quota(account, now).is_some_and(|it| it.quota.counts == ByteCount::Allocated) {
+            reply.counting_allocated.push(account.into());
+        }
+        reply.quotas.push(quota);
+    }
+    respond(&reply)
 }
 
-pub(crate) fn list(group: &Group, now: Now, it: pb::ListQuotasRequest) -> Result<Action, CallError> {
+pub(crate) fn list(
+    sessions: &Sessions,
+    group: &Group,
+    now: Now,
+    it: pb::ListQuotasRequest,
+) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    reply(group, now, group.state().quotas_after(quota::account(it.after).ok()))
+    reply((group, sessions), now, group.state().quotas_after(quota::account(it.after).ok()))
 }
 
-pub(crate) fn get(group: &Group, now: Now, it: pb::GetQuotasRequest) -> Result<Action, CallError> {
+pub(crate) fn get(
+    sessions: &Sessions,
+    group: &Group,
+    now: Now,
+    it: pb::GetQuotasRequest,
+) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     let attr = group.state().attributes(InodeId::from_raw(it.inode))?;
     let owners = [Account::User(attr.uid), Account::Group(attr.gid)].into_iter().filter(|_| it.owners);
-    reply(group, now, group.state().quotas_around(attr.inode).into_iter().chain(owners))
+    reply((group, sessions), now, group.state().quotas_around(attr.inode).into_iter().chain(owners))
 }
 
 /// Returns the quotas for the health report. A mirror would repeat those of its primary.
@@ -101,7 +131,7 @@ pub(crate) fn set(
     leases: &mut LeaseTable,
     group: &Group,
     now: Now,
-    it: &pb::SetQuotaRequest,
+    it: &schema::SetQuotaRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     let state = group.state();
@@ -128,13 +158,20 @@ pub(crate) fn set(
     }
     let old = state.quota(account, group.steady_time(now)).map(|it| it.quota);
     let new = changed(old, it)?;
+    let counts = new.as_ref().or(old).map(|quota| quota.counts).unwrap_or_default();
+    if counts == ByteCount::Allocated {
+        require_version(state, FormatVersion::INTEGRITY, "quotas on allocated bytes")?;
+    }
     if old.is_none() && new.is_some() && state.quota_count() >= QUOTAS_MAX {
         return rejected(format!(
             "a cell has at most {QUOTAS_MAX} quotas: remove one, or create another cell"
         ));
     }
-    let reply =
-        pb::SetQuotaReply { used: Some(state.used_by(account).into()), existed: old.is_some(), junctions };
+    let reply = pb::SetQuotaReply {
+        used: Some(state.counted_by(account, counts).into()),
+        existed: old.is_some(),
+        junctions,
+    };
     if it.dry_run || old == new.as_ref() {
         return respond(&reply);
     }
@@ -144,7 +181,7 @@ pub(crate) fn set(
 }
 
 /// Returns the quota after a request, or `None` if it has no limit left.
-fn changed(old: Option<&Quota>, it: &pb::SetQuotaRequest) -> Result<Option<Quota>, CallError> {
+fn changed(old: Option<&Quota>, it: &schema::SetQuotaRequest) -> Result<Option<Quota>, CallError> {
     let (soft, hard) = old.map_or((Amount::UNLIMITED, Amount::UNLIMITED), |old| (old.soft, old.hard));
     let soft =
         Amount { inodes: it.soft_inodes.unwrap_or(soft.inodes), bytes: it.soft_bytes.unwrap_or(soft.bytes) };
@@ -161,18 +198,23 @@ fn changed(old: Option<&Quota>, it: &pb::SetQuotaRequest) -> Result<Option<Quota
     if !has_limit && it.grace_s.is_some() {
         return rejected("a grace period needs a limit".into());
     }
+    if !has_limit && it.counts_allocated.is_some() {
+        return rejected("the account has no limit to count for: give --bytes or --soft-bytes too".into());
+    }
+    let counts = it.counts_allocated.map(ByteCount::of).or(old.map(|old| old.counts)).unwrap_or_default();
     let grace_s = it.grace_s.or(old.map(|old| old.grace_s)).unwrap_or(GRACE_S);
-    Ok(has_limit.then(|| Quota { soft, hard, grace_s, path: Bytes::copy_from_slice(&it.path) }))
+    Ok(has_limit.then(|| Quota { soft, hard, grace_s, path: Bytes::copy_from_slice(&it.path), counts }))
 }
 
 /// Returns the subject and the message of a command's event.
 pub(crate) fn describe(command: &QuotaCommand) -> Option<(String, String)> {
     let QuotaCommand::Set(account, quota) = command else { return None };
     let show = |limit: u64| if limit == UNLIMITED { "unlimited".into() } else { limit.to_string() };
-    let done = quota.as_ref().map_or("removed".into(), |Quota { soft, hard, .. }| {
+    let done = quota.as_ref().map_or("removed".into(), |Quota { soft, hard, counts, .. }| {
         let [bytes, soft_bytes, inodes, soft_inodes] =
             [hard.bytes, soft.bytes, hard.inodes, soft.inodes].map(show);
-        format!("set to {bytes} bytes (soft {soft_bytes}) and {inodes} inodes (soft {soft_inodes})")
+        let kind = counts.choose("bytes", "allocated bytes");
+        format!("set to {bytes} {kind} (soft {soft_bytes}) and {inodes} inodes (soft {soft_inodes})")
     });
     Some(("quota".into(), format!("the quota of {account} was {done}")))
 }

@@ -13,6 +13,7 @@ use mooseng_types::{FormatVersion, InodeId};
 use super::quotas;
 use crate::group::{Group, Now};
 use crate::lease::LeaseTable;
+use crate::registry::sessions::Sessions;
 use crate::service::dispatch::{Action, decode, rejected, require_version, respond};
 
 /// Refuses a feature until the totals are complete.
@@ -27,7 +28,7 @@ pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallEr
 }
 
 pub(crate) fn dispatch(
-    leases: &mut LeaseTable,
+    (leases, sessions): (&mut LeaseTable, &Sessions),
     group: &Group,
     now: Now,
     kind: u16,
@@ -36,8 +37,8 @@ pub(crate) fn dispatch(
     match kind {
         pb::GetUsageRequest::KIND => get(group, now.mono, decode(body)?),
         pb::SetQuotaRequest::KIND => quotas::set(leases, group, now, &decode(body)?),
-        pb::ListQuotasRequest::KIND => quotas::list(group, now, decode(body)?),
-        pb::GetQuotasRequest::KIND => quotas::get(group, now, decode(body)?),
+        pb::ListQuotasRequest::KIND => quotas::list(sessions, group, now, decode(body)?),
+        pb::GetQuotasRequest::KIND => quotas::get(sessions, group, now, decode(body)?),
         _ => rejected(format!("unknown request {kind:#x}")),
     }
 }

@@ -6,13 +6,14 @@ use mooseng_meta::MetaState;
 use mooseng_meta::command::QuotaCommand;
 use mooseng_meta::quota::{CreditRequest, Shortage};
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{pb, quota};
-use mooseng_types::quota::{Account, QuotaSummary};
-use mooseng_types::{FormatVersion, FsError};
+use mooseng_protocol::{pb, quota, schema};
+use mooseng_types::quota::{Account, Amount, ByteCount, QuotaSummary};
+use mooseng_types::{FormatVersion, FsError, TimeNs};
 
 use super::call::Call;
 use super::changes::{ChangeRequest, inode, propose_change, session_of};
 use super::operation::{Change, Operation};
+use super::unlinked;
 use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, Context, respond};
 
@@ -29,9 +30,15 @@ pub(in crate::service) fn notice(
     (generation > 0).then_some(pb::QuotaNotice { generation, has_directories, has_owners, recalled })
 }
 
-fn parse(it: &pb::TakeCreditRequest) -> Result<CreditRequest, CallError> {
+fn parse(it: &schema::TakeCreditRequest) -> Result<CreditRequest, CallError> {
     let (account, need) = (quota::account(it.account)?, quota::amount(it.need));
-    Ok(CreditRequest { session: session_of(it.meta), account, inode: inode(it.inode), need })
+    Ok(CreditRequest {
+        session: session_of(it.meta),
+        account,
+        inode: inode(it.inode),
+        need,
+        unlinked_bytes: 0,
+    })
 }
 
 /// Asks the largest holders for their credit.
@@ -48,18 +55,46 @@ fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     }
 }
 
-impl Operation for pb::TakeCreditRequest {
+/// Adds the open, unlinked files to a request, and assesses it. A client reports a close late, so the request waits for a
+/// while if it would fit without them. They matter to a request for inodes too, because its surplus includes bytes.
+fn assess(
+    call: &mut Call<'_>,
+    state: &MetaState,
+    request: &mut CreditRequest,
+    now: TimeNs,
+) -> Result<Amount, Shortage> {
+    if state.format_version() < FormatVersion::INTEGRITY {
+        return state.assess_credit(request, now);
+    }
+    let (mono, cell) = (call.now.mono, call.cells.state(state.cell()));
+    let mut files = unlinked::charges(state, &cell.sessions, |account| account == request.account);
+    files.retain(|file| file.inode != request.inode);
+    request.unlinked_bytes = unlinked::total(&files);
+    let assessed = state.assess_credit(request, now);
+    if assessed != Err(Shortage::Exceeded) {
+        return assessed;
+    }
+    files.retain(|file| !cell.parked.shortages.may_be_closed(file.inode, mono));
+    let certain = CreditRequest { unlinked_bytes: unlinked::total(&files), ..*request };
+    state.assess_credit(&certain, now).and(Err(Shortage::Held))
+}
+
+impl Operation for schema::TakeCreditRequest {
     const SINCE: FormatVersion = FormatVersion::RESILIENCE;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let request = parse(&self)?;
+        let mut request = parse(&self)?;
         let state = call.state_in(request.session.cell())?;
         let now = call.groups.of(state.cell())?.steady_time(call.now);
         call.may_use(request.session)?;
-        if state.quota(request.account, now).is_none() {
+        let Some(status) = state.quota(request.account, now) else {
             return respond(&pb::TakeCreditReply { granted: None, is_unlimited: true });
+        };
+        if request.need == Amount::ZERO {
+            let counts_allocated = status.quota.counts == ByteCount::Allocated;
+            return respond(&schema::TakeCreditReply { counts_allocated, ..Default::default() });
         }
-        match state.assess_credit(&request, now) {
+        match assess(call, state, &mut request, now) {
             Err(Shortage::Exceeded) => Err(FsError::QuotaExceeded.into()),
             Err(Shortage::Held) => {
                 recall(call, state, &request);
@@ -73,7 +108,7 @@ impl Operation for pb::TakeCreditRequest {
     }
 }
 
-impl Screened for pb::TakeCreditRequest {
+impl Screened for schema::TakeCreditRequest {
     fn session(&self) -> u64 {
         session_of(self.meta).raw()
     }

@@ -1,12 +1,15 @@
 //! The rows of quotas.
 
 use bytes::Bytes;
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::{Account, Amount, ByteCount};
 
 use super::RowValue;
 use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::quota::{Alarm, Credit, Quota};
+
+/// The format of a quota that counts allocated bytes.
+const ALLOCATED: u8 = 2;
 
 impl Writer {
     pub(crate) fn account(&mut self, account: Account) {
@@ -33,7 +36,7 @@ impl Reader<'_> {
 
 impl Quota {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut w = Writer::new(FORMAT, 48 + self.path.len());
+        let mut w = Writer::new(self.counts.choose(FORMAT, ALLOCATED), 48 + self.path.len());
         w.amount(self.soft);
         w.amount(self.hard);
         w.var(self.grace_s.into());
@@ -44,8 +47,14 @@ impl Quota {
 
 impl RowValue for Quota {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        let mut r = open(bytes)?;
-        let quota = Self { soft: r.amount()?, hard: r.amount()?, grace_s: r.narrow()?, path: r.bytes()? };
+        let (format, mut r) = Reader::new(bytes)?;
+        let counts = match format {
+            FORMAT => ByteCount::Length,
+            ALLOCATED => ByteCount::Allocated,
+            other => return Err(CodecError::Format(other)),
+        };
+        let quota =
+            Self { soft: r.amount()?, hard: r.amount()?, grace_s: r.narrow()?, path: r.bytes()?, counts };
         r.finish(quota)
     }
 }

@@ -24,6 +24,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     accepted_data(cluster).context("data from before the quota")?;
     programs(cluster)?;
     soft_limit(cluster).context("a soft limit")?;
+    thin_images(cluster).context("a quota on allocated bytes")?;
+    unlinked_files(cluster).context("open files without a name")?;
     let extra = [("second", ""), ("third", ""), ("exclusive", EXCLUSIVE)]
         .map(|(name, settings)| ExtraMount::start(cluster, name, settings));
     let (extra, own) = (extra.into_iter().collect::<Result<Vec<_>>>()?, cluster.mount_point().to_owned());
@@ -84,6 +86,45 @@ fn programs(cluster: &Cluster) -> Result<()> {
         (quota(cluster, "list --near")?, shell::finish(&mut cluster.mooseng(&["health"]), LIMIT)?.stdout);
     ensure!(list.contains("/renamed") && health.contains("QUOTA_NEAR_LIMIT"), "{list}{health}");
     Ok(())
+}
+
+/// Holes count neither in a new image nor in its clone, and an overwrite works at the limit.
+fn thin_images(cluster: &Cluster) -> Result<()> {
+    fs::create_dir(cluster.mount_point().join("thin"))?;
+    quota(cluster, "set /thin --bytes 8MiB --count allocated")?;
+    let run = |script: &str| sh(&cluster.mount_point().join("thin"), &format!("set -e; {FULL}; {script}"));
+    let put = "put() { dd if=/dev/urandom of=$1 bs=1M seek=$2 count=$3 conv=notrunc,fsync status=none; }";
+    run(&format!(
+        "{put}; truncate -s 1T image; put image 5000 2; put gap 70000 1; fallocate -o 71G -l 16M gap"
+    ))?;
+    let top = cluster.mount_point().join("thin");
+    shell::stdout(cluster.mooseng(&["clone"]).args([top.join("image"), top.join("clone")]))?;
+    run(&format!("{put}; full put image 0 4; put image 5000 2; put clone 5001 1"))?;
+    let listed: serde_json::Value =
+        serde_json::from_str(&quota(cluster, &format!("list {} --json", top.display()))?)?;
+    let own = &listed["quotas"][0];
+    ensure!(own["counts"] == "allocated" && own["used_bytes"] == 8 << 20, "the quotas are {listed}");
+    run(&format!("{put}; fallocate --punch-hole -l 1M image; put image 9 1; full put image 20 1")).map(drop)
+}
+
+/// Files count for as long as they are open, and no longer.
+fn unlinked_files(cluster: &Cluster) -> Result<()> {
+    let directory = cluster.mount_point().join("unlinked");
+    fs::create_dir(&directory)?;
+    quota(cluster, "set /unlinked --bytes 1MiB")?;
+    let write = |blocks: usize| -> Result<Option<File>> {
+        let mut file = tempfile::tempfile_in(&directory)?;
+        let written = unless_full((0..blocks).try_for_each(|_| file.write_all(&BLOCK)))?;
+        file.sync_all()?;
+        Ok(written.map(|()| file))
+    };
+    let first = write(48)?.context("the first file does not fit")?;
+    ensure!(write(32)?.is_none(), "two open files hold more than the limit");
+    let small = (0..40).map_while(|_| write(4).transpose()).collect::<Result<Vec<File>>>()?;
+    ensure!(small.len() <= 4, "{} further files fit", small.len());
+    drop((first, small));
+    wait::until(LIMIT, "the space of a closed file", || Ok(write(48)?.is_some()))?;
+    (0..3).try_for_each(|_| write(48)?.map(drop).context("a closed file still counts"))
 }
 
 fn soft_limit(cluster: &Cluster) -> Result<()> {
