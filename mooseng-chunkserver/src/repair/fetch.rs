@@ -251,9 +251,8 @@ impl Fetch {
 
     /// Returns how many sources are read in turn, if the pieces after `request` are likely to be wanted next.
     pub(crate) fn sequential_sources(&self, request: &pb::ReadChunkRequest) -> Option<usize> {
-        let skips = self.patch.as_ref().is_some_and(Patches::is_partial);
         let is_regular =
-            request.chunk == self.source_chunk() && !request.verify && !self.found_damage && !skips;
+            request.chunk == self.source_chunk() && !request.verify && !self.found_damage && !self.is_patch();
         is_regular.then(|| self.gathered.as_ref().map_or(1, |gathered| gathered.code().data().into()))
     }
 

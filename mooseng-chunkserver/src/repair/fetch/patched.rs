@@ -7,6 +7,11 @@ use crate::repair::patch::Patches;
 use crate::store::StoreError;
 
 impl Fetch {
+    /// Whether the result is a patch, so that only some ranges are read.
+    pub(crate) fn is_patch(&self) -> bool {
+        self.patch.as_ref().is_some_and(Patches::is_partial)
+    }
+
     /// Appends the base's bytes of a span, once any patches are applied to them.
     pub(super) fn append_span(&mut self, decoded: &[u8], span_bytes: u64) -> Result<bool, FetchError> {
         if let Some(patch) = &mut self.patch {

@@ -127,7 +127,12 @@ impl Fetcher {
             match self.prepare(replica, command) {
                 Some(mut fetch) => {
                     fetch.join_batch();
-                    left.push_back(Member { fetch, is_open: false });
+                    // Opening a patch changes its first request.
+                    let is_open = fetch.is_patch();
+                    match if is_open { fetch.open() } else { Ok(()) } {
+                        Ok(()) => left.push_back(Member { fetch, is_open }),
+                        Err(error) => self.leave_batch(kind, fetch, Err(error)),
+                    }
                 }
                 None => self.lock().queue_of(kind).left_batch(replica),
             }
