@@ -186,6 +186,22 @@ backup() {
     mooseng snapshot remove / $(ls .snapshots)
 }
 
+# A write that needs the merge of a stack fails if a patch is damaged on all servers. The file can still be replaced.
+damaged_stack() {
+    mkdir damaged
+    overwrite damaged/file 0 8M
+    local round copy
+    for round in {1..16}; do
+        mooseng snapshot create damaged "$round"
+        echo "patch number $round." | dd of=damaged/file seek="$round" bs=200000 conv=notrunc,fsync status=none
+    done
+    mooseng snapshot create damaged last
+    for copy in $(grep -rlF --include='*.data' 'patch number 16.' "$DATA"); do overwrite "$copy" 3200000 10; done
+    fails_with 'Input/output error' dd if=/dev/zero of=damaged/file count=1 conv=notrunc,fsync
+    echo new >damaged/file
+    diff - "$OTHER/damaged/file" <<<new
+}
+
 space_returns() {
     until (($(chunks) == 0)); do
         mooseng trash purge --all

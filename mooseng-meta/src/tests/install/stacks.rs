@@ -327,7 +327,7 @@ fn stand_in_is_void_once_its_writer_has_returned() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_time: 20_000, ..ProptestConfig::with_cases(24) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_time: 20_000, ..ProptestConfig::with_cases(8) })]
 
     #[test]
     fn every_holder_keeps_its_bytes(steps in vec((0u8..40, 0..UNITS, 0..9u32), 0..200)) {

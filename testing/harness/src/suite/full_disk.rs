@@ -25,6 +25,8 @@ const SMALL_BYTES: usize = 600_000;
 const REFUSALS: usize = 50;
 /// More of them than the disks could hold.
 const SMALL_FILES: usize = DISKS * DISK_MIB * MIB / SMALL_BYTES + 1;
+/// The patches of a full stack.
+const STACK_PATCHES: usize = 16;
 /// From the first byte to ENOSPC.
 const FILL_LIMIT: Duration = Duration::from_secs(120);
 /// From unlink to the first write that works.
@@ -48,6 +50,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     tree::add_unpacked(&earlier, 20, 9)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&earlier))?;
     let before = tree::digest(&earlier)?;
+    let stacked = fill_stack(&cluster)?;
 
     let big = cluster.mount_point().join("big");
     let (written, error) = fill(&big).with_context(|| cluster.log_tails())?;
@@ -72,6 +75,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     ensure!(closed.len() < SMALL_FILES, "all small files fit");
     println!("full_disk: {} small files fit, then {REFUSALS} were refused", closed.len());
     tree::expect_equal("pre-existing files", &before, &tree::digest(&earlier)?)?;
+    let refused = overwrite(&stacked, 0).err().context("a stack was merged on full disks")?;
+    ensure!(refused.to_string().contains("No space left"), "an overwrite gave: {refused}");
 
     fs::remove_file(&big).context("delete on full disks")?;
     let small = cluster.mount_point().join("small");
@@ -83,6 +88,27 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     has_space.with_context(|| format!("the last attempt: {last:?}\n{}", cluster.log_tails()))?;
     tree::expect_equal("pre-existing files", &before, &tree::digest(&earlier)?)?;
     Ok(Outcome::Passed)
+}
+
+/// Returns a file whose next write must wait for a merge of its patches.
+fn fill_stack(cluster: &Cluster) -> Result<PathBuf> {
+    let path = cluster.mount_point().join("stacked/file");
+    fs::create_dir(cluster.mount_point().join("stacked"))?;
+    write_synced(&path, 2)?;
+    for round in 0..=STACK_PATCHES {
+        if round > 0 {
+            overwrite(&path, round * 100)?;
+        }
+        shell::stdout(&mut cluster.mooseng(&["snapshot", "create", "/stacked", &round.to_string()]))?;
+    }
+    Ok(path)
+}
+
+fn overwrite(path: &Path, sector: usize) -> Result<()> {
+    let mut dd = Command::new("dd");
+    dd.args(["if=/dev/urandom", "count=1", "conv=notrunc,fsync"]).env("LC_ALL", "C");
+    dd.args([format!("of={}", path.display()), format!("seek={sector}")]);
+    shell::stdout_within(&mut dd, FILL_LIMIT).map(drop)
 }
 
 /// Copies a small file many times onto full disks, with a program that checks `close(2)`. Returns the copies that

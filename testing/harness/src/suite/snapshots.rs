@@ -87,6 +87,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     (1..=rounds).try_for_each(|step| script.call(&format!("check {}", step * 7 % rounds), LIMIT))?;
     script.call("space_returns", LIMIT)?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
+    script.call("damaged_stack", LIMIT)?;
     Ok(Outcome::Passed)
 }
 

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -34,6 +35,15 @@ impl Writer {
     }
 }
 
+/// Starts a shell that takes the snapshots `1` and `2` at the end of its input. A process that is started later would
+/// close the inherited files, and wait for the frozen mount.
+fn prepare_snapshots(cluster: &Cluster) -> Result<Child> {
+    let (create, mut shell) = (cluster.mooseng(&["snapshot", "create", "/frozen"]), Command::new("sh"));
+    shell.args(["-c", r#"cat; "$@" 1 && "$@" 2"#, "sh"]).arg(create.get_program()).args(create.get_args());
+    shell.envs(create.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    Ok(shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?)
+}
+
 pub(super) fn run(cluster: &Cluster) -> Result<()> {
     let (top, mount) = (cluster.mount_point().join("frozen"), ExtraMount::start(cluster, "frozen", "")?);
     let snapshot = |words: &[&str]| shell::stdout(&mut cluster.mooseng(&[&["snapshot"], words].concat()));
@@ -42,6 +52,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     snapshot(&["create", "/frozen", "base"])?;
     ["own", "log"].into_iter().try_for_each(|name| write_synced(&top.join(name), &vec![1; LENGTH]))?;
 
+    let mut taker = prepare_snapshots(cluster)?;
     let open = |name| Writer::open(&mount.point().join("frozen").join(name));
     let mut writers = NAMES.into_iter().map(open).collect::<Result<Vec<_>>>()?;
     for step in 0..5 {
@@ -52,9 +63,11 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     }
     let synced: Vec<Vec<u8>> = writers.iter().map(|writer| writer.content.clone()).collect();
     mount.signal(Signal::STOP);
-    let taken = ["1", "2"].into_iter().try_for_each(|name| snapshot(&["create", "/frozen", name]).map(drop));
+    drop(taker.stdin.take());
+    let taken = taker.wait_with_output();
     mount.signal(Signal::CONT);
-    taken?;
+    let taken = taken?;
+    ensure!(taken.status.success(), "the snapshots failed: {}", String::from_utf8_lossy(&taken.stderr));
 
     for ((mut writer, name), synced) in writers.into_iter().zip(NAMES).zip(synced) {
         writer.write(1050, 9)?;
