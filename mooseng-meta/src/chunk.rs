@@ -60,6 +60,11 @@ pub struct ChunkRow {
     pub holes: ByteRanges,
 }
 
+/// Returns the total length of the ranges.
+pub(crate) fn bytes(ranges: &ByteRanges) -> u64 {
+    ranges.iter().map(|range| u64::from(range.end - range.start)).sum()
+}
+
 impl ChunkRow {
     /// Whether the chunk has never been committed.
     #[must_use]

@@ -3,7 +3,7 @@
 use mooseng_types::allocation::blocks_touching;
 use mooseng_types::{ByteRanges, PATCH_RANGES_MAX};
 
-use crate::op::allocation::bytes;
+use crate::chunk::bytes;
 
 /// The maximum number of patches over one chunk.
 pub(crate) const PATCHES_MAX: usize = 16;

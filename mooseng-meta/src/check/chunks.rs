@@ -8,7 +8,7 @@ use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, InodeId, ReplicaId, Serv
 use super::balance::Balance;
 use super::id_set::IdSet;
 use super::{Findings, each, inode_of};
-use crate::chunk::{ChunkRow, FULL_LENGTH};
+use crate::chunk::{ChunkRow, FULL_LENGTH, bytes};
 use crate::codec::v1::row::{Number, decode};
 use crate::inode::InodeRow;
 use crate::key;
@@ -134,10 +134,10 @@ pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file
     let (t, first, mut data) = (&findings.state.tables, ChunkIndex::from_raw(0), 0);
     each(findings.state, &key::file_chunks(inode), |key, value| {
         let row = t.chunk_in(decode::<Number>(key, value).chunk(), key::pin::extent(key));
-        data += row.map_or(0, |row| allocation::bytes(&allocation::data_of(t, &row, file.size)));
+        data += row.map_or(0, |row| bytes(&allocation::data_of(t, &row, file.size)));
     });
     if !t.rows.contains(&key::file_chunk(inode, first)) {
-        data += allocation::bytes(&allocation::inline_data(t, inode, first));
+        data += bytes(&allocation::inline_data(t, inode, first));
     }
     findings.require(file.is_file() && data <= allocated && allocated < file.size, || {
         format!("{inode} counts {allocated} of {} bytes as allocated, and has {data} of data", file.size)

@@ -5,7 +5,7 @@
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkIndex, FormatVersion, InodeId};
 
-use crate::chunk::ChunkRow;
+use crate::chunk::{ChunkRow, bytes};
 use crate::inode::InodeRow;
 use crate::tables::Tables;
 
@@ -30,11 +30,6 @@ pub(crate) fn data_of(t: &Tables, row: &ChunkRow, size: u64) -> ByteRanges {
 pub(crate) fn inline_data(t: &Tables, inode: InodeId, index: ChunkIndex) -> ByteRanges {
     let inline = (index.raw() == 0).then(|| t.inline(inode)).flatten();
     inline.filter(|data| !data.is_empty()).map(|data| 0..data.len() as u32).into_iter().collect()
-}
-
-/// Returns the total length of the ranges.
-pub(crate) fn bytes(ranges: &ByteRanges) -> u64 {
-    ranges.iter().map(|range| u64::from(range.end - range.start)).sum()
 }
 
 /// Returns the bytes of data at these distinct indexes of a file of `size` bytes.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mooseng_types::{ChunkId, ChunkIndex, ClassId, FormatVersion, InodeId};
 
 use super::allocation;
-use crate::chunk::ChunkRow;
+use crate::chunk::{ChunkRow, bytes};
 use crate::codec::v1::row::tree::Fields as _;
 use crate::codec::v1::row::{Number, decode};
 use crate::detached::{NO_FILE, SHARED};
@@ -22,8 +22,8 @@ impl ChunkRow {
     /// Returns the bytes of data in the chunk itself.
     pub(crate) fn own_bytes(&self) -> u64 {
         match &self.below {
-            Some(below) => allocation::bytes(&below.patched),
-            None => allocation::bytes(&allocation::outside_holes(self, self.valid_length)),
+            Some(below) => bytes(&below.patched),
+            None => bytes(&allocation::outside_holes(self, self.valid_length)),
         }
     }
 }

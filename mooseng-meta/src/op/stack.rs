@@ -3,7 +3,7 @@
 use mooseng_types::{ByteRanges, ChunkId};
 
 use super::allocation;
-use crate::chunk::{ChunkRow, PatchBase};
+use crate::chunk::{ChunkRow, PatchBase, bytes};
 use crate::pin::ExtentId;
 use crate::stack::{MergedPatch, PATCHES_MAX, Stack};
 use crate::tables::Tables;
@@ -37,7 +37,7 @@ impl Tables {
         Stack {
             patches: rows.filter_map(|row| Some(row.below.as_ref()?.patched.clone())).collect(),
             bottom_bytes: bottom.as_ref().unwrap_or(top).own_bytes(),
-            data_bytes: allocation::bytes(&allocation::outside_holes(top, top.valid_length)),
+            data_bytes: bytes(&allocation::outside_holes(top, top.valid_length)),
             length: top.valid_length,
         }
     }

@@ -6,7 +6,7 @@
 use mooseng_types::{BLOCK_SIZE, ByteRanges, CellId, ChunkId, InodeId, ServerId};
 
 use super::{allocation, stage};
-use crate::chunk::{ChunkRow, PatchBase};
+use crate::chunk::{ChunkRow, PatchBase, bytes};
 use crate::sharing::{Holder, Reference};
 use crate::stack::{MergedPatch, Stack, whole_blocks};
 use crate::staged_chunks::{ChangedBlocks, Position, WantedExtent};
@@ -79,7 +79,7 @@ impl Tables {
         let changed = whole_blocks(if changed.is_empty() { &first_byte } else { changed }, length);
         let base = self.first_visible(*top, row.position(), &changed);
         let below = self.stack_of(&self.chunk_in(base, row.position())?);
-        let data_bytes = allocation::bytes(&allocation::outside_holes(row, length));
+        let data_bytes = bytes(&allocation::outside_holes(row, length));
         let mut stack = Stack { data_bytes, length, ..below };
         let is_full = stack.is_full();
         stack.patches.insert(0, changed.clone());
