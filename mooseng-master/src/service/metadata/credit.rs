@@ -8,7 +8,7 @@ use mooseng_meta::quota::{CreditRequest, Shortage};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, quota, schema};
 use mooseng_types::quota::{Account, Amount, ByteCount, QuotaSummary};
-use mooseng_types::{FormatVersion, FsError, TimeNs};
+use mooseng_types::{FileKind, FormatVersion, FsError, TimeNs};
 
 use super::call::Call;
 use super::changes::{ChangeRequest, inode, propose_change, session_of};
@@ -69,13 +69,17 @@ fn assess(
     let (mono, cell) = (call.now.mono, call.cells.state(state.cell()));
     let mut files = unlinked::charges(state, &cell.sessions, |account| account == request.account);
     files.retain(|file| file.inode != request.inode);
-    request.unlinked_bytes = unlinked::total(&files);
+    // A new entry of a directory needs bytes only if it names one of these files, which must not count twice.
+    let is_new_entry = state.getattr(request.inode).is_ok_and(|attr| attr.kind == FileKind::Directory);
+    let named_bytes = if is_new_entry { request.need.bytes } else { 0 };
+    request.unlinked_bytes = unlinked::total(&files).saturating_sub(named_bytes);
     let assessed = state.assess_credit(request, now);
     if assessed != Err(Shortage::Exceeded) {
         return assessed;
     }
     files.retain(|file| !cell.parked.shortages.may_be_closed(file.inode, mono));
-    let certain = CreditRequest { unlinked_bytes: unlinked::total(&files), ..*request };
+    let certain =
+        CreditRequest { unlinked_bytes: unlinked::total(&files).saturating_sub(named_bytes), ..*request };
     state.assess_credit(&certain, now).and(Err(Shortage::Held))
 }
 
