@@ -30,14 +30,16 @@ impl Tables {
         is_stable.then_some((top, row))
     }
 
-    /// Returns the chunk that a wanted one will replace, if it has the wanted bytes.
+    /// Returns the chunk that a wanted one will replace, if it has the wanted bytes. One that has lost more than half to
+    /// a truncation is copied instead, because sharing would keep its space.
     pub(crate) fn unchanged_chunk(
         &self,
         source: CellId,
         wanted: &WantedExtent,
     ) -> Option<(ChunkId, ChunkRow)> {
         self.sharable(source, wanted).filter(|(top, row)| {
-            self.content_tag(*top, row) == wanted.tag && row.valid_length >= wanted.valid_length
+            self.content_tag(*top, row) == wanted.tag
+                && (row.valid_length / 2..=row.valid_length).contains(&wanted.valid_length)
         })
     }
 

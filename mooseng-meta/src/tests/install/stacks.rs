@@ -11,7 +11,7 @@ use super::pair::{MIRROR, PRIMARY, Pair, assert_clean};
 use super::trees::{create, enable};
 use crate::command::{ClusterCommand, TreeCommand};
 use crate::stack::PATCHES_MAX;
-use crate::staged_chunks::ChangedBlocks;
+use crate::staged_chunks::{ChangedBlocks, WantedExtent};
 use crate::testing::World;
 use crate::tree_snapshot::Origin;
 use crate::{ChunkRow, ExtentId, SnapshotId, StageCommand, StageStep, WriteGrant};
@@ -304,6 +304,22 @@ fn mirror_writes_follow_the_changes() {
     site.verify();
     let blocks = at_mirror * u64::from(UNIT) / mooseng_types::BLOCK_SIZE;
     assert!((1..2 * u64::from(ROUNDS)).contains(&blocks), "the mirror wrote {blocks} blocks");
+}
+
+#[test]
+fn chunk_that_is_mostly_truncated_is_not_shared() {
+    let mut site = Site::new();
+    let round = site.pair.begin(false);
+    site.pair.stage(4096);
+    let wanted = site.pair.mirror.state.wanted_extents(PRIMARY, None, 1).pop().unwrap();
+    site.import(round, &site.expected.clone());
+    site.pair.install(round, 999, |_| ());
+
+    let is_shared = |units: u32| {
+        let wanted = WantedExtent { valid_length: units * UNIT, ..wanted };
+        site.pair.mirror.state.unchanged_chunk(PRIMARY, &wanted).is_some()
+    };
+    assert_eq!([UNITS + 1, UNITS, UNITS / 2, UNITS / 4].map(is_shared), [false, true, true, false]);
 }
 
 #[test]
