@@ -130,7 +130,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     expect_all(&files).context("after something was written")?;
     cluster.restart("chunkserver-4")?;
-    wait_for_all(&cluster, &files)?;
+    merge_patches(&cluster, &mut files, &mut random)?;
     let known = &mut files[4];
     let (all, cut) = (known.content.len(), known.content.len() / 3);
     known.content[cut..].fill(0);
@@ -140,6 +140,21 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     crash_while_encoding(&mut cluster, &dir, &mut files, &mut random, context.scale(1, 2))?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     Ok(Outcome::Passed)
+}
+
+/// Checks that a small patch stays, and then enlarges the patch in the middle of each file until it is merged.
+fn merge_patches(cluster: &Cluster, files: &mut [TrackedFile], random: &mut Random) -> Result<()> {
+    wait::until(LIMIT, "a patched file to be healthy", || Ok(info(cluster, &files[0].path)?.healthy))?;
+    let is_merged = || info(cluster, &files[0].path).is_ok_and(|it| it.is_encoded());
+    ensure!(!wait::quietly(Duration::from_secs(3), is_merged), "a chunk was rewritten for a few bytes");
+    for TrackedFile { path, content } in &mut *files {
+        let (at, new) = (content.len() / 2, random.bytes(content.len().min(CHUNK) / 3));
+        let file = OpenOptions::new().write(true).open(&path)?;
+        file.write_all_at(&new, at as u64)?;
+        file.sync_all()?;
+        content[at..at + new.len()].copy_from_slice(&new);
+    }
+    wait_for_all(cluster, files)
 }
 
 /// Checks that sequential writes are erasure-coded directly, even if a server dies meanwhile, and that a sync covers
