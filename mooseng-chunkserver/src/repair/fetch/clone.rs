@@ -66,7 +66,7 @@ impl Fetch {
 
     /// Tells the leader what crossed the link, if that may differ from the chunk's length.
     pub(super) fn report_traffic(&self) {
-        if Delta::suits(&self.command) {
+        if Delta::suits(&self.command) || (self.command.is_remote && self.is_patch()) {
             self.events.imported(self.replica().chunk(), self.received_bytes);
         }
     }
