@@ -19,7 +19,8 @@ use crate::{shell, wait};
 const LIMIT: Duration = Duration::from_secs(120);
 const MASTER: &str = "master-1";
 const LENGTH: usize = 300_000;
-const OVERWRITE: &[u8] = b"after the backup";
+/// Large enough that its patch is merged.
+const OVERWRITE: &[u8] = &[7; LENGTH / 3];
 /// Each file, with its class before and after the backup, and its state in the report.
 const FILES: [(&str, &str, &str, Option<&str>); 6] = [
     ("kept", "2CP", "2CP", None),
