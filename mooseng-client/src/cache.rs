@@ -117,8 +117,7 @@ pub struct MetaCache {
     objects: HashMap<InodeId, Object>,
     /// The number of cached objects and names.
     entry_count: usize,
-    /// Until this time, other clients are expected to use the files that this one creates.
-    contended_until: Duration,
+    contention: invalidate::Contention,
     changes: Changes,
     /// Incremented when all read leases are given up.
     epoch: u64,
@@ -149,7 +148,7 @@ impl MetaCache {
             cache_ttl,
             objects: HashMap::default(),
             entry_count: 0,
-            contended_until: Duration::ZERO,
+            contention: invalidate::Contention::default(),
             changes: Changes::new(cache_ttl.max(CHANGES_FOR)),
             epoch: Self::FIRST_EPOCH,
             since: None,

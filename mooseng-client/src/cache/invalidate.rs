@@ -1,6 +1,7 @@
 //! Invalidations for other clients' changes: of whole objects, or of some names in a directory whose read lease
 //! continues.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,32 @@ use crate::lease::Buffered;
 
 /// How long new files count as contended after the recall of one.
 const CONTENDED_FOR: Duration = Duration::from_secs(10);
+
+/// The new files that are remembered for that.
+const KEPT_MAX: usize = 64;
+
+/// Notices that other clients use this one's new files at once.
+#[derive(Debug, Default)]
+pub(super) struct Contention {
+    /// Until this time, they are expected to go on.
+    until: Duration,
+    /// The latest files that were written back without their delegations, and when. The masters may recall one after this
+    /// client has dropped its right, as a rename makes it do.
+    kept: VecDeque<(InodeId, Duration)>,
+}
+
+impl Contention {
+    fn has_kept(&self, inode: InodeId, now: Duration) -> bool {
+        self.kept.iter().rev().take_while(|(_, at)| now < *at + CONTENDED_FOR).any(|(kept, _)| *kept == inode)
+    }
+
+    fn keep(&mut self, inode: InodeId, now: Duration) {
+        if self.kept.len() == KEPT_MAX {
+            self.kept.pop_front();
+        }
+        self.kept.push_back((inode, now));
+    }
+}
 
 /// An object that another client has changed.
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +58,8 @@ impl MetaCache {
         now: Duration,
     ) {
         let is_new_file = |it: &Object| it.directory.is_none() && it.lease.may_buffer(Buffered::Content, now);
-        if self.objects.get(&inode).is_some_and(is_new_file) {
-            self.contended_until = now + CONTENDED_FOR;
+        if self.objects.get(&inode).is_some_and(is_new_file) || self.contention.has_kept(inode, now) {
+            self.contention.until = now + CONTENDED_FOR;
         }
         self.drop_changed(inode, names, stamp, now);
         let is_invalid =
@@ -43,7 +70,13 @@ impl MetaCache {
 
     /// Ends a new file's delegation if it would probably be recalled. Returns whether it did.
     pub(crate) fn undelegate_if_contended(&mut self, inode: InodeId, now: Duration) -> bool {
-        (now < self.contended_until).then(|| self.undelegate(inode)).is_some()
+        let is_contended = now < self.contention.until;
+        if is_contended {
+            self.undelegate(inode);
+        } else {
+            self.contention.keep(inode, now);
+        }
+        is_contended
     }
 
     fn drop_changed(&mut self, inode: InodeId, names: Option<&[Bytes]>, stamp: u64, now: Duration) {

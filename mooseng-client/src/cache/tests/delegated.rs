@@ -104,6 +104,19 @@ fn op_result_extends_or_ends_delegation() {
 }
 
 #[test]
+fn recall_of_a_new_file_counts_after_its_right_was_dropped() {
+    let mut test = delegated_directory();
+    let [first, second] = [FILE, FILE + 1].map(InodeId::from_raw);
+    assert!(!test.cache.undelegate_if_contended(first, test.now));
+    test.cache.undelegate(first);
+    let recall = crate::cache::Invalidation { inode: first, names: None };
+    let stamp = test.stamp().stamp;
+    test.cache.apply_invalidation(recall, stamp, test.now);
+    assert!(test.cache.undelegate_if_contended(second, test.now));
+    assert!(!test.cache.undelegate_if_contended(second, test.now + Duration::from_secs(10)));
+}
+
+#[test]
 fn slow_clock_disables_delegated_ops() {
     let mut test = delegated_directory();
     assert_eq!(make(&mut test, "f", HOUR_NS - 61_000_000_000), None);
