@@ -21,6 +21,8 @@ const LOG_FILE: &str = "births";
 const SLOTS: usize = 4096;
 /// Size of a record in bytes; it never crosses a sector boundary.
 const RECORD: usize = 32;
+/// The byte that is set, without a sync, once no power cut can remove the copy's files.
+const NAMED: usize = 20;
 
 /// The create-intent log of a disk.
 #[derive(Debug)]
@@ -44,6 +46,8 @@ struct CreateRecord {
     slot: usize,
     /// The names of its files are durable.
     names_durable: bool,
+    /// An earlier process has recorded that.
+    was_named: bool,
 }
 
 fn encode(replica: ReplicaId, version: ChunkVersion) -> [u8; RECORD] {
@@ -62,7 +66,9 @@ fn decode(record: &[u8; RECORD]) -> Option<(ReplicaId, ChunkVersion)> {
     let (version, rest) = rest.split_first_chunk()?;
     let replica = ReplicaId::new(ChunkId::from_raw(u64::from_le_bytes(*chunk)), *rest.first()?)?;
     let version = ChunkVersion::from_raw(u32::from_le_bytes(*version));
-    (encode(replica, version) == *record).then_some((replica, version))
+    let mut expected = encode(replica, version);
+    expected[NAMED] = record[NAMED] & 1;
+    (expected == *record).then_some((replica, version))
 }
 
 impl CreateLog {
@@ -101,7 +107,8 @@ impl CreateLog {
                 Some((replica, version))
                     if state.records.get(&replica).is_none_or(|it| it.version < version) =>
                 {
-                    let entry = CreateRecord { version, slot, names_durable: true };
+                    let entry =
+                        CreateRecord { version, slot, names_durable: true, was_named: record[NAMED] != 0 };
                     state.free.extend(state.records.insert(replica, entry).map(|older| older.slot));
                 }
                 _ => state.free.push(slot),
@@ -125,7 +132,9 @@ impl CreateLog {
             }
             let Some(file) = state.file.clone() else { return Ok(false) };
             let Some(slot) = state.free.pop() else { return Ok(false) };
-            let older = state.records.insert(replica, CreateRecord { version, slot, names_durable: false });
+            let older = state
+                .records
+                .insert(replica, CreateRecord { version, slot, names_durable: false, was_named: false });
             state.free.extend(older.map(|older| older.slot));
             (file, slot)
         };
@@ -168,7 +177,16 @@ impl CreateLog {
 
     /// Records that the copy's file names are durable.
     pub(in crate::store) fn mark_names_durable(&self, replica: ReplicaId) {
-        self.state.lock().records.get_mut(&replica).into_iter().for_each(|entry| entry.names_durable = true);
+        let state = &mut *self.state.lock();
+        if let Some((entry, file)) = state.records.get_mut(&replica).zip(state.file.as_ref()) {
+            entry.names_durable = true;
+            drop(file.write_all_at(&[1], (entry.slot * RECORD + NAMED) as u64));
+        }
+    }
+
+    /// Whether a copy's file names were durable before this process started.
+    pub(in crate::store) fn was_named(&self, replica: ReplicaId) -> bool {
+        self.state.lock().records.get(&replica).is_some_and(|entry| entry.was_named)
     }
 
     /// Erases a copy's record once its files are durable or deleted. The erasure is not synced: at worst a stale record

@@ -22,6 +22,14 @@ impl ChunkDisk {
                 self.create_log.erase(replica);
                 continue;
             }
+            // No power cut has removed this file, and it may have held synced data. An empty one would read as zeros.
+            let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+            if self.create_log.was_named(replica)
+                && self.disk.open(&self.data_path(replica), OpenMode::Read).is_err_and(is_missing)
+            {
+                self.create_log.erase(replica);
+                continue;
+            }
             for path in [self.data_path(replica), self.meta_path(replica)] {
                 match self.disk.open(&path, OpenMode::CreateNew) {
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),

@@ -111,6 +111,23 @@ fn new_copy_with_missing_file_is_in_doubt_not_broken() {
 }
 
 #[test]
+fn synced_copy_whose_data_file_was_deleted_is_not_recreated() {
+    for gone in [&["data"][..], &["data", "meta"]] {
+        let (_, disk, store, _) = memory(u64::MAX);
+        let lease = token(id(5), 1, 1, true);
+        let chunk = store.find_or_place(id(5)).unwrap();
+        put(&chunk, &lease, 0, b"x").unwrap();
+        chunk.sync(NOW, &lease).unwrap();
+        drop((chunk, store));
+        for extension in gone {
+            disk.remove(&PathBuf::from(ROOT).join("05/0000000000000005").with_extension(extension)).unwrap();
+        }
+        let (store, _) = open(&disk, Path::new(ROOT));
+        assert!(store.list().is_empty(), "{gone:?}");
+    }
+}
+
+#[test]
 fn full_disk_serves_synced_data_without_sidecar() {
     let (power, disk, store, _) = memory(1 << 30);
     let lease = token(id(1), 1, 1, true);
