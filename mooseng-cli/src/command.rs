@@ -33,6 +33,7 @@ pub(crate) mod mount;
 mod node;
 pub(crate) mod quota;
 pub(crate) mod region;
+pub(crate) mod remove;
 pub(crate) mod s3;
 pub(crate) mod scrub;
 pub(crate) mod server;

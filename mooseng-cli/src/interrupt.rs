@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use mooseng_tree::Observer;
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::output;
+use crate::output::{self, Progress};
 
 /// Returns a flag that the first signal sets. A second one ends the process.
 pub(crate) fn flag() -> io::Result<Arc<AtomicBool>> {
@@ -19,17 +20,31 @@ pub(crate) fn flag() -> io::Result<Arc<AtomicBool>> {
     Ok(is_interrupted)
 }
 
-/// Prints the notices of an operation on a tree, and stops it after a signal.
-#[derive(Debug, Default)]
-pub(crate) struct Terminal(OnceLock<Arc<AtomicBool>>);
+/// Prints the notices and the progress of an operation on a tree, and stops it after a signal.
+#[derive(Default)]
+pub(crate) struct Terminal {
+    is_interrupted: OnceLock<Arc<AtomicBool>>,
+    progress: Option<Mutex<Progress>>,
+}
+
+impl Terminal {
+    /// `label` says what is being done.
+    pub(crate) fn new(label: &str) -> Self {
+        Self { is_interrupted: OnceLock::new(), progress: Some(Progress::new(label, "objects").into()) }
+    }
+}
 
 impl Observer for Terminal {
     fn notice(&self, message: &str) {
         output::note(message);
     }
 
+    fn progress(&self, done: u64, total: Option<u64>) {
+        self.progress.iter().for_each(|progress| progress.lock().update(done, total));
+    }
+
     /// Signals are caught from the first call on. Before it, or if that fails, they end the process at once.
     fn should_stop(&self) -> bool {
-        self.0.get_or_init(|| flag().unwrap_or_default()).load(Ordering::Relaxed)
+        self.is_interrupted.get_or_init(|| flag().unwrap_or_default()).load(Ordering::Relaxed)
     }
 }

@@ -148,6 +148,8 @@ enum Command {
     Snapshot(command::snapshot::SnapshotCommand),
     /// Make a writable copy of a file, directory or snapshot that shares its data
     Clone(command::clone::CloneArgs),
+    /// Remove a tree like `rm -r`, without a request for each file
+    Remove(command::remove::RemoveArgs),
     /// Copy a tree into the cluster, from MooseFS or any other file system; repeat it to copy the changes
     Import(command::import::ImportArgs),
     /// List, restore and purge deleted files and directories
@@ -285,7 +287,8 @@ fn run(cli: Cli) -> ExitCode {
         Command::Quota(command) => command::quota::run(&cli.target, &command),
         Command::Snapshot(command) => command::snapshot::run(&cli.target, &command),
         Command::Import(args) => command::import::run(&cli.target, &args),
-        Command::Clone(args) => command::clone::run(&args),
+        Command::Clone(args) => command::clone::run(&cli.target, &args),
+        Command::Remove(args) => command::remove::run(&cli.target, &args),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),

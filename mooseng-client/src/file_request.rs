@@ -63,6 +63,10 @@ pub enum FileRequest {
     ReleaseSnapshot(u64),
     /// Like `Quotas`, without those of its owners. Any reader may ask.
     DirectoryQuotas,
+    /// Names a directory as the source of the job with this token: an `Empty`. Anyone who can reach it may.
+    JobSource(u64),
+    /// Sends the `TreeJobRequest` that the caller has [offered](Self::offer) to a directory: a `TreeJobReply`.
+    Job(u64),
 }
 
 /// Why a mount did not carry out a [`FileRequest`].
@@ -123,6 +127,14 @@ impl FileRequest {
         Ok(reply)
     }
 
+    /// Leaves a message with the mount, for [`Self::ask`]. The kernel locks the directory during this call, so the mount
+    /// must not wait for the masters in it. An older daemon would store the attribute: first ask it for something newer.
+    pub fn offer(&self, path: &Path, message: &impl prost::Message) -> Result<(), FileRequestError> {
+        Ok(retry_on_intr(|| {
+            rustix::fs::lsetxattr(path, self.attribute(), &message.encode_to_vec(), XattrFlags::empty())
+        })?)
+    }
+
     fn attribute(&self) -> String {
         match self {
             Self::Chunks { from_index } => format!("{PREFIX}chunks.{from_index}"),
@@ -136,6 +148,8 @@ impl FileRequest {
             }
             Self::HoldSnapshot(token) => format!("{PREFIX}hold.{token}"),
             Self::ReleaseSnapshot(token) => format!("{PREFIX}release.{token}"),
+            Self::JobSource(token) => format!("{PREFIX}job-source.{token}"),
+            Self::Job(token) => format!("{PREFIX}job.{token}"),
             Self::Class => format!("{PREFIX}class"),
             Self::SetClass(name) => format!("{PREFIX}set-class.{name}"),
             Self::Rescue { index, force: false } => format!("{PREFIX}rescue.{index}"),
@@ -161,6 +175,8 @@ impl FileRequest {
             }
             ("hold", token) => Self::HoldSnapshot(token.parse().ok()?),
             ("release", token) => Self::ReleaseSnapshot(token.parse().ok()?),
+            ("job-source", token) => Self::JobSource(token.parse().ok()?),
+            ("job", token) => Self::Job(token.parse().ok()?),
             ("class", "") => Self::Class,
             ("set-class", name) => Self::SetClass(name.to_owned()),
             ("rescue", index) => Self::Rescue { index: index.parse().ok()?, force: false },
@@ -187,6 +203,8 @@ mod tests {
             FileRequest::Chunks { from_index: 9 },
             FileRequest::Changes { other: 3, cursor: vec![0, 255] },
             FileRequest::HoldSnapshot(1),
+            FileRequest::JobSource(2),
+            FileRequest::Job(3),
             rescue(false),
             rescue(true),
         ];

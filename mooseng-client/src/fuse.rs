@@ -2,6 +2,7 @@
 
 mod acl;
 mod adapter;
+mod backup;
 mod bypass;
 mod caller;
 mod calls;
@@ -14,6 +15,7 @@ mod dispatch;
 mod entry;
 mod export;
 mod features;
+mod file_requests;
 mod files;
 mod flags;
 mod handles;
@@ -92,6 +94,7 @@ struct FuseFs {
     succession: Arc<Succession>,
     unreported: Arc<Unreported>,
     features: Features,
+    backup: Option<backup::Backup>,
     /// A query was answered since the kernel's leases on a lagging mirror were last ended.
     has_answered: AtomicBool,
 }
@@ -131,6 +134,7 @@ impl FuseFs {
             succession: Arc::clone(&router.succession),
             unreported: router.unreported(),
             features: router.features(),
+            backup: router.namespace.options().backup.then(backup::Backup::default),
             client,
         }
     }

@@ -14,6 +14,7 @@ pub(crate) mod failure;
 pub(crate) mod flusher;
 pub(crate) mod heap;
 pub(crate) mod incidents;
+pub(crate) mod job_offers;
 pub(crate) mod kernel_leases;
 mod kernel_log;
 mod lockout;

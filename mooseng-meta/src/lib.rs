@@ -76,6 +76,8 @@ pub mod timeline;
 pub mod trash;
 mod trash_row;
 #[doc(hidden)]
+pub mod tree_job;
+#[doc(hidden)]
 pub mod tree_snapshot;
 #[doc(hidden)]
 pub mod usage;

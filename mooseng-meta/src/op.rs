@@ -65,6 +65,8 @@ pub(crate) mod successor;
 pub(crate) mod tail;
 pub(crate) mod timeline;
 pub(crate) mod trash;
+mod tree_changes;
+pub(crate) mod tree_job;
 pub(crate) mod tree_snapshot;
 pub(crate) mod tree_sweep;
 pub(crate) mod unlink;

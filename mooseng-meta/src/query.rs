@@ -27,6 +27,7 @@ mod sharing;
 mod snapshot;
 mod stage;
 mod timeline;
+mod tree_job;
 mod tree_snapshot;
 mod usage;
 

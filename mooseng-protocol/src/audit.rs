@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::pb;
 use crate::principal::Principal;
 use crate::rpc::Rpc as _;
+use crate::{pb, schema};
 
 /// The most actions in one message.
 pub const BATCH_MAX: usize = 48;
@@ -30,7 +30,7 @@ macro_rules! table {
         #[must_use]
         pub fn of(kind: u16) -> Option<Audit> {
             match kind {
-                $($(pb::$request::KIND)|* => Some(Audit::$audit),)*
+                $($(schema::$request::KIND)|* => Some(Audit::$audit),)*
                 _ => None,
             }
         }
@@ -58,7 +58,8 @@ table! {
         ConfirmRestoreRequest SetQuotaRequest RemoveSnapshotRequest SetScheduleRequest CreateS3KeyRequest
         RevokeS3KeyRequest;
     Bounded:
-        SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest;
+        SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest RestoreTrashBatchRequest
+        TreeJobRequest;
 }
 
 /// Returns the actor of an event: the role, the certificate's name and node id or else the shared key, and the address.

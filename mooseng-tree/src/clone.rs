@@ -1,7 +1,10 @@
-//! Copies a file or a tree out of a snapshot, which is a temporary one unless the source is in one.
+//! Copies a file or a tree on a mount out of a snapshot, which is a temporary one unless the source is in one.
+//!
+//! A job of the masters does that. Where they run none, this process makes the calls itself.
 
 use std::ffi::OsStr;
 use std::fs::Metadata;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -12,13 +15,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use mooseng_admin::{escape, until_taken};
 use mooseng_client::{FileRequest, FileRequestError};
 use mooseng_env::{Entropy as _, SystemEntropy};
-use mooseng_protocol::pb;
+use mooseng_protocol::schema::tree_job_request::Task;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{InodeId, snapshot};
 use rustix::fs::RenameFlags;
 
 use crate::copy::Copier;
-use crate::directory::{Directory, Stage, is_in_snapshot, split};
-use crate::error::Error;
+use crate::directory::{Directory, Entry, Stage, is_in_snapshot, split};
+use crate::error::{Error, NeedsMount};
+use crate::job::{Job, Route};
 use crate::observer::Observer;
 use crate::original::Style;
 
@@ -35,12 +40,43 @@ pub fn clone_tree(source: &Path, destination: &Path, observer: &dyn Observer) ->
 fn clone(source: &Path, destination: &Path, observer: &dyn Observer) -> Result<u64> {
     ensure!(destination.symlink_metadata().is_err(), "{} exists: give a new name", escape::path(destination));
     let (parent, new_name) = split(destination)?;
+    match by_job(source, (&parent, new_name), schema::CloneTask::default(), observer) {
+        Err(error) if error.is::<NeedsMount>() => {}
+        result => return result,
+    }
     with_frozen(source, &parent, observer, |from, name| {
         let stage = Stage::new(&parent, observer)?;
         let copier = Copier::new(&stage, Style::default())?;
         copier.place((from, name), &stage, new_name, RenameFlags::NOREPLACE)?;
         Ok(copier.objects.into_inner())
     })
+}
+
+/// Opens a source that can be cloned into `parent`. A directory is its own entry `.`.
+fn open_source<'a>(source: &'a Path, parent: &Directory) -> Result<(Directory, &'a OsStr, Metadata)> {
+    let stat = source.symlink_metadata().with_context(|| escape::path(source))?;
+    let place = |stat: &Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
+    ensure!(
+        place(&stat) == place(&parent.stat(".".as_ref())?),
+        "a clone must be on the mount and in the cell of its source: use cp"
+    );
+    let (from, name) = if stat.is_dir() { (Directory::open(source)?, ".".as_ref()) } else { split(source)? };
+    Ok((from, name, stat))
+}
+
+/// Has the masters make a clone with these options.
+pub(crate) fn by_job(
+    source: &Path,
+    (parent, name): Entry<'_>,
+    options: schema::CloneTask,
+    observer: &dyn Observer,
+) -> Result<u64> {
+    let (from, old_name, stat) = open_source(source, parent)?;
+    from.flush_mount()?;
+    let source_path = if stat.is_dir() { Vec::new() } else { old_name.as_bytes().to_vec() }.into();
+    let task =
+        Task::Clone(schema::CloneTask { source_path, name: name.as_bytes().to_vec().into(), ..options });
+    Ok(Job::new(Route::Mount { source: &from, directory: parent }, task).run(observer)?.objects)
 }
 
 /// Calls `work` with an entry that shows `source` at one instant, and can be cloned into `parent`.
@@ -50,13 +86,7 @@ pub(crate) fn with_frozen<T>(
     observer: &dyn Observer,
     work: impl FnOnce(&Directory, &OsStr) -> Result<T>,
 ) -> Result<T> {
-    let stat = source.symlink_metadata().with_context(|| escape::path(source))?;
-    let place = |stat: &Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
-    ensure!(
-        place(&stat) == place(&parent.stat(".".as_ref())?),
-        "a clone must be on the mount and in the cell of its source: use cp"
-    );
-    let (from, name) = if stat.is_dir() { (Directory::open(source)?, ".".as_ref()) } else { split(source)? };
+    let (from, name, stat) = open_source(source, parent)?;
     let copy = |from: &Directory| work(from, name);
     if is_in_snapshot(stat.ino()) {
         return copy(&from);

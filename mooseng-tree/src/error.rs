@@ -11,6 +11,11 @@ impl Error {
         self.0.is::<Interrupted>()
     }
 
+    /// Whether the masters cannot do the work now, so that it needs a mount.
+    pub fn needs_mount(&self) -> bool {
+        self.0.is::<NeedsMount>()
+    }
+
     /// Returns the cause if it has this type, such as [`std::io::Error`] or [`mooseng_admin::Error`].
     pub fn downcast_ref<E: std::error::Error + Send + Sync + 'static>(&self) -> Option<&E> {
         self.0.downcast_ref()
@@ -20,6 +25,12 @@ impl Error {
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
 pub(crate) struct Interrupted;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this needs a path on a mount: below format version 21, in a shared directory, and until a restore of the masters is confirmed"
+)]
+pub(crate) struct NeedsMount;
 
 #[cfg(test)]
 mod tests {

@@ -1,8 +1,7 @@
 //! Clones, compares, restores and imports the directory trees of MooseNG.
 //!
-//! [`clone_tree`] and [`Snapshot`] work through a mount, where the caller's permissions, export and quotas apply.
-//! [`import`] works through the client library, and needs no mount. All calls block. A copy raises the process's limit
-//! on open files.
+//! [`clone_tree`], [`remove_tree`] and [`Snapshot`] work through a mount, where the caller's permissions and export apply.
+//! [`Trees`] and [`import`] need no mount. All calls block. A copy by this process raises its limit on open files.
 //!
 //! ```no_run
 //! use std::path::Path;
@@ -23,6 +22,7 @@ mod copy;
 mod directory;
 mod error;
 pub mod import;
+mod job;
 mod mark;
 #[doc(hidden)]
 pub mod marked;
@@ -30,13 +30,17 @@ pub mod marked;
 pub mod mount;
 mod observer;
 mod original;
+mod remove;
 mod renames;
 mod restore;
 mod snapshot;
+mod trees;
 mod walk;
 
 pub use changes::Change;
 pub use clone::clone_tree;
 pub use error::Error;
 pub use observer::Observer;
+pub use remove::remove_tree;
 pub use snapshot::Snapshot;
+pub use trees::{Restored, Trees};

@@ -1,25 +1,17 @@
-//! The mark of the files and directories that `mfsrmsnapshot` may remove.
-//!
-//! Its value describes the object, so it lapses with a change of the content, and does not hold for a copy.
+//! Sets and tests the [`mark`] of files and directories through a mount.
 
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use mooseng_types::snapshot::mark;
+pub(crate) use mooseng_types::snapshot::mark::NAME;
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
-
-pub(crate) const NAME: &str = "user.mooseng.snapshot";
 
 /// Returns the mark for an inode that has the length and the modification time in `stat`.
 pub(crate) fn value(inode: u64, stat: &Metadata) -> Vec<u8> {
-    format!(
-        "{inode} {} {}.{:09}",
-        if stat.is_dir() { 0 } else { stat.len() },
-        stat.mtime(),
-        stat.mtime_nsec()
-    )
-    .into()
+    mark::value(inode, if stat.is_dir() { 0 } else { stat.len() }, (stat.mtime(), stat.mtime_nsec()))
 }
 
 pub(crate) fn set(path: &Path, inode: u64, stat: &Metadata) -> io::Result<()> {

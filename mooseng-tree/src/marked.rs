@@ -7,13 +7,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::Result;
+use mooseng_protocol::schema;
+use mooseng_types::InodeId;
 use rustix::fs::RenameFlags;
 use rustix::io::Errno;
 
-use crate::clone::with_frozen;
+use crate::clone::{by_job, with_frozen};
 use crate::copy::Copier;
 use crate::directory::{Directory, Entry, Stage, remove_entry, split};
-use crate::error::Error;
+use crate::error::{Error, NeedsMount};
 use crate::mark;
 use crate::observer::Observer;
 pub use crate::original::Style;
@@ -29,14 +31,30 @@ pub fn make(
     clone(source, to, style, overwrites, observer).map_err(Error)
 }
 
-/// Whether all objects in a tree are marked, and may be removed.
-pub fn is_removable(path: &Path) -> Result<bool, Error> {
-    sweep_tree(path, Sweep::Check).map_err(Error)
+/// What the removal of a tree takes if not all of it is marked, or may be removed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Partly {
+    /// Nothing.
+    Nothing,
+    /// The rest.
+    MarkedPart,
 }
 
-/// Removes the marked part of a tree, and returns whether that was all.
-pub fn remove(path: &Path) -> Result<bool, Error> {
-    sweep_tree(path, Sweep::Remove).map_err(Error)
+/// Removes the marked objects of a tree, and returns whether that was all.
+pub fn remove(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bool, Error> {
+    let scope =
+        if partly == Partly::Nothing { schema::RemoveScope::Marked } else { schema::RemoveScope::MarkedPart };
+    let by_calls = || {
+        Ok((partly == Partly::MarkedPart || sweep_tree(path, Sweep::Check)?)
+            && sweep_tree(path, Sweep::Remove)?)
+    };
+    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+    match crate::remove::run(path, scope, observer) {
+        Err(error) if error.is::<NeedsMount>() => by_calls(),
+        Err(error) if error.downcast_ref().is_some_and(is_denied) => Ok(false),
+        status => status.map(|status| status.left == 0),
+    }
+    .map_err(Error)
 }
 
 fn require(is_met: bool, errno: Errno) -> Result<()> {
@@ -47,6 +65,21 @@ fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dy
     let original = source.symlink_metadata()?;
     require(!to.symlink_metadata().is_ok_and(|stat| stat.ino() == original.ino()), Errno::INVAL)?;
     require(!original.is_dir() || !to.starts_with(source.canonicalize()?), Errno::INVAL)?;
+    let existing = if overwrites { schema::CloneExisting::Overwrite } else { schema::CloneExisting::Merge };
+    let Style { splits_links, marks, umask } = style;
+    let options =
+        schema::CloneTask { existing: existing.into(), splits_links, marks, umask, ..Default::default() };
+    // The root of a mount or a cell is no entry of a directory in its cell.
+    let is_beside = |parent: &Directory| {
+        let place = |stat: Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
+        parent.stat(".".as_ref()).ok().map(place) == Some(place(original.clone()))
+    };
+    if let Some((parent, name)) = split(to).ok().filter(|(parent, _)| is_beside(parent)) {
+        match by_job(source, (&parent, name), options, observer) {
+            Err(error) if error.is::<NeedsMount>() => {}
+            result => return result.map(drop),
+        }
+    }
     let before = to.symlink_metadata().ok().filter(Metadata::is_dir);
     let (parent, name) = if before.is_some() { (Directory::open(to)?, ".".as_ref()) } else { split(to)? };
     with_frozen(source, &parent, observer, |from, old_name| {

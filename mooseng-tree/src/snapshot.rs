@@ -39,7 +39,8 @@ impl Snapshot {
         compare().map_err(Error)
     }
 
-    /// Returns the directory to this state, and counts the objects that were brought back. It can be repeated.
+    /// Returns the directory to this state where [`crate::Trees::restore`] [needs a mount](Error::needs_mount), and counts
+    /// the objects that were brought back. It can be repeated.
     ///
     /// `safety` names a snapshot that the caller has just taken; only what that keeps is replaced or removed. If renamed
     /// directories have been moved back, `take_another` must take one more snapshot and return its name.

@@ -1,5 +1,7 @@
 //! How snapshots appear in the namespace.
 
+#[doc(hidden)]
+pub mod mark;
 mod schedule;
 
 pub use self::schedule::{Retention, Schedule, dated_name};

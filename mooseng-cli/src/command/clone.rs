@@ -3,29 +3,45 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use mooseng_tree::Trees;
 use serde_json::json;
 
 use super::file::objects::Object;
+use crate::admin::Cells;
 use crate::interrupt::Terminal;
-use crate::output;
+use crate::{Target, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct CloneArgs {
-    /// A file or directory on a mount; it may be in a snapshot
+    /// A file or directory on a mount or from the file system root; it may be in a snapshot
     source: PathBuf,
-    /// A new name on the same mount
+    /// A new name on the same mount, or from the file system root too
     destination: PathBuf,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-pub(crate) fn run(args: &CloneArgs) -> Result<ExitCode> {
-    let source = Object::at(&args.source)?;
-    let objects = mooseng_tree::clone_tree(&source.path, &args.destination, &Terminal::default())
-        .with_context(|| format!("cannot clone {}", output::path(&source.path)))?;
+fn without_mount(target: &Target, args: &CloneArgs, terminal: &Terminal) -> Result<u64> {
+    let cells = Cells::open(target)?;
+    let ((masters, source), (other, destination)) =
+        (cells.place(&args.source)?, cells.place(&args.destination)?);
+    ensure!(masters.cell() == other.cell(), "a clone must be in the cell of its source: use cp");
+    Ok(Trees::new(masters).clone_tree(&source, &destination, terminal)?)
+}
+
+pub(crate) fn run(target: &Target, args: &CloneArgs) -> Result<ExitCode> {
+    let terminal = Terminal::new("cloning");
+    let objects = match Object::on_mount(&args.source)? {
+        Some(source) => {
+            mooseng_tree::clone_tree(&source.path, &args.destination, &terminal).map_err(Into::into)
+        }
+        None => without_mount(target, args, &terminal),
+    };
+    drop(terminal);
+    let objects = objects.with_context(|| format!("cannot clone {}", output::path(&args.source)))?;
     if args.json {
         output::json(&json!({ "path": output::json_path(&args.destination), "objects": objects }))?;
     } else {

@@ -4,6 +4,7 @@ mod contents;
 mod list;
 mod purge;
 mod restore;
+mod restorer;
 
 use std::process::ExitCode;
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use mooseng_tree::Observer as _;
-use mooseng_tree::marked::{self, Style};
+use mooseng_tree::marked::{self, Partly, Style};
 use rustix::fs::Mode;
 use rustix::io::Errno;
 
@@ -31,7 +31,7 @@ pub(super) fn make(call: &Call<'_>) -> Result<ExitCode> {
     }
     let umask = call.has('c').then(|| rustix::process::umask(Mode::empty()).as_raw_mode());
     let (style, mut code) = (Style { splits_links: !call.has('p'), marks: true, umask }, 0);
-    let terminal = Terminal::default();
+    let terminal = Terminal::new("cloning");
     let clone = |source: &Path, to: &Path| {
         let source = Object::exactly_at(source)?;
         anyhow::Ok(marked::make(&source.path, to, style, call.has('o'), &terminal)?)
@@ -92,15 +92,17 @@ fn place(source: &Path, destination: &Path) -> Result<PathBuf> {
 
 pub(super) fn remove(call: &Call<'_>) -> Result<ExitCode> {
     ensure!(!call.operands.is_empty(), "a path is missing");
+    let (terminal, partly) =
+        (Terminal::new("removing"), if call.has('f') { Partly::MarkedPart } else { Partly::Nothing });
     let remove = |path: &Path| {
         // MooseFS would remove the target of a symbolic link.
         require(!path.symlink_metadata()?.is_symlink(), Errno::PERM)?;
         let object = call::find(path)?;
-        require(call.has('f') || marked::is_removable(&object.path)?, Errno::PERM)?;
-        require(marked::remove(&object.path)? || call.has('f'), Errno::PERM)
+        require(marked::remove(&object.path, partly, &terminal)? || call.has('f'), Errno::PERM)
     };
     let mut code = ExitCode::SUCCESS;
     for path in call.operands.iter() {
+        ensure!(!terminal.should_stop(), "interrupted");
         if let Err(error) = remove(path) {
             let shown: PathBuf = std::path::absolute(path).unwrap_or_default().components().collect();
             call::print("", &shown, &format!(": {}", describe(&error)));

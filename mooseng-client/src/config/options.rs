@@ -44,6 +44,9 @@ pub struct ClientOptions {
     pub acl: bool,
     /// Whether `statx(2)` reports birth times, for which the kernel sends one more request per object.
     pub birth_time: bool,
+    /// Whether the mount shows one snapshot for a backup: read-only and `nosuid`, with the inode numbers, set-ID bits and
+    /// capabilities that its objects had.
+    pub backup: bool,
     /// Whether reads through a mount update access times, by the `relatime` rule of `mount(8)`.
     pub relatime: bool,
     /// Whether a handled signal ends a call that waits for the servers, with `EINTR`. A fatal signal always does.
@@ -70,6 +73,7 @@ impl From<ClientConfig> for ClientOptions {
             max_staleness_ms: 5000,
             acl: true,
             birth_time: true,
+            backup: false,
             relatime: false,
             intr: false,
             mirrors: true,
@@ -235,6 +239,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                         OptionKey::DirtyExpire => self.options.dirty_expire_ms = self.map.next_value()?,
                         OptionKey::Acl => self.options.acl = self.map.next_value()?,
                         OptionKey::BirthTime => self.options.birth_time = self.map.next_value()?,
+                        OptionKey::Backup => self.options.backup = self.map.next_value()?,
                         OptionKey::Relatime => self.options.relatime = self.map.next_value()?,
                         OptionKey::Intr => self.options.intr = self.map.next_value()?,
                         OptionKey::Mirrors => self.options.mirrors = self.map.next_value()?,
@@ -275,6 +280,7 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("metrics_listen", OptionKey::MetricsListen),
     ("acl", OptionKey::Acl),
     ("birth_time", OptionKey::BirthTime),
+    ("backup", OptionKey::Backup),
     ("relatime", OptionKey::Relatime),
     ("intr", OptionKey::Intr),
     ("mirrors", OptionKey::Mirrors),
@@ -289,6 +295,7 @@ enum OptionKey {
     CertificateFile,
     CaFile,
     BirthTime,
+    Backup,
     Relatime,
     Intr,
     Mirrors,

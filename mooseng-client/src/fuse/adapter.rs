@@ -663,7 +663,14 @@ impl Filesystem for Adapter {
                 let attr =
                     if is_cell_root(attr.inode) { convert::file_attr(attr) } else { fs.record_attr(attr) };
                 let add = |reply: &mut ReplyDirectoryPlus| {
-                    reply.add(entry.ino, entry.cookie, name, &entry.ttl, &attr, generation)
+                    reply.add(
+                        entry.ino,
+                        entry.cookie,
+                        name,
+                        &fs.attribute_timeout(entry.ttl),
+                        &attr,
+                        generation,
+                    )
                 };
                 call.fill(!entry.is_dot(), add).unwrap_or(true)
             });

@@ -8,6 +8,7 @@ use mooseng_types::permission::SEARCH;
 use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId, SetAttr};
 
 use super::FuseFs;
+use super::backup::Original;
 use super::caller::{self, Ids};
 use super::calls::Call;
 use super::convert::{file_attr, file_name};
@@ -108,7 +109,8 @@ impl FuseFs {
             return call.finish(found, |reply, (attr, ttl)| {
                 let (file_attr, generation) = (self.record_attr(&attr), self.generation(&attr));
                 let of_name = if self.may_cache_names(self.id(parent)) { ttl } else { Duration::ZERO };
-                reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &of_name, &file_attr, generation);
+                let of_attributes = self.attribute_timeout(ttl.max(ENTRY_ATTR_TTL_MIN));
+                reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);
             });
         }
         let found = file_name(name).and_then(|name| {
@@ -148,7 +150,7 @@ impl FuseFs {
         handle: Option<FileHandle>,
         call: &Call<'_, ReplyAttr>,
     ) {
-        call.finish(self.stat(inode, ids.thread), |reply, (attr, ttl)| {
+        call.finish(self.stat_with_original(inode, ids.thread), |reply, (attr, ttl, original)| {
             // A permission check sends the same request as `stat`, without a handle.
             let can_miss_mode = |(mode, owner, _): Access| {
                 let keeps_rights =
@@ -161,19 +163,35 @@ impl FuseFs {
                 true => Reception::NeedsLength,
                 false => Reception::MayDiscard,
             };
-            reply.attr(&ttl, &self.record_reply(&attr, reception));
+            reply.attr(&ttl, &Original::apply(original, self.record_reply(&attr, reception)));
         });
     }
 
     /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
     pub(super) fn statx(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyStatx>) {
-        call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
+        call.finish(self.stat_with_original(inode, thread), |reply, (attr, ttl, original)| {
             let reception = self
                 .kernel
                 .access_before_raise(&attr)
                 .map_or(Reception::MayDiscard, |_| Reception::NeedsLength);
-            reply.statx(&ttl, &statx_attr(self.record_reply(&attr, reception)));
+            reply.statx(&ttl, &statx_attr(Original::apply(original, self.record_reply(&attr, reception))));
         });
+    }
+
+    fn stat_with_original(
+        &self,
+        inode: InodeId,
+        thread: u32,
+    ) -> Result<(Attributes, Duration, Option<Original>)> {
+        let (attr, ttl) = self.stat(inode, thread)?;
+        // The root of a removed snapshot must stay usable, for the unmount.
+        let original = if attr.nlink == 0 { None } else { self.original(&attr)? };
+        Ok((attr, self.attribute_timeout(ttl), original))
+    }
+
+    /// Limits the time for which the kernel keeps attributes.
+    pub(super) fn attribute_timeout(&self, ttl: Duration) -> Duration {
+        if self.backup.is_some() { Duration::ZERO } else { ttl }
     }
 
     /// Returns an object's attributes and their timeout in the kernel.
@@ -361,7 +379,8 @@ impl FuseFs {
             let generation = self.generation(&attr);
             // A cached name would expose these attributes to the next program too.
             let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
-            reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &file_attr, generation);
+            let of_attributes = self.attribute_timeout(of_attributes.max(at_least));
+            reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);
         });
     }
 }

@@ -9,8 +9,8 @@ use mooseng_types::time;
 
 use super::options::Options;
 use super::source::Source;
-use crate::config::ClientOptions;
 use crate::config::discovery::{anchor_certificate, default_config, default_name, prefer_users_credentials};
+use crate::config::{ClientOptions, MountFlag};
 
 /// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
 #[derive(Debug, Parser)]
@@ -76,6 +76,11 @@ impl Args {
         client.relatime = options.relatime.unwrap_or(client.relatime);
         let config = &mut client.config;
         options.apply_flags(config);
+        if client.backup {
+            // An old program must not run with its privileges.
+            config.read_only = true;
+            config.options.retain(|flag| *flag != MountFlag::Suid);
+        }
         if let Some(mount_point) = &self.mount_point {
             config.mount_point.clone_from(mount_point);
         }

@@ -67,8 +67,22 @@ impl Source {
             let cell = namespace.cross(&attr).with_context(|| format!("find the cell at {path:?}"))?;
             directory = cell.map_or(attr.inode, CellId::root);
         }
+        if namespace.options().backup {
+            require_snapshot(namespace, directory)?;
+        }
         Ok(directory)
     }
+}
+
+/// Two snapshots in one backup mount would have the same inode numbers.
+fn require_snapshot(namespace: &Namespace, directory: InodeId) -> anyhow::Result<()> {
+    let original =
+        namespace.client_of(directory)?.masters.original(directory).context("ask for the snapshot")?;
+    ensure!(
+        original.inode != 0,
+        "the option backup needs masters of this release, and a directory in a snapshot: MASTERS:/DIR/.snapshots/NAME"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::admission::Admission;
 use super::attr_reader::AttrReader;
 use super::services::Base;
 use crate::file_request::{CONFINED, ERROR, FORBIDDEN, FileRequest, REPLY};
+use crate::runtime::job_offers::{JobOffers, JobUser};
 use crate::runtime::master::MasterClient;
 use crate::{ClientError, Result};
 
@@ -20,6 +21,7 @@ pub(crate) struct FileRequests {
     masters: Arc<MasterClient>,
     admission: Arc<Admission>,
     attrs: Arc<AttrReader>,
+    pub(crate) offers: JobOffers,
 }
 
 impl FileRequests {
@@ -29,6 +31,7 @@ impl FileRequests {
             masters: Arc::clone(&base.services.masters),
             admission: Arc::clone(&base.admission),
             attrs: Arc::clone(attrs),
+            offers: JobOffers::default(),
         })
     }
 
@@ -59,7 +62,17 @@ impl FileRequests {
         if !is_permitted {
             return Err(FsError::NotPermitted.into());
         }
-        match self.masters.relay(inode, request, true) {
+        self.as_value(self.masters.relay(inode, request, true))
+    }
+
+    /// Sends the request for a job that a user has offered, and returns the value of its attribute.
+    pub(crate) fn relay_job(&self, directory: InodeId, token: u64, user: JobUser) -> Result<Vec<u8>> {
+        self.as_value(self.offers.relay(&self.masters, directory, token, user))
+    }
+
+    /// Converts the leader's answer to the value of an attribute.
+    fn as_value(&self, answer: Result<Vec<u8>>) -> Result<Vec<u8>> {
+        match answer {
             Ok(reply) => Ok([&[REPLY][..], &reply].concat()),
             Err(ClientError::Refused(FsError::AccessDenied | FsError::NotPermitted | FsError::ReadOnly))
                 if self.admission.is_confined() =>

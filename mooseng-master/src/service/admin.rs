@@ -18,6 +18,7 @@ pub(crate) mod settings;
 pub(crate) mod snapshots;
 pub(crate) mod topology;
 pub(crate) mod trash;
+pub(crate) mod tree_jobs;
 pub(crate) mod usage;
 
 use std::time::Duration;

@@ -70,6 +70,10 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
         Command::Trash(TrashCommand::Restore { inode, parent, .. }) => {
             Some(("trash".into(), format!("{inode} was restored into {parent}")))
         }
+        Command::Batch(batch) => {
+            let (subject, first) = describe(state, batch.changes().first()?)?;
+            Some((subject, format!("{first}, with {} more", batch.changes().len() - 1)))
+        }
         Command::Name(NameCommand::Resolve(it)) => Some((
             "conflict".into(),
             format!("a conflict in {} was resolved, discarding {} versions", it.parent, it.discard.len()),

@@ -22,7 +22,7 @@ use super::join::{self, TokenReply};
 use super::locks::{self, LockAttempt};
 use super::metadata::call::Call;
 use super::rounds::await_round;
-use super::scans::Scan;
+use super::scans::{Asker, PATHS_MAX, Scan};
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now, Unready};
@@ -105,6 +105,8 @@ pub(crate) enum Context {
     SetClass,
     /// A deleted object was restored.
     Restored,
+    /// Several were. The results that are known already are between those of the batch.
+    RestoredBatch(Vec<Option<schema::RestoredObject>>),
     /// Deleted objects were purged.
     Purged,
     /// A setting was changed.
@@ -258,11 +260,15 @@ fn dispatch_in_cell(
 ) -> Result<Action, CallError> {
     let Envelope { conn, header, cell, now, .. } = envelope;
     let group = groups.of(cell)?;
+    let mut paths = Vec::new();
     let scan = match header.kind {
         pb::CheckRequest::KIND => Scan::Check,
         pb::FindNamesRequest::KIND => Scan::for_names(cell, &decode(body)?)?,
         pb::ListTrashRequest::KIND => {
-            Scan::Trash(InodeId::from_raw(decode::<pb::ListTrashRequest>(body)?.from))
+            let it: schema::ListTrashRequest = decode(body)?;
+            at_most(it.paths.len(), PATHS_MAX, "paths")?;
+            paths = it.paths;
+            Scan::Trash(InodeId::from_raw(it.from))
         }
         pb::TransferLeaderRequest::KIND => {
             let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
@@ -271,7 +277,7 @@ fn dispatch_in_cell(
         _ => return ask_group(service, groups, group, envelope, body),
     };
     let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
-    service.scans.request(group, now.mono, conn, header, scan, &mut service.out)?;
+    service.scans.request(group, now.mono, Asker { conn, header, paths }, scan, &mut service.out)?;
     Ok(Action::Later(cell))
 }
 
@@ -295,12 +301,16 @@ fn ask_group(
             group,
             now,
         ),
-        pb::RestoreTrashRequest::KIND => trash::restore(group, now.mono, decode(body)?),
+        pb::RestoreTrashRequest::KIND => trash::restore(group, now.mono, &decode(body)?),
+        schema::RestoreTrashBatchRequest::KIND => trash::restore_batch(group, now.mono, &decode(body)?),
         pb::FindDirectoryRequest::KIND => {
             admin::exports::find_directory(&mut service.cell(cell).leases, group, now, &decode(body)?)
         }
+        schema::TreeJobRequest::KIND => {
+            admin::tree_jobs::serve(service.cell(cell), group, now, &decode(body)?)
+        }
         0x0588..=0x058f => admin::snapshots::dispatch(service.cell(cell), group, now, header.kind, body),
-        0x0580..=0x0587 => {
+        0x0580..=0x0586 => {
             let cell = service.cell(cell);
             admin::usage::dispatch((&mut cell.leases, &cell.sessions), group, now, header.kind, body)
         }
@@ -368,6 +378,7 @@ fn is_in_cell(kind: u16) -> bool {
             | pb::TransferLeaderRequest::KIND
             | pb::ClusterStatusRequest::KIND
             | pb::RestoreTrashRequest::KIND
+            | schema::RestoreTrashBatchRequest::KIND
             | pb::PurgeTrashRequest::KIND
             | pb::ListConflictsRequest::KIND
             | pb::ResolveConflictRequest::KIND

@@ -31,7 +31,7 @@ impl Service {
             Event::Applied { index, command, response, session, ticket, mut touched } => {
                 self.touched(group, &touched.chunks, now.mono);
                 let waits = self.cells.led_mut(group.cell()).map_or_else(Waits::default, |cell| {
-                    if super::snapshots::trees::may_remove(&command) {
+                    if super::snapshots::trees::may_remove(group.state(), &command) {
                         touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
                     }
                     let waits = cell.invalidator(&mut self.out).invalidate_changed(

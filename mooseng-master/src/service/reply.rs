@@ -7,7 +7,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{Attributes, ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
-use super::admin::{cells, classes, exports, regions, settings, topology};
+use super::admin::{cells, classes, exports, regions, settings, topology, trash};
 use super::cells::CellState;
 use super::cluster::Cluster;
 use super::dispatch::Context;
@@ -112,6 +112,9 @@ impl Replier<'_> {
             (Context::SetClass, Reply::Changed(changed)) => pb::SetClassReply { changed }.encode_to_vec(),
             (Context::Restored, Reply::Attr(attr)) => {
                 pb::RestoreTrashReply { inode: attr.inode.raw() }.encode_to_vec()
+            }
+            (Context::RestoredBatch(known), Reply::Batch(results)) => {
+                trash::restored(known, results).encode_to_vec()
             }
             (Context::Purged, Reply::Changed(purged)) => pb::PurgeTrashReply { purged }.encode_to_vec(),
             (Context::Setting(setting), Reply::Done) => {

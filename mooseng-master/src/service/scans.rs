@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_meta::{
     CheckReport, FormatError, Names, StoreView, TrashEntry, check_view, names_in_view, trash_in_view,
 };
@@ -24,6 +25,8 @@ const WAITING_MAX: usize = 16;
 const NAMED_MAX: usize = 10_000;
 /// The maximum number of deleted objects in one reply.
 const TRASHED_MAX: usize = 10_000;
+/// The maximum number of paths to which a listing of the trash is limited.
+pub(super) const PATHS_MAX: usize = 64;
 /// Bytes of paths after which a reply takes no more objects. The paths of one object fit into the rest of the frame.
 const PATHS_BYTES: usize = 4 << 20;
 
@@ -79,15 +82,15 @@ impl Scan {
 }
 
 impl ScanResult {
-    fn reply(&self, damage: Vec<String>) -> Vec<u8> {
+    fn reply(&self, damage: &[String], paths: &[Bytes]) -> Vec<u8> {
         match self {
             Self::Checked(found) => {
                 let mut reply = checked(found);
-                reply.violations.extend(damage);
+                reply.violations.extend_from_slice(damage);
                 reply.encode_to_vec()
             }
             Self::Names(names) => named(names).encode_to_vec(),
-            Self::Trash(trashed) => listed(trashed).encode_to_vec(),
+            Self::Trash(trashed) => listed(trashed, paths).encode_to_vec(),
         }
     }
 }
@@ -97,7 +100,7 @@ impl ScanResult {
 pub(crate) struct Scans {
     waiting: Vec<Waiting>,
     /// The recipients of the running scan's result; empty if none is running.
-    running: Vec<(ConnId, Header)>,
+    running: Vec<Asker>,
     /// The kind of the running scan and the rows that it will read, if they can be estimated.
     expected: Option<(&'static str, u64)>,
     /// The cell of the running scan.
@@ -105,11 +108,19 @@ pub(crate) struct Scans {
     rows: Arc<AtomicU64>,
 }
 
+/// The recipient of a scan's result.
+#[derive(Debug)]
+pub(super) struct Asker {
+    pub(super) conn: ConnId,
+    pub(super) header: Header,
+    /// The parts of the trash that it wants; empty for all.
+    pub(super) paths: Vec<Bytes>,
+}
+
 #[derive(Debug)]
 struct Waiting {
     cell: CellId,
-    conn: ConnId,
-    header: Header,
+    asker: Asker,
     /// The last entry applied when the request arrived. The store must contain it.
     index: u64,
     scan: Scan,
@@ -121,8 +132,7 @@ impl Scans {
         &mut self,
         group: &mut Group,
         now: Duration,
-        conn: ConnId,
-        header: Header,
+        asker: Asker,
         scan: Scan,
         out: &mut Outbox,
     ) -> Result<(), CallError> {
@@ -132,13 +142,7 @@ impl Scans {
                 message: "too many requests are waiting for a metadata scan".into(),
             });
         }
-        self.waiting.push(Waiting {
-            cell: group.cell(),
-            conn,
-            header,
-            index: group.state().applied_index(),
-            scan,
-        });
+        self.waiting.push(Waiting { cell: group.cell(), asker, index: group.state().applied_index(), scan });
         self.begin(group, now, out);
         Ok(())
     }
@@ -162,7 +166,7 @@ impl Scans {
         let Some(scan) = own().next().map(|first| first.scan.clone()) else { return };
         // Identical requests share one scan.
         let served = self.waiting.extract_if(.., |it| it.cell == cell && it.scan == scan);
-        self.running = served.map(|it| (it.conn, it.header)).collect();
+        self.running = served.map(|it| it.asker).collect();
         let totals = group.state().totals();
         self.expected = match scan {
             // The check reads each inode twice, and its entry.
@@ -188,16 +192,17 @@ impl Scans {
         damage: impl Fn(CellId) -> Option<Vec<String>>,
         out: &mut Outbox,
     ) {
-        let reply = found.map(|found| found.reply(self.cell.and_then(damage).unwrap_or_default()));
-        for (conn, header) in std::mem::take(&mut self.running) {
-            out.reply(conn, header, reply.as_deref());
+        let damage = self.cell.and_then(damage).unwrap_or_default();
+        for Asker { conn, header, paths } in std::mem::take(&mut self.running) {
+            let reply = found.as_ref().map(|found| found.reply(&damage, &paths));
+            out.reply(conn, header, reply.as_deref().map_err(|error| *error));
         }
     }
 
     /// Refuses a cell's waiting requests when this master loses leadership, so that they go to the next leader.
     pub(super) fn refuse_waiting(&mut self, cell: CellId, error: &CallError, out: &mut Outbox) {
         for it in self.waiting.extract_if(.., |it| it.cell == cell) {
-            out.reply(it.conn, it.header, Err(error));
+            out.reply(it.asker.conn, it.asker.header, Err(error));
         }
     }
 }
@@ -223,13 +228,25 @@ fn named(names: &[Names]) -> pb::FindNamesReply {
     pb::FindNamesReply { objects: fitting.map(object).collect() }
 }
 
-fn listed(trashed: &[TrashEntry]) -> pb::ListTrashReply {
+/// Whether an object is at or below one of the paths, or is a directory that its restore would need.
+fn is_wanted(it: &TrashEntry, paths: &[Bytes]) -> bool {
+    let is_at_or_below = |path: &[u8], above: &[u8]| {
+        path.strip_prefix(above.strip_suffix(b"/").unwrap_or(above))
+            .is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+    };
+    let is_dir = it.attr.kind == FileKind::Directory;
+    paths.is_empty()
+        || paths.iter().any(|path| is_at_or_below(&it.path, path) || is_dir && is_at_or_below(path, &it.path))
+}
+
+fn listed(trashed: &[TrashEntry], paths: &[Bytes]) -> pb::ListTrashReply {
     let mut bytes = 0;
     let fitting = trashed.iter().take(TRASHED_MAX).take_while(|it| {
         let fits = bytes < PATHS_BYTES;
         bytes += it.path.len();
         fits
     });
+    let (page, rest) = trashed.split_at(fitting.count());
     let object = |it: &TrashEntry| pb::TrashedObject {
         inode: it.attr.inode.raw(),
         kind: it.attr.kind.raw().into(),
@@ -241,8 +258,8 @@ fn listed(trashed: &[TrashEntry]) -> pb::ListTrashReply {
         deleted_ns: it.deleted.raw(),
         end_ns: it.end.raw(),
     };
-    let objects: Vec<_> = fitting.map(object).collect();
-    let next = trashed.get(objects.len()).map_or(0, |it| it.attr.inode.raw());
+    let objects = page.iter().filter(|it| is_wanted(it, paths)).map(object).collect();
+    let next = rest.first().map_or(0, |it| it.attr.inode.raw());
     pb::ListTrashReply { objects, next }
 }
 

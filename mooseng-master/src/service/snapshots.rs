@@ -1,6 +1,7 @@
 //! Cuts snapshots, and has pinned chunks cloned before they are written (docs/design/mirrors.md).
 
 mod copies;
+mod jobs;
 pub(super) mod pinned;
 #[cfg(test)]
 mod tests;
@@ -51,6 +52,7 @@ pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
     pub(super) copier: Copier,
     pub(super) voider: Voider,
+    pub(super) jobs: jobs::JobWork,
     /// The new snapshots of trees whose absence some clients may still cache.
     pub(super) unseen: BTreeMap<u64, Waits>,
     stalls: Stalls,
@@ -104,6 +106,7 @@ impl SnapshotHandler<'_> {
             if group.must_serve_reads(now.mono).is_ok() && !timelines.awaits_timeline(group, now.mono) {
                 self.poll_clones(group, now);
                 self.poll_trees(group, now);
+                self.poll_jobs(group, now.mono);
             }
         }
     }
@@ -122,6 +125,9 @@ impl SnapshotHandler<'_> {
         }
         if let Command::Cluster(ClusterCommand::Tree(command)) = command {
             self.tree_applied(group, now.mono, command, response);
+            if self.leads {
+                self.job_applied(group.state(), now.mono, command, response);
+            }
             return self.poll_snapshots(timelines, group, now);
         }
         let Command::Cluster(command @ (ClusterCommand::Snapshot(_) | ClusterCommand::Pin(_))) = command

@@ -2,7 +2,7 @@
 
 use mooseng_types::{FormatVersion, FsError, TimeNs};
 
-use super::{Command, ContentCommand, LeaseChanges, tag};
+use super::{Command, ContentCommand, LeaseChanges, TrashCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -20,6 +20,7 @@ fn is_batchable(command: &Command) -> bool {
         Command::Name(_)
         | Command::Attr(_)
         | Command::Content(ContentCommand::WriteInline { .. } | ContentCommand::CommitPacked { .. })
+        | Command::Trash(TrashCommand::Restore { .. })
         | Command::Late(_)
         | Command::Own(_) => true,
         Command::Content(_)
@@ -55,7 +56,11 @@ impl CommandBatch {
 
     pub(super) fn format_version(&self) -> FormatVersion {
         let lowest = if self.0.len() > BATCH_MAX { FormatVersion::REGIONS } else { FormatVersion::IDENTITY };
-        self.0.iter().map(Command::format_version).fold(lowest, FormatVersion::max)
+        let needed = |change: &Command| match change {
+            Command::Trash(_) => FormatVersion::INTEGRITY,
+            other => other.format_version(),
+        };
+        self.0.iter().map(needed).fold(lowest, FormatVersion::max)
     }
 
     pub(super) fn payload(&self) -> usize {

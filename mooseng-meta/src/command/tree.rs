@@ -1,4 +1,4 @@
-//! Commands on the snapshots of trees, and on the private copies that writers need afterwards.
+//! Commands on the snapshots of trees, on the jobs that read them, and on the private copies that writers need afterwards.
 
 use mooseng_types::{ChunkId, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
@@ -6,10 +6,11 @@ use super::pin::{extent, write_extent};
 use super::{ClusterCommand, Command, LeaseChanges, tag};
 use crate::codec::v1::row::tree::Fields as _;
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{adopt, private_copy, stand_in, successor, tree_snapshot, tree_sweep};
+use crate::op::{adopt, private_copy, stand_in, successor, tree_job, tree_snapshot, tree_sweep};
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::tables::Tables;
+use crate::tree_job::NewJob;
 use crate::tree_snapshot::{NewSnapshot, Schedule};
 
 /// A command of the leader. Snapshots are named by their numbers.
@@ -39,6 +40,12 @@ pub enum TreeCommand {
     BeginStandIn(ExtentId, Vec<ServerId>),
     /// Makes that chunk available to snapshots if it is complete, and otherwise discards it.
     EndStandIn(ExtentId, ChunkId, bool),
+    /// Starts a job, unless one has its token.
+    StartJob(NewJob),
+    /// Takes a step of the job with this token. The reply counts the chunks that it has shared.
+    AdvanceJob(u64),
+    /// Has a job clean up and fail with this error, or else end as cancelled.
+    StopJob(u64, Option<FsError>),
 }
 
 impl From<TreeCommand> for Command {
@@ -54,7 +61,10 @@ impl TreeCommand {
             | Self::FollowMerge(..)
             | Self::KeepPatch(_)
             | Self::BeginStandIn(..)
-            | Self::EndStandIn(..) => FormatVersion::INTEGRITY,
+            | Self::EndStandIn(..)
+            | Self::StartJob(_)
+            | Self::AdvanceJob(_)
+            | Self::StopJob(..) => FormatVersion::INTEGRITY,
             _ => FormatVersion::RESILIENCE,
         }
     }
@@ -67,6 +77,7 @@ impl TreeCommand {
         match self {
             Self::Create(new) => tree_snapshot::create(t, stamp, new),
             Self::Renew(number) => tree_snapshot::renew(t, *number),
+            Self::Remove(number) if t.rows.trees.is_in_use(*number) => Err(FsError::InUse),
             Self::Remove(number) => Ok(tree_snapshot::remove(t, *number)),
             Self::Sweep(number) => Ok(tree_sweep::sweep(t, *number)),
             Self::Schedule(root, schedule) => tree_snapshot::set_schedule(t, *root, schedule.as_ref()),
@@ -77,6 +88,9 @@ impl TreeCommand {
             Self::KeepPatch(base) => adopt::keep_patch(t, *base),
             Self::BeginStandIn(at, servers) => stand_in::begin(t, *at, servers),
             Self::EndStandIn(at, chunk, is_complete) => stand_in::end(t, *at, *chunk, *is_complete),
+            Self::StartJob(new) => tree_job::start(t, stamp, new),
+            Self::AdvanceJob(token) => tree_job::advance(t, stamp, *token),
+            Self::StopJob(token, error) => tree_job::stop(t, stamp, *token, *error),
         }
     }
 
@@ -95,6 +109,9 @@ impl TreeCommand {
             Self::KeepPatch(_) => 9,
             Self::BeginStandIn(..) => 10,
             Self::EndStandIn(..) => 11,
+            Self::StartJob(_) => 12,
+            Self::AdvanceJob(_) => 13,
+            Self::StopJob(..) => 14,
         });
         match self {
             Self::Create(new) => new.write(w),
@@ -110,6 +127,12 @@ impl TreeCommand {
                 w.list(servers, Writer::server);
             }
             Self::KeepPatch(base) => w.chunk(*base),
+            Self::StartJob(new) => new.write(w),
+            Self::AdvanceJob(token) => w.var(*token),
+            Self::StopJob(token, error) => {
+                w.var(*token);
+                w.option(error.map(|error| error.code().into()), Writer::var);
+            }
             Self::FollowMerge(patch, servers) => {
                 w.chunk(*patch);
                 w.list(servers, Writer::server);
@@ -136,6 +159,9 @@ impl TreeCommand {
             9 => Self::KeepPatch(r.chunk()?),
             10 => Self::BeginStandIn(extent(r)?, r.list(Reader::server)?),
             11 => Self::EndStandIn(extent(r)?, r.chunk()?, r.bool()?),
+            12 => Self::StartJob(NewJob::read(r)?),
+            13 => Self::AdvanceJob(r.var()?),
+            14 => Self::StopJob(r.var()?, r.option(Reader::narrow)?.map(FsError::from_code)),
             _ => return Err(CodecError::Value("command")),
         })
     }

@@ -8,6 +8,7 @@
 //! Vr chunk table inode index   reference to a shared chunk
 //! Vu inode index   pending private copy  Vm inode index patch whose base nothing else refers to
 //! Vn chunk         a patch's successor   Vw inode index stand-in of a chunk that a lapsed session has leased
+//! Vj token         job on a tree         Vk token inode what a job has noted about an object
 //! ```
 
 use mooseng_types::InodeId;
@@ -29,11 +30,17 @@ pub(crate) const COPIES: &[u8] = b"Vu";
 pub(crate) const MERGEABLE: &[u8] = b"Vm";
 pub(crate) const SUCCESSORS: &[u8] = b"Vn";
 pub(crate) const STAND_INS: &[u8] = b"Vw";
+pub(crate) const JOBS: &[u8] = b"Vj";
+pub(crate) const NOTES: &[u8] = b"Vk";
 /// The back-references of `op::places`.
 pub(crate) const LINKS: &[u8] = b"El";
 
 pub(crate) fn image(table: u64, key: &[u8]) -> Vec<u8> {
     [IMAGES, &table.to_be_bytes(), key].concat()
+}
+
+pub(crate) fn note(token: u64, inode: InodeId) -> Vec<u8> {
+    [NOTES, &token.to_be_bytes(), &inode.raw().to_be_bytes()].concat()
 }
 
 pub(crate) fn head(key: &[u8]) -> Vec<u8> {
@@ -43,7 +50,7 @@ pub(crate) fn head(key: &[u8]) -> Vec<u8> {
 /// Returns the object of a row that snapshots keep, and the offset of its number.
 pub(crate) fn owner(key: &[u8]) -> Option<(InodeId, usize)> {
     let at = match key {
-        [b'i' | b'd' | b'f' | b'n' | b't' | b'x' | b'A', ..] => 1,
+        [b'i' | b'd' | b'f' | b'n' | b't' | b'x' | b'A' | b'Q', ..] => 1,
         [b'E', b'l', ..] => 2,
         [b'U', b't', 0, ..] => 3,
         _ => return None,

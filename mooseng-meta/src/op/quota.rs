@@ -67,6 +67,9 @@ pub(super) fn put(t: &mut Tables, account: Account, quota: Option<&Quota>) {
     if t.quotas.limits.get(&account) == quota {
         return;
     }
+    if matches!(account, Account::Directory(_)) && t.supports_integrity() {
+        t.rows.keep_tree_image(&key::quota(t.cell, account), quota.map(Quota::encode).as_ref());
+    }
     if let Some(quota) = quota {
         t.rows.put(&key::quota(t.cell, account), quota.encode());
         t.quotas.limits.insert(account, quota.clone());

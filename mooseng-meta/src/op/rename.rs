@@ -165,7 +165,7 @@ fn exchange(
 }
 
 /// Writes an entry at its new location and updates its inode.
-fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
+pub(super) fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
     t.put_dentry(place.dir, place.name, dentry);
     let Some(mut row) = t.inode(dentry.inode) else { return };
     row.ctime = stamp;

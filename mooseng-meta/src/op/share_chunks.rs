@@ -1,6 +1,6 @@
 //! The masters' share of `copy_file_range(2)`: gives a file the chunks of another.
 
-use mooseng_types::{CHUNK_SIZE, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, TimeNs, snapshot};
+use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, TimeNs, snapshot};
 
 use super::allocation::Recount;
 use super::attr;
@@ -20,6 +20,15 @@ pub struct ShareChunks {
     pub to: ExtentId,
     /// Its length in bytes.
     pub length: u64,
+}
+
+impl Tables {
+    /// Gives an empty position a committed chunk, as another position sees it.
+    pub(super) fn share_extent(&mut self, chunk: ChunkId, view: ChunkRow, (inode, index): ExtentId) {
+        self.hold_extent(chunk, &view, Holder::file((inode, index)));
+        self.place_chunk(chunk, inode, index);
+        self.mark_chunk_changed(chunk, &ChunkRow { inode, index, ..view });
+    }
 }
 
 impl ShareChunks {
@@ -84,9 +93,7 @@ impl ShareChunks {
             if let Some((chunk, view)) =
                 t.chunk_at(self.from.0, from).and_then(|(chunk, row)| t.committed(chunk, &row))
             {
-                t.hold_extent(chunk, &view, Holder::file((inode, to)));
-                t.place_chunk(chunk, inode, to);
-                t.mark_chunk_changed(chunk, &ChunkRow { inode, index: to, ..view });
+                t.share_extent(chunk, view, (inode, to));
             }
         }
         file.count_change();

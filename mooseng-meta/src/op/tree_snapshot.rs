@@ -153,7 +153,10 @@ fn prune(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
     let alike =
         t.rows.trees.of(new.root).rev().filter(|(_, it)| std::mem::discriminant(&it.wanted.origin) == kind);
     for number in retention.surplus(alike.map(|(number, it)| (number, it.created))) {
-        remove(t, number);
+        // The next snapshot removes one that a job still reads.
+        if !t.rows.trees.is_in_use(number) {
+            remove(t, number);
+        }
     }
 }
 

@@ -86,8 +86,15 @@ impl Overlay {
     /// Stores what snapshots need of a row that is about to get this value.
     pub(super) fn keep_for_trees(&mut self, key: &[u8], new: Option<&Bytes>) {
         debug_assert!(!self.is_shown(key), "a snapshot is written to");
+        if !self.trees.snapshots.is_empty() && !matches!(key[0], b'f' | b'Q') {
+            self.keep_tree_image(key, new);
+        }
+    }
+
+    /// The same for a quota, which snapshots keep only from format version 21 on.
+    pub(crate) fn keep_tree_image(&mut self, key: &[u8], new: Option<&Bytes>) {
         let owner = (!self.trees.snapshots.is_empty()).then(|| tree::owner(key)).flatten();
-        let Some((inode, _)) = owner.filter(|_| key[0] != b'f') else { return };
+        let Some((inode, _)) = owner else { return };
         let cover = match new {
             Some(value) if key[0] == b'i' && !self.contains(key) => {
                 self.note_cover(decode::<InodeRow>(key, value).parent)

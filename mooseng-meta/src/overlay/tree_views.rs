@@ -64,8 +64,9 @@ impl Overlay {
                 };
                 if row.is_dir() {
                     row.rdev = 0
-                } else {
-                    row.mode &= !SET_ID
+                } else if row.mode & SET_ID != 0 {
+                    // A backup mount asks for the privileges only of objects that may have extended attributes.
+                    (row.mode, row.xattr_names) = (row.mode & !SET_ID, row.xattr_names.max(1));
                 }
                 row.flags = row
                     .flags

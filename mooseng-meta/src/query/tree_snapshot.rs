@@ -8,14 +8,13 @@ use mooseng_types::{Attributes, FileName, FsError, InodeId, TimeNs};
 
 use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
-use crate::key::{self, tree};
+use crate::key;
 use crate::lease_conflict::LeaseConflict;
-use crate::op::create::LINKS_MAX;
 use crate::pin::CutBlocker;
 use crate::state::MetaState;
 use crate::tree_snapshot::{NewSnapshot, Portal, Schedule, TEMPORARY_S, TreeSnapshot};
 
-/// The images that one page of changes reads. It ends early once it has found this many objects.
+/// The images that one page of changes reads.
 const CHANGES_PAGE: usize = 1024;
 
 #[doc(hidden)]
@@ -44,6 +43,12 @@ impl MetaState {
         self.tables.rows.trees.shows(inode)
     }
 
+    /// Returns the number of an object's snapshot, and its original.
+    #[must_use]
+    pub fn original(&self, shown: InodeId) -> Option<(u64, InodeId)> {
+        self.tables.rows.trees.original(shown)
+    }
+
     /// Returns a snapshot of a directory, with its number.
     #[must_use]
     pub fn snapshot_named(&self, root: InodeId, name: &FileName) -> Option<(u64, &TreeSnapshot)> {
@@ -58,7 +63,8 @@ impl MetaState {
             .temporary
             .iter()
             .copied()
-            .find(|number| now.seconds_since(trees.snapshots[number].renewed) > TEMPORARY_S)
+            .filter(|number| now.seconds_since(trees.snapshots[number].renewed) > TEMPORARY_S)
+            .find(|number| !trees.is_in_use(*number))
     }
 
     /// Returns the data that files have dropped while this was their newest snapshot, and that none has now.
@@ -122,46 +128,6 @@ impl MetaState {
         to: InodeId,
         cursor: &[u8],
     ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
-        let rows = &self.tables.rows;
-        let number = rows.trees.original(from).ok_or(FsError::NotFound)?.0;
-        let other = rows.trees.original(to).map_or(u64::MAX, |(number, _)| number);
-        // A sweep moves images to earlier tables, so the tables are read from the newest on. A cursor is a key of one.
-        let tables = |below: u64| {
-            let range = || number.min(other)..below.max(number.min(other));
-            rows.trees
-                .snapshots
-                .range(range())
-                .next_back()
-                .map(|it| it.0)
-                .max(rows.trees.removed.range(range()).next_back())
-                .copied()
-        };
-        let first = if cursor.is_empty() { tables(number.max(other)) } else { Some(tree::number(cursor)) };
-        let images = |table: u64, kind: u8| {
-            let from = if Some(table) == first { cursor } else { &[] };
-            rows.collect(&tree::image(table, &[kind]), from, CHANGES_PAGE + 1, |key, _| key.to_vec())
-        };
-        let (mut found, mut is_within) = (BTreeSet::new(), self.within(from));
-        // Each table begins with its bare prefix, so that empty ones count too.
-        let keys = std::iter::successors(first, |table| tables(*table)).flat_map(|table| {
-            [vec![tree::image(table, &[])], images(table, b'f'), images(table, b'i')].concat()
-        });
-        for (position, image) in keys.enumerate() {
-            let key = key::imaged(&image);
-            if position == CHANGES_PAGE || found.len() >= CHANGES_PAGE {
-                return Ok((found, image));
-            }
-            let shown = tree::owner(key).and_then(|(inode, _)| rows.trees.snapshots[&number].shown(inode));
-            let Some(inode) = shown.filter(|inode| is_within(*inode)) else { continue };
-            let is_listed = key[0] == b'f' || self.tables.need_dir(inode).is_ok();
-            let mut open =
-                if is_listed { vec![inode] } else { rows.directories_of(inode, LINKS_MAX as usize) };
-            while let Some(at) = open.pop() {
-                if is_within(at) && found.insert(at) {
-                    open.extend(rows.directories_of(at, LINKS_MAX as usize));
-                }
-            }
-        }
-        Ok((found, Vec::new()))
+        self.tables.snapshot_changes((from, to), cursor, CHANGES_PAGE)
     }
 }

@@ -21,5 +21,8 @@ pub(super) fn load(rows: &Overlay) -> Result<Catalog, FormatError> {
     for (directory, key) in keys(key::SCHEDULES) {
         catalog.schedules.insert(InodeId::from_raw(directory), needed(rows, &key)?);
     }
+    for (_, key) in keys(key::JOBS) {
+        catalog.insert_job(needed(rows, &key)?);
+    }
     Ok(catalog)
 }

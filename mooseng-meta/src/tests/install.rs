@@ -2,6 +2,7 @@
 
 mod exports;
 mod histories;
+mod jobs;
 mod losses;
 mod merge;
 mod pair;

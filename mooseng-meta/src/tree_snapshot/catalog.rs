@@ -6,6 +6,7 @@ use mooseng_types::snapshot::{FIRST_COUNT, PAGE_BITS};
 use mooseng_types::{FileName, InodeId};
 
 use super::{Cover, Origin, PAGE_MASK, Schedule, TreeSnapshot, number_in_range};
+use crate::tree_job::{Job, Task};
 
 /// The pages that snapshots get. The first holds the portals, and the last a number that no object may have.
 const PAGES: std::ops::Range<u64> = 1..(((1 << 48) - FIRST_COUNT) >> PAGE_BITS) - 1;
@@ -35,7 +36,7 @@ impl Counters {
     }
 }
 
-/// Mirrors row `Vc`, and tables `Vs`, `Vd`, `Vp` and `Vt`.
+/// Mirrors row `Vc`, and tables `Vs`, `Vd`, `Vp`, `Vt` and `Vj`.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
     pub(crate) counters: Counters,
@@ -43,6 +44,8 @@ pub(crate) struct Catalog {
     pub(crate) temporary: BTreeSet<u64>,
     pub(crate) removed: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<InodeId, Schedule>,
+    pub(crate) running_jobs: BTreeMap<u64, Job>,
+    pub(crate) ended_jobs: BTreeMap<u64, Job>,
     pub(crate) portals: BTreeMap<Portal, u64>,
     pub(crate) by_portal: BTreeMap<u64, Portal>,
     /// The covers that the running entry has computed. A move does not add an object to a snapshot, so they stay valid.
@@ -69,6 +72,19 @@ impl Catalog {
         self.temporary.remove(&number);
         self.removed.insert(number);
         Some(snapshot)
+    }
+
+    pub(crate) fn insert_job(&mut self, job: Job) {
+        let jobs = if job.outcome().is_some() { &mut self.ended_jobs } else { &mut self.running_jobs };
+        jobs.insert(job.wanted.token, job);
+    }
+
+    /// Whether a running job reads a snapshot, which must then stay.
+    pub(crate) fn is_in_use(&self, number: u64) -> bool {
+        self.running_jobs.values().map(|job| &job.wanted.task).any(|task| {
+            matches!(task, Task::Restore { safety, .. } if *safety == number)
+                || task.source().and_then(|source| self.original(source)).is_some_and(|it| it.0 == number)
+        })
     }
 
     pub(crate) fn insert_portal(&mut self, offset: u64, portal: Portal) {

@@ -140,17 +140,94 @@ restore() {
     [[ $(mooseng file class r/d) != *coded* ]]
     test -e r/.snapshots/before-restore-*/added
 
-    # A renamed directory keeps its quota, and a file stays if that has no room for its old version.
+    # A renamed directory keeps its quota, and nothing changes if that has no room for the result.
     mooseng quota set r/d --bytes 1KiB
     mv r/d r/e
     mkdir r/d
+    truncate -s 1 r/e/changed
     fails_with 'quota exceeded' mooseng snapshot restore r s --yes
-    test -s r/d/changed
-    mooseng quota set r/d --bytes 150KiB
+    test -s r/e/changed
+    mooseng quota set r/e --bytes 150KiB
     mooseng snapshot restore r s --yes
     diff "$LOCAL/r" <(describe r)
     mooseng snapshot remove r $(ls r/.snapshots)
     rm -r r
+}
+
+# A restore needs no room for both states, and passes over flags.
+restore_within_quota() {
+    mkdir -p q/d
+    mooseng quota set q/d --bytes 10MiB --inodes 3
+    overwrite q/d/first 0 8M
+    touch q/d/{second,log}
+    chattr +a q/d/log
+    describe q >"$LOCAL/q"
+    mooseng snapshot create q s
+    : >q/d/first
+    overwrite q/d/second 0 8M
+    echo more >>q/d/log
+    mooseng snapshot restore /q s --yes
+    diff "$LOCAL/q" <(describe "$OTHER/q")
+    fails_with 'not permitted' rm q/d/log
+    chattr -a q/d/log
+    rm -r q/d
+    mooseng snapshot restore q s --yes
+    fails_with 'quota exceeded' touch q/d/fourth
+    chattr -a q/d/log
+    mooseng snapshot remove q $(ls q/.snapshots)
+    rm -r q
+}
+
+# The masters complete a clone without its command, and no stage stays, not even in the trash.
+jobs_on_trees() {
+    mooseng class create kept --keep 2 --trash-retention 1h
+    mkdir j
+    mooseng file class --set kept j
+    mkdir -p j/tree/{.snapshots,{1..20}}
+    touch j/tree/{1..20}/{1..300}
+    "${cli[@]}" clone j/tree j/copy &
+    until compgen -G 'j/.mooseng-*' || [[ -e j/copy ]]; do sleep 0.01; done
+    kill -KILL $! || true
+    until [[ -e $OTHER/j/copy ]]; do sleep 0.1; done
+    mooseng clone /j/copy /j/second
+    diff <(describe j/tree) <(describe "$OTHER/j/second")
+    [[ $(ls -A j | xargs) = 'copy second tree' && $(mooseng trash list j) = 'no entries' ]]
+    [[ $(mooseng snapshot list) != *.clone-* ]]
+
+    fails_with 'Permission denied' as_user "${cli[@]}" remove j/second --yes
+    mooseng remove /j/second --yes
+    mooseng remove j/copy/7 --yes
+    [[ ! -e $OTHER/j/second && $(mooseng trash list j/copy --json | wc -l) = 301 ]]
+    mooseng trash restore j/second
+    diff <(cd j/tree && find . | sort) <(cd "$OTHER/j/second" && find . | sort)
+    mooseng remove j --yes
+}
+
+# Backup mounts keep privileges and inode numbers.
+prepare_backups() {
+    mkdir -p b/d
+    touch b/d/{program,capable,plain}
+    chmod 4755 b/d/program
+    setfattr -n security.capability -v 0sAQAAAgAgAAAAAAAAAAAAAAAAAAA= b/d/capable
+    sleep 1
+    mooseng snapshot create b 1
+    mooseng snapshot create b 2
+}
+
+incremental_tar() {
+    local files
+    files=$(tar --xattrs --no-check-device -g "$LOCAL/state" -cvf "$LOCAL/$1.tar" -C "$2" . | grep -vc '/$' || true)
+    [[ $files = "$3" && $(findmnt -no OPTIONS "$2") = ro,nosuid,* ]]
+    diff <(cd b && find . -printf '%p %m\n' -exec stat -c %i {} +) <(cd "$2" && find . -printf '%p %m\n' -exec stat -c %i {} +)
+}
+
+check_backups() {
+    mkdir "$LOCAL/unpacked"
+    tar --xattrs --xattrs-include='*' -xpf "$LOCAL/1.tar" -C "$LOCAL/unpacked"
+    test -u "$LOCAL/unpacked/d/program"
+    getfattr -n security.capability "$LOCAL/unpacked/d/capable"
+    mooseng snapshot remove b 1 2
+    rm -r b
 }
 
 # Login nodes and batch jobs limit the address space.

@@ -51,8 +51,18 @@ impl ExtraMount {
 
     /// Like `start`, for a directory of the file system, given relative to its root.
     pub(crate) fn start_at(cluster: &Cluster, name: &str, subdirectory: &str) -> Result<ExtraMount> {
+        ExtraMount::start_at_with(cluster, name, subdirectory, "")
+    }
+
+    /// Like `start_at`, with further settings.
+    pub(crate) fn start_at_with(
+        cluster: &Cluster,
+        name: &str,
+        subdirectory: &str,
+        settings: &str,
+    ) -> Result<ExtraMount> {
         let source = format!("--source=:/{subdirectory}");
-        ExtraMount::launch(cluster, "mount", name, "", |command| command.arg(source))
+        ExtraMount::launch(cluster, "mount", name, settings, |command| command.arg(source))
     }
 
     fn launch(

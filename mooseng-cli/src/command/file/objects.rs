@@ -27,7 +27,13 @@ impl Object {
         Self::exactly_at(&choose(typed, |path| path.symlink_metadata().is_ok())?)
     }
 
-    /// The same for a path that is not escaped.
+    /// Like [`Self::at`], and returns `None` for a path from the file system root: an absolute one outside any mount.
+    pub(crate) fn on_mount(typed: &Path) -> anyhow::Result<Option<Self>> {
+        let is_local = typed.is_relative() || mooseng_tree::mount::is_on_mount(typed);
+        is_local.then(|| Self::at(typed)).transpose()
+    }
+
+    /// The same as [`Self::at`] for a path that is not escaped.
     pub(crate) fn exactly_at(path: &Path) -> anyhow::Result<Self> {
         let stat = fs::symlink_metadata(path).with_context(|| output::path(path))?;
         // A symbolic link may point elsewhere, so check its directory.

@@ -1,14 +1,15 @@
-//! `mooseng snapshot diff` and `restore`, which work through a mount.
+//! `mooseng snapshot diff` and `restore`.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
-use mooseng_tree::{Change, Snapshot};
+use mooseng_tree::{Change, Snapshot, Trees};
 use mooseng_types::snapshot;
 use serde_json::json;
 
+use crate::admin::Cells;
 use crate::command::confirm::confirm;
 use crate::command::file::objects::Object;
 use crate::interrupt::Terminal;
@@ -29,14 +30,14 @@ pub(crate) struct DiffArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// A directory on a mount; stop the programs that use it first
+    /// A directory on a mount or from the file system root; stop the programs that use it first
     path: PathBuf,
     /// One of its snapshots
     name: String,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Only show the changes that would be undone
+    /// Only check the request, and on a mount show the changes that would be undone
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
@@ -72,34 +73,52 @@ pub(super) fn diff(args: &DiffArgs) -> Result<()> {
     print(snapshot.changes(args.other.as_deref())?, args.json)
 }
 
-pub(super) fn restore(target: &Target, args: &RestoreArgs) -> Result<()> {
-    let path = Object::at(&args.path)?.path.canonicalize()?;
-    let wanted = Snapshot::open(&path, &args.name)?;
-    if args.dry_run {
-        return print(wanted.changes(None)?, args.json);
-    }
-    if !args.yes {
-        confirm(
-            "restore it",
-            &format!(
-                "all changes of {} since {} will be undone",
-                output::path(&path),
-                output::name(&args.name)
-            ),
-        )?;
-    }
+/// Makes the calls of a restore on a mount. Returns the number of objects, and the snapshot with the previous state.
+fn restore_through_mount(
+    target: &Target,
+    path: &Path,
+    wanted: Snapshot,
+    terminal: &Terminal,
+) -> Result<(u64, String)> {
     let keep = |prefix: &str| {
         let mut name = snapshot::dated_name(prefix, SystemClock::default().wall());
-        while Snapshot::open(&path, &name).is_ok() {
+        while Snapshot::open(path, &name).is_ok() {
             name.push('+');
         }
-        super::create::take(target, &path, &name, false).map(|()| name)
+        super::create::take(target, path, &name, false).map(|()| name)
     };
     let safety = keep("before-restore-")?;
-    let restored = wanted.restore(&safety, || keep("during-restore-"), &Terminal::default());
-    let objects = restored.with_context(|| {
+    let objects = wanted.restore(&safety, || keep("during-restore-"), terminal).with_context(|| {
         format!("the restore is incomplete, and can be repeated; snapshot {safety} has the previous state")
     })?;
+    Ok((objects, safety))
+}
+
+pub(super) fn restore(target: &Target, args: &RestoreArgs) -> Result<()> {
+    let local = Object::on_mount(&args.path)?.map(|it| it.path.canonicalize()).transpose()?;
+    let path = local.as_ref().unwrap_or(&args.path);
+    let on_mount = local.as_ref().map(|path| Snapshot::open(path, &args.name)).transpose()?;
+    if let Some(wanted) = on_mount.as_ref().filter(|_| args.dry_run) {
+        return print(wanted.changes(None)?, args.json);
+    }
+    if !args.yes && !args.dry_run {
+        let (path, name) = (output::path(path), output::name(&args.name));
+        confirm("restore it", &format!("all changes of {path} since {name} will be undone"))?;
+    }
+    let (masters, directory) = Cells::open(target)?.place(path)?;
+    let (trees, terminal) = (Trees::new(masters), Terminal::new("restoring"));
+    if args.dry_run {
+        trees.check_restore(&directory, &args.name)?;
+        output::note("the restore would be accepted; give a path on a mount to see the changes");
+        return if args.json { output::json(&json!({ "changes": null })) } else { Ok(()) };
+    }
+    let (objects, safety) = match (trees.restore(&directory, &args.name, &terminal), on_mount) {
+        (Err(error), Some(wanted)) if error.needs_mount() => {
+            restore_through_mount(target, path, wanted, &terminal)?
+        }
+        (restored, _) => restored.map(|it| (it.objects, it.safety))?,
+    };
+    drop(terminal);
     if args.json {
         return output::json(&json!({ "restored": objects, "safety_snapshot": safety }));
     }

@@ -3,12 +3,15 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, FileKind, TimeNs};
 
 use crate::admin::{self, Cells, Masters, Unanswered, call_scan, from_root};
 use crate::command::file::objects;
 use crate::output;
+
+/// The leader's limit on the paths of a listing.
+const PATHS_MAX: usize = 64;
 
 /// A deleted object.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,7 +87,7 @@ pub(super) fn at(cells: &Cells, typed: &[PathBuf]) -> anyhow::Result<Contents> {
     }
     let mut wanted = if typed.is_empty() { cells.covered() } else { cells.covering(&readings) };
     wanted.retain(|cell| cells.selected.is_some() || !is_mirror(cells, *cell));
-    let mut contents = of(cells, &wanted)?;
+    let mut contents = of(cells, &wanted, &readings)?;
     contents.paths = typed.iter().map(|path| select(cells, &contents.all, path)).collect::<Result<_, _>>()?;
     Ok(contents)
 }
@@ -94,13 +97,39 @@ pub(super) fn is_mirror(cells: &Cells, cell: CellId) -> bool {
     cells.junction(cell).is_some_and(|it| ![0, u32::from(cell.raw())].contains(&it.primary))
 }
 
-/// Lists the whole trash of these cells.
-pub(super) fn of(cells: &Cells, wanted: &[CellId]) -> anyhow::Result<Contents> {
+/// Returns the paths from a cell's root that cover these from the file system root; none if that takes all of the cell.
+fn inside(masters: &Masters, paths: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let root = masters.full_path(b"/");
+    if paths.len() > PATHS_MAX || paths.iter().any(|path| admin::is_at_or_below(&root, path)) {
+        return Vec::new();
+    }
+    let skipped = root.strip_suffix(b"/").unwrap_or(&root).len();
+    paths
+        .iter()
+        .filter(|path| admin::is_at_or_below(path, &root))
+        .map(|path| path[skipped..].to_vec())
+        .collect()
+}
+
+/// Lists an object, and the directories above it.
+pub(super) fn around(cells: &Cells, cell: CellId, inode: u64) -> anyhow::Result<Contents> {
+    let masters = cells.masters(cell);
+    let page = call_scan(&masters, &pb::ListTrashRequest { from: inode }, "listing the trash")?;
+    let found = page.objects.first().filter(|it| it.inode == inode).map(|it| masters.full_path(&it.path));
+    of(cells, &Vec::from_iter(found.is_some().then_some(cell)), found.as_slice())
+}
+
+/// Lists the trash of these cells: at least what is at or below the paths, and the directories above them.
+fn of(cells: &Cells, wanted: &[CellId], paths: &[Vec<u8>]) -> anyhow::Result<Contents> {
     let mut all = Vec::new();
     let unanswered = cells.each_of(wanted, |masters| {
         let (mut from, mut own) = (0, Vec::new());
         loop {
-            let reply = call_scan(masters, &pb::ListTrashRequest { from }, "listing the trash")?;
+            let request = schema::ListTrashRequest {
+                from,
+                paths: inside(masters, paths).into_iter().map(Into::into).collect(),
+            };
+            let reply = call_scan(masters, &request, "listing the trash")?;
             own.extend(reply.objects.iter().map(|it| Deleted::new(masters, it)));
             if reply.next <= from {
                 all.extend(own);
@@ -154,6 +183,14 @@ pub(super) mod tests {
             assert!(!file.is_at_or_below(other.as_bytes()), "{other}");
         }
         assert_eq!(file.name(), b"file");
+    }
+
+    #[test]
+    fn cell_is_asked_only_for_its_part_of_the_paths() {
+        let cells = admin::test_cells(&["/east"]);
+        let inside = |cell, path: &str| inside(&cells.masters(CellId::from_raw(cell)), &[path.into()]);
+        assert_eq!([inside(0, "/a/b"), inside(1, "/east/b")], [[b"/a/b".to_vec()], [b"/b".to_vec()]]);
+        assert!([inside(0, "/"), inside(1, "/"), inside(1, "/east")].iter().all(Vec::is_empty));
     }
 
     #[test]

@@ -30,9 +30,14 @@ impl Adapter {
         }
         let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            return self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-                empty(fs.client.file_requests.apply_to(fs.id(ino), ids.uid, &request), call);
-            });
+            return self.0.serve(
+                self.on(req, Kind::Change, ino),
+                reply,
+                [value],
+                move |fs, call, [value]| {
+                    empty(fs.apply_file_request(fs.id(ino), ids, &request, value), call);
+                },
+            );
         }
         if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
             return self.set_acl(req, ino, kind, value, reply);
@@ -58,11 +63,7 @@ impl Adapter {
         let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
             return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-                xattr_bytes(
-                    fs.client.file_requests.ask_about(fs.id(ino), ids.uid, || ids.groups(), &request),
-                    size,
-                    call,
-                );
+                xattr_bytes(fs.ask_file_request(fs.id(ino), ids, &request), size, call);
             });
         }
         if name == control::UPGRADE {
@@ -85,6 +86,7 @@ impl Adapter {
             move |fs, call, [name]| {
                 let value = match AclKind::of_attribute(name) {
                     Some(kind) => fs.get_acl(fs.id(ino), kind),
+                    None if fs.shows_capabilities(name) => fs.capabilities(fs.id(ino)),
                     None => {
                         fs.posix.get_xattr(ids, fs.id(ino), name).map_err(|error| unlabelled(name, error))
                     }
@@ -103,7 +105,9 @@ impl Adapter {
             reply,
             [],
             move |fs, call, []| {
-                xattr_names(fs.stale_if_gone(ids.thread, fs.posix.list_xattrs(ids, fs.id(ino))), size, call)
+                let names =
+                    fs.posix.list_xattrs(ids, fs.id(ino)).and_then(|it| fs.with_capabilities(fs.id(ino), it));
+                xattr_names(fs.stale_if_gone(ids.thread, names), size, call)
             },
             |router, _, directory, []| {
                 let names = pinned::xattr_names(directory, router.features().checks_acls);

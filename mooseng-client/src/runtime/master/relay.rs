@@ -1,7 +1,7 @@
 //! The administrative RPCs behind a [`FileRequest`], and the query for the client's export.
 
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{Export, FsError, InodeId};
 use prost::Message as _;
 
@@ -41,14 +41,12 @@ impl MasterClient {
                 self.send_relayed(&pb::GetUsageRequest { inode: inode.raw() })?.encode_to_vec()
             }
             FileRequest::Quotas | FileRequest::DirectoryQuotas => self
-                .send_relayed(&mooseng_protocol::schema::GetQuotasRequest {
+                .send_relayed(&schema::GetQuotasRequest {
                     inode: inode.raw(),
                     owners: *request == FileRequest::Quotas,
                 })?
                 .encode_to_vec(),
-            FileRequest::Original => {
-                self.query_now("describe", |_| pb::GetOriginalRequest { inode: inode.raw() })?.encode_to_vec()
-            }
+            FileRequest::Original => self.original(inode)?.encode_to_vec(),
             FileRequest::Changes { other, ref cursor } => self
                 .send_relayed(&pb::ListChangesRequest {
                     inode: inode.raw(),
@@ -61,6 +59,7 @@ impl MasterClient {
                 self.send_relayed(&pb::HoldSnapshotRequest { inode: inode.raw(), token, release, dry_run })?
                     .encode_to_vec()
             }
+            FileRequest::JobSource(_) | FileRequest::Job(_) => return Err(FsError::Invalid.into()),
             FileRequest::Class => {
                 let objects = self.send_relayed(&pb::ExplainClassRequest { inodes })?.objects;
                 pb::ExplainClassReply { objects, ..Default::default() }.encode_to_vec()
@@ -75,6 +74,16 @@ impl MasterClient {
                 self.send_relayed(&pb::RescueChunkRequest { chunk, force, dry_run })?.encode_to_vec()
             }
         })
+    }
+
+    /// The token makes a repetition harmless.
+    pub(crate) fn tree_job(&self, request: &schema::TreeJobRequest) -> Result<Vec<u8>> {
+        Ok(self.send_relayed(request)?.encode_to_vec())
+    }
+
+    /// Returns what a snapshot does not show of an object.
+    pub(crate) fn original(&self, inode: InodeId) -> Result<schema::GetOriginalReply> {
+        self.query_now("describe", |_| schema::GetOriginalRequest { inode: inode.raw() })
     }
 
     pub(crate) fn class_of(&self, inode: InodeId) -> Result<String> {

@@ -10,9 +10,9 @@ use mooseng_meta::tree_snapshot::{
     TEMPORARY_S, TreeSnapshot,
 };
 use mooseng_meta::usage::clamped;
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs, snapshot};
 use prost::Message;
 
@@ -50,11 +50,12 @@ pub(crate) fn dispatch(
                 .map_or_else(Ok, |root| set_schedule(state, now.wall, root, &it))
         }
         pb::HoldSnapshotRequest::KIND => hold(cell, group, now, decode(body)?),
-        pb::RemoveSnapshotRequest::KIND => propose(
-            state,
-            TreeCommand::Remove(decode::<pb::RemoveSnapshotRequest>(body)?.number),
-            &pb::Empty {},
-        ),
+        pb::RemoveSnapshotRequest::KIND => match decode::<pb::RemoveSnapshotRequest>(body)?.number {
+            number if state.is_snapshot_in_use(number) => {
+                rejected("a clone or a restore is reading the snapshot: wait for it to end".into())
+            }
+            number => propose(state, TreeCommand::Remove(number), &pb::Empty {}),
+        },
         pb::ListSnapshotsRequest::KIND => list(state, decode(body)?),
         pb::ListSchedulesRequest::KIND => list_schedules(state, decode(body)?),
         pb::ListChangesRequest::KIND => {
@@ -69,7 +70,9 @@ pub(crate) fn dispatch(
         _ => {
             let attr = state.attributes(inode(decode::<pb::GetOriginalRequest>(body)?.inode))?;
             let (mode, capabilities) = state.hidden_privileges(attr.inode).unwrap_or((attr.mode, None));
-            let mut reply = pb::GetOriginalReply { mode: mode.into(), capabilities, ..Default::default() };
+            let inode = state.original(attr.inode).map_or(0, |(_, original)| original.raw());
+            let mut reply =
+                schema::GetOriginalReply { mode: mode.into(), capabilities, inode, ..Default::default() };
             if let Some(class) = state.class_for(attr.inode) {
                 (reply.class, reply.keep, reply.trash_retention_s) =
                     (class.name.to_string(), class.keep.to_string(), class.trash_retention_s);
@@ -79,7 +82,11 @@ pub(crate) fn dispatch(
     }
 }
 
-fn propose(state: &MetaState, command: TreeCommand, reply: &impl Message) -> Result<Action, CallError> {
+pub(super) fn propose(
+    state: &MetaState,
+    command: TreeCommand,
+    reply: &impl Message,
+) -> Result<Action, CallError> {
     Ok(Action::Propose {
         cell: state.cell(),
         request: None,
@@ -117,7 +124,27 @@ fn create(
     if let Some(wait) = await_clients(cell, state, now, &new) {
         return Ok(wait);
     }
+    if it.backups_kept == 0 {
+        require_visible(state, &new)?;
+    }
     respond(&request(cell, state, now, new, it.dry_run)?)
+}
+
+/// Refuses a snapshot that no mount could show.
+fn require_visible(state: &MetaState, new: &NewSnapshot) -> Result<(), CallError> {
+    let is_hidden = state.attributes_at(new.root, &FileName::parse(snapshot::DIRECTORY.as_bytes())?).is_ok();
+    if is_hidden && state.snapshot_named(new.root, &new.name).is_none() {
+        return rejected(
+            "the directory has an entry called .snapshots, which would hide its snapshots: rename it".into(),
+        );
+    }
+    Ok(())
+}
+
+/// Returns the temporary snapshot of a directory with this token.
+pub(super) fn temporary(root: InodeId, token: u64) -> Result<NewSnapshot, FsError> {
+    let name = FileName::parse(snapshot::temporary_name(token).as_bytes())?;
+    Ok(NewSnapshot { root, path: Bytes::new(), name, origin: Origin::Temporary, token })
 }
 
 /// Defers the news that a snapshot is taken until every client sees it.
@@ -126,7 +153,7 @@ fn await_clients(cell: &CellState, state: &MetaState, now: Now, new: &NewSnapsho
     Some(Action::Await(state.cell(), cell.snapshots.awaited(&cell.leases, number, now.mono)?))
 }
 
-fn request(
+pub(super) fn request(
     cell: &mut CellState,
     state: &MetaState,
     now: Now,
@@ -150,13 +177,6 @@ fn request(
         )),
         other => Err(other.into()),
     })?;
-    if !matches!(new.origin, Origin::Backup(_))
-        && state.attributes_at(new.root, &FileName::parse(snapshot::DIRECTORY.as_bytes())?).is_ok()
-    {
-        return rejected(
-            "the directory has an entry called .snapshots, which would hide its snapshots: rename it".into(),
-        );
-    }
     // After a restore, a snapshot would keep the chunks that the search is about to replace.
     let ledger = &cell.ledger;
     let is_searching =
@@ -179,14 +199,7 @@ fn hold(
     now: Now,
     it: pb::HoldSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let (state, name) = (group.state(), FileName::parse(snapshot::temporary_name(it.token).as_bytes())?);
-    let new = NewSnapshot {
-        root: inode(it.inode),
-        path: Bytes::new(),
-        name,
-        origin: Origin::Temporary,
-        token: it.token,
-    };
+    let (state, new) = (group.state(), temporary(inode(it.inode), it.token)?);
     let taken =
         state.snapshot_named(new.root, &new.name).filter(|(_, taken)| taken.wanted == new && !it.dry_run);
     if it.release {
@@ -199,6 +212,7 @@ fn hold(
     if let Some(wait) = await_clients(cell, state, now, &new) {
         return Ok(wait);
     }
+    require_visible(state, &new)?;
     let reply = request(cell, state, now, new, it.dry_run)?;
     match taken.filter(|(_, it)| group.steady_time(now).seconds_since(it.renewed) > TEMPORARY_S / 20) {
         Some((number, _)) => propose(state, TreeCommand::Renew(number), &reply),
@@ -317,6 +331,7 @@ pub(super) fn overdue(state: &MetaState, now: TimeNs) -> Vec<pb::SnapshotRoot> {
 /// Returns the subject and the message of a command's event.
 pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(String, String)> {
     let message = match command {
+        TreeCommand::StartJob(job) => return Some(super::tree_jobs::describe(job)),
         TreeCommand::Remove(number) => {
             let it = &state.tree_snapshots().get(number)?.wanted;
             format!(

@@ -2,30 +2,103 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{Command, PURGE_MAX, TrashCommand};
-use mooseng_protocol::pb;
+use mooseng_meta::{Command, CommandBatch, MetaState, PURGE_MAX, Reply, TrashCommand};
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{Attributes, FileKind, FileName, FormatVersion, FsError, InodeId};
 
 use crate::group::Group;
-use crate::service::dispatch::{Action, Context, at_most, respond};
+use crate::service::dispatch::{Action, Context, at_most, require_version, respond};
+
+/// The objects of one batch, which bounds the delay of other commands.
+const BATCH_MAX: usize = 256;
+
+/// What a restore takes.
+enum Plan {
+    /// This directory has the name already.
+    Present(InodeId),
+    Restore(TrashCommand),
+}
+
+fn plan(state: &MetaState, it: &pb::RestoreTrashRequest) -> Result<Plan, FsError> {
+    let name = FileName::parse(&it.name).map_err(|_| FsError::Invalid)?;
+    let [inode, parent] = [it.inode, it.parent].map(InodeId::from_raw);
+    let is_dir = |attr: &Attributes| attr.kind == FileKind::Directory;
+    match state.attributes_at(parent, &name) {
+        // The request may be a repetition.
+        Ok(there) if there.inode == inode => Ok(Plan::Present(inode)),
+        Ok(there) if is_dir(&there) && state.attributes(inode).is_ok_and(|attr| is_dir(&attr)) => {
+            Ok(Plan::Present(there.inode))
+        }
+        _ => Ok(Plan::Restore(TrashCommand::Restore { inode, parent, name })),
+    }
+}
 
 /// Restores a deleted object, or returns the directory that has replaced a deleted one.
 pub(crate) fn restore(
     group: &Group,
     now: Duration,
-    it: pb::RestoreTrashRequest,
+    it: &pb::RestoreTrashRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
-    let name = FileName::parse(&it.name).map_err(|_| FsError::Invalid)?;
-    let [inode, parent] = [it.inode, it.parent].map(InodeId::from_raw);
-    let is_dir = |attr: &Attributes| attr.kind == FileKind::Directory;
-    if group.state().attributes(inode).is_ok_and(|attr| is_dir(&attr))
-        && let Some(there) = group.state().attributes_at(parent, &name).ok().filter(is_dir)
-    {
-        return respond(&pb::RestoreTrashReply { inode: there.inode.raw() });
+    match plan(group.state(), it)? {
+        Plan::Present(inode) => respond(&pb::RestoreTrashReply { inode: inode.raw() }),
+        Plan::Restore(command) => Ok(propose(group, command, Context::Restored)),
     }
-    Ok(propose(group, TrashCommand::Restore { inode, parent, name }, Context::Restored))
+}
+
+fn result(outcome: Result<InodeId, FsError>) -> schema::RestoredObject {
+    match outcome {
+        Ok(inode) => schema::RestoredObject { inode: inode.raw(), errno: 0 },
+        Err(error) => schema::RestoredObject { inode: 0, errno: error.errno().cast_unsigned() },
+    }
+}
+
+/// Like [`restore`] for several objects. A name that is taken is answered at once, because a refusal ends a batch.
+pub(crate) fn restore_batch(
+    group: &Group,
+    now: Duration,
+    it: &schema::RestoreTrashBatchRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now)?;
+    let state = group.state();
+    require_version(state, FormatVersion::INTEGRITY, "batches of restores")?;
+    at_most(it.objects.len(), BATCH_MAX, "objects")?;
+    let (mut known, mut commands) = (Vec::new(), Vec::new());
+    for object in &it.objects {
+        known.push(match plan(state, object) {
+            Ok(Plan::Restore(TrashCommand::Restore { parent, name, .. }))
+                if state.attributes_at(parent, &name).is_ok() =>
+            {
+                Some(result(Err(FsError::Exists)))
+            }
+            Ok(Plan::Restore(command)) => {
+                commands.push(command.into());
+                None
+            }
+            Ok(Plan::Present(inode)) => Some(result(Ok(inode))),
+            Err(error) => Some(result(Err(error))),
+        });
+    }
+    if commands.is_empty() {
+        return respond(&restored(known, Vec::new()));
+    }
+    Ok(propose(group, CommandBatch::new(commands)?, Context::RestoredBatch(known)))
+}
+
+/// Returns the results up to the first object that the batch has not reached.
+pub(crate) fn restored(
+    known: Vec<Option<schema::RestoredObject>>,
+    replies: Vec<Reply>,
+) -> schema::RestoreTrashBatchReply {
+    let mut applied = replies.into_iter().map(|reply| match reply {
+        Reply::Attr(attr) => result(Ok(attr.inode)),
+        Reply::Refused(error) => result(Err(error)),
+        _ => result(Err(FsError::Io)),
+    });
+    schema::RestoreTrashBatchReply {
+        objects: known.into_iter().map_while(|it| it.or_else(|| applied.next())).collect(),
+    }
 }
 
 /// Permanently removes deleted objects.
@@ -35,7 +108,7 @@ pub(crate) fn purge(group: &Group, it: pb::PurgeTrashRequest) -> Result<Action, 
     Ok(propose(group, TrashCommand::Purge { inodes }, Context::Purged))
 }
 
-fn propose(group: &Group, command: TrashCommand, context: Context) -> Action {
-    let command = Box::new(Command::from(command));
+fn propose(group: &Group, command: impl Into<Command>, context: Context) -> Action {
+    let command = Box::new(command.into());
     Action::Propose { cell: group.cell(), request: None, command, context }
 }

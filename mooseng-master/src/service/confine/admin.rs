@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use mooseng_meta::confinement::nowhere;
 use mooseng_meta::{ConfineCommand, Confinement, SET_CLASS_MAX};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::schema::tree_job_request::Task;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkId, FsError, InodeId};
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{CellId, ChunkId, FsError, InodeId, Squash};
 use prost::Message;
 
 use super::{GuestCall, Screen, Screened};
@@ -145,7 +146,7 @@ impl Screened for pb::GetUsageRequest {
     }
 }
 
-impl Screened for pb::GetQuotasRequest {
+impl Screened for schema::GetQuotasRequest {
     fn session(&self) -> u64 {
         0
     }
@@ -190,13 +191,43 @@ impl Screened for pb::ListChangesRequest {
     }
 }
 
-impl Screened for pb::GetOriginalRequest {
+impl Screened for schema::GetOriginalRequest {
     fn session(&self) -> u64 {
         0
     }
 
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         screen.mask(&mut self.inode);
+        Ok(())
+    }
+}
+
+impl Screened for schema::TreeJobRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    /// The job checks its user's permissions below the two directories, so it suffices to squash that user.
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.view.check_writable()?;
+        screen.mask(&mut self.directory);
+        match &mut self.task {
+            Some(Task::Clone(clone)) => screen.mask(&mut clone.source_directory),
+            // It could read the snapshot of a directory above the export.
+            Some(Task::Restore(_)) => return Err(FsError::NotPermitted.into()),
+            Some(Task::Remove(_)) | None => {}
+        }
+        let Confinement { squash, anon_uid, anon_gid, .. } = *screen.view.confinement();
+        if squash != Squash::None {
+            let user = self.user.take().filter(|_| squash == Squash::Root).unwrap_or_default();
+            let squashed = |id: u32, anonymous: u32| if id == 0 { anonymous } else { id };
+            self.user = Some(schema::TreeJobUser {
+                uid: squashed(user.uid, anon_uid),
+                gid: squashed(user.gid, anon_gid),
+                groups: user.groups.into_iter().map(|gid| squashed(gid, anon_gid)).collect(),
+                is_privileged: false,
+            });
+        }
         Ok(())
     }
 }

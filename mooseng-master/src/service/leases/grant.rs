@@ -18,10 +18,12 @@ const HEADROOM_BYTES: u64 = 1 << 30;
 /// Larger servers keep a fiftieth of their size as headroom, up to this.
 const HEADROOM_MAX_BYTES: u64 = 64 << 30;
 
-/// Whether a directory leads to a cell. It is not delegated, because the masters may refuse changes of its entries.
-fn is_pinned(state: &MetaState, directory: InodeId) -> bool {
-    !state.cell_map().is_empty()
-        && state.attributes(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED))
+/// Whether a directory is not delegated: the masters may refuse changes of its entries if it leads to a cell, and a job
+/// changes them without a recall.
+fn is_withheld(state: &MetaState, directory: InodeId) -> bool {
+    let is_pinned = !state.cell_map().is_empty()
+        && state.attributes(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED));
+    is_pinned || state.is_changed_by_job(directory)
 }
 
 /// Grants a cell's delegations, and the reservations of space that back them.
@@ -44,7 +46,7 @@ impl Delegator<'_> {
         let wants = creation.wants_content || creation.wants_entries;
         let has_space = wants && self.may_delegate(state, creation.session, creation.parent, now);
         let is_parent_free = !self.pending.is_changed_by_other(creation.parent, creation.session)
-            && !is_pinned(state, creation.parent);
+            && !is_withheld(state, creation.parent);
         let leases = &mut *self.leases;
         if !leases.grant(creation.session, attr.inode, now) {
             return CreatorRights::default();
@@ -57,7 +59,7 @@ impl Delegator<'_> {
         );
         let wanted = match attr.kind {
             FileKind::File => data,
-            FileKind::Directory => entries,
+            FileKind::Directory => entries.when(!state.is_changed_by_job(attr.inode)),
             _ => Rights::NONE,
         };
         let object = Rights::CACHE | leases.delegate(creation.session, attr.inode, wanted, now);
@@ -75,7 +77,7 @@ impl Delegator<'_> {
             |session| {
                 names.directories.iter().all(|directory| {
                     !self.pending.is_changed_by_other(*directory, session)
-                        && !is_pinned(state, *directory)
+                        && !is_withheld(state, *directory)
                         && self.may_delegate(state, session, *directory, now)
                         && self.leases.delegate(session, *directory, right, now) == right
                 })

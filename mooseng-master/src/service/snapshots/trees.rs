@@ -20,8 +20,12 @@ const REVIEW_EVERY: Duration = Duration::from_secs(1);
 const STARTED_MAX: usize = 16;
 
 /// Whether a command may remove snapshots.
-pub(in crate::service) fn may_remove(command: &Command) -> bool {
-    matches!(command, Command::Cluster(ClusterCommand::Tree(it)) if matches!(**it, TreeCommand::Create(_) | TreeCommand::Remove(_)))
+pub(in crate::service) fn may_remove(state: &MetaState, command: &Command) -> bool {
+    let Command::Cluster(ClusterCommand::Tree(command)) = command else { return false };
+    match **command {
+        TreeCommand::AdvanceJob(token) => !state.running_jobs().contains_key(&token),
+        _ => matches!(**command, TreeCommand::Create(_) | TreeCommand::Remove(_)),
+    }
 }
 
 impl Delegations for LeaseTable {

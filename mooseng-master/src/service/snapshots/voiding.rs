@@ -17,6 +17,9 @@ pub(super) fn has_shared(command: &Command, response: &Reply) -> bool {
     match (command, response) {
         (Command::Content(ContentCommand::Share(_)), Reply::Attr(_)) => true,
         (Command::Cluster(ClusterCommand::Tree(it)), Reply::Done) => matches!(**it, TreeCommand::Create(_)),
+        (Command::Cluster(ClusterCommand::Tree(it)), Reply::Changed(1..)) => {
+            matches!(**it, TreeCommand::AdvanceJob(_))
+        }
         _ => false,
     }
 }

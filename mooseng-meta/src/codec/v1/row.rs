@@ -30,6 +30,7 @@ mod snapshot;
 mod timeline;
 mod trash;
 pub(crate) mod tree;
+mod tree_job;
 mod usage;
 
 use bytes::Bytes;

@@ -25,7 +25,7 @@ pub(super) fn create(root: InodeId, name: &str, origin: Origin) -> TreeCommand {
 }
 
 /// Returns the objects of a tree, each with a description that has no inode number.
-fn walk(world: &World, root: InodeId) -> Vec<(InodeId, String)> {
+pub(super) fn walk(world: &World, root: InodeId) -> Vec<(InodeId, String)> {
     let (state, mut open, mut seen) = (&world.state, vec![(root, String::new())], Vec::new());
     while let Some((inode, path)) = open.pop() {
         let attr = state.attributes(inode).unwrap();
@@ -62,7 +62,7 @@ fn describe(world: &World, root: InodeId) -> Vec<String> {
     walk(world, root).into_iter().map(|it| it.1).collect()
 }
 
-fn pick<T: Copy>(all: impl IntoIterator<Item = T>, n: u8) -> Option<T> {
+pub(super) fn pick<T: Copy>(all: impl IntoIterator<Item = T>, n: u8) -> Option<T> {
     let all: Vec<T> = all.into_iter().collect();
     all.get(usize::from(n) % all.len().max(1)).copied()
 }

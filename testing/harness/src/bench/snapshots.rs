@@ -34,6 +34,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     untar(&cluster, scratch)?;
     clones(&cluster)?;
     lookups(&cluster)?;
+    reads(&cluster)?;
     [1000, args.files()].into_iter().try_for_each(|files| snapshots(&cluster, files))
 }
 
@@ -113,8 +114,37 @@ fn clones(cluster: &Cluster) -> Result<()> {
     file.sync_all()?;
     report("clone of 10 GiB, ms", |run| mooseng(cluster, &format!("clone large/file large/{run}")))?;
     fill(&cluster.mount_point().join("tree"), TREE_FILES, FILE_BYTES)?;
-    let rate = |run| Ok(TREE_FILES as f64 * 1000.0 / mooseng(cluster, &format!("clone tree tree{run}"))?);
-    beside_writer(cluster, "large", || report("clone of a tree, files a second", rate))
+    let rate = |line: String| Ok(TREE_FILES as f64 * 1000.0 / mooseng(cluster, &line)?);
+    beside_writer(cluster, "large", || {
+        report("clone of a tree, files a second", |run| rate(format!("clone tree tree{run}")))
+    })?;
+    report("removal of a tree, files a second", |run| rate(format!("remove tree{run} --yes")))?;
+    mooseng(cluster, "snapshot create tree whole")?;
+    report("restore of a tree, files a second", |_| {
+        for directory in 0..TREE_FILES.div_ceil(DIRECTORY_FILES) {
+            mooseng(cluster, &format!("remove tree/{directory} --yes"))?;
+        }
+        rate("snapshot restore tree whole --yes".into())
+    })
+}
+
+/// One file of two gets 4 KiB after each snapshot. Each is then read by a new mount.
+fn reads(cluster: &Cluster) -> Result<()> {
+    const BYTES: usize = 64 << 20;
+    fs::create_dir(cluster.mount_point().join("read"))?;
+    let [plain, changed] = ["plain", "changed"].map(|name| cluster.mount_point().join("read").join(name));
+    [&plain, &changed].into_iter().try_for_each(|path| fs::write(path, vec![1; BYTES]))?;
+    let file = File::options().write(true).open(changed)?;
+    for number in 0..1000 {
+        mooseng(cluster, &format!("snapshot create read {number}"))?;
+        file.write_all_at(&[2; 4096], number * 6007 * 4096 % BYTES as u64).and_then(|()| file.sync_all())?;
+    }
+    report("read of a file that has changed under 1,000 snapshots, relative speed", |run| {
+        let mount = ExtraMount::start(cluster, &format!("file-reader{run}"), "")?;
+        let time =
+            |name: &str| milliseconds(|| Ok(fs::read(mount.point().join("read").join(name)).map(drop)?));
+        Ok(time("plain")? / time("changed")?)
+    })
 }
 
 /// Each name is looked up once, by a new mount.

@@ -60,6 +60,9 @@ fn check(cluster: &mut Cluster, mount: &Path, commit: &str, listing: &str) -> Re
         ensure!(fs::read(&path)? == fixture::pattern(70_000, 4), "the file from the trash has changed");
     }
     fixture::populate(&mount.join("before-upgrade"))?;
+    if commit == release::WITH_SNAPSHOTS {
+        snapshots::clone_and_restore(cluster, &mount.join("before-upgrade"))?;
+    }
     raise_level(cluster)?;
     for dir in ["stored", "logged/by-two"].map(|dir| mount.join(dir)) {
         let mut content = fs::read(dir.join("overwritten"))?;

@@ -64,11 +64,21 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     };
     fs::write(script.local.path().join("script"), SCRIPT)?;
     fs::set_permissions(script.local.path(), fs::Permissions::from_mode(0o1777))?;
-    for function in
-        ["first_copies", "kinds", "rolling", "access", "restore", "limited_memory", "schedule", "backup"]
-    {
+    for function in [
+        "first_copies",
+        "kinds",
+        "rolling",
+        "access",
+        "restore",
+        "restore_within_quota",
+        "jobs_on_trees",
+        "limited_memory",
+        "schedule",
+        "backup",
+    ] {
         script.call(function, LIMIT)?;
     }
+    backup_mounts(&cluster, &script)?;
     frozen_writer::run(&cluster)?;
     let rounds = if context.full { 20 } else { 3 };
     thread::scope(|scope| {
@@ -89,6 +99,20 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     script.call("damaged_stack", LIMIT)?;
     Ok(Outcome::Passed)
+}
+
+fn backup_mounts(cluster: &Cluster, script: &Script) -> Result<()> {
+    script.call("prepare_backups", LIMIT)?;
+    for (snapshot, changed_files) in [(1, 3), (2, 0)] {
+        let (name, directory) = (format!("backup{snapshot}"), format!("b/.snapshots/{snapshot}"));
+        let mount =
+            ExtraMount::start_at_with(cluster, &name, &directory, "backup = true\noptions = ['suid']")?;
+        script.call(
+            &format!("incremental_tar {snapshot} {} {changed_files}", mount.point().display()),
+            LIMIT,
+        )?;
+    }
+    script.call("check_backups", LIMIT)
 }
 
 fn take_under_fault(cluster: &mut Cluster, script: &Script, round: u32) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mooseng_protocol::pb::follower_read_request::Query;
-use mooseng_protocol::rpc;
+use mooseng_protocol::{rpc, schema};
 
 use super::*;
 
@@ -43,6 +43,13 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     read!(GetQuotasRequest { inode: x });
     change!(TakeCreditRequest { inode: x, account: Some(pb::QuotaAccount { kind: 0, id: x }) });
     read!(HoldSnapshotRequest { inode: x });
+    for (directory, source_directory) in [(x, here), (here, x)] {
+        let clone = schema::CloneTask { source_directory, name: bytes("new"), ..Default::default() };
+        let task = Some(schema::tree_job_request::Task::Clone(clone));
+        let action = schema::TreeJobAction::Start.into();
+        let request = schema::TreeJobRequest { directory, task, action, ..Default::default() };
+        outcomes.push((schema::TreeJobRequest::KIND, format!("{:?}", rig.call(GUEST, &request))));
+    }
     read!(ListChangesRequest { inode: x });
     read!(GetOriginalRequest { inode: x });
     read!(ListChunksRequest { inode: x });

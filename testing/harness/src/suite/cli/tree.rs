@@ -107,6 +107,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("quota set", "/ --bytes 1TiB --dry-run", Leader, 0),
     ("import", "MOUNT/missing /copy", Mount, 1),
     ("clone", "MOUNT/tree MOUNT/tree", Mount, 1),
+    ("remove", "MOUNT/missing --yes", Mount, 1),
     ("snapshot create", "/ --dry-run", Leader, 0),
     ("snapshot diff", "MOUNT/tree none", Mount, 1),
     ("snapshot list", "", Leader, 0),

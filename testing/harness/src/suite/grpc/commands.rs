@@ -21,6 +21,7 @@ const EXEMPT: &[&str] = &[
     "up",
     "bench",
     "clone",
+    "remove",
     "import",
     "snapshot diff",
     "snapshot restore",

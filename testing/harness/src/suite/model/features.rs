@@ -1,7 +1,7 @@
 //! The steps of an administrator. Each returns whether it has done anything.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ pub(super) const SNAPSHOTS: [&str; 3] = ["s1", "s2", "s3"];
 /// The share of the snapshot steps that fill a stack of patches, and the snapshots that this takes.
 const ROLL_PERCENT: u64 = 8;
 const ROLLED: u64 = 18;
+/// The share of the clones that pass through all jobs on trees.
+const DETOUR_PERCENT: u64 = 25;
 /// The classes with their goals. All survive the loss of a server.
 const CLASSES: [(&str, &str); 3] = [("two", "2"), ("coded", "@2+1"), ("three", "3")];
 const QUOTA_BYTES: u64 = 1 << 40;
@@ -187,10 +189,30 @@ impl Run<'_> {
         ));
         let [local_from, local_to] = [&from[..], to].map(|path| self.access.path(Via::Mount(number), path));
         self.maybe_pause_mount();
-        self.admin_until(&["clone", &local_from, &local_to], || self.exists(to))?;
+        if self.weather == Weather::Calm && self.chance(DETOUR_PERCENT) {
+            self.clone_by_detour(Via::Mount(number), &from, &local_to)?;
+        } else {
+            self.admin_until(&["clone", &local_from, &local_to], || self.exists(to))?;
+        }
         self.tree.create(to, Object { origin: None, ..self.tree.objects[source].clone() });
         self.unsynced[number] = true;
         Ok(true)
+    }
+
+    /// Takes a file from a clone of the whole tree, in which it was damaged and restored.
+    fn clone_by_detour(&mut self, via: Via, from: &str, local_to: &str) -> Result<()> {
+        self.note("clone, restore and remove the tree for that");
+        let [top, copy, file] =
+            ["", "detour", &format!("detour/{from}")].map(|path| self.access.path(via, path));
+        self.admin(&["clone", &top, &copy])?;
+        self.admin(&["snapshot", "create", &copy, "s"])?;
+        File::options().write(true).open(&file)?.write_all_at(b"damage", 3)?;
+        self.admin(&["snapshot", "restore", &copy, "s", "--yes"])?;
+        self.admin(&["clone", &file, local_to])?;
+        for snapshot in fs::read_dir(format!("{copy}/.snapshots"))?.collect::<Result<Vec<_>, _>>()? {
+            self.admin(&["snapshot", "remove", &copy, &snapshot.file_name().to_string_lossy()])?;
+        }
+        self.admin(&["remove", &copy, "--yes"]).map(drop)
     }
 
     /// A refused change must leave the file as it is.

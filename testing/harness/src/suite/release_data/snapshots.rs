@@ -41,6 +41,21 @@ pub(super) fn check(cluster: &mut Cluster, directory: &Path, listing: &str) -> R
     expect_listing(&mount.join(CLONE), &clone)
 }
 
+/// The masters run no jobs before the upgrade, so the commands make the calls through the mount.
+pub(super) fn clone_and_restore(cluster: &Cluster, directory: &Path) -> Result<()> {
+    let [tree, clone] = ["jobs", "jobs-clone"].map(|name| directory.join(name));
+    let mooseng =
+        |words: &[&str], rest: &[&str]| shell::stdout(cluster.mooseng(words).arg(&clone).args(rest));
+    fs::create_dir(&tree)?;
+    fs::write(tree.join("file"), fixture::pattern(70_000, 4))?;
+    mooseng(&["clone", &tree.to_string_lossy()], &[])?;
+    mooseng(&["snapshot", "create"], &["s"])?;
+    fs::write(clone.join("file"), "damage")?;
+    mooseng(&["snapshot", "restore"], &["s", "--yes"])?;
+    ensure!(fs::read(clone.join("file"))? == fixture::pattern(70_000, 4), "the restored clone differs");
+    Ok(())
+}
+
 /// The release's key is valid, and its objects have their ETags.
 fn check_objects(cluster: &Cluster, directory: &Path) -> Result<()> {
     let s3 = S3::with_key(cluster, &fs::read_to_string(directory.join(S3_KEY))?)?;

@@ -1,0 +1,157 @@
+//! Restores deleted objects in batches, each after its directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use anyhow::{Result, ensure};
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{CellId, FormatVersion, InodeId};
+
+use super::contents::{self, Deleted};
+use crate::admin::{self, Cells, Masters};
+use crate::output::Progress;
+
+/// The leader's limit per request.
+const BATCH_MAX: usize = 256;
+/// The requests at a time to masters that take no batches, so that they share the disk syncs.
+const CONCURRENCY: usize = 16;
+const REMEDY: &str = "it remains in the trash (use --to DIR to restore it elsewhere)";
+
+/// The inode that now has an object's name, or why it stays in the trash.
+type Outcome = Result<u64, String>;
+
+pub(super) fn cell_of(inode: u64) -> CellId {
+    InodeId::from_raw(inode).cell()
+}
+
+pub(super) struct Restorer<'a> {
+    cells: &'a Cells,
+    /// The directories in the trash.
+    directories: BTreeMap<u64, &'a Deleted>,
+    to: Option<u64>,
+    dry_run: bool,
+    outcomes: BTreeMap<u64, Outcome>,
+    takes_batches: BTreeMap<CellId, bool>,
+}
+
+impl<'a> Restorer<'a> {
+    pub(super) fn new(
+        cells: &'a Cells,
+        directories: BTreeMap<u64, &'a Deleted>,
+        to: Option<u64>,
+        dry_run: bool,
+    ) -> Self {
+        Self { cells, directories, to, dry_run, outcomes: BTreeMap::new(), takes_batches: BTreeMap::new() }
+    }
+
+    /// Returns the result for each object.
+    pub(super) fn restore_all(mut self, wanted: &[&'a Deleted]) -> Vec<Outcome> {
+        let levels = self.levels(wanted);
+        let total = levels.values().map(|level| level.len() as u64).sum();
+        let mut progress = Progress::new("restoring", "objects");
+        for level in levels.into_values() {
+            let of_cells = level.chunk_by(|one, other| cell_of(one.inode) == cell_of(other.inode));
+            for batch in of_cells.flat_map(|own| own.chunks(BATCH_MAX)) {
+                self.restore_batch(batch);
+                progress.update(self.outcomes.len() as u64, Some(total));
+            }
+        }
+        wanted
+            .iter()
+            .map(|it| self.outcomes.get(&it.inode).cloned().unwrap_or_else(|| Err(REMEDY.into())))
+            .collect()
+    }
+
+    fn deleted_parent(&self, it: &Deleted) -> Option<&'a Deleted> {
+        self.directories.get(&it.parent).copied().filter(|_| it.is_parent_deleted)
+    }
+
+    /// Groups the objects by the deleted directories above them, and adds those unless the objects go elsewhere.
+    fn levels(&self, wanted: &[&'a Deleted]) -> BTreeMap<usize, Vec<&'a Deleted>> {
+        let (mut levels, mut seen) = (BTreeMap::<usize, Vec<_>>::new(), BTreeSet::new());
+        for it in wanted {
+            // Pages of different times could show a cycle.
+            let chain = std::iter::successors(Some(*it), |it| self.deleted_parent(it))
+                .take(self.directories.len() + 1);
+            let chain: Vec<&Deleted> = chain.collect();
+            let needed =
+                chain.iter().zip((0..chain.len()).rev()).take(if self.to.is_some() { 1 } else { usize::MAX });
+            for (object, level) in needed.take_while(|(object, _)| seen.insert(object.inode)) {
+                levels.entry(level).or_default().push(*object);
+            }
+        }
+        levels.values_mut().for_each(|level| level.sort_by_key(|it| it.inode));
+        levels
+    }
+
+    /// Returns the request for an object whose deleted directory has had its turn.
+    fn request(&self, it: &Deleted) -> Result<pb::RestoreTrashRequest> {
+        let above = self.deleted_parent(it).and_then(|above| self.outcomes.get(&above.inode));
+        let parent = match (above, self.to) {
+            // The contents of a directory restored elsewhere follow it.
+            (Some(Ok(directory)), _) => *directory,
+            (_, Some(to)) => to,
+            (Some(Err(why)), None) => anyhow::bail!("{why}"),
+            _ if it.is_parent_deleted => {
+                anyhow::bail!("its directory was purged; choose another one with --to")
+            }
+            _ => it.parent,
+        };
+        ensure!(
+            !contents::is_mirror(self.cells, cell_of(it.inode)),
+            "this entry is in a mirror: restore it by its path, without --cell and --inode, or promote the mirror"
+        );
+        ensure!(
+            cell_of(parent) == cell_of(it.inode),
+            "it can only be restored within {}: choose a directory there with --to",
+            self.cells.owner(it.inode).cell_name()
+        );
+        Ok(pb::RestoreTrashRequest { inode: it.inode, parent, name: it.name().to_vec().into() })
+    }
+
+    /// Restores objects of one cell.
+    fn restore_batch(&mut self, batch: &[&Deleted]) {
+        let mut requests = Vec::new();
+        for it in batch {
+            match self.request(it) {
+                Ok(_) if self.dry_run => drop(self.outcomes.insert(it.inode, Ok(it.inode))),
+                Ok(request) => requests.push(request),
+                Err(error) => drop(self.outcomes.insert(it.inode, Err(format!("{error:#}")))),
+            }
+        }
+        let Some(masters) = requests.first().map(|first| self.cells.owner(first.inode)) else { return };
+        let takes_batches = *self.takes_batches.entry(masters.cell()).or_insert_with(|| {
+            let status = admin::call_leader(&masters, &pb::ClusterStatusRequest {});
+            status.is_ok_and(|status| status.level >= FormatVersion::INTEGRITY.raw().into())
+        });
+        let mut rest = &requests[..];
+        while !rest.is_empty() {
+            let outcomes =
+                if takes_batches { send_together(&masters, rest) } else { send_singly(&masters, rest) };
+            let (done, later) = rest.split_at(outcomes.len().clamp(1, rest.len()));
+            let explained = outcomes.into_iter().map(|it| it.map_err(|why| format!("{REMEDY}: {why}")));
+            self.outcomes.extend(done.iter().map(|it| it.inode).zip(explained));
+            rest = later;
+        }
+    }
+}
+
+/// Returns the outcomes of the first requests.
+fn send_together(masters: &Masters, requests: &[pb::RestoreTrashRequest]) -> Vec<Outcome> {
+    let outcome = |it: schema::RestoredObject| match it.errno {
+        0 => Ok(it.inode),
+        errno => Err(io::Error::from_raw_os_error(errno.cast_signed()).to_string()),
+    };
+    match admin::call_leader(masters, &schema::RestoreTrashBatchRequest { objects: requests.to_vec() }) {
+        Ok(reply) => reply.objects.into_iter().map(outcome).collect(),
+        Err(error) => vec![Err(format!("{error:#}")); requests.len()],
+    }
+}
+
+/// The same below format version 21.
+fn send_singly(masters: &Masters, requests: &[pb::RestoreTrashRequest]) -> Vec<Outcome> {
+    let send = |request: &pb::RestoreTrashRequest| {
+        admin::call_leader(masters, request).map(|reply| reply.inode).map_err(|error| format!("{error:#}"))
+    };
+    admin::in_parallel(&requests[..requests.len().min(CONCURRENCY)], send)
+}

@@ -1,0 +1,365 @@
+//! The requests that start and follow the jobs on trees. [`crate::service::snapshots`] advances those.
+
+use bytes::Bytes;
+use mooseng_meta::MetaState;
+use mooseng_meta::command::TreeCommand;
+use mooseng_meta::tree_job::{Existing, Job, NewJob, Outcome, RUNNING_MAX, Scope, Style, Task, User};
+use mooseng_meta::tree_snapshot::Origin;
+use mooseng_meta::usage::clamped;
+use mooseng_protocol::convert::{BadMessage, mode};
+use mooseng_protocol::schema::tree_job_request::Task as WireTask;
+use mooseng_protocol::schema::{self, TreeJobAction, TreeJobState};
+use mooseng_protocol::status::CallError;
+use mooseng_types::quota::Account;
+use mooseng_types::{
+    Attributes, FileKind, FileName, FsError, InodeFlags, InodeId, SYMLINK_MAX, TimeNs, snapshot,
+};
+
+use super::snapshots::{self, propose};
+use crate::group::{Group, Now};
+use crate::lease::Access;
+use crate::service::cells::CellState;
+use crate::service::dispatch::{Action, at_most, rejected, respond};
+use crate::service::metadata::changes::inode;
+
+/// Linux's limit on the groups of a process.
+const GROUPS_MAX: usize = 1 << 16;
+
+/// A job as it was asked for. The source of a clone may be a live directory.
+struct Asked {
+    job: NewJob,
+    /// The directory whose snapshot a clone needs first.
+    to_freeze: Option<InodeId>,
+}
+
+pub(crate) fn serve(
+    cell: &mut CellState,
+    group: &Group,
+    now: Now,
+    it: &schema::TreeJobRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let (state, user) = (group.state(), user(it)?);
+    let result = match (state.job(it.token), it.action()) {
+        (Some(job), action) => follow(cell, state, now, job, (inode(it.directory), &user), action),
+        (None, TreeJobAction::Check | TreeJobAction::Start) => begin(cell, group, now, it, user),
+        (None, TreeJobAction::Poll | TreeJobAction::Cancel) => {
+            rejected("the masters no longer know the result: look at the directory".into())
+        }
+    };
+    match result {
+        Err(CallError::Refused(error)) => respond(&schema::TreeJobReply {
+            errno: error.errno().cast_unsigned(),
+            ..reply(it.token, TreeJobState::Failed)
+        }),
+        other => other,
+    }
+}
+
+fn reply(token: u64, state: TreeJobState) -> schema::TreeJobReply {
+    schema::TreeJobReply { token, state: state.into(), ..Default::default() }
+}
+
+fn user(it: &schema::TreeJobRequest) -> Result<User, BadMessage> {
+    let root = schema::TreeJobUser { is_privileged: true, ..Default::default() };
+    let schema::TreeJobUser { uid, gid, mut groups, is_privileged } = it.user.clone().unwrap_or(root);
+    at_most(groups.len(), GROUPS_MAX, "groups")?;
+    groups.push(gid);
+    groups.sort_unstable();
+    groups.dedup();
+    Ok(User { uid, gid, groups, is_privileged })
+}
+
+fn follow(
+    cell: &CellState,
+    state: &MetaState,
+    now: Now,
+    job: &Job,
+    (directory, user): (InodeId, &User),
+    action: TreeJobAction,
+) -> Result<Action, CallError> {
+    let NewJob { token, task, .. } = &job.wanted;
+    if job.wanted.directory != directory || !(user.is_privileged || user.uid == job.wanted.user.uid) {
+        return Err(FsError::NotPermitted.into());
+    }
+    if job.outcome().is_some() {
+        if let Some(waits) = cell.snapshots.jobs.awaited(&cell.leases, *token, now.mono) {
+            return Ok(Action::Await(state.cell(), waits));
+        }
+    } else if action == TreeJobAction::Cancel && !matches!(task, Task::Restore { .. }) {
+        return propose(state, TreeCommand::StopJob(*token, None), &status(state, job));
+    }
+    respond(&status(state, job))
+}
+
+fn status(state: &MetaState, job: &Job) -> schema::TreeJobReply {
+    let objects_of = |top: Option<InodeId>| {
+        let usage = top.and_then(|top| state.usage(top).ok()).unwrap_or_default();
+        clamped(usage.files + usage.directories + usage.others) + 1
+    };
+    let (total, safety) = match &job.wanted.task {
+        Task::Clone { source, .. } => (objects_of(Some(*source)), None),
+        Task::Remove { .. } => (job.objects + objects_of(state.job_root(&job.wanted)), None),
+        Task::Restore { safety, .. } => (0, state.tree_snapshots().get(safety)),
+    };
+    let phase = match job.outcome() {
+        None => TreeJobState::Running,
+        Some(Outcome::Done) => TreeJobState::Done,
+        Some(Outcome::Failed) => TreeJobState::Failed,
+        Some(Outcome::Cancelled) => TreeJobState::Cancelled,
+    };
+    schema::TreeJobReply {
+        objects: job.objects,
+        total,
+        left: job.left,
+        errno: job.problem.as_ref().map_or(0, |it| it.error.errno().cast_unsigned()),
+        path: job.problem.as_ref().map(|it| it.path.clone().into()).unwrap_or_default(),
+        safety: safety.map(|it| Bytes::copy_from_slice(it.wanted.name.as_bytes())).unwrap_or_default(),
+        ..reply(job.wanted.token, phase)
+    }
+}
+
+fn begin(
+    cell: &mut CellState,
+    group: &Group,
+    now: Now,
+    it: &schema::TreeJobRequest,
+    user: User,
+) -> Result<Action, CallError> {
+    let state = group.state();
+    let mut access = Access::new(&mut cell.leases, state, None, now);
+    let parsed = parse(state, &mut access, it, user);
+    if access.must_wait() {
+        return Ok(access.wait());
+    }
+    let Asked { mut job, to_freeze } = parsed?;
+    if let Some(running) = running_twin(state, &job)? {
+        return respond(&status(state, running));
+    }
+    check(state, &job, group.steady_time(now))?;
+    if group.refuses_growth() && job.task.source().is_some() {
+        return Err(FsError::NoSpace.into());
+    }
+    let is_dry_run = it.action() == TreeJobAction::Check;
+    if let (Some(root), Task::Clone { source, .. }) = (to_freeze, &mut job.task) {
+        let new = snapshots::temporary(root, it.token)?;
+        let taken = snapshots::request(cell, state, now, new.clone(), true)?;
+        if let Some(junction) = taken.junctions.first().filter(|_| *source == root) {
+            return rejected(format!(
+                "its subdirectory {} is another cell: use cp",
+                junction.path.escape_ascii()
+            ));
+        }
+        let Some((_, frozen)) = state.snapshot_named(root, &new.name).filter(|_| taken.is_taken) else {
+            let blocking_session = snapshots::request(cell, state, now, new, is_dry_run)?.blocking_session;
+            return respond(&schema::TreeJobReply {
+                blocking_session,
+                ..reply(it.token, TreeJobState::Waiting)
+            });
+        };
+        let top = frozen.shown(root).ok_or(FsError::NotFound)?;
+        // Another file may have taken the name since the snapshot.
+        *source = if *source == root { top } else { state.attributes_at(top, &last_name(it)?)?.inode };
+    }
+    if is_dry_run {
+        return respond(&reply(it.token, TreeJobState::Waiting));
+    }
+    propose(state, TreeCommand::StartJob(job), &reply(it.token, TreeJobState::Running))
+}
+
+fn parse(
+    state: &MetaState,
+    access: &mut Access<'_>,
+    it: &schema::TreeJobRequest,
+    user: User,
+) -> Result<Asked, CallError> {
+    match state.check_runs_jobs() {
+        Err(FsError::InUse) => {
+            return rejected(format!(
+                "{RUNNING_MAX} clones, restores and removals are running: wait for some to end"
+            ));
+        }
+        other => other?,
+    }
+    let (directory, mut to_freeze) = (inode(it.directory), None);
+    access.entries(directory);
+    state.check_search(&user, directory)?;
+    let task = match it.task.as_ref().ok_or(BadMessage { field: "task" })? {
+        WireTask::Clone(clone) => {
+            let (parent, source) = find_source(state, access, &user, clone)?;
+            to_freeze = directory_to_freeze(state, &user, parent, &source)?;
+            let existing = match clone.existing() {
+                schema::CloneExisting::Refuse => Existing::Refuse,
+                schema::CloneExisting::Merge => Existing::Merge,
+                schema::CloneExisting::Overwrite => Existing::Overwrite,
+            };
+            let umask = clone.umask.map(mode).transpose()?;
+            let style = Style { splits_links: clone.splits_links, marks: clone.marks, umask };
+            Task::Clone { source: source.inode, name: FileName::parse(&clone.name)?, existing, style }
+        }
+        WireTask::Restore(_) if !user.is_privileged => return Err(FsError::NotPermitted.into()),
+        WireTask::Restore(restore) => restore_task(state, directory, restore, it.action())?,
+        WireTask::Remove(remove) => {
+            let scope = match remove.scope() {
+                schema::RemoveScope::All => Scope::All,
+                schema::RemoveScope::Marked => Scope::Marked,
+                schema::RemoveScope::MarkedPart => Scope::MarkedPart,
+            };
+            Task::Remove { name: FileName::parse(&remove.name)?, scope }
+        }
+    };
+    Ok(Asked { job: NewJob { token: it.token, directory, user, task }, to_freeze })
+}
+
+/// Returns the source of a clone, and the last directory on the way to it.
+fn find_source(
+    state: &MetaState,
+    access: &mut Access<'_>,
+    user: &User,
+    it: &schema::CloneTask,
+) -> Result<(InodeId, Attributes), CallError> {
+    at_most(it.source_path.len(), SYMLINK_MAX, "source_path")?;
+    let mut parent = inode(it.source_directory);
+    let mut found = state.attributes(parent)?;
+    for name in it.source_path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+        parent = found.inode;
+        access.entries(parent);
+        state.check_search(user, parent)?;
+        found = match state.attributes_at(parent, &FileName::parse(name)?) {
+            Err(FsError::NotFound) if name == snapshot::DIRECTORY.as_bytes() => {
+                state.snapshot_directory(parent, false)?
+            }
+            other => other?,
+        };
+        if found.flags().has(InodeFlags::JUNCTION) {
+            return Err(FsError::CrossDevice.into());
+        }
+    }
+    Ok((parent, found))
+}
+
+/// Returns the name of a clone's source in its directory.
+fn last_name(it: &schema::TreeJobRequest) -> Result<FileName, FsError> {
+    let Some(WireTask::Clone(clone)) = &it.task else { return Err(FsError::Invalid) };
+    FileName::parse(
+        clone.source_path.rsplit(|byte| *byte == b'/').find(|name| !name.is_empty()).unwrap_or_default(),
+    )
+}
+
+/// Only the owner of a directory may take its snapshot, which makes its writers pause.
+fn directory_to_freeze(
+    state: &MetaState,
+    user: &User,
+    parent: InodeId,
+    source: &Attributes,
+) -> Result<Option<InodeId>, CallError> {
+    if state.is_in_snapshot(source.inode) {
+        let is_portal = state.original(source.inode).is_none();
+        return if is_portal { Err(FsError::NotSupported.into()) } else { Ok(None) };
+    }
+    let is_dir = source.kind == FileKind::Directory;
+    let root = if is_dir { *source } else { state.attributes(parent)? };
+    match user.is_privileged || user.uid == root.uid {
+        true => Ok(Some(root.inode)),
+        false if is_dir => {
+            rejected("it belongs to another user: clone one of its snapshots, or use cp".into())
+        }
+        false => Ok(None),
+    }
+}
+
+fn restore_task(
+    state: &MetaState,
+    directory: InodeId,
+    it: &schema::RestoreTask,
+    action: TreeJobAction,
+) -> Result<Task, CallError> {
+    let name = FileName::parse(&it.snapshot)?;
+    let Some(source) = state.directory_in_snapshot(directory, &name) else {
+        return rejected(format!(
+            "the directory has no snapshot {}: see mooseng snapshot list",
+            it.snapshot.escape_ascii()
+        ));
+    };
+    let safety = match action {
+        TreeJobAction::Check => 0,
+        _ => state.snapshot_named(directory, &FileName::parse(&it.safety)?).ok_or(FsError::NotFound)?.0,
+    };
+    Ok(Task::Restore { source, safety })
+}
+
+/// Returns the running job that a repeated command has started before.
+fn running_twin<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'a Job>, CallError> {
+    let as_asked = |task: &Task| {
+        let mut task = task.clone();
+        match &mut task {
+            Task::Clone { source, .. } => {
+                let is_temporary = |(number, _): &(u64, _)| {
+                    state.tree_snapshots()[number].wanted.origin == Origin::Temporary
+                };
+                *source =
+                    state.original(*source).filter(is_temporary).map_or(*source, |(_, original)| original);
+            }
+            Task::Restore { safety, .. } => *safety = 0,
+            Task::Remove { .. } => {}
+        }
+        task
+    };
+    for job in state.running_jobs().values() {
+        let NewJob { directory, user, task, .. } = &job.wanted;
+        if (*directory, user.uid) == (new.directory, new.user.uid)
+            && job.is_working()
+            && as_asked(task) == as_asked(&new.task)
+        {
+            return Ok(Some(job));
+        }
+        let are_restores = matches!((task, &new.task), (Task::Restore { .. }, Task::Restore { .. }));
+        if are_restores
+            && (state.within(*directory)(new.directory) || state.within(new.directory)(*directory))
+        {
+            return rejected("another restore of this tree is running: wait for it to end".into());
+        }
+    }
+    Ok(None)
+}
+
+/// Finds the common causes of a failure before a snapshot is taken.
+fn check(state: &MetaState, job: &NewJob, now: TimeNs) -> Result<(), CallError> {
+    if state.is_in_snapshot(job.directory) {
+        return Err(FsError::ReadOnly.into());
+    }
+    match &job.task {
+        Task::Clone { name, existing: Existing::Refuse, .. }
+            if state.attributes_at(job.directory, name).is_ok() =>
+        {
+            Err(FsError::Exists.into())
+        }
+        Task::Clone { .. } => Ok(()),
+        Task::Remove { name, .. } => Ok(state.attributes_at(job.directory, name).map(drop)?),
+        Task::Restore { source, .. } => {
+            let full = state.quota_in_way_of_restore(*source, now);
+            let Some(status) = full.and_then(|it| state.quota(Account::Directory(it), now)) else {
+                return Ok(());
+            };
+            let path = status.quota.path.escape_ascii();
+            rejected(format!(
+                "disk quota exceeded: the snapshot does not fit the quota that was set on {path}; raise it"
+            ))
+        }
+    }
+}
+
+/// Returns the subject and the message of a job's event.
+pub(super) fn describe(job: &NewJob) -> (String, String) {
+    let (directory, uid) = (job.directory, job.user.uid);
+    let message = match &job.task {
+        Task::Clone { name, .. } => {
+            format!("user {uid} started the clone {} in {directory}", name.as_bytes().escape_ascii())
+        }
+        Task::Restore { .. } => format!("a restore of {directory} was started"),
+        Task::Remove { name, .. } => {
+            format!("user {uid} started to remove {} from {directory}", name.as_bytes().escape_ascii())
+        }
+    };
+    ("snapshot".into(), message)
+}

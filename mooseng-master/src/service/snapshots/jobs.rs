@@ -1,0 +1,127 @@
+//! Advances the jobs on trees in turn, one log entry at a time, so that other commands pass between their steps.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use mooseng_meta::command::TreeCommand;
+use mooseng_meta::tree_job::{Job, NewJob};
+use mooseng_meta::{MetaState, Reply};
+use mooseng_types::{FsError, InodeId};
+
+use super::{SnapshotHandler, propose};
+use crate::group::Group;
+use crate::lease::{LeaseTable, Waits};
+use crate::service::metadata::credit::notice;
+use crate::write_lease::tree_cuts::Delegations as _;
+
+/// After this time a step is proposed again. The group may have dropped it.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+/// The pause of a job that waits for credit, or for the end of a switch of the primary.
+const PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+struct Running {
+    /// The objects of its tree whose delegations are being recalled. No directory there gets another.
+    delegated: Vec<InodeId>,
+    not_before: Duration,
+}
+
+/// A leader's state of the jobs.
+#[derive(Debug, Default)]
+pub(crate) struct JobWork {
+    running: BTreeMap<u64, Running>,
+    /// The job that took the last step.
+    last: u64,
+    /// Until when that step is awaited.
+    busy_until: Duration,
+    /// The generation of the quotas before that step.
+    quota_generation: u64,
+    /// The clients that may not have seen the last changes of an ended job.
+    unseen: BTreeMap<u64, Waits>,
+}
+
+/// Returns those of the delegated objects that a job may read or change.
+fn concerned(state: &MetaState, job: &NewJob, delegated: impl Iterator<Item = InodeId>) -> Vec<InodeId> {
+    let mut is_within = state.job_root(job).map(|root| state.within(root));
+    let is_concerned = |inode: &InodeId| {
+        *inode == job.directory
+            || Some(*inode) == job.task.source()
+            || is_within.as_mut().is_some_and(|it| it(*inode))
+    };
+    delegated.filter(is_concerned).collect()
+}
+
+impl JobWork {
+    /// Returns what the news of a job's end must wait for.
+    pub(crate) fn awaited(&self, leases: &LeaseTable, token: u64, now: Duration) -> Option<Waits> {
+        let waits = self.unseen.get(&token).cloned().unwrap_or_else(|| leases.waits_for_inherited(now));
+        Some(waits).filter(|waits| !leases.is_satisfied(waits, now))
+    }
+
+    /// Whether the masters have the buffered changes that precede a job, and its pause is over.
+    fn is_ready(&mut self, state: &MetaState, leases: &mut LeaseTable, job: &NewJob, now: Duration) -> bool {
+        let running = match self.running.entry(job.token) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let Some(known) = leases.known(now) else { return false };
+                entry.insert(Running { delegated: concerned(state, job, known), not_before: now })
+            }
+        };
+        running.delegated.retain(|inode| leases.is_awaited(*inode, now));
+        running.delegated.is_empty() && running.not_before <= now
+    }
+}
+
+impl SnapshotHandler<'_> {
+    pub(super) fn poll_jobs(&mut self, group: &mut Group, now: Duration) {
+        let (state, work) = (group.state(), &mut self.work.jobs);
+        if now < work.busy_until {
+            return;
+        }
+        let (earlier, later): (Vec<&Job>, _) =
+            state.running_jobs().values().partition(|it| it.wanted.token <= work.last);
+        let mut in_turn = later.into_iter().chain(earlier);
+        let Some(job) = in_turn.find(|job| work.is_ready(state, self.leases, &job.wanted, now)) else {
+            return;
+        };
+        (work.last, work.busy_until) = (job.wanted.token, now + REPEAT_AFTER);
+        work.quota_generation = state.quota_summary().generation;
+        let command = match group.refuses_growth() && job.is_growing() {
+            true => TreeCommand::StopJob(work.last, Some(FsError::NoSpace)),
+            false => TreeCommand::AdvanceJob(work.last),
+        };
+        propose(group, command);
+    }
+
+    pub(super) fn job_applied(
+        &mut self,
+        state: &MetaState,
+        now: Duration,
+        command: &TreeCommand,
+        response: &Reply,
+    ) {
+        let (TreeCommand::AdvanceJob(token) | TreeCommand::StopJob(token, _)) = *command else { return };
+        let work = &mut self.work.jobs;
+        if token == work.last {
+            work.busy_until = now;
+        }
+        let Some(job) = state.job(token) else { return };
+        if job.outcome().is_some() {
+            work.running.remove(&token);
+            work.unseen.retain(|_, waits| !self.leases.is_satisfied(waits, now));
+            work.unseen.insert(token, self.leases.waits_for_retry(None, now));
+        } else if job.short_of.is_some() || matches!(response, Reply::Refused(_)) {
+            work.running.entry(token).and_modify(|it| it.not_before = now + PAUSE);
+        }
+        let has_set_quotas = state.quota_summary().generation != work.quota_generation;
+        let Some(notice) = notice(state, job.short_of) else { return };
+        if has_set_quotas {
+            self.recaller.out.announce(state.cell(), &notice);
+        } else if let Some(account) = job.short_of {
+            let holders =
+                state.credit_holders(account).filter_map(|(session, _)| self.recaller.sessions.conn(session));
+            holders.collect::<Vec<_>>().into_iter().for_each(|conn| self.recaller.out.push(conn, &notice));
+        }
+    }
+}

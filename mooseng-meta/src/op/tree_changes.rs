@@ -1,0 +1,62 @@
+//! Finds what has changed since a snapshot, from the keys of the before-images.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::{FsError, InodeId};
+
+use super::create::LINKS_MAX;
+use crate::key::{self, tree};
+use crate::tables::Tables;
+
+impl Tables {
+    /// Implements [`crate::MetaState::snapshot_changes`]. It reads at most `page` images, and ends early once it has found as
+    /// many objects.
+    pub(crate) fn snapshot_changes(
+        &self,
+        (from, to): (InodeId, InodeId),
+        cursor: &[u8],
+        page: usize,
+    ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
+        let rows = &self.rows;
+        let number = rows.trees.original(from).ok_or(FsError::NotFound)?.0;
+        let other = rows.trees.original(to).map_or(u64::MAX, |(number, _)| number);
+        // A sweep moves images to earlier tables, so the tables are read from the newest on. A cursor is a key of one.
+        let tables = |below: u64| {
+            let range = || number.min(other)..below.max(number.min(other));
+            rows.trees
+                .snapshots
+                .range(range())
+                .next_back()
+                .map(|it| it.0)
+                .max(rows.trees.removed.range(range()).next_back())
+                .copied()
+        };
+        let first = if cursor.is_empty() { tables(number.max(other)) } else { Some(tree::number(cursor)) };
+        let images = |table: u64, kind: u8| {
+            let from = if Some(table) == first { cursor } else { &[] };
+            rows.collect(&tree::image(table, &[kind]), from, page + 1, |key, _| key.to_vec())
+        };
+        let (mut found, mut is_within) = (BTreeSet::new(), self.within(from));
+        // Each table begins with its bare prefix, so that empty ones count too.
+        let keys = std::iter::successors(first, |table| tables(*table)).flat_map(|table| {
+            [vec![tree::image(table, &[])], images(table, b'f'), images(table, b'i')].concat()
+        });
+        for (position, image) in keys.enumerate() {
+            let key = key::imaged(&image);
+            if position == page || found.len() >= page {
+                return Ok((found, image));
+            }
+            let shown = tree::owner(key).and_then(|(inode, _)| rows.trees.snapshots[&number].shown(inode));
+            let Some(inode) = shown.filter(|inode| is_within(*inode)) else { continue };
+            let is_listed = key[0] == b'f' || self.need_dir(inode).is_ok();
+            let mut open =
+                if is_listed { vec![inode] } else { rows.directories_of(inode, LINKS_MAX as usize) };
+            while let Some(at) = open.pop() {
+                if is_within(at) && found.insert(at) {
+                    open.extend(rows.directories_of(at, LINKS_MAX as usize));
+                }
+            }
+        }
+        Ok((found, Vec::new()))
+    }
+}

@@ -1,0 +1,96 @@
+//! The visits of a clone.
+
+use mooseng_types::permission::{READ, SEARCH, WRITE};
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags};
+
+use super::entries::Entry;
+use super::original::Original;
+use super::walk::{Visited, Walk};
+use crate::op::rename::Place;
+use crate::tree_job::{Existing, Frame, FrameKind, Task};
+
+impl Walk<'_> {
+    fn existing(&self) -> Existing {
+        if let Task::Clone { existing, .. } = self.job.wanted.task { existing } else { Existing::Overwrite }
+    }
+
+    /// Returns the frame for a directory that exists on both sides, if the clone merges them.
+    fn merged(&self, frame: &Frame, entry: &Entry) -> Result<Option<Frame>, FsError> {
+        let merges = entry.is_dir() && self.existing() != Existing::Refuse;
+        let present = self.t.dentry(frame.target, &entry.name).filter(|it| merges && it.kind == entry.kind);
+        let Some(present) = present else { return Ok(None) };
+        if self.has_flag(present.inode, InodeFlags::JUNCTION) {
+            return Err(FsError::CrossDevice);
+        }
+        self.t.check_user(&self.job.wanted.user, (present.inode, &self.t.need(present.inode)?), SEARCH)?;
+        Ok(Some(Frame::new(FrameKind::Existing, entry.inode, present.inode)))
+    }
+
+    /// Checks that a copy of this type may get a name in a frame's directory.
+    pub(super) fn check_name(&self, frame: &Frame, name: &FileName, kind: FileKind) -> Result<(), FsError> {
+        let is_own = self.is_restore() || matches!(frame.kind, FrameKind::Staged | FrameKind::Created);
+        if !is_own {
+            let directory = self.t.need_live_dir(frame.target)?;
+            self.t.check_user(&self.job.wanted.user, (frame.target, &directory), WRITE | SEARCH)?;
+            directory.flags.check_mutable()?;
+        }
+        let Some(present) = self.t.dentry(frame.target, name) else { return Ok(()) };
+        match self.existing() {
+            Existing::Refuse => Err(FsError::Exists),
+            _ if self.is_restore() && present.kind != FileKind::Directory => Ok(()),
+            _ if present.kind != kind => Err(FsError::NotPermitted),
+            Existing::Overwrite if kind != FileKind::Directory => {
+                self.check_unlink(frame.target, present.inode)
+            }
+            Existing::Merge | Existing::Overwrite => Err(FsError::Exists),
+        }
+    }
+
+    fn check_readable(&self, entry: &Entry) -> Result<(), FsError> {
+        let Some(actor) = self.job.wanted.user.actor() else { return Ok(()) };
+        let row = self.t.need(entry.inode)?;
+        let wanted = match row.kind {
+            FileKind::Directory if row.size > 0 => READ | SEARCH,
+            FileKind::Symlink => 0,
+            _ => READ,
+        };
+        self.t.check_user(&self.job.wanted.user, (entry.inode, &row), wanted)?;
+        actor.check_kind(row.kind, row.rdev)
+    }
+
+    /// Fails if an object is in the way of a merge.
+    pub(super) fn check_merge(&mut self, frame: &Frame, entry: &Entry) -> Visited {
+        self.check_readable(entry)?;
+        let merged = self.merged(frame, entry)?;
+        if merged.is_none() {
+            self.check_name(frame, &entry.name, entry.kind)?;
+        }
+        Ok(merged)
+    }
+
+    pub(super) fn clone_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
+        if let Some(merged) = self.check_merge(frame, entry)? {
+            return Ok(Some(merged));
+        }
+        let place = Place { dir: frame.target, name: &entry.name };
+        let original = Original::read(self.t, entry.inode)?;
+        if entry.is_dir() {
+            let wanted = self.adapt(original);
+            if matches!(frame.kind, FrameKind::Top | FrameKind::Existing) {
+                let copy = self.create_staged(frame.target, &wanted)?;
+                return Ok(Some(Frame::new(FrameKind::Staged, entry.inode, copy)));
+            }
+            let copy = self.create(frame.target, &wanted)?;
+            self.add_first_name(place, copy);
+            return Ok(Some(Frame::new(FrameKind::Created, entry.inode, copy.inode)));
+        }
+        // In a merge, a name under another quota gets a file of its own.
+        let is_beside = |copy: &_| self.t.quotas_around(*copy) == self.t.quotas_around(frame.target);
+        let earlier = (original.row.nlink > 1).then(|| self.earlier_copy(entry.inode)).flatten();
+        let Some(copy) = earlier.filter(is_beside) else { return self.copy_leaf(place, original) };
+        self.vacate(place);
+        self.add_link(place, copy);
+        self.job.objects += 1;
+        Ok(None)
+    }
+}

@@ -1,0 +1,233 @@
+//! Makes the copy of one object, for a clone or a restore.
+
+use mooseng_types::permission::SET_GID;
+use mooseng_types::quota::Account;
+use mooseng_types::{ChunkIndex, FileKind, FsError, InodeFlags, InodeId};
+
+use super::entries::Disposal;
+use super::original::Original;
+use super::walk::{CHANGE_COST, Halt, Visited, Walk};
+use crate::inode::{Dentry, InodeRow};
+use crate::key;
+use crate::op::allocation::Recount;
+use crate::op::create::LINKS_MAX;
+use crate::op::rename::Place;
+use crate::op::usage;
+use crate::tree_job::{Frame, FrameKind, Note, Style, Task};
+use crate::usage::Usage;
+
+/// The chunks that a file gets at a time. A file with more is built under the job's temporary name.
+const CHUNKS_MAX: usize = 256;
+const FIRST: ChunkIndex = ChunkIndex::from_raw(0);
+
+impl Walk<'_> {
+    pub(super) fn style(&self) -> Style {
+        if let Task::Clone { style, .. } = self.job.wanted.task { style } else { Style::default() }
+    }
+
+    /// Returns the attributes for a copy.
+    pub(super) fn adapt(&self, original: Original) -> Original {
+        if self.is_restore() {
+            return original;
+        }
+        let user = &self.job.wanted.user;
+        let directory = self.t.inode(self.job.wanted.directory).filter(|row| row.mode & SET_GID != 0);
+        original.cloned(user, directory.map_or(user.gid, |row| row.gid), self.style(), self.stamp)
+    }
+
+    /// Returns the copy that another name of an object has got.
+    pub(super) fn earlier_copy(&self, source: InodeId) -> Option<InodeId> {
+        let Note::Copy(copy) = self.note(source)? else { return None };
+        self.t.inode(copy).filter(|row| (1..LINKS_MAX).contains(&row.nlink)).map(|_| copy)
+    }
+
+    /// A restore is checked as a whole before it starts, because it needs more on the way than at the end.
+    fn check_quotas(&mut self, directory: InodeId, row: &InodeRow) -> Result<(), Halt> {
+        if self.t.quotas.limits.is_empty() || self.is_restore() {
+            return Ok(());
+        }
+        let mut accounts = self.t.quotas_around(directory);
+        accounts.extend([Account::User(row.uid), Account::Group(row.gid)]);
+        accounts.retain(|account| self.t.quotas.limits.contains_key(account));
+        for account in accounts {
+            self.spend(CHANGE_COST);
+            usage::settle(self.t);
+            let need = Usage::of(row).amount(self.t.quotas.counts(account));
+            match self.t.room(account, self.t.steady_now()) {
+                (room, _) if !need.fits(room) => return Err(FsError::QuotaExceeded.into()),
+                (_, unpromised) if !need.fits(unpromised) => return Err(Halt::Short(account)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates an object that is private to its owner, with any inline data or link target. The caller gives it its name.
+    pub(super) fn create(&mut self, directory: InodeId, wanted: &Original) -> Result<Dentry, Halt> {
+        let source = &wanted.row;
+        self.check_quotas(directory, source)?;
+        let inode = self.t.new_inode()?;
+        let inline = source.is_file().then(|| self.t.inline(wanted.inode)).flatten();
+        let inline_bytes = inline.as_ref().map_or(0, |data| data.len() as u64);
+        let mut row = InodeRow {
+            mode: if source.is_dir() { 0o700 } else { 0 },
+            nlink: if source.is_dir() { 2 } else { 1 },
+            rdev: if source.is_dir() { 0 } else { source.rdev },
+            size: if source.kind == FileKind::Symlink { source.size } else { 0 },
+            ctime: self.stamp,
+            btime: self.stamp,
+            parent: directory,
+            content: (source.is_file() && source.size > 0).into(),
+            xattr_names: 0,
+            flags: InodeFlags::NONE,
+            allocated: Some(inline_bytes).filter(|bytes| source.is_file() && *bytes < source.size),
+            ..*source
+        };
+        if source.is_file() {
+            self.t.set_size(&mut row, source.size);
+        }
+        self.t.join_class(row.class);
+        self.t.put_inode(inode, &row);
+        inline.into_iter().for_each(|data| self.t.rows.put(&key::inline(inode), data));
+        if row.kind == FileKind::Symlink
+            && let Some(target) = self.t.rows.get(&key::target(wanted.inode))
+        {
+            self.t.rows.put(&key::target(inode), target);
+        }
+        self.spend(CHANGE_COST + (inline_bytes >> 10) as usize);
+        self.job.objects += 1;
+        Ok(Dentry { inode, kind: row.kind })
+    }
+
+    /// Gives a copy its final attributes.
+    pub(super) fn finish(&mut self, wanted: Original, copy: InodeId) -> Result<(), FsError> {
+        let wanted = if self.style().marks { wanted.marked(copy) } else { wanted };
+        self.spend(wanted.weight());
+        if !wanted.row.is_dir() && wanted.row.nlink > 1 && !self.style().splits_links {
+            self.put_note(wanted.inode, &Note::Copy(copy));
+        }
+        wanted.apply_to(self.t, self.stamp, copy)
+    }
+
+    /// Removes what a copy replaces. The safety snapshot of a restore keeps that.
+    pub(super) fn vacate(&mut self, place: Place<'_>) {
+        self.drop_entry(place, if self.is_restore() { Disposal::Delete } else { Disposal::Trash });
+    }
+
+    /// Copies anything but a directory. It replaces what has its name.
+    pub(super) fn copy_leaf(&mut self, place: Place<'_>, original: Original) -> Visited {
+        let has_data = original.row.is_file() && original.row.size > 0;
+        let mut chunks = Vec::new();
+        if has_data {
+            chunks = self.t.chunks_from(original.inode, FIRST, CHUNKS_MAX + 1);
+            self.check_idle(original.inode, &chunks)?;
+        }
+        let wanted = self.adapt(original);
+        if chunks.len() > CHUNKS_MAX {
+            return self.stage_file(place.dir, &wanted).map(Some);
+        }
+        let copy = self.create(place.dir, &wanted)?;
+        self.share(wanted.inode, copy.inode, &chunks)?;
+        self.finish(wanted, copy.inode)?;
+        self.vacate(place);
+        self.add_first_name(place, copy);
+        Ok(None)
+    }
+
+    /// A job never waits for the writer of a live source. Its client then copies the bytes.
+    fn check_idle(
+        &self,
+        source: InodeId,
+        chunks: &[(ChunkIndex, mooseng_types::ChunkId)],
+    ) -> Result<(), FsError> {
+        let is_leased = |(_, chunk): &(_, _)| self.t.chunk(*chunk).is_some_and(|row| row.lease.is_some());
+        let is_written = !self.t.rows.trees.shows(source) && chunks.iter().any(is_leased);
+        if is_written { Err(FsError::NotSupported) } else { Ok(()) }
+    }
+
+    /// Gives a copy these chunks of its source.
+    fn share(
+        &mut self,
+        source: InodeId,
+        copy: InodeId,
+        chunks: &[(ChunkIndex, mooseng_types::ChunkId)],
+    ) -> Result<(), FsError> {
+        if chunks.is_empty() {
+            return Ok(());
+        }
+        let mut file = self.t.need(copy)?;
+        let is_free = |index: &ChunkIndex| {
+            index.start() < file.size && !self.t.rows.contains(&key::file_chunk(copy, *index))
+        };
+        let indexes: Vec<ChunkIndex> = chunks.iter().map(|(index, _)| *index).filter(is_free).collect();
+        let recount = Recount::begin(self.t, (copy, &file), file.size, indexes.iter().copied());
+        for index in indexes {
+            let found = self.t.chunk_at(source, index);
+            if let Some((chunk, view)) = found.and_then(|(chunk, row)| self.t.committed(chunk, &row)) {
+                self.spend(CHANGE_COST * self.t.stack_ids(chunk).len());
+                self.t.share_extent(chunk, view, (copy, index));
+                self.shared_chunks += 1;
+            }
+        }
+        Recount::finish(recount, self.t, &mut file);
+        file.count_change();
+        self.t.put_inode(copy, &file);
+        Ok(())
+    }
+
+    /// Creates an object under the job's temporary name.
+    pub(super) fn create_staged(&mut self, directory: InodeId, wanted: &Original) -> Result<InodeId, Halt> {
+        let name = self.temporary_name()?;
+        if self.t.dentry(directory, &name).is_some() {
+            return Err(FsError::Exists.into());
+        }
+        let copy = self.create(directory, wanted)?;
+        self.add_first_name(Place { dir: directory, name: &name }, copy);
+        Ok(copy.inode)
+    }
+
+    /// The file is immutable until it is complete, because its owner could otherwise write to it.
+    fn stage_file(&mut self, directory: InodeId, wanted: &Original) -> Result<Frame, Halt> {
+        let copy = self.create_staged(directory, wanted)?;
+        let row = self.t.need(copy)?;
+        self.t.put_inode(copy, &InodeRow { flags: InodeFlags::IMMUTABLE, ..row });
+        Ok(Frame::new(FrameKind::File { next: FIRST, content: wanted.row.content }, wanted.inode, copy))
+    }
+
+    /// Gives a staged file its next chunks, and after the last ones its name.
+    pub(super) fn fill_staged_file(
+        &mut self,
+        frame: &Frame,
+        next: ChunkIndex,
+        content: u64,
+    ) -> Result<(), Halt> {
+        let (source, copy) = (self.t.need(frame.source)?, self.t.need(frame.target)?);
+        if source.content != content || source.size != copy.size || !copy.flags.has(InodeFlags::IMMUTABLE) {
+            return Err(FsError::Stale.into());
+        }
+        let mut chunks = self.t.chunks_from(frame.source, next, CHUNKS_MAX + 1);
+        let following = chunks.drain(chunks.len().min(CHUNKS_MAX)..).next();
+        self.check_idle(frame.source, &chunks)?;
+        self.share(frame.source, frame.target, &chunks)?;
+        let rest =
+            following.map(|(next, _)| Frame { kind: FrameKind::File { next, content }, ..frame.clone() });
+        if rest.is_none() {
+            self.complete_copy(frame)?;
+        }
+        self.job.stack.pop();
+        self.job.stack.extend(rest);
+        Ok(())
+    }
+
+    /// Gives the copy in the innermost frame its attributes and its name.
+    pub(super) fn complete_copy(&mut self, frame: &Frame) -> Result<(), Halt> {
+        let wanted = self.adapt(Original::read(self.t, frame.source)?);
+        if let Some((parent, name)) = self.place_of_frame().filter(|_| frame.is_staged()) {
+            let place = Place { dir: parent.target, name: &name };
+            self.check_name(&parent, &name, wanted.row.kind)?;
+            self.vacate(place);
+            self.move_entry(Place { dir: parent.target, name: &self.temporary_name()? }, place);
+        }
+        Ok(self.finish(wanted, frame.target)?)
+    }
+}

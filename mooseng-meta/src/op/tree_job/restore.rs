@@ -1,0 +1,192 @@
+//! The passes of a restore. They enter only the directories that may have changed, and pass over the flags of objects.
+
+use mooseng_types::quota::Account;
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId};
+
+use super::entries::Entry;
+use super::original::Original;
+use super::walk::{CHANGE_COST, Halt, Visited, Walk};
+use crate::codec::v1::row::decode;
+use crate::inode::Dentry;
+use crate::key;
+use crate::op::create::LINKS_MAX;
+use crate::op::quota;
+use crate::op::rename::Place;
+use crate::quota::Quota;
+use crate::tree_job::{Frame, FrameKind, Note, Task};
+
+/// The before-images that are read at a time.
+const IMAGES_MAX: usize = 128;
+
+impl Walk<'_> {
+    /// Returns the number of the snapshot, and the original of an object in it.
+    fn original(&self, shown: InodeId) -> Result<(u64, InodeId), FsError> {
+        self.t.rows.trees.original(shown).ok_or(FsError::Stale)
+    }
+
+    /// Returns a live object's number in the snapshot, if it has a name there.
+    fn in_snapshot(&self, inode: InodeId) -> Option<InodeId> {
+        let (number, _) = self.original(self.job.wanted.task.source()?).ok()?;
+        self.t.rows.file_in(number, inode)
+    }
+
+    /// Whether the safety snapshot has a live object, which may then be removed.
+    pub(super) fn is_kept_safe(&self, inode: InodeId) -> bool {
+        matches!(self.job.wanted.task, Task::Restore { safety, .. } if self.t.rows.file_in(safety, inode).is_some())
+    }
+
+    /// Notes some of the changes, and returns whether that was all.
+    pub(super) fn find_changes(&mut self) -> Result<bool, FsError> {
+        let sides = (self.job.wanted.task.source().ok_or(FsError::Invalid)?, self.job.wanted.directory);
+        let (found, next) = self.t.snapshot_changes(sides, &self.job.cursor, IMAGES_MAX)?;
+        found.into_iter().for_each(|inode| self.put_note(inode, &Note::Changed));
+        self.spend(IMAGES_MAX * CHANGE_COST);
+        self.job.cursor = next;
+        Ok(self.job.cursor.is_empty())
+    }
+
+    /// Notes the name of a live directory that the snapshot has elsewhere.
+    pub(super) fn locate(&mut self, frame: &Frame, entry: &Entry) -> Option<Frame> {
+        if !entry.is_dir() || self.has_flag(entry.inode, InodeFlags::JUNCTION) {
+            return None;
+        }
+        self.spend(CHANGE_COST);
+        if let Some(shown) = self.in_snapshot(entry.inode) {
+            let there = self.in_snapshot(frame.target).and_then(|parent| self.t.dentry(parent, &entry.name));
+            if there.is_none_or(|it| it.inode != shown) {
+                self.put_note(entry.inode, &Note::Name(entry.name.clone()));
+            }
+            self.note(shown)?;
+        }
+        Some(Frame::new(FrameKind::Existing, entry.inode, entry.inode))
+    }
+
+    pub(super) fn restore_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
+        let (place, present) =
+            (Place { dir: frame.target, name: &entry.name }, self.t.dentry(frame.target, &entry.name));
+        self.spend(2);
+        if entry.is_dir() {
+            return self.restore_directory(place, entry.inode, present);
+        }
+        let usable = self.usable_for(entry.inode, present)?;
+        if usable.is_some() && usable == present.map(|it| it.inode) || !self.make_way(place, present)? {
+            return Ok(None);
+        }
+        let Some(usable) = usable else { return self.copy_leaf(place, Original::read(self.t, entry.inode)?) };
+        self.vacate(place);
+        self.add_link(place, usable);
+        self.job.objects += 1;
+        Ok(None)
+    }
+
+    /// Returns the live object that can stand for one of the snapshot: its copy, or its unchanged original in the tree.
+    fn usable_for(&mut self, shown: InodeId, present: Option<Dentry>) -> Result<Option<InodeId>, FsError> {
+        if self.note(shown).is_some() {
+            return Ok(self.earlier_copy(shown));
+        }
+        let (number, original) = self.original(shown)?;
+        let is_here = present.is_some_and(|it| it.inode == original);
+        if is_here && self.t.rows.head(&key::inode(original)).as_of(number).is_none() {
+            return Ok(Some(original));
+        }
+        self.spend(CHANGE_COST);
+        let may_link = self.t.inode(original).is_some_and(|row| (1..LINKS_MAX).contains(&row.nlink));
+        let is_in_tree = is_here || may_link && self.t.within(self.job.wanted.directory)(original);
+        let is_usable =
+            is_in_tree && Original::read(self.t, original)?.is_like(&Original::read(self.t, shown)?);
+        Ok(is_usable.then_some(original))
+    }
+
+    /// Moves a directory away from a name, to be moved back elsewhere or pruned. Returns `false` if the name's object stays.
+    fn make_way(&mut self, place: Place<'_>, present: Option<Dentry>) -> Result<bool, FsError> {
+        let Some(Dentry { inode, kind }) = present else { return Ok(true) };
+        let aside =
+            FileName::parse(format!(".mooseng-{:016x}-{}", self.job.wanted.token, inode.raw()).as_bytes())?;
+        if self.has_flag(inode, InodeFlags::PINNED) {
+            self.leave_alone(FsError::InUse);
+            return Ok(false);
+        }
+        if !self.is_kept_safe(inode) || self.t.dentry(place.dir, &aside).is_some() {
+            self.leave_alone(FsError::Exists);
+            return Ok(false);
+        }
+        if kind == FileKind::Directory {
+            self.move_entry(place, Place { dir: place.dir, name: &aside });
+            self.put_note(inode, &Note::Name(aside));
+        }
+        Ok(true)
+    }
+
+    /// Returns the place of a renamed directory that can move into another.
+    fn renamed(&self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
+        let (Note::Name(name), row) = (self.note(directory)?, self.t.inode(directory)?) else { return None };
+        let is_there = self.t.dentry(row.parent, &name).is_some_and(|it| it.inode == directory);
+        let can_move = !row.flags.has(InodeFlags::PINNED) && self.t.ancestors(into).all(|at| at != directory);
+        (is_there && can_move && self.t.within(self.job.wanted.directory)(directory))
+            .then_some((row.parent, name))
+    }
+
+    /// A directory that still exists gets its name back, because a copy would lack its exports and snapshots.
+    fn restore_directory(&mut self, place: Place<'_>, shown: InodeId, present: Option<Dentry>) -> Visited {
+        let (number, original) = self.original(shown)?;
+        let enter = |target| Frame::new(FrameKind::Existing, shown, target);
+        let directory = present.filter(|it| it.kind == FileKind::Directory).map(|it| it.inode);
+        match directory {
+            Some(present) if self.has_flag(present, InodeFlags::JUNCTION) => return Ok(None),
+            Some(present) if present == original => return Ok(self.note(shown).map(|_| enter(present))),
+            _ => {}
+        }
+        let renamed = self.renamed(original, place.dir);
+        let is_new = |inode: &InodeId| self.in_snapshot(*inode).is_none() && self.is_kept_safe(*inode);
+        if let Some(successor) = directory.filter(|it| renamed.is_none() && is_new(it)) {
+            self.restore_quota((number, original), successor);
+            return Ok(Some(enter(successor)));
+        }
+        if !self.make_way(place, present)? {
+            return Ok(None);
+        }
+        self.vacate(place);
+        if let Some((dir, name)) = renamed {
+            self.move_entry(Place { dir, name: &name }, place);
+            self.job.objects += 1;
+            return Ok(Some(enter(original)));
+        }
+        let copy = self.create(place.dir, &Original::read(self.t, shown)?)?;
+        self.add_first_name(place, copy);
+        self.restore_quota((number, original), copy.inode);
+        Ok(Some(enter(copy.inode)))
+    }
+
+    /// Gives a directory without a quota that of the one which it replaces.
+    fn restore_quota(&mut self, (number, original): (u64, InodeId), directory: InodeId) {
+        let (key, account) =
+            (key::usage::quota(self.t.cell, Account::Directory(original)), Account::Directory(directory));
+        if let Some(value) =
+            self.t.rows.get_in(number, &key).filter(|_| !self.t.quotas.limits.contains_key(&account))
+        {
+            quota::put(self.t, account, Some(&decode::<Quota>(&key, &value)));
+        }
+    }
+
+    pub(super) fn prune_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
+        let wanted =
+            (frame.kind == FrameKind::Existing).then(|| self.t.dentry(frame.source, &entry.name)).flatten();
+        self.spend(2);
+        let Some(wanted) = wanted else { return self.remove_entry(frame, entry) };
+        if !entry.is_dir() || wanted.kind != entry.kind || self.has_flag(entry.inode, InodeFlags::JUNCTION) {
+            return Ok(None);
+        }
+        let may_differ = self.original(wanted.inode)?.1 != entry.inode || self.note(wanted.inode).is_some();
+        Ok(may_differ.then(|| Frame::new(FrameKind::Existing, wanted.inode, entry.inode)))
+    }
+
+    /// Gives a directory its attributes, once its entries no longer change.
+    pub(super) fn restore_attributes(&mut self, frame: &Frame) -> Result<(), Halt> {
+        let wanted = Original::read(self.t, frame.source)?;
+        if !wanted.is_like(&Original::read(self.t, frame.target)?) {
+            self.spend(CHANGE_COST);
+            self.finish(wanted, frame.target)?;
+        }
+        Ok(())
+    }
+}

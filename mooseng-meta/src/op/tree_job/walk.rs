@@ -1,0 +1,300 @@
+//! One step of a job: it goes on with a depth-first walk until its budget is spent.
+
+use mooseng_types::permission::Actor;
+use mooseng_types::quota::Account;
+use mooseng_types::{Accessor, AclKind, FileName, FsError, InodeId, SYMLINK_MAX, TimeNs};
+
+use super::entries::Entry;
+use crate::codec::v1::row::tree::Fields as _;
+use crate::inode::InodeRow;
+use crate::key::{self, tree};
+use crate::op::{acl, links};
+use crate::tables::Tables;
+use crate::tree_job::{DEPTH_MAX, Frame, FrameKind, Job, Note, Outcome, Phase, Problem, Task, User};
+
+/// The work of one step, which bounds the delay of other commands. A unit is about one row that is read or written.
+const BUDGET: usize = 2048;
+/// The entries that are listed at a time, and what that costs.
+const LISTED_MAX: usize = 128;
+const LISTING_COST: usize = 16;
+/// What it costs to add or remove an object, a name or a chunk.
+pub(super) const CHANGE_COST: usize = 4;
+
+/// Why a step ends early.
+pub(super) enum Halt {
+    Failed(FsError),
+    /// Sessions hold the credit that the next object needs.
+    Short(Account),
+}
+
+impl From<FsError> for Halt {
+    fn from(error: FsError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// The result of a visit of an entry: the frame to enter, if any.
+pub(super) type Visited = Result<Option<Frame>, Halt>;
+
+pub(super) struct Walk<'a> {
+    pub(super) t: &'a mut Tables,
+    pub(super) job: &'a mut Job,
+    pub(super) stamp: TimeNs,
+    pub(super) shared_chunks: u32,
+    spent: usize,
+}
+
+impl User {
+    pub(crate) fn actor(&self) -> Option<Actor<'_>> {
+        (!self.is_privileged).then_some(Actor::One(Accessor { uid: self.uid, groups: &self.groups }))
+    }
+}
+
+impl Tables {
+    /// Checks that mode and ACL grant a user the `wanted` permissions.
+    pub(crate) fn check_user(
+        &self,
+        user: &User,
+        (inode, row): (InodeId, &InodeRow),
+        wanted: u16,
+    ) -> Result<(), FsError> {
+        let permits = |actor: Actor<'_>| {
+            actor.permits(&row.attr(inode), acl::get(self, (inode, row), AclKind::Access).as_ref(), wanted)
+        };
+        if user.actor().is_none_or(permits) { Ok(()) } else { Err(FsError::AccessDenied) }
+    }
+}
+
+impl<'a> Walk<'a> {
+    pub(super) fn new(t: &'a mut Tables, job: &'a mut Job, stamp: TimeNs) -> Self {
+        Self { t, job, stamp, shared_chunks: 0, spent: 0 }
+    }
+
+    pub(super) fn spend(&mut self, units: usize) {
+        self.spent += units;
+    }
+
+    pub(super) fn is_restore(&self) -> bool {
+        matches!(self.job.wanted.task, Task::Restore { .. })
+    }
+
+    /// Returns the name under which the job builds an object.
+    pub(super) fn temporary_name(&self) -> Result<FileName, FsError> {
+        FileName::parse(format!(".mooseng-{:016x}", self.job.wanted.token).as_bytes())
+    }
+
+    pub(super) fn note(&self, inode: InodeId) -> Option<Note> {
+        self.t.row(&tree::note(self.job.wanted.token, inode))
+    }
+
+    pub(super) fn put_note(&mut self, inode: InodeId, note: &Note) {
+        self.spend(1);
+        self.t.rows.put(&tree::note(self.job.wanted.token, inode), note.to_row());
+    }
+
+    pub(super) fn begin(&mut self, phase: Phase) {
+        let (directory, source) = (self.job.wanted.directory, self.job.wanted.task.source());
+        let kind = if self.is_restore() { FrameKind::Existing } else { FrameKind::Top };
+        let walks = !matches!(phase, Phase::FindChanges | Phase::Forget | Phase::Ended);
+        self.job.stack =
+            Vec::from_iter(walks.then(|| Frame::new(kind, source.unwrap_or(directory), directory)));
+        (self.job.phase, self.job.cursor) = (phase, Vec::new());
+    }
+
+    fn next_phase(&self) -> Phase {
+        match (self.job.phase, &self.job.wanted.task) {
+            (Phase::Check, Task::Remove { .. }) => Phase::Remove,
+            (Phase::FindChanges, _) => Phase::Locate,
+            (Phase::Check | Phase::Locate, _) => Phase::Copy,
+            (Phase::Copy, Task::Restore { .. }) => Phase::Prune,
+            (Phase::Copy | Phase::Prune | Phase::Remove | Phase::Discard, _) => Phase::Forget,
+            (Phase::Forget | Phase::Ended, _) => Phase::Ended,
+        }
+    }
+
+    /// Handles what has happened since the last step. A walk never goes on in a directory that has lost its place.
+    pub(super) fn resume(&mut self) {
+        let Some(bottom) = self.job.stack.first().map(|frame| frame.target) else { return };
+        let usable =
+            if self.t.is_read_only() { Err(FsError::ReadOnly) } else { self.t.need_live_dir(bottom) };
+        if let Err(error) = usable {
+            self.stop_here(Some(error));
+            return self.begin(Phase::Forget);
+        }
+        let Some(lost) = (1..self.job.stack.len()).find(|level| !self.is_in_place(*level)) else { return };
+        self.job.stack.truncate(lost);
+        if self.job.phase == Phase::Copy {
+            self.stop(Some(FsError::NotFound));
+        }
+    }
+
+    fn is_in_place(&self, level: usize) -> bool {
+        let (parent, frame) = (&self.job.stack[level - 1], &self.job.stack[level]);
+        let name = if frame.is_staged() { self.temporary_name().ok() } else { parent.last.clone() };
+        name.and_then(|name| self.t.dentry(parent.target, &name)).is_some_and(|it| it.inode == frame.target)
+    }
+
+    pub(super) fn run(&mut self) {
+        while self.spent < BUDGET && self.job.phase != Phase::Ended {
+            match self.advance() {
+                Ok(()) => {}
+                Err(Halt::Failed(error)) => self.stop(Some(error)),
+                Err(Halt::Short(account)) => return self.job.short_of = Some(account),
+            }
+        }
+    }
+
+    /// Ends the work, and goes on with the cleaning up. Does nothing during that.
+    pub(super) fn stop(&mut self, error: Option<FsError>) {
+        if matches!(self.job.phase, Phase::Discard | Phase::Forget | Phase::Ended) {
+            return;
+        }
+        self.stop_here(error);
+        let Some(level) = self.job.stack.iter().position(Frame::is_staged) else {
+            return self.begin(Phase::Forget);
+        };
+        let (parent, stage) = (self.job.stack[level - 1].target, self.job.stack[level].target);
+        let top = Frame { last: self.temporary_name().ok(), ..Frame::new(FrameKind::Top, parent, parent) };
+        self.job.stack = vec![top, Frame::new(FrameKind::Removed { is_intact: false }, stage, stage)];
+        self.job.phase = Phase::Discard;
+    }
+
+    fn stop_here(&mut self, error: Option<FsError>) {
+        if self.job.outcome == Outcome::Done {
+            self.job.problem = error.map(|error| self.problem(error));
+            self.job.outcome = if error.is_some() { Outcome::Failed } else { Outcome::Cancelled };
+        }
+    }
+
+    /// Records that the entry which is being visited stays as it is.
+    pub(super) fn leave_alone(&mut self, error: FsError) {
+        if self.job.outcome == Outcome::Done {
+            self.job.left += 1;
+            self.job.problem = self.job.problem.take().or_else(|| Some(self.problem(error)));
+        }
+    }
+
+    fn problem(&self, error: FsError) -> Problem {
+        let names: Vec<&[u8]> =
+            self.job.stack.iter().filter_map(|it| Some(it.last.as_ref()?.as_bytes())).collect();
+        let mut path = names.join(&b'/');
+        path.truncate(SYMLINK_MAX);
+        Problem { error, path }
+    }
+
+    fn advance(&mut self) -> Result<(), Halt> {
+        let is_complete = match (self.job.phase, self.job.stack.last().cloned()) {
+            (Phase::FindChanges, _) => self.find_changes()?,
+            (Phase::Forget, _) => self.forget(),
+            (_, Some(frame)) => return self.advance_in(&frame),
+            (_, None) => true,
+        };
+        if is_complete {
+            self.begin(self.next_phase());
+        }
+        Ok(())
+    }
+
+    /// Deletes some notes, and returns whether none is left.
+    fn forget(&mut self) -> bool {
+        let prefix = tree::numbered(tree::NOTES, self.job.wanted.token);
+        let mut keys = self.t.rows.collect(&prefix, &self.job.cursor, LISTED_MAX, |key, _| key.to_vec());
+        keys.iter().for_each(|key| self.t.rows.delete(key));
+        self.spend(keys.len());
+        keys.pop().map(|last| self.job.cursor = last).is_none()
+    }
+
+    /// Visits some entries of the innermost frame, or leaves it.
+    fn advance_in(&mut self, frame: &Frame) -> Result<(), Halt> {
+        if let FrameKind::File { next, content } = frame.kind {
+            return self.fill_staged_file(frame, next, content);
+        }
+        let entries = self.entries(frame);
+        self.spend(LISTING_COST);
+        if entries.is_empty() {
+            self.set_last(None);
+            self.leave(frame)?;
+            self.job.stack.pop();
+        }
+        for entry in entries {
+            self.spend(1);
+            let previous = self.set_last(Some(entry.name.clone()));
+            match self.visit(frame, &entry) {
+                Ok(None) if self.spent < BUDGET => {}
+                Ok(None) => break,
+                Ok(Some(inner)) => return self.enter(inner),
+                Err(halt) => {
+                    if matches!(halt, Halt::Short(_)) {
+                        self.set_last(previous);
+                    }
+                    return Err(halt);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn set_last(&mut self, name: Option<FileName>) -> Option<FileName> {
+        std::mem::replace(&mut self.job.stack.last_mut()?.last, name)
+    }
+
+    fn enter(&mut self, frame: Frame) -> Result<(), Halt> {
+        self.job.stack.push(frame);
+        let is_too_deep = self.job.stack.len() > DEPTH_MAX && self.job.phase != Phase::Discard;
+        if is_too_deep { Err(FsError::NameTooLong.into()) } else { Ok(()) }
+    }
+
+    /// Returns the directory and the name of the innermost frame's object.
+    pub(super) fn place_of_frame(&self) -> Option<(Frame, FileName)> {
+        let parent = self.job.stack.iter().nth_back(1)?;
+        Some((parent.clone(), parent.last.clone()?))
+    }
+
+    /// Returns the next entries of a frame.
+    fn entries(&self, frame: &Frame) -> Vec<Entry> {
+        let reads_source =
+            matches!(self.job.phase, Phase::Check | Phase::Copy) && self.job.wanted.task.source().is_some();
+        if frame.kind == FrameKind::Top {
+            let name = self.job.wanted.task.name().filter(|_| frame.last.is_none());
+            let inode = |name| {
+                if reads_source { Some(frame.source) } else { Some(self.t.dentry(frame.target, name)?.inode) }
+            };
+            let entry = |name: &FileName, inode| {
+                // A source that is gone fails when it is read.
+                let kind = self.t.inode(inode).map_or(mooseng_types::FileKind::File, |row| row.kind);
+                Entry { name: name.clone(), inode, kind }
+            };
+            return name.and_then(|name| Some(entry(name, inode(name)?))).into_iter().collect();
+        }
+        let directory = if reads_source { frame.source } else { frame.target };
+        let prefix = key::dentries(directory);
+        let from =
+            frame.last.as_ref().map_or(prefix.to_vec(), |last| key::after(&key::dentry(directory, last)));
+        let found = self.t.rows.collect(&prefix, &from, LISTED_MAX, links::parse_entry).into_iter().flatten();
+        found.map(|(_, name, dentry)| Entry { name, inode: dentry.inode, kind: dentry.kind }).collect()
+    }
+
+    fn visit(&mut self, frame: &Frame, entry: &Entry) -> Visited {
+        match (self.job.phase, &self.job.wanted.task) {
+            (Phase::Check, Task::Clone { .. }) => self.check_merge(frame, entry),
+            (Phase::Copy, Task::Clone { .. }) => self.clone_entry(frame, entry),
+            (Phase::Locate, _) => Ok(self.locate(frame, entry)),
+            (Phase::Copy, _) => self.restore_entry(frame, entry),
+            (Phase::Prune, _) => self.prune_entry(frame, entry),
+            _ => self.remove_entry(frame, entry),
+        }
+    }
+
+    /// Completes the innermost frame, after its last entry.
+    fn leave(&mut self, frame: &Frame) -> Result<(), Halt> {
+        match (frame.kind, self.job.phase) {
+            (FrameKind::Staged | FrameKind::Created, _) => self.complete_copy(frame),
+            (FrameKind::Existing, Phase::Prune) => self.restore_attributes(frame),
+            (FrameKind::Removed { .. }, Phase::Prune | Phase::Remove | Phase::Discard) => {
+                self.remove_emptied(frame);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Queries on the jobs that clone, restore and remove trees.
+
+use std::collections::BTreeMap;
+
+use mooseng_types::permission::SEARCH;
+use mooseng_types::quota::{Account, Amount};
+use mooseng_types::{FileName, FsError, InodeId, TimeNs};
+
+use crate::state::MetaState;
+use crate::tree_job::{Existing, Job, NewJob, Task, User};
+
+#[doc(hidden)]
+impl MetaState {
+    /// Returns the running jobs by their tokens.
+    #[must_use]
+    pub fn running_jobs(&self) -> &BTreeMap<u64, Job> {
+        &self.tables.rows.trees.running_jobs
+    }
+
+    /// Returns a job that runs, or has ended recently.
+    #[must_use]
+    pub fn job(&self, token: u64) -> Option<&Job> {
+        self.running_jobs().get(&token).or_else(|| self.tables.rows.trees.ended_jobs.get(&token))
+    }
+
+    /// Checks that a job could start. `ENOTSUP` means that this cell runs none now, and `EBUSY` that too many run.
+    pub fn check_runs_jobs(&self) -> Result<(), FsError> {
+        self.tables.check_runs_jobs()
+    }
+
+    /// Whether a running job reads a snapshot.
+    #[must_use]
+    pub fn is_snapshot_in_use(&self, number: u64) -> bool {
+        self.tables.rows.trees.is_in_use(number)
+    }
+
+    /// Checks that a user may look up names in a directory.
+    pub fn check_search(&self, user: &User, directory: InodeId) -> Result<(), FsError> {
+        self.tables.check_user(user, (directory, &self.tables.need_dir(directory)?), SEARCH)
+    }
+
+    /// Returns a directory as it is in its snapshot of this name, or else in that of the nearest ancestor.
+    #[must_use]
+    pub fn directory_in_snapshot(&self, directory: InodeId, name: &FileName) -> Option<InodeId> {
+        let (number, snapshot) =
+            self.tables.ancestors(directory).find_map(|root| self.snapshot_named(root, name))?;
+        match snapshot.wanted.root == directory {
+            true => snapshot.shown(directory),
+            false => self.tables.rows.file_in(number, directory),
+        }
+    }
+
+    /// Returns the top of the live tree that a job changes, if that existed before.
+    #[must_use]
+    pub fn job_root(&self, job: &NewJob) -> Option<InodeId> {
+        match &job.task {
+            Task::Restore { .. } => Some(job.directory),
+            Task::Clone { existing: Existing::Refuse, .. } => None,
+            Task::Clone { name, .. } | Task::Remove { name, .. } => {
+                Some(self.tables.dentry(job.directory, name)?.inode)
+            }
+        }
+    }
+
+    /// Whether a running job may change the entries of a directory.
+    #[must_use]
+    pub fn is_changed_by_job(&self, directory: InodeId) -> bool {
+        if self.running_jobs().is_empty() {
+            return false;
+        }
+        let above: Vec<InodeId> = self.tables.ancestors(directory).collect();
+        let mut jobs = self.running_jobs().values().map(|job| &job.wanted);
+        jobs.any(|job| {
+            job.directory == directory || self.job_root(job).is_some_and(|root| above.contains(&root))
+        })
+    }
+
+    /// Returns a directory whose quota has no room for the result of a restore from this directory of a snapshot.
+    #[must_use]
+    pub fn quota_in_way_of_restore(&self, source: InodeId, now: TimeNs) -> Option<InodeId> {
+        let t = &self.tables;
+        let (number, root) = t.rows.trees.original(source)?;
+        let (above, mut is_below) = (t.quotas_around(root), t.within(source));
+        t.quotas.limits.keys().find_map(|&account| {
+            let Account::Directory(directory) = account else { return None };
+            let (live, shown) = match above.contains(&account) {
+                true => (root, source),
+                false => {
+                    (directory, t.rows.trees.snapshots[&number].shown(directory).filter(|it| is_below(*it))?)
+                }
+            };
+            let amount = |inode| t.usage(Account::Directory(inode)).amount(t.quotas.counts(account));
+            let status = t.quota_status(account, now)?;
+            let result: Amount = status.used - amount(live) + amount(shown);
+            // A tree that is over its limit may keep its size.
+            let fits = result.fits(status.limit.zip(status.used, u64::max));
+            let is_alive = t.inode(directory).is_some_and(|row| row.nlink > 0);
+            (is_alive && !fits).then_some(directory)
+        })
+    }
+}

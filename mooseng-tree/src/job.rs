@@ -1,0 +1,152 @@
+//! Starts a job of the masters, and follows it to its end (docs/design/tree-jobs.md).
+
+use std::cell::Cell;
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use mooseng_admin::{Masters, escape, until_taken};
+use mooseng_client::{FileRequest, FileRequestError};
+use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy};
+use mooseng_protocol::pb;
+use mooseng_protocol::schema::tree_job_request::Task;
+use mooseng_protocol::schema::{self, TreeJobAction, TreeJobState};
+use rustix::io::Errno;
+
+use crate::directory::Directory;
+use crate::error::{Interrupted, NeedsMount};
+use crate::observer::Observer;
+
+/// The bounds of the pause between two questions.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How often a request is offered to a mount that forgets it, because its daemon was replaced.
+const OFFERS_MAX: usize = 4;
+
+/// The way to the leader, and the directory that changes.
+#[derive(Clone, Copy)]
+pub(crate) enum Route<'a> {
+    /// The caller's permissions and the mount's export apply.
+    Mount { source: &'a Directory, directory: &'a Directory },
+    /// The job acts as root.
+    Masters { masters: &'a Masters, directory: u64 },
+}
+
+pub(crate) struct Job<'a> {
+    route: Route<'a>,
+    pub(crate) task: Task,
+    token: Cell<u64>,
+}
+
+impl<'a> Job<'a> {
+    pub(crate) fn new(route: Route<'a>, task: Task) -> Self {
+        Self { route, task, token: SystemEntropy.next_u64().into() }
+    }
+
+    /// Sends one request. If the same job is running already, later ones refer to that.
+    pub(crate) fn ask(&self, action: TreeJobAction) -> Result<schema::TreeJobReply> {
+        let (token, task) = (self.token.get(), Some(self.task.clone()));
+        let request = schema::TreeJobRequest { token, action: action.into(), task, ..Default::default() };
+        let reply = match self.route {
+            Route::Masters { masters, directory } => {
+                masters.call_leader(&schema::TreeJobRequest { directory, ..request })?
+            }
+            Route::Mount { source, directory } => match through_mount(source, directory, &request) {
+                // The calls of a client then work, or name the cause.
+                Err(
+                    FileRequestError::Unsupported
+                    | FileRequestError::MastersTooOld
+                    | FileRequestError::Confined
+                    | FileRequestError::NotOwner,
+                ) if action == TreeJobAction::Start => bail!(NeedsMount),
+                reply => reply?,
+            },
+        };
+        self.token.set(reply.token);
+        Ok(reply)
+    }
+
+    /// Runs the job, and returns its last status if it has visited the whole tree.
+    pub(crate) fn run(&self, observer: &dyn Observer) -> Result<schema::TreeJobReply> {
+        let mut status = self.start(observer)?;
+        let (clock, mut action) = (SystemClock::default(), TreeJobAction::Poll);
+        while status.state() == TreeJobState::Running {
+            observer.progress(status.objects, Some(status.total).filter(|total| *total > 0));
+            if action == TreeJobAction::Poll && observer.should_stop() {
+                if matches!(self.task, Task::Restore(_)) {
+                    return Err(anyhow!(Interrupted).context("the masters go on with the restore"));
+                }
+                action = TreeJobAction::Cancel;
+            }
+            clock.sleep((clock.monotonic() / 16).clamp(PAUSE_MIN, PAUSE_MAX));
+            status =
+                self.ask(action).context("the masters go on; repeat the command to wait for the result")?;
+        }
+        require_success(status)
+    }
+
+    /// A clone of a live tree first needs a snapshot.
+    fn start(&self, observer: &dyn Observer) -> Result<schema::TreeJobReply> {
+        let last = Cell::new(schema::TreeJobReply::default());
+        let ask = || {
+            ensure!(!observer.should_stop(), Interrupted);
+            let status = self.ask(TreeJobAction::Start)?;
+            let (is_taken, blocking_session) =
+                (status.state() != TreeJobState::Waiting, status.blocking_session);
+            last.set(status);
+            anyhow::Ok(pb::CreateSnapshotReply { is_taken, blocking_session, junctions: Vec::new() })
+        };
+        until_taken(ask, |message| observer.notice(message))?;
+        Ok(last.into_inner())
+    }
+}
+
+fn through_mount(
+    source: &Directory,
+    directory: &Directory,
+    request: &schema::TreeJobRequest,
+) -> Result<schema::TreeJobReply, FileRequestError> {
+    let (job, path) = (FileRequest::Job(request.token), directory.entry("."));
+    for _ in 0..OFFERS_MAX {
+        if request.action() == TreeJobAction::Start {
+            FileRequest::JobSource(request.token).ask::<pb::Empty>(&source.entry("."))?;
+        }
+        job.offer(&path, request)?;
+        match job.ask(&path) {
+            Err(FileRequestError::Unsupported) => {}
+            reply => return reply,
+        }
+    }
+    Err(FileRequestError::Unsupported)
+}
+
+/// Converts the status of a job that has failed or was cancelled to an error.
+pub(crate) fn require_success(status: schema::TreeJobReply) -> Result<schema::TreeJobReply> {
+    match status.state() {
+        TreeJobState::Cancelled => bail!(Interrupted),
+        TreeJobState::Failed if status.errno.cast_signed() == Errno::OPNOTSUPP.raw_os_error() => {
+            bail!(NeedsMount)
+        }
+        TreeJobState::Failed => Err(problem(&status)),
+        TreeJobState::Waiting | TreeJobState::Running | TreeJobState::Done => Ok(status),
+    }
+}
+
+/// Returns why a job has failed, or has left its first object.
+pub(crate) fn problem(status: &schema::TreeJobReply) -> anyhow::Error {
+    let error = anyhow!(io::Error::from_raw_os_error(status.errno.cast_signed()));
+    if status.path.is_empty() { error } else { error.context(escape::raw_name(&status.path)) }
+}
+
+/// Returns the number of objects that a removal has taken, if it has left none.
+pub(crate) fn require_all(status: &schema::TreeJobReply) -> Result<u64> {
+    match status.left {
+        0 => Ok(status.objects),
+        left => Err(problem(status)
+            .context(format!("{} objects were removed, and {left} or more stay", status.objects))),
+    }
+}
+
+pub(crate) fn removal(name: &[u8], scope: schema::RemoveScope) -> Task {
+    Task::Remove(schema::RemoveTask { name: name.to_vec().into(), scope: scope.into() })
+}

@@ -1,0 +1,138 @@
+//! Clones, restores and removes trees without a mount.
+
+use anyhow::{Context as _, Result, ensure};
+use mooseng_admin::{Masters, escape};
+use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::pb;
+use mooseng_protocol::schema::tree_job_request::Task;
+use mooseng_protocol::schema::{self, TreeJobAction, TreeJobState};
+use mooseng_types::{FormatVersion, snapshot};
+
+use crate::error::{Error, NeedsMount};
+use crate::job::{self, Job, Route};
+use crate::observer::Observer;
+
+/// The trees of one cell, for an administrator. Paths start at the cell's root, and symbolic links are not followed.
+///
+/// The masters complete an operation even if its caller dies. The same call then waits for the one that is running.
+#[derive(Clone, Debug)]
+pub struct Trees {
+    masters: Masters,
+}
+
+/// The result of a restore.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The objects that were brought back.
+    pub objects: u64,
+    /// The snapshot that has the previous state.
+    pub safety: String,
+}
+
+impl Trees {
+    /// Uses the cell to which these masters are bound.
+    pub fn new(masters: Masters) -> Self {
+        Self { masters }
+    }
+
+    /// Like [`crate::clone_tree`]. The copies keep their owners.
+    pub fn clone_tree(
+        &self,
+        source: &[u8],
+        destination: &[u8],
+        observer: &dyn Observer,
+    ) -> Result<u64, Error> {
+        let clone = || {
+            let (route, name) = self.route_to_parent(destination)?;
+            let task = schema::CloneTask {
+                source_directory: self.masters.cell().root().raw(),
+                source_path: source.to_vec().into(),
+                name: name.to_vec().into(),
+                ..Default::default()
+            };
+            Ok(Job::new(route, Task::Clone(task)).run(observer)?.objects)
+        };
+        clone().map_err(Error)
+    }
+
+    /// Like [`crate::remove_tree`].
+    pub fn remove_tree(&self, path: &[u8], observer: &dyn Observer) -> Result<u64, Error> {
+        let remove = || {
+            let (route, name) = self.route_to_parent(path)?;
+            job::require_all(&Job::new(route, job::removal(name, schema::RemoveScope::All)).run(observer)?)
+        };
+        remove().map_err(Error)
+    }
+
+    /// Checks that [`Self::restore`] would be accepted.
+    pub fn check_restore(&self, directory: &[u8], snapshot: &str) -> Result<(), Error> {
+        self.restore_job(directory, snapshot).map(drop).map_err(Error)
+    }
+
+    /// Returns a directory to the state of a snapshot, after taking the snapshot `before-restore-TIME`. Objects that are
+    /// created after that stay.
+    pub fn restore(
+        &self,
+        directory: &[u8],
+        snapshot: &str,
+        observer: &dyn Observer,
+    ) -> Result<Restored, Error> {
+        let restore = || {
+            let (mut job, status) = self.restore_job(directory, snapshot)?;
+            let safety = match status.state() {
+                TreeJobState::Running => String::from_utf8_lossy(&status.safety).into_owned(),
+                _ => self.take_safety_snapshot(directory, observer)?,
+            };
+            job.task = Task::Restore(schema::RestoreTask {
+                snapshot: snapshot.to_owned().into(),
+                safety: safety.clone().into(),
+            });
+            let status =
+                job.run(observer).with_context(|| format!("snapshot {safety} has the previous state"))?;
+            if status.left > 0 {
+                let (left, first) = (status.left, job::problem(&status));
+                observer.notice(&format!(
+                    "{left} objects stay, because they have snapshots or a cell, or are newer: {first:#}"
+                ));
+            }
+            Ok(Restored { objects: status.objects, safety })
+        };
+        restore().map_err(Error)
+    }
+
+    fn restore_job(&self, directory: &[u8], snapshot: &str) -> Result<(Job<'_>, schema::TreeJobReply)> {
+        let task = schema::RestoreTask { snapshot: snapshot.to_owned().into(), ..Default::default() };
+        let job = Job::new(self.route(directory)?, Task::Restore(task));
+        let status = job::require_success(job.ask(TreeJobAction::Check)?)?;
+        Ok((job, status))
+    }
+
+    /// Takes a snapshot `before-restore-TIME`, and returns its name.
+    fn take_safety_snapshot(&self, directory: &[u8], observer: &dyn Observer) -> Result<String> {
+        /// Restores in the same second get names with this many `+` at most.
+        const REPETITIONS_MAX: usize = 64;
+        let name = snapshot::dated_name("before-restore-", SystemClock::default().wall());
+        let mut names = (0..REPETITIONS_MAX).map(|count| name.clone() + &"+".repeat(count));
+        let name =
+            names.find(|name| self.masters.check_snapshot(directory, name).is_ok()).unwrap_or(name.clone());
+        self.masters.create_snapshot(directory, &name, |message| observer.notice(message))?;
+        Ok(name)
+    }
+
+    fn route(&self, directory: &[u8]) -> Result<Route<'_>> {
+        let level = self.masters.call_leader(&pb::ClusterStatusRequest {})?.level;
+        ensure!(level >= FormatVersion::INTEGRITY.raw().into(), NeedsMount);
+        let found = self.masters.call_leader(&pb::FindDirectoryRequest { path: directory.to_vec().into() });
+        let directory = found.with_context(|| escape::raw_name(&self.masters.full_path(directory)))?.inode;
+        Ok(Route::Masters { masters: &self.masters, directory })
+    }
+
+    fn route_to_parent<'a>(&self, path: &'a [u8]) -> Result<(Route<'_>, &'a [u8])> {
+        let path = path.strip_suffix(b"/").unwrap_or(path);
+        let (parent, name) =
+            path.split_at(path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
+        ensure!(!name.is_empty(), "the root of a cell has no name");
+        Ok((self.route(parent)?, name))
+    }
+}
