@@ -66,8 +66,8 @@ pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[doc(hidden)]
 #[cfg(feature = "fuse")]
 pub use mount::{
-    MOUNTED, UnmountMode, command, mount_points, mount_source, run_supervised, unmount_unsynced,
-    upgrade_mount,
+    MOUNTED, UnmountMode, command, is_on_backup_mount, mount_points, mount_source, run_supervised,
+    unmount_unsynced, upgrade_mount,
 };
 pub use namespace::Namespace;
 pub use operations::Client;

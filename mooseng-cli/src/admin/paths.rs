@@ -11,6 +11,16 @@ use super::scans::while_scanning;
 use super::{Cells, Masters};
 use crate::output;
 
+/// A command would take the inode numbers of a backup mount for those of the live objects. `place` is on the path's mount.
+pub(crate) fn refuse_backup_mount(path: &Path, place: &Path) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !mooseng_client::is_on_backup_mount(place),
+        "{} is on a backup mount: use its path under .snapshots on another mount",
+        output::path(path)
+    );
+    Ok(())
+}
+
 /// A path on a mounted MooseNG is taken relative to the mounted directory; any other path is used as it is. Nothing
 /// below the mount point is looked up, so that this also works for a cell without a leader.
 pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
@@ -18,6 +28,9 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
     let Some((mount, below)) = split_at_mount(&whole) else {
         return Ok(whole.as_os_str().as_bytes().to_vec());
     };
+    if mooseng_env::mount_table::at(&mount).is_some_and(|it| it.options.starts_with("ro,")) {
+        refuse_backup_mount(path, &mount)?;
+    }
     let top = mount.metadata().with_context(|| output::path(&mount))?.ino();
     let mounted = while_scanning(&cells.owner(top), "finding the mounted directory", || cells.path_of(top));
     let full = mounted.with_context(|| output::path(&mount))?.join(below);

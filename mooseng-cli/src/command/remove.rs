@@ -1,16 +1,18 @@
 //! `mooseng remove`: has the masters remove a tree.
 
-use std::path::PathBuf;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use mooseng_protocol::pb;
 use mooseng_tree::Trees;
 use serde_json::json;
 
 use super::confirm::confirm;
 use super::file::objects::Object;
-use crate::admin::Cells;
+use crate::admin::{self, Cells};
 use crate::interrupt::Terminal;
 use crate::{Target, output};
 
@@ -26,8 +28,22 @@ pub(crate) struct RemoveArgs {
     json: bool,
 }
 
+fn has_slash(path: &Path) -> bool {
+    path.as_os_str().as_bytes().ends_with(b"/")
+}
+
+/// Refuses what `rm -r` refuses, and a symbolic link that is named as a directory.
+fn check_operand(path: &Path, local: Option<&Object>) -> Result<()> {
+    let last = path.as_os_str().as_bytes().rsplit(|byte| *byte == b'/').find(|name| !name.is_empty());
+    ensure!(!matches!(last, None | Some(b"." | b"..")), "give the directory's own name");
+    let is_link = local.is_some_and(|it| it.path.components().as_path().is_symlink());
+    ensure!(!(is_link && has_slash(path)), "it is a symbolic link: omit the slash to remove the link");
+    Ok(())
+}
+
 pub(crate) fn run(target: &Target, args: &RemoveArgs) -> Result<ExitCode> {
     let (local, shown) = (Object::on_mount(&args.path)?, output::path(&args.path));
+    check_operand(&args.path, local.as_ref()).with_context(|| format!("cannot remove {shown}"))?;
     if !args.yes {
         let place = if local.is_some() { "" } else { " in the cluster" };
         confirm("remove it", &format!("{shown}{place} will be removed with everything below it"))?;
@@ -37,14 +53,18 @@ pub(crate) fn run(target: &Target, args: &RemoveArgs) -> Result<ExitCode> {
         Some(object) => mooseng_tree::remove_tree(&object.path, &terminal),
         None => {
             let (masters, path) = Cells::open(target)?.place(&args.path)?;
+            if has_slash(&args.path) {
+                let request = pb::FindDirectoryRequest { path: path.clone().into() };
+                admin::call_leader(&masters, &request).with_context(|| shown.clone())?;
+            }
             Trees::new(masters).remove_tree(&path, &terminal)
         }
     };
     drop(terminal);
     if removed.as_ref().is_err_and(mooseng_tree::Error::needs_mount) {
         bail!(
-            "cannot remove {shown}: use rm -r. This command needs format version 21 and a writable export, and works \
-             neither in a shared directory nor until a restore of the masters is confirmed"
+            "cannot remove {shown}: use rm -r. This command needs format version 21 and a writable export. It does not work \
+             above a mount point, in a shared directory, or until a restore of the masters is confirmed"
         );
     }
     let objects = removed.with_context(|| format!("cannot remove {shown}"))?;

@@ -94,6 +94,28 @@ fn is_stat_of_path(syscall: &str) -> Option<bool> {
     Some(u64::from_str_radix(flags.strip_prefix("0x")?, 16).ok()? & libc::AT_EMPTY_PATH as u64 == 0)
 }
 
+/// Whether the thread may have something mounted at or below an entry with this name in a FUSE file system. True if `/proc`
+/// does not tell.
+pub(super) fn may_have_mount_below(thread: u32, name: &[u8]) -> bool {
+    let table = read(thread, "mountinfo");
+    table.is_empty() || has_mount_below(&table, &String::from_utf8_lossy(name))
+}
+
+fn has_mount_below(table: &str, name: &str) -> bool {
+    // The fields are the id, the parent's id, two others and the mount point. The type follows a dash.
+    let mounts: Vec<Vec<&str>> = table.lines().map(|line| line.split(' ').collect()).collect();
+    let is_fuse = |mount: &&Vec<&str>| {
+        mount.iter().skip_while(|it| **it != "-").nth(1).is_some_and(|it| it.starts_with("fuse"))
+    };
+    let escaped =
+        name.replace('\\', r"\134").replace(' ', r"\040").replace('\t', r"\011").replace('\n', r"\012");
+    mounts.iter().filter(is_fuse).any(|outer| {
+        let inner = mounts.iter().filter(|it| it.get(1) == outer.first());
+        let mut paths = inner.filter_map(|it| it.get(4)?.strip_prefix(outer.get(4)?));
+        paths.any(|path| path.split('/').any(|component| component == escaped))
+    })
+}
+
 /// Returns the arguments of the thread's program, each followed by a NUL byte.
 pub(super) fn command_line(thread: u32) -> String {
     read(thread, "cmdline")
@@ -146,6 +168,16 @@ mod tests {
             [true, false].map(Some)
         );
         assert_eq!([of(libc::SYS_read, "0x0 0x0"), is_stat_of_path("")], [None; 2]);
+    }
+
+    #[test]
+    fn mount_counts_for_each_name_on_its_way_inside_the_file_system() {
+        let table = "1 0 8:1 / / rw - ext4 a rw\n2 1 0:9 / /mnt rw - fuse.mooseng b rw\n\
+                     3 2 0:7 / /mnt/a\\040b/c rw shared:1 - tmpfs c rw\n4 1 0:8 / /tmp rw - tmpfs d rw\n";
+        assert_eq!(
+            ["a b", "c", "a", "mnt", "tmp"].map(|name| has_mount_below(table, name)),
+            [true, true, false, false, false]
+        );
     }
 
     #[test]

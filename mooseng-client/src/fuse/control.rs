@@ -18,6 +18,8 @@ pub(crate) const SYNCED: &str = "ok";
 /// Reading it moves the mount to the installed program. The value is [`UPGRADED`] and its version, or an error message.
 pub(crate) const UPGRADE: &str = "system.mooseng.upgrade";
 pub(crate) const UPGRADED: &str = "ok ";
+/// Only the objects of a backup mount have it.
+pub(crate) const BACKUP: &str = "system.mooseng.backup";
 /// No value is longer, in bytes.
 pub(crate) const VALUE_MAX: usize = 1024;
 

@@ -3,7 +3,7 @@
 use mooseng_types::{FsError, InodeId, Squash};
 
 use super::FuseFs;
-use super::caller::Ids;
+use super::caller::{self, Ids};
 use crate::file_request::REPLY;
 use crate::posix::Privilege;
 use crate::runtime::job_offers::JobUser;
@@ -50,7 +50,9 @@ impl FuseFs {
     ) -> Result<()> {
         let requests = &self.client.file_requests;
         match *request {
-            FileRequest::Job(token) => requests.offers.offer(inode, (token, uid(ids)?), value),
+            FileRequest::Job(token) => requests.offers.offer(inode, (token, uid(ids)?), value, |name| {
+                caller::may_have_mount_below(ids.thread, name)
+            }),
             _ => requests.apply_to(inode, ids.uid, request),
         }
     }

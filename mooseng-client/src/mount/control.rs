@@ -16,7 +16,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::mount::{OpenTreeFlags, UnmountFlags};
 
 use crate::fuse::BACKGROUND_MAX;
-use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, UPGRADED, VALUE_MAX};
+use crate::fuse::control::{BACKUP, STATUS, SYNC, SYNCED, Status, UPGRADE, UPGRADED, VALUE_MAX};
 
 /// How often a mount with a long queue of requests is checked.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -223,6 +223,11 @@ fn sync_daemon(directory: &OwnedFd) -> Result<()> {
         }
         Err(error) => Err(error),
     }
+}
+
+/// Whether a path is on a backup mount, whose inode numbers are those of other objects.
+pub fn is_on_backup_mount(path: &Path) -> bool {
+    retry_on_intr(|| rustix::fs::getxattr(path, BACKUP, &mut [0u8; 1][..])).is_ok()
 }
 
 fn status(directory: &OwnedFd) -> Result<Status> {

@@ -71,14 +71,32 @@ impl JobOffers {
         self.0.lock().change(key, |offer| offer.source = Some(directory));
     }
 
-    /// Records the encoded request for a job that changes this directory.
-    pub(crate) fn offer(&self, directory: InodeId, key: Key, value: &[u8]) -> Result<()> {
+    /// Records the encoded request for a job that changes this directory. A job would pass over any mount at or below its
+    /// entry, which may be there to protect it; `may_be_covered` tells that from the name.
+    pub(crate) fn offer(
+        &self,
+        directory: InodeId,
+        key: Key,
+        value: &[u8],
+        may_be_covered: impl FnOnce(&[u8]) -> bool,
+    ) -> Result<()> {
         let request = schema::TreeJobRequest::decode(value).ok().filter(|_| value.len() <= OFFER_BYTES_MAX);
         let request = schema::TreeJobRequest {
             token: key.0,
             directory: directory.raw(),
             ..request.ok_or(FsError::Invalid)?
         };
+        let is_possible = match &request.task {
+            _ if request.action() != schema::TreeJobAction::Start => true,
+            Some(Task::Clone(clone)) => {
+                clone.existing() == schema::CloneExisting::Refuse || !may_be_covered(&clone.name)
+            }
+            Some(Task::Remove(remove)) => !may_be_covered(&remove.name),
+            Some(Task::Restore(_)) | None => false,
+        };
+        if !is_possible {
+            return Err(FsError::NotSupported.into());
+        }
         self.0.lock().change(key, |offer| offer.request = Some(request));
         Ok(())
     }

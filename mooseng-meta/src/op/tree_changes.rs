@@ -10,12 +10,13 @@ use crate::tables::Tables;
 
 impl Tables {
     /// Implements [`crate::MetaState::snapshot_changes`]. It reads at most `page` images, and ends early once it has found as
-    /// many objects.
+    /// many objects. It omits what `is_known`, and the directories above that.
     pub(crate) fn snapshot_changes(
         &self,
         (from, to): (InodeId, InodeId),
         cursor: &[u8],
         page: usize,
+        is_known: impl Fn(InodeId) -> bool,
     ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
         let rows = &self.rows;
         let number = rows.trees.original(from).ok_or(FsError::NotFound)?.0;
@@ -52,7 +53,7 @@ impl Tables {
             let mut open =
                 if is_listed { vec![inode] } else { rows.directories_of(inode, LINKS_MAX as usize) };
             while let Some(at) = open.pop() {
-                if is_within(at) && found.insert(at) {
+                if is_within(at) && !is_known(at) && found.insert(at) {
                     open.extend(rows.directories_of(at, LINKS_MAX as usize));
                 }
             }

@@ -23,13 +23,25 @@ impl Tables {
     /// Returns a test of whether an object is a directory, or has a name below it.
     pub(crate) fn within(&self, root: InodeId) -> impl FnMut(InodeId) -> bool {
         let mut known = BTreeMap::new();
-        move |inode| {
-            let directories = self.rows.directories_of(inode, LINKS_MAX as usize);
-            inode == root
-                || directories
-                    .into_iter()
-                    .any(|it| *known.entry(it).or_insert_with(|| self.ancestors(it).any(|at| at == root)))
-        }
+        move |inode| self.is_within(root, inode, &mut known)
+    }
+
+    /// The test of [`Self::within`]. `known` has the results for the directories that earlier tests have passed.
+    pub(crate) fn is_within(
+        &self,
+        root: InodeId,
+        inode: InodeId,
+        known: &mut BTreeMap<InodeId, bool>,
+    ) -> bool {
+        let mut is_below = |directory| {
+            let mut passed = Vec::new();
+            let decides = |at| (at == root).then_some(true).or_else(|| known.get(&at).copied());
+            let verdict =
+                self.ancestors(directory).inspect(|at| passed.push(*at)).find_map(decides).unwrap_or(false);
+            known.extend(passed.into_iter().map(|at| (at, verdict)));
+            verdict
+        };
+        inode == root || self.rows.directories_of(inode, LINKS_MAX as usize).into_iter().any(&mut is_below)
     }
 
     /// Returns the leases under which the committed data of a tree may change. Those of lapsed sessions count.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mooseng_types::permission::SEARCH;
-use mooseng_types::quota::{Account, Amount};
+use mooseng_types::quota::Account;
 use mooseng_types::{FileName, FsError, InodeId, TimeNs};
 
 use crate::state::MetaState;
@@ -81,21 +81,18 @@ impl MetaState {
         let t = &self.tables;
         let (number, root) = t.rows.trees.original(source)?;
         let (above, mut is_below) = (t.quotas_around(root), t.within(source));
+        let mut is_in_tree = t.within(root);
         t.quotas.limits.keys().find_map(|&account| {
             let Account::Directory(directory) = account else { return None };
-            let (live, shown) = match above.contains(&account) {
+            let snapshot = &t.rows.trees.snapshots[&number];
+            let sides = match above.contains(&account) {
                 true => (root, source),
-                false => {
-                    (directory, t.rows.trees.snapshots[&number].shown(directory).filter(|it| is_below(*it))?)
-                }
+                false => (
+                    directory,
+                    snapshot.shown(directory).filter(|it| is_below(*it) && is_in_tree(directory))?,
+                ),
             };
-            let amount = |inode| t.usage(Account::Directory(inode)).amount(t.quotas.counts(account));
-            let status = t.quota_status(account, now)?;
-            let result: Amount = status.used - amount(live) + amount(shown);
-            // A tree that is over its limit may keep its size.
-            let fits = result.fits(status.limit.zip(status.used, u64::max));
-            let is_alive = t.inode(directory).is_some_and(|row| row.nlink > 0);
-            (is_alive && !fits).then_some(directory)
+            (!t.has_room_for_restore(directory, sides, now)).then_some(directory)
         })
     }
 }

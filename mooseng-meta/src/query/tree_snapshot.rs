@@ -128,6 +128,6 @@ impl MetaState {
         to: InodeId,
         cursor: &[u8],
     ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
-        self.tables.snapshot_changes((from, to), cursor, CHANGES_PAGE)
+        self.tables.snapshot_changes((from, to), cursor, CHANGES_PAGE, |_| false)
     }
 }

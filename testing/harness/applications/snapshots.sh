@@ -195,6 +195,8 @@ jobs_on_trees() {
     [[ $(mooseng snapshot list) != *.clone-* ]]
 
     fails_with 'Permission denied' as_user "${cli[@]}" remove j/second --yes
+    fails_with 'own name' mooseng remove /j/second/1/.. --yes
+    fails_with 'use rm -r' unshare --mount sh -c 'mount -t tmpfs none j/second/3 && exec "$@"' - "${cli[@]}" remove j/second --yes
     mooseng remove /j/second --yes
     mooseng remove j/copy/7 --yes
     [[ ! -e $OTHER/j/second && $(mooseng trash list j/copy --json | wc -l) = 301 ]]
@@ -218,6 +220,8 @@ incremental_tar() {
     local files
     files=$(tar --xattrs --no-check-device -g "$LOCAL/state" -cvf "$LOCAL/$1.tar" -C "$2" . | grep -vc '/$' || true)
     [[ $files = "$3" && $(findmnt -no OPTIONS "$2") = ro,nosuid,* ]]
+    fails_with 'backup mount' mooseng file class --set 3CP "$2/d/plain"
+    fails_with 'backup mount' mooseng quota set "$2/d" --inodes 9
     diff <(cd b && find . -printf '%p %m\n' -exec stat -c %i {} +) <(cd "$2" && find . -printf '%p %m\n' -exec stat -c %i {} +)
 }
 

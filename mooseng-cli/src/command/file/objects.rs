@@ -7,8 +7,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use rustix::fs::StatVfsMountFlags;
 
-use crate::output;
+use crate::{admin, output};
 
 /// `FUSE_SUPER_MAGIC` of `statfs(2)`.
 const FUSE: u64 = 0x6573_5546;
@@ -45,6 +46,9 @@ impl Object {
             "{} is not on a mounted MooseNG",
             output::path(path)
         );
+        if system.f_flags as u64 & StatVfsMountFlags::RDONLY.bits() != 0 {
+            admin::refuse_backup_mount(path, place)?;
+        }
         Ok(Self { path: path.to_owned(), stat })
     }
 }

@@ -66,6 +66,13 @@ impl Adapter {
                 xattr_bytes(fs.ask_file_request(fs.id(ino), ids, &request), size, call);
             });
         }
+        if name == control::BACKUP {
+            if !self.0.namespace.options().backup {
+                return self.reject(reply, Errno::ENODATA);
+            }
+            let _guard = self.0.dispatcher.begin_request();
+            return if size == 0 { reply.size(0) } else { reply.data(&[]) };
+        }
         if name == control::UPGRADE {
             let _guard = self.0.dispatcher.begin_request();
             return self.0.succession.upgrades.request(req, size, reply);

@@ -25,8 +25,6 @@ fn plan(state: &MetaState, it: &pb::RestoreTrashRequest) -> Result<Plan, FsError
     let [inode, parent] = [it.inode, it.parent].map(InodeId::from_raw);
     let is_dir = |attr: &Attributes| attr.kind == FileKind::Directory;
     match state.attributes_at(parent, &name) {
-        // The request may be a repetition.
-        Ok(there) if there.inode == inode => Ok(Plan::Present(inode)),
         Ok(there) if is_dir(&there) && state.attributes(inode).is_ok_and(|attr| is_dir(&attr)) => {
             Ok(Plan::Present(there.inode))
         }
@@ -66,18 +64,19 @@ pub(crate) fn restore_batch(
     at_most(it.objects.len(), BATCH_MAX, "objects")?;
     let (mut known, mut commands) = (Vec::new(), Vec::new());
     for object in &it.objects {
-        known.push(match plan(state, object) {
-            Ok(Plan::Restore(TrashCommand::Restore { parent, name, .. }))
-                if state.attributes_at(parent, &name).is_ok() =>
-            {
-                Some(result(Err(FsError::Exists)))
+        let (inode, name) = (InodeId::from_raw(object.inode), FileName::parse(&object.name));
+        let there = name.and_then(|name| state.attributes_at(InodeId::from_raw(object.parent), &name));
+        known.push(match (plan(state, object), there) {
+            (Err(error), _) => Some(result(Err(error))),
+            (Ok(Plan::Present(inode)), _) => Some(result(Ok(inode))),
+            // The request may be a repetition.
+            (_, Ok(there)) => {
+                Some(result(if there.inode == inode { Ok(inode) } else { Err(FsError::Exists) }))
             }
-            Ok(Plan::Restore(command)) => {
+            (Ok(Plan::Restore(command)), Err(_)) => {
                 commands.push(command.into());
                 None
             }
-            Ok(Plan::Present(inode)) => Some(result(Ok(inode))),
-            Err(error) => Some(result(Err(error))),
         });
     }
     if commands.is_empty() {

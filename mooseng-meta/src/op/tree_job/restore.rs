@@ -1,7 +1,9 @@
 //! The passes of a restore. They enter only the directories that may have changed, and pass over the flags of objects.
 
+use std::collections::BTreeMap;
+
 use mooseng_types::quota::Account;
-use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId};
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, TimeNs};
 
 use super::entries::Entry;
 use super::original::Original;
@@ -13,10 +15,27 @@ use crate::op::create::LINKS_MAX;
 use crate::op::quota;
 use crate::op::rename::Place;
 use crate::quota::Quota;
+use crate::tables::Tables;
 use crate::tree_job::{Frame, FrameKind, Note, Task};
 
 /// The before-images that are read at a time.
 const IMAGES_MAX: usize = 128;
+
+impl Tables {
+    /// Whether a directory's quota, if any, has room once a live tree is replaced by one of a snapshot.
+    pub(crate) fn has_room_for_restore(
+        &self,
+        limited: InodeId,
+        (live, shown): (InodeId, InodeId),
+        now: TimeNs,
+    ) -> bool {
+        let account = Account::Directory(limited);
+        let amount = |inode| self.usage(Account::Directory(inode)).amount(self.quotas.counts(account));
+        // A tree that is over its limit may keep its size.
+        self.quota_status(account, now)
+            .is_none_or(|it| (it.used - amount(live) + amount(shown)).fits(it.limit.zip(it.used, u64::max)))
+    }
+}
 
 impl Walk<'_> {
     /// Returns the number of the snapshot, and the original of an object in it.
@@ -24,41 +43,68 @@ impl Walk<'_> {
         self.t.rows.trees.original(shown).ok_or(FsError::Stale)
     }
 
-    /// Returns a live object's number in the snapshot, if it has a name there.
+    /// Returns a live object's number in a snapshot, if it has a name in the restored tree there.
+    fn shown_in(&self, number: u64, inode: InodeId) -> Option<InodeId> {
+        let snapshot = self.t.rows.trees.snapshots.get(&number)?;
+        let (root, shown) = (snapshot.shown(self.job.wanted.directory)?, snapshot.shown(inode)?);
+        self.t.is_within(root, shown, &mut self.in_snapshots.borrow_mut()).then_some(shown)
+    }
+
     fn in_snapshot(&self, inode: InodeId) -> Option<InodeId> {
-        let (number, _) = self.original(self.job.wanted.task.source()?).ok()?;
-        self.t.rows.file_in(number, inode)
+        self.shown_in(self.original(self.job.wanted.task.source()?).ok()?.0, inode)
     }
 
     /// Whether the safety snapshot has a live object, which may then be removed.
     pub(super) fn is_kept_safe(&self, inode: InodeId) -> bool {
-        matches!(self.job.wanted.task, Task::Restore { safety, .. } if self.t.rows.file_in(safety, inode).is_some())
+        matches!(self.job.wanted.task, Task::Restore { safety, .. } if self.shown_in(safety, inode).is_some())
+    }
+
+    /// Whether a live object has a name in the restored tree.
+    fn is_in_tree(&mut self, inode: InodeId) -> bool {
+        let mut passed = BTreeMap::new();
+        let is_within = self.t.is_within(self.job.wanted.directory, inode, &mut passed);
+        self.spend(passed.len());
+        is_within
     }
 
     /// Notes some of the changes, and returns whether that was all.
     pub(super) fn find_changes(&mut self) -> Result<bool, FsError> {
         let sides = (self.job.wanted.task.source().ok_or(FsError::Invalid)?, self.job.wanted.directory);
-        let (found, next) = self.t.snapshot_changes(sides, &self.job.cursor, IMAGES_MAX)?;
+        let (found, next) =
+            self.t.snapshot_changes(sides, &self.job.cursor, IMAGES_MAX, |it| self.note(it).is_some())?;
         found.into_iter().for_each(|inode| self.put_note(inode, &Note::Changed));
         self.spend(IMAGES_MAX * CHANGE_COST);
         self.job.cursor = next;
         Ok(self.job.cursor.is_empty())
     }
 
-    /// Notes the name of a live directory that the snapshot has elsewhere.
-    pub(super) fn locate(&mut self, frame: &Frame, entry: &Entry) -> Option<Frame> {
+    /// Notes the name of a live directory that the snapshot has elsewhere. A frame's source is the directory that its target
+    /// will become, or else the target.
+    pub(super) fn locate(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         if !entry.is_dir() || self.has_flag(entry.inode, InodeFlags::JUNCTION) {
-            return None;
+            return Ok(None);
         }
         self.spend(CHANGE_COST);
+        let enter = |source| Frame::new(FrameKind::Existing, source, entry.inode);
+        let wanted = self
+            .t
+            .dentry(frame.source, &entry.name)
+            .filter(|it| frame.source != frame.target && it.kind == entry.kind);
         if let Some(shown) = self.in_snapshot(entry.inode) {
-            let there = self.in_snapshot(frame.target).and_then(|parent| self.t.dentry(parent, &entry.name));
-            if there.is_none_or(|it| it.inode != shown) {
+            if wanted.is_none_or(|it| it.inode != shown) {
                 self.put_note(entry.inode, &Note::Name(entry.name.clone()));
             }
-            self.note(shown)?;
+            return Ok(self.note(shown).map(|_| enter(shown)));
         }
-        Some(Frame::new(FrameKind::Existing, entry.inode, entry.inode))
+        let predecessor = match wanted {
+            Some(it) if !self.is_in_tree(self.original(it.inode)?.1) => it.inode,
+            _ => return Ok(Some(enter(entry.inode))),
+        };
+        // The leader has checked the other quotas, but could not pair these two.
+        if !self.t.has_room_for_restore(entry.inode, (entry.inode, predecessor), self.t.steady_now()) {
+            return Err(FsError::QuotaExceeded.into());
+        }
+        Ok(Some(enter(predecessor)))
     }
 
     pub(super) fn restore_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
@@ -91,7 +137,7 @@ impl Walk<'_> {
         }
         self.spend(CHANGE_COST);
         let may_link = self.t.inode(original).is_some_and(|row| (1..LINKS_MAX).contains(&row.nlink));
-        let is_in_tree = is_here || may_link && self.t.within(self.job.wanted.directory)(original);
+        let is_in_tree = is_here || may_link && self.is_in_tree(original);
         let is_usable =
             is_in_tree && Original::read(self.t, original)?.is_like(&Original::read(self.t, shown)?);
         Ok(is_usable.then_some(original))
@@ -118,12 +164,11 @@ impl Walk<'_> {
     }
 
     /// Returns the place of a renamed directory that can move into another.
-    fn renamed(&self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
+    fn renamed(&mut self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
         let (Note::Name(name), row) = (self.note(directory)?, self.t.inode(directory)?) else { return None };
         let is_there = self.t.dentry(row.parent, &name).is_some_and(|it| it.inode == directory);
         let can_move = !row.flags.has(InodeFlags::PINNED) && self.t.ancestors(into).all(|at| at != directory);
-        (is_there && can_move && self.t.within(self.job.wanted.directory)(directory))
-            .then_some((row.parent, name))
+        (is_there && can_move && self.is_in_tree(directory)).then_some((row.parent, name))
     }
 
     /// A directory that still exists gets its name back, because a copy would lack its exports and snapshots.

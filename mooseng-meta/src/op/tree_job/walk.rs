@@ -1,5 +1,8 @@
 //! One step of a job: it goes on with a depth-first walk until its budget is spent.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
 use mooseng_types::permission::Actor;
 use mooseng_types::quota::Account;
 use mooseng_types::{Accessor, AclKind, FileName, FsError, InodeId, SYMLINK_MAX, TimeNs};
@@ -17,6 +20,7 @@ const BUDGET: usize = 2048;
 /// The entries that are listed at a time, and what that costs.
 const LISTED_MAX: usize = 128;
 const LISTING_COST: usize = 16;
+const LEVELS_PER_UNIT: usize = 16;
 /// What it costs to add or remove an object, a name or a chunk.
 pub(super) const CHANGE_COST: usize = 4;
 
@@ -41,6 +45,8 @@ pub(super) struct Walk<'a> {
     pub(super) job: &'a mut Job,
     pub(super) stamp: TimeNs,
     pub(super) shared_chunks: u32,
+    /// Whether directories of a restore's snapshots are in its tree.
+    pub(super) in_snapshots: RefCell<BTreeMap<InodeId, bool>>,
     spent: usize,
 }
 
@@ -67,7 +73,7 @@ impl Tables {
 
 impl<'a> Walk<'a> {
     pub(super) fn new(t: &'a mut Tables, job: &'a mut Job, stamp: TimeNs) -> Self {
-        Self { t, job, stamp, shared_chunks: 0, spent: 0 }
+        Self { t, job, stamp, shared_chunks: 0, in_snapshots: RefCell::default(), spent: 0 }
     }
 
     pub(super) fn spend(&mut self, units: usize) {
@@ -217,7 +223,8 @@ impl<'a> Walk<'a> {
             self.job.stack.pop();
         }
         for entry in entries {
-            self.spend(1);
+            // Quotas and covers are looked up in the directories above.
+            self.spend(1 + self.job.stack.len() / LEVELS_PER_UNIT);
             let previous = self.set_last(Some(entry.name.clone()));
             match self.visit(frame, &entry) {
                 Ok(None) if self.spent < BUDGET => {}
@@ -278,7 +285,7 @@ impl<'a> Walk<'a> {
         match (self.job.phase, &self.job.wanted.task) {
             (Phase::Check, Task::Clone { .. }) => self.check_merge(frame, entry),
             (Phase::Copy, Task::Clone { .. }) => self.clone_entry(frame, entry),
-            (Phase::Locate, _) => Ok(self.locate(frame, entry)),
+            (Phase::Locate, _) => self.locate(frame, entry),
             (Phase::Copy, _) => self.restore_entry(frame, entry),
             (Phase::Prune, _) => self.prune_entry(frame, entry),
             _ => self.remove_entry(frame, entry),

@@ -304,6 +304,30 @@ fn restore_brings_back_flags_and_quotas_and_spares_newer_files() {
 }
 
 #[test]
+fn restore_keeps_to_the_quota_of_a_successor_and_ignores_one_outside() {
+    let world = &mut pair().primary;
+    let top = world.make(ROOT, "top", DIR);
+    let old = world.make(top, "d", DIR);
+    ["a", "b"].into_iter().for_each(|name| _ = world.make(old, name, FILE));
+    let (_, source) = snapshot(world, top);
+    let (name, mode) = (World::name("d"), RenameMode::Replace);
+    world.done(NameCommand::Rename {
+        parent: top,
+        name: name.clone(),
+        new_parent: ROOT,
+        new_name: name,
+        mode,
+    });
+    world.done(World::unlink(old, "a"));
+    let new = world.make(top, "d", DIR);
+    [old, new].into_iter().for_each(|it| world.done(QuotaCommand::Set(Account::Directory(it), hard(1, 0))));
+    assert_eq!(world.state.quota_in_way_of_restore(source, mooseng_types::TimeNs::from_raw(0)), None);
+    assert_eq!((error(&restore(world, top, source)), names(world, new)), (Some(FsError::QuotaExceeded), 0));
+    world.done(QuotaCommand::Set(Account::Directory(new), hard(2, 0)));
+    assert_eq!((error(&restore(world, top, source)), names(world, new)), (None, 2));
+}
+
+#[test]
 fn restore_visits_only_what_has_changed() {
     let world = &mut pair().primary;
     let top = large_tree(world);
@@ -314,6 +338,21 @@ fn restore_visits_only_what_has_changed() {
     world.run(TreeCommand::AdvanceJob(token));
     world.run(TreeCommand::AdvanceJob(token));
     assert_eq!(world.state.job(token).map(|it| (it.outcome(), it.objects)), Some((Some(Outcome::Done), 1)));
+}
+
+#[test]
+fn restore_reaches_below_the_levels_that_snapshots_examine() {
+    let world = &mut pair().primary;
+    let top = world.make(ROOT, "top", DIR);
+    let bottom = (0..1100).fold(top, |parent, _| world.make(parent, "d", DIR));
+    let (_, source) = snapshot(world, top);
+    world.make(bottom, "added", FILE);
+    let (safety, _) = snapshot(world, top);
+    let token = start(world, 0, top, Task::Restore { source, safety });
+    while world.state.job(token).unwrap().outcome().is_none() {
+        world.run(TreeCommand::AdvanceJob(token));
+    }
+    assert_eq!((error(world.state.job(token).unwrap()), names(world, bottom)), (None, 0));
 }
 
 #[test]

@@ -111,6 +111,7 @@ fn backup_mounts(cluster: &Cluster, script: &Script) -> Result<()> {
             &format!("incremental_tar {snapshot} {} {changed_files}", mount.point().display()),
             LIMIT,
         )?;
+        mount.stop()?;
     }
     script.call("check_backups", LIMIT)
 }
