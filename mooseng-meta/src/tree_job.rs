@@ -173,8 +173,13 @@ pub(crate) enum FrameKind {
     Created,
     /// A large file under the job's temporary name. It has the chunks below `next`, of this content version.
     File { next: ChunkIndex, content: u64 },
-    /// A directory that goes once it is empty. It is `intact` if it had not changed since it was marked.
-    Removed { is_intact: bool },
+    /// A directory that goes once it is empty.
+    Removed {
+        /// It had not changed since it was marked.
+        is_intact: bool,
+        /// The trash may have objects from below it, whose paths need it.
+        is_above_trash: bool,
+    },
 }
 
 /// One level of a job's walk.

@@ -87,9 +87,11 @@ impl<'a> Job<'a> {
 
     /// A clone of a live tree first needs a snapshot.
     fn start(&self, observer: &dyn Observer) -> Result<schema::TreeJobReply> {
-        let last = Cell::new(schema::TreeJobReply::default());
+        let (last, is_first) = (Cell::new(schema::TreeJobReply::default()), Cell::new(true));
         let ask = || {
-            ensure!(!observer.should_stop(), Interrupted);
+            // A snapshot that is about to be taken would stay without its job.
+            let may_stop = is_first.replace(false) || last.take().blocking_session != 0;
+            ensure!(!(observer.should_stop() && may_stop), Interrupted);
             let status = self.ask(TreeJobAction::Start)?;
             let (is_taken, blocking_session) =
                 (status.state() != TreeJobState::Waiting, status.blocking_session);

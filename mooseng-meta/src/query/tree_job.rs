@@ -46,7 +46,14 @@ impl MetaState {
             self.tables.ancestors(directory).find_map(|root| self.snapshot_named(root, name))?;
         match snapshot.wanted.root == directory {
             true => snapshot.shown(directory),
-            false => self.tables.rows.file_in(number, directory),
+            // The rows of a directory that was moved in later also appear in the snapshot, with the time of that move.
+            false => self.tables.rows.file_in(number, directory).filter(|shown| {
+                let mut below_root = self
+                    .tables
+                    .ancestors(*shown)
+                    .take_while(|at| Some(*at) != snapshot.shown(snapshot.wanted.root));
+                below_root.all(|at| self.tables.inode(at).is_some_and(|row| row.ctime <= snapshot.created))
+            }),
         }
     }
 

@@ -1,5 +1,6 @@
 //! `mooseng snapshot diff` and `restore`.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -7,6 +8,8 @@ use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_tree::{Change, Snapshot, Trees};
 use mooseng_types::snapshot;
+use rustix::fs::StatVfsMountFlags;
+use rustix::io::Errno;
 use serde_json::json;
 
 use crate::admin::Cells;
@@ -100,6 +103,9 @@ pub(super) fn restore(target: &Target, args: &RestoreArgs) -> Result<()> {
     let on_mount = local.as_ref().map(|path| Snapshot::open(path, &args.name)).transpose()?;
     if let Some(wanted) = on_mount.as_ref().filter(|_| args.dry_run) {
         return print(wanted.changes(None)?, args.json);
+    }
+    if local.is_some() && rustix::fs::statvfs(path)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        return Err(io::Error::from(Errno::ROFS)).with_context(|| output::path(path));
     }
     if !args.yes && !args.dry_run {
         let (path, name) = (output::path(path), output::name(&args.name));

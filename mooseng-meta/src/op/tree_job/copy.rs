@@ -222,6 +222,10 @@ impl Walk<'_> {
     /// Gives the copy in the innermost frame its attributes and its name.
     pub(super) fn complete_copy(&mut self, frame: &Frame) -> Result<(), Halt> {
         let wanted = self.adapt(Original::read(self.t, frame.source)?);
+        if self.t.need(frame.target)?.size != wanted.row.size {
+            // Another program has changed the stage.
+            return Err(FsError::Stale.into());
+        }
         if let Some((parent, name)) = self.place_of_frame().filter(|_| frame.is_staged()) {
             let place = Place { dir: parent.target, name: &name };
             self.check_name(&parent, &name, wanted.row.kind)?;

@@ -42,15 +42,15 @@ impl Walk<'_> {
             return self.is_intact(inode, row);
         }
         self.mark(inode, row).is_some_and(|value| mark::is_for(&value, inode.raw()))
-            || !row.is_dir() && parent.kind == FrameKind::Removed { is_intact: true }
+            || !row.is_dir() && matches!(parent.kind, FrameKind::Removed { is_intact: true, .. })
     }
 
     /// Checks that the job may take a name from an object.
-    fn check_removal(&self, parent: &Frame, inode: InodeId, row: &InodeRow) -> Result<(), FsError> {
+    fn check_removal(&self, parent: &Frame, entry: &Entry, row: &InodeRow) -> Result<(), FsError> {
         if let Some(scope) = self.scope() {
-            let is_meant = scope == Scope::All || self.is_marked(parent, inode, row);
+            let is_meant = scope == Scope::All || self.is_marked(parent, entry.inode, row);
             return if is_meant {
-                self.check_unlink(parent.target, inode)
+                self.check_unlink(parent.target, entry.inode)
             } else {
                 Err(FsError::NotPermitted)
             };
@@ -59,44 +59,42 @@ impl Walk<'_> {
         let is_meant = match self.job.phase {
             // The owner of a stage can move other objects into it.
             Phase::Discard => row.btime >= self.job.started && (user.is_privileged || row.uid == user.uid),
-            _ => self.is_kept_safe(inode),
+            _ => self.is_kept_safe(Place { dir: parent.target, name: &entry.name }, entry.inode),
         };
         let unrestricted = InodeRow { flags: row.flags.with(InodeFlags::RESTRICTIONS, false), ..*row };
         if is_meant { unrestricted.check_removable() } else { Err(FsError::Exists) }
     }
 
-    fn check_enter(&self, inode: InodeId, row: &InodeRow) -> Result<(), FsError> {
-        match row.size {
-            _ if row.flags.has(InodeFlags::JUNCTION) => Err(FsError::InUse),
-            0 => Ok(()),
-            _ if self.scope().is_none() => Ok(()),
-            _ => self.t.check_user(&self.job.wanted.user, (inode, row), READ | SEARCH),
+    /// Returns the frame in which a directory is emptied.
+    fn enter_to_remove(&self, parent: &Frame, entry: &Entry, row: &InodeRow) -> Result<Frame, FsError> {
+        let is_prune = self.job.phase == Phase::Prune;
+        if row.flags.has(InodeFlags::JUNCTION) {
+            return Err(FsError::InUse);
         }
+        if is_prune && !self.is_kept_safe(Place { dir: parent.target, name: &entry.name }, entry.inode) {
+            return Err(FsError::Exists);
+        }
+        if row.size > 0 && self.scope().is_some() {
+            self.t.check_user(&self.job.wanted.user, (entry.inode, row), READ | SEARCH)?;
+        }
+        let is_intact = self.is_intact(entry.inode, row);
+        let is_above_trash = is_prune || self.scope().is_some() && !is_intact;
+        Ok(Frame::new(FrameKind::Removed { is_intact, is_above_trash }, entry.inode, entry.inode))
     }
 
     pub(super) fn remove_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         let row = self.t.need(entry.inode)?;
-        let enters = || {
-            self.check_enter(entry.inode, &row)?;
-            let kind = FrameKind::Removed { is_intact: self.is_intact(entry.inode, &row) };
-            Ok::<_, FsError>(Frame::new(kind, entry.inode, entry.inode))
-        };
+        self.spend(2);
         if self.job.phase == Phase::Check {
-            self.check_removal(frame, entry.inode, &row)?;
-            let inner = entry.is_dir().then(enters).transpose()?;
-            self.spend(2);
-            return Ok(inner);
+            self.check_removal(frame, entry, &row)?;
+            return Ok(entry.is_dir().then(|| self.enter_to_remove(frame, entry, &row)).transpose()?);
         }
-        if !entry.is_dir() {
-            self.remove_if_permitted(
-                frame,
-                Place { dir: frame.target, name: &entry.name },
-                entry.inode,
-                &row,
-            );
-            return Ok(None);
-        }
-        Ok(enters().map_err(|error| self.leave_alone(error)).ok())
+        let result = match () {
+            () if self.is_stage(&entry.name) => Err(FsError::InUse),
+            () if entry.is_dir() => self.enter_to_remove(frame, entry, &row).map(Some),
+            () => self.remove(frame, entry, &row, Disposal::Delete).map(|()| None),
+        };
+        Ok(result.map_err(|error| self.leave_alone(error)).ok().flatten())
     }
 
     /// Removes the object of the innermost frame, after its entries.
@@ -104,23 +102,36 @@ impl Walk<'_> {
         let (Some((parent, name)), Some(row)) = (self.place_of_frame(), self.t.inode(frame.target)) else {
             return;
         };
+        let mut disposal = Disposal::Delete;
+        if matches!(frame.kind, FrameKind::Removed { is_above_trash: true, .. }) {
+            disposal = Disposal::Trash;
+            if let Some(Frame { kind: FrameKind::Removed { is_above_trash, .. }, .. }) =
+                self.job.stack.iter_mut().nth_back(1)
+            {
+                *is_above_trash = true;
+            }
+        }
         if !row.is_dir() || row.size == 0 {
-            self.remove_if_permitted(&parent, Place { dir: parent.target, name: &name }, frame.target, &row);
+            let entry = Entry { name, inode: frame.target, kind: row.kind };
+            self.remove(&parent, &entry, &row, disposal).unwrap_or_else(|error| self.leave_alone(error));
         } else if self.job.left == 0 {
             // Otherwise an entry that has stayed is the cause.
             self.leave_alone(FsError::NotEmpty);
         }
     }
 
-    fn remove_if_permitted(&mut self, parent: &Frame, place: Place<'_>, inode: InodeId, row: &InodeRow) {
-        self.spend(2);
-        if let Err(error) = self.check_removal(parent, inode, row) {
-            return self.leave_alone(error);
-        }
-        self.drop_entry(
-            place,
-            if self.scope() == Some(Scope::All) { Disposal::Trash } else { Disposal::Delete },
-        );
+    /// Removes an entry. Where the user has asked for all, the `disposal` is always the trash.
+    fn remove(
+        &mut self,
+        parent: &Frame,
+        entry: &Entry,
+        row: &InodeRow,
+        disposal: Disposal,
+    ) -> Result<(), FsError> {
+        self.check_removal(parent, entry, row)?;
+        let disposal = if self.scope() == Some(Scope::All) { Disposal::Trash } else { disposal };
+        self.drop_entry(Place { dir: parent.target, name: &entry.name }, disposal);
         self.job.objects += u64::from(self.scope().is_some());
+        Ok(())
     }
 }

@@ -43,20 +43,27 @@ impl Walk<'_> {
         self.t.rows.trees.original(shown).ok_or(FsError::Stale)
     }
 
-    /// Returns a live object's number in a snapshot, if it has a name in the restored tree there.
-    fn shown_in(&self, number: u64, inode: InodeId) -> Option<InodeId> {
-        let snapshot = self.t.rows.trees.snapshots.get(&number)?;
-        let (root, shown) = (snapshot.shown(self.job.wanted.directory)?, snapshot.shown(inode)?);
-        self.t.is_within(root, shown, &mut self.in_snapshots.borrow_mut()).then_some(shown)
-    }
-
+    /// Returns a live directory's number in the snapshot, if it may have a name in the restored tree there. One that was
+    /// moved in later can appear to.
     fn in_snapshot(&self, inode: InodeId) -> Option<InodeId> {
-        self.shown_in(self.original(self.job.wanted.task.source()?).ok()?.0, inode)
+        let source = self.job.wanted.task.source()?;
+        let shown = self.t.rows.trees.snapshots.get(&self.original(source).ok()?.0)?.shown(inode)?;
+        self.t.is_within(source, shown, &mut self.in_snapshot.borrow_mut()).then_some(shown)
     }
 
-    /// Whether the safety snapshot has a live object, which may then be removed.
-    pub(super) fn is_kept_safe(&self, inode: InodeId) -> bool {
-        matches!(self.job.wanted.task, Task::Restore { safety, .. } if self.shown_in(safety, inode).is_some())
+    /// Returns an object's number in the safety snapshot, unless it is younger.
+    fn in_safety(&self, inode: InodeId) -> Option<InodeId> {
+        let Task::Restore { safety, .. } = self.job.wanted.task else { return None };
+        self.t.rows.trees.snapshots.get(&safety)?.shown(inode).filter(|shown| self.t.inode(*shown).is_some())
+    }
+
+    /// Whether the safety snapshot has an entry, which may then be removed. Only the entry proves that: the object may have been
+    /// moved in. For the same reason, no pass enters a directory that was.
+    pub(super) fn is_kept_safe(&self, place: Place<'_>, inode: InodeId) -> bool {
+        let kept = self.in_safety(place.dir).and_then(|directory| self.t.dentry(directory, place.name));
+        kept.is_some_and(|it| Some(it.inode) == self.in_safety(inode))
+            || self.t.inode(inode).is_some_and(|row| row.is_dir())
+                && matches!(self.note(inode), Some(Note::Name(_)))
     }
 
     /// Whether a live object has a name in the restored tree.
@@ -81,7 +88,10 @@ impl Walk<'_> {
     /// Notes the name of a live directory that the snapshot has elsewhere. A frame's source is the directory that its target
     /// will become, or else the target.
     pub(super) fn locate(&mut self, frame: &Frame, entry: &Entry) -> Visited {
-        if !entry.is_dir() || self.has_flag(entry.inode, InodeFlags::JUNCTION) {
+        if !entry.is_dir()
+            || self.has_flag(entry.inode, InodeFlags::JUNCTION)
+            || !self.is_kept_safe(Place { dir: frame.target, name: &entry.name }, entry.inode)
+        {
             return Ok(None);
         }
         self.spend(CHANGE_COST);
@@ -148,11 +158,11 @@ impl Walk<'_> {
         let Some(Dentry { inode, kind }) = present else { return Ok(true) };
         let aside =
             FileName::parse(format!(".mooseng-{:016x}-{}", self.job.wanted.token, inode.raw()).as_bytes())?;
-        if self.has_flag(inode, InodeFlags::PINNED) {
+        if self.has_flag(inode, InodeFlags::PINNED) || self.is_stage(place.name) {
             self.leave_alone(FsError::InUse);
             return Ok(false);
         }
-        if !self.is_kept_safe(inode) || self.t.dentry(place.dir, &aside).is_some() {
+        if !self.is_kept_safe(place, inode) || self.t.dentry(place.dir, &aside).is_some() {
             self.leave_alone(FsError::Exists);
             return Ok(false);
         }
@@ -178,11 +188,15 @@ impl Walk<'_> {
         let directory = present.filter(|it| it.kind == FileKind::Directory).map(|it| it.inode);
         match directory {
             Some(present) if self.has_flag(present, InodeFlags::JUNCTION) => return Ok(None),
+            Some(present) if !self.is_kept_safe(place, present) => {
+                self.leave_alone(FsError::Exists);
+                return Ok(None);
+            }
             Some(present) if present == original => return Ok(self.note(shown).map(|_| enter(present))),
             _ => {}
         }
         let renamed = self.renamed(original, place.dir);
-        let is_new = |inode: &InodeId| self.in_snapshot(*inode).is_none() && self.is_kept_safe(*inode);
+        let is_new = |inode: &InodeId| self.in_snapshot(*inode).is_none();
         if let Some(successor) = directory.filter(|it| renamed.is_none() && is_new(it)) {
             self.restore_quota((number, original), successor);
             return Ok(Some(enter(successor)));
@@ -222,7 +236,10 @@ impl Walk<'_> {
             return Ok(None);
         }
         let may_differ = self.original(wanted.inode)?.1 != entry.inode || self.note(wanted.inode).is_some();
-        Ok(may_differ.then(|| Frame::new(FrameKind::Existing, wanted.inode, entry.inode)))
+        let place = Place { dir: frame.target, name: &entry.name };
+        let was_moved_in =
+            may_differ && self.in_safety(entry.inode).is_some() && !self.is_kept_safe(place, entry.inode);
+        Ok((may_differ && !was_moved_in).then(|| Frame::new(FrameKind::Existing, wanted.inode, entry.inode)))
     }
 
     /// Gives a directory its attributes, once its entries no longer change.

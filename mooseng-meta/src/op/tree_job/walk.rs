@@ -24,6 +24,8 @@ const LEVELS_PER_UNIT: usize = 16;
 /// What it costs to add or remove an object, a name or a chunk.
 pub(super) const CHANGE_COST: usize = 4;
 
+const STAGE_PREFIX: &str = ".mooseng-";
+
 /// Why a step ends early.
 pub(super) enum Halt {
     Failed(FsError),
@@ -45,8 +47,8 @@ pub(super) struct Walk<'a> {
     pub(super) job: &'a mut Job,
     pub(super) stamp: TimeNs,
     pub(super) shared_chunks: u32,
-    /// Whether directories of a restore's snapshots are in its tree.
-    pub(super) in_snapshots: RefCell<BTreeMap<InodeId, bool>>,
+    /// Whether directories of a restore's snapshot are in its tree.
+    pub(super) in_snapshot: RefCell<BTreeMap<InodeId, bool>>,
     spent: usize,
 }
 
@@ -73,7 +75,7 @@ impl Tables {
 
 impl<'a> Walk<'a> {
     pub(super) fn new(t: &'a mut Tables, job: &'a mut Job, stamp: TimeNs) -> Self {
-        Self { t, job, stamp, shared_chunks: 0, in_snapshots: RefCell::default(), spent: 0 }
+        Self { t, job, stamp, shared_chunks: 0, in_snapshot: RefCell::default(), spent: 0 }
     }
 
     pub(super) fn spend(&mut self, units: usize) {
@@ -86,7 +88,14 @@ impl<'a> Walk<'a> {
 
     /// Returns the name under which the job builds an object.
     pub(super) fn temporary_name(&self) -> Result<FileName, FsError> {
-        FileName::parse(format!(".mooseng-{:016x}", self.job.wanted.token).as_bytes())
+        FileName::parse(format!("{STAGE_PREFIX}{:016x}", self.job.wanted.token).as_bytes())
+    }
+
+    /// Whether another running job builds an object under this name.
+    pub(super) fn is_stage(&self, name: &FileName) -> bool {
+        let digits = str::from_utf8(name.as_bytes()).ok().and_then(|name| name.strip_prefix(STAGE_PREFIX));
+        let token = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        token.is_some_and(|token| self.t.rows.trees.running_jobs.contains_key(&token))
     }
 
     pub(super) fn note(&self, inode: InodeId) -> Option<Note> {
@@ -161,7 +170,10 @@ impl<'a> Walk<'a> {
         };
         let (parent, stage) = (self.job.stack[level - 1].target, self.job.stack[level].target);
         let top = Frame { last: self.temporary_name().ok(), ..Frame::new(FrameKind::Top, parent, parent) };
-        self.job.stack = vec![top, Frame::new(FrameKind::Removed { is_intact: false }, stage, stage)];
+        self.job.stack = vec![
+            top,
+            Frame::new(FrameKind::Removed { is_intact: false, is_above_trash: false }, stage, stage),
+        ];
         self.job.phase = Phase::Discard;
     }
 

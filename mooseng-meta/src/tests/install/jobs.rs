@@ -327,6 +327,58 @@ fn restore_keeps_to_the_quota_of_a_successor_and_ignores_one_outside() {
     assert_eq!((error(&restore(world, top, source)), names(world, new)), (None, 2));
 }
 
+fn rename(world: &mut World, (parent, name): (InodeId, &str), (new_parent, new_name): (InodeId, &str)) {
+    let [name, new_name] = [name, new_name].map(World::name);
+    world.done(NameCommand::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace });
+}
+
+#[test]
+fn restore_spares_what_is_moved_in_after_its_safety_snapshot() {
+    let world = &mut pair().primary;
+    let top = world.make(ROOT, "top", DIR);
+    [("directory", DIR), ("file", FILE)].into_iter().for_each(|(name, kind)| _ = world.make(top, name, kind));
+    let (_, source) = snapshot(world, top);
+    world.done(World::rmdir(top, "directory"));
+    world.done(World::unlink(top, "file"));
+    let outside = [("directory", DIR), ("other directory", DIR), ("file", FILE), ("other file", FILE)];
+    let moved = outside.map(|(name, kind)| world.make(ROOT, name, kind));
+    moved[..2].iter().for_each(|directory| _ = world.make(*directory, "inner", FILE));
+    let (safety, _) = snapshot(world, top);
+    outside.into_iter().for_each(|(name, _)| rename(world, (ROOT, name), (top, name)));
+    assert_eq!(run(world, 0, top, Task::Restore { source, safety }).left, 4);
+    assert_eq!(outside.map(|(name, _)| world.lookup(top, name).unwrap().inode), moved);
+    assert_eq!([moved[0], moved[1]].map(|directory| names(world, directory)), [1, 1]);
+    assert_eq!(
+        world.state.directory_in_snapshot(moved[1], &world.state.tree_snapshots()[&safety].wanted.name),
+        None
+    );
+}
+
+#[test]
+fn pruned_directory_keeps_the_path_of_a_deleted_file() {
+    let world = &mut pair().primary;
+    let top = world.make(ROOT, "top", DIR);
+    let (_, source) = snapshot(world, top);
+    let added = world.make(top, "added", DIR);
+    world.make(added, "deleted", FILE);
+    world.done(World::unlink(added, "deleted"));
+    restore(world, top, source);
+    assert!(names(world, top) == 0 && world.state.tables.trashed(added).is_some());
+}
+
+#[test]
+fn removal_passes_over_the_stage_of_a_clone() {
+    let world = &mut pair().primary;
+    let (top, around) = (large_tree(world), world.make(ROOT, "around", DIR));
+    let (_, source) = snapshot(world, top);
+    let token = start(world, 0, around, cloning(source, "copy"));
+    world.run(TreeCommand::AdvanceJob(token));
+    let removal = run(world, 0, ROOT, Task::Remove { name: World::name("around"), scope: Scope::All });
+    assert_eq!((removal.objects, error(&removal)), (0, Some(FsError::InUse)));
+    complete(world, token);
+    assert_eq!(describe(world, find(world, "around/copy").unwrap()), describe(world, top));
+}
+
 #[test]
 fn restore_visits_only_what_has_changed() {
     let world = &mut pair().primary;
