@@ -177,8 +177,6 @@ pub(crate) enum FrameKind {
     Removed {
         /// It had not changed since it was marked.
         is_intact: bool,
-        /// The trash may have objects from below it, whose paths need it.
-        is_above_trash: bool,
     },
 }
 

@@ -1,6 +1,6 @@
 //! The mark of the objects that `mfsrmsnapshot` may remove.
 //!
-//! Its value describes the object, so it does not hold for a copy, and that of a file lapses with a change of the content.
+//! Its value describes the object, so it lapses with a change of the content, and does not hold for a copy.
 
 use crate::FileKind;
 

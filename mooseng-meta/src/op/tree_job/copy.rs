@@ -228,9 +228,15 @@ impl Walk<'_> {
         }
         if let Some((parent, name)) = self.place_of_frame().filter(|_| frame.is_staged()) {
             let place = Place { dir: parent.target, name: &name };
+            let stage = Place { dir: parent.target, name: &self.temporary_name()? };
+            // The name may have got another object since the first step.
+            if self.is_restore() && !self.make_way(place, self.t.dentry(place.dir, place.name))? {
+                self.drop_entry(stage, Disposal::Delete);
+                return Ok(());
+            }
             self.check_name(&parent, &name, wanted.row.kind)?;
             self.vacate(place);
-            self.move_entry(Place { dir: parent.target, name: &self.temporary_name()? }, place);
+            self.move_entry(stage, place);
         }
         Ok(self.finish(wanted, frame.target)?)
     }

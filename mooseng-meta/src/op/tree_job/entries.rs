@@ -25,6 +25,7 @@ impl Entry {
 pub(super) enum Disposal {
     /// To the trash, if its class has one.
     Trash,
+    /// Past the trash, unless a restore finds it changed since its safety snapshot.
     Delete,
 }
 
@@ -35,7 +36,8 @@ impl Walk<'_> {
 
     fn count_entry(&mut self, directory: InodeId, kind: FileKind, change: i32) {
         let subdirs = if kind == FileKind::Directory { change } else { 0 };
-        change_dir(self.t, self.stamp, directory, DirChange { entries: change.into(), subdirs });
+        let (stamp, change) = (self.stamp, DirChange { entries: change.into(), subdirs });
+        self.keeping_mark(directory, |t| change_dir(t, stamp, directory, change));
     }
 
     /// Gives a free name to a new object, whose row counts it already.
@@ -69,11 +71,12 @@ impl Walk<'_> {
     pub(super) fn drop_entry(&mut self, place: Place<'_>, disposal: Disposal) {
         let Some(Dentry { inode, kind }) = self.t.dentry(place.dir, place.name) else { return };
         let Some(row) = self.t.inode(inode) else { return };
+        let purges = disposal == Disposal::Delete && !self.is_newer_than_safety(inode);
         self.spend(CHANGE_COST);
         self.t.delete_dentry(place.dir, place.name);
         unlink::drop_name(self.t, self.stamp, inode, row, place);
         self.count_entry(place.dir, kind, -1);
-        if disposal == Disposal::Delete {
+        if purges {
             trash::purge(self.t, &[inode]);
         }
     }

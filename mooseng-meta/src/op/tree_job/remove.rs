@@ -10,6 +10,7 @@ use super::walk::{Visited, Walk};
 use crate::inode::InodeRow;
 use crate::key;
 use crate::op::rename::Place;
+use crate::tables::Tables;
 use crate::tree_job::{Frame, FrameKind, Phase, Scope, Task};
 
 impl Walk<'_> {
@@ -36,13 +37,25 @@ impl Walk<'_> {
         self.mark(inode, row).is_some_and(|value| value == mark_for(inode, row))
     }
 
+    /// Changes the entries of a directory. A job that makes or removes marked objects keeps the marks inside its tree.
+    pub(super) fn keeping_mark(&mut self, directory: InodeId, change: impl FnOnce(&mut Tables)) {
+        let applies = self.style().marks || self.scope().is_some_and(|scope| scope != Scope::All);
+        let keeps = applies
+            && directory != self.job.wanted.directory
+            && self.t.inode(directory).is_some_and(|row| self.is_intact(directory, &row));
+        change(self.t);
+        if let Some(row) = keeps.then(|| self.t.inode(directory)).flatten() {
+            self.t.rows.put(&key::xattr(directory, mark::NAME.as_bytes()), mark_for(directory, &row).into());
+        }
+    }
+
     /// An import marks no symbolic links and special files. They count as marked in a directory that is intact.
     fn is_marked(&self, parent: &Frame, inode: InodeId, row: &InodeRow) -> bool {
-        if row.is_file() {
+        if row.is_file() || row.is_dir() {
             return self.is_intact(inode, row);
         }
         self.mark(inode, row).is_some_and(|value| mark::is_for(&value, inode.raw()))
-            || !row.is_dir() && matches!(parent.kind, FrameKind::Removed { is_intact: true, .. })
+            || parent.kind == FrameKind::Removed { is_intact: true }
     }
 
     /// Checks that the job may take a name from an object.
@@ -78,8 +91,7 @@ impl Walk<'_> {
             self.t.check_user(&self.job.wanted.user, (entry.inode, row), READ | SEARCH)?;
         }
         let is_intact = self.is_intact(entry.inode, row);
-        let is_above_trash = is_prune || self.scope().is_some() && !is_intact;
-        Ok(Frame::new(FrameKind::Removed { is_intact, is_above_trash }, entry.inode, entry.inode))
+        Ok(Frame::new(FrameKind::Removed { is_intact }, entry.inode, entry.inode))
     }
 
     pub(super) fn remove_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
@@ -102,15 +114,8 @@ impl Walk<'_> {
         let (Some((parent, name)), Some(row)) = (self.place_of_frame(), self.t.inode(frame.target)) else {
             return;
         };
-        let mut disposal = Disposal::Delete;
-        if matches!(frame.kind, FrameKind::Removed { is_above_trash: true, .. }) {
-            disposal = Disposal::Trash;
-            if let Some(Frame { kind: FrameKind::Removed { is_above_trash, .. }, .. }) =
-                self.job.stack.iter_mut().nth_back(1)
-            {
-                *is_above_trash = true;
-            }
-        }
+        // The paths of files that are in the trash need their directory.
+        let disposal = if self.job.phase == Phase::Prune { Disposal::Trash } else { Disposal::Delete };
         if !row.is_dir() || row.size == 0 {
             let entry = Entry { name, inode: frame.target, kind: row.kind };
             self.remove(&parent, &entry, &row, disposal).unwrap_or_else(|error| self.leave_alone(error));

@@ -138,7 +138,7 @@ impl<'a> Walk<'a> {
         }
         let Some(lost) = (1..self.job.stack.len()).find(|level| !self.is_in_place(*level)) else { return };
         self.job.stack.truncate(lost);
-        if self.job.phase == Phase::Copy {
+        if matches!(self.job.phase, Phase::Copy | Phase::Prune) {
             self.stop(Some(FsError::NotFound));
         }
     }
@@ -170,10 +170,7 @@ impl<'a> Walk<'a> {
         };
         let (parent, stage) = (self.job.stack[level - 1].target, self.job.stack[level].target);
         let top = Frame { last: self.temporary_name().ok(), ..Frame::new(FrameKind::Top, parent, parent) };
-        self.job.stack = vec![
-            top,
-            Frame::new(FrameKind::Removed { is_intact: false, is_above_trash: false }, stage, stage),
-        ];
+        self.job.stack = vec![top, Frame::new(FrameKind::Removed { is_intact: false }, stage, stage)];
         self.job.phase = Phase::Discard;
     }
 

@@ -1,6 +1,7 @@
 //! Jobs that clone, restore and remove trees, alone and after any history.
 
 mod histories;
+mod races;
 
 use std::collections::BTreeMap;
 
@@ -255,6 +256,25 @@ fn only_marked_objects_bypass_the_trash() {
     assert_eq!(run(world, 0, ROOT, removal("s", Scope::MarkedPart)).objects, 2);
     assert_eq!((world.lookup(copy, "mine").is_ok(), trashed(world)), (true, 0));
     assert_eq!((run(world, 0, ROOT, removal("top", Scope::All)).objects, trashed(world)), (3, 3));
+}
+
+#[test]
+fn mark_of_a_directory_survives_a_merge_but_not_a_removal_in_it() {
+    let world = &mut pair().primary;
+    let top = world.make(ROOT, "top", DIR);
+    world.make(top, "f", FILE);
+    let (_, source) = snapshot(world, top);
+    let style = Style { marks: true, ..Style::default() };
+    for name in ["merged", "merged", "changed"].map(World::name) {
+        let clone = Task::Clone { source, name, existing: Existing::Overwrite, style };
+        assert_eq!(error(&run(world, 0, ROOT, clone)), None);
+    }
+    let mut remove = |directory: &str, name| {
+        let directory = find(world, directory).unwrap_or(ROOT);
+        error(&run(world, 0, directory, Task::Remove { name: World::name(name), scope: Scope::Marked }))
+    };
+    assert_eq!([remove("none", "merged"), remove("changed", "f")], [None; 2]);
+    assert_eq!(remove("none", "changed"), Some(FsError::NotPermitted));
 }
 
 #[test]

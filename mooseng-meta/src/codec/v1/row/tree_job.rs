@@ -112,10 +112,9 @@ impl Fields for Frame {
                 w.index(next);
                 w.var(content);
             }
-            FrameKind::Removed { is_intact, is_above_trash } => {
+            FrameKind::Removed { is_intact } => {
                 w.u8(5);
                 w.u8(is_intact.into());
-                w.u8(is_above_trash.into());
             }
         }
         w.inode(self.source);
@@ -130,7 +129,7 @@ impl Fields for Frame {
             2 => FrameKind::Staged,
             3 => FrameKind::Created,
             4 => FrameKind::File { next: r.index()?, content: r.var()? },
-            5 => FrameKind::Removed { is_intact: r.bool()?, is_above_trash: r.bool()? },
+            5 => FrameKind::Removed { is_intact: r.bool()? },
             _ => return Err(CodecError::Value("frame")),
         };
         Ok(Self { kind, source: r.inode()?, target: r.inode()?, last: r.option(Reader::name)? })
