@@ -200,6 +200,13 @@ jobs_on_trees() {
     mooseng remove /j/second --yes
     mooseng remove j/copy/7 --yes
     [[ ! -e $OTHER/j/second && $(mooseng trash list j/copy --json | wc -l) = 301 ]]
+    for name in a b; do
+        mkdir j/twice
+        echo $name >j/twice/$name
+        rm -r j/twice
+    done
+    mooseng trash restore j/twice
+    [[ $(cat j/twice/* | xargs) = 'a b' ]]
     mooseng trash restore j/second
     diff <(cd j/tree && find . | sort) <(cd "$OTHER/j/second" && find . | sort)
     mooseng remove j --yes

@@ -1,5 +1,6 @@
 //! Restores and purges deleted objects. They are listed by [a scan](crate::service::scans).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_meta::{Command, CommandBatch, MetaState, PURGE_MAX, Reply, TrashCommand};
@@ -63,7 +64,9 @@ pub(crate) fn restore_batch(
     require_version(state, FormatVersion::INTEGRITY, "batches of restores")?;
     at_most(it.objects.len(), BATCH_MAX, "objects")?;
     let (mut known, mut commands) = (Vec::new(), Vec::new());
-    for object in &it.objects {
+    // The plan for a name that occurs again depends on the result of this batch.
+    let mut names = BTreeSet::new();
+    for object in it.objects.iter().take_while(|object| names.insert((object.parent, &object.name))) {
         let (inode, name) = (InodeId::from_raw(object.inode), FileName::parse(&object.name));
         let there = name.and_then(|name| state.attributes_at(InodeId::from_raw(object.parent), &name));
         known.push(match (plan(state, object), there) {
