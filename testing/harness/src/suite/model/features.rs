@@ -189,7 +189,7 @@ impl Run<'_> {
         ));
         let [local_from, local_to] = [&from[..], to].map(|path| self.access.path(Via::Mount(number), path));
         self.maybe_pause_mount();
-        if self.weather == Weather::Calm && self.chance(DETOUR_PERCENT) {
+        if self.weather == Weather::Calm && is_live(&from) && self.chance(DETOUR_PERCENT) {
             self.clone_by_detour(Via::Mount(number), &from, &local_to)?;
         } else {
             self.admin_until(&["clone", &local_from, &local_to], || self.exists(to))?;
