@@ -200,13 +200,13 @@ jobs_on_trees() {
     mooseng remove /j/second --yes
     mooseng remove j/copy/7 --yes
     [[ ! -e $OTHER/j/second && $(mooseng trash list j/copy --json | wc -l) = 301 ]]
-    for name in a b; do
-        mkdir j/twice
-        echo $name >j/twice/$name
+    for mode in 755 700; do
+        mkdir -m $mode j/twice
+        echo $mode >j/twice/$mode
         rm -r j/twice
     done
     mooseng trash restore j/twice
-    [[ $(cat j/twice/* | xargs) = 'a b' ]]
+    [[ $(cat j/twice/* | xargs) = '700 755' && $(stat -c %a j/twice) = 700 ]]
     mooseng trash restore j/second
     diff <(cd j/tree && find . | sort) <(cd "$OTHER/j/second" && find . | sort)
     mooseng remove j --yes

@@ -1,5 +1,6 @@
 //! Restores deleted objects in batches, each after its directory.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -80,7 +81,9 @@ impl<'a> Restorer<'a> {
                 levels.entry(level).or_default().push(*object);
             }
         }
-        levels.values_mut().for_each(|level| level.sort_by_key(|it| it.inode));
+        // Of the directories with one name, the last that was deleted gets it, with its owner and mode.
+        let order = |it: &&Deleted| (cell_of(it.inode), Reverse(it.deleted), it.inode);
+        levels.values_mut().for_each(|level| level.sort_by_key(order));
         levels
     }
 
