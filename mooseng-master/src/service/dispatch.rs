@@ -22,7 +22,7 @@ use super::join::{self, TokenReply};
 use super::locks::{self, LockAttempt};
 use super::metadata::call::Call;
 use super::rounds::await_round;
-use super::scans::{Asker, PATHS_MAX, Scan};
+use super::scans::{PATHS_MAX, Requester, Scan};
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now, Unready};
@@ -277,7 +277,7 @@ fn dispatch_in_cell(
         _ => return ask_group(service, groups, group, envelope, body),
     };
     let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
-    service.scans.request(group, now.mono, Asker { conn, header, paths }, scan, &mut service.out)?;
+    service.scans.request(group, now.mono, Requester { conn, header, paths }, scan, &mut service.out)?;
     Ok(Action::Later(cell))
 }
 

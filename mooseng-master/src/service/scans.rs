@@ -100,7 +100,7 @@ impl ScanResult {
 pub(crate) struct Scans {
     waiting: Vec<Waiting>,
     /// The recipients of the running scan's result; empty if none is running.
-    running: Vec<Asker>,
+    running: Vec<Requester>,
     /// The kind of the running scan and the rows that it will read, if they can be estimated.
     expected: Option<(&'static str, u64)>,
     /// The cell of the running scan.
@@ -110,7 +110,7 @@ pub(crate) struct Scans {
 
 /// The recipient of a scan's result.
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) conn: ConnId,
     pub(super) header: Header,
     /// The parts of the trash that it wants; empty for all.
@@ -120,7 +120,7 @@ pub(super) struct Asker {
 #[derive(Debug)]
 struct Waiting {
     cell: CellId,
-    asker: Asker,
+    requester: Requester,
     /// The last entry applied when the request arrived. The store must contain it.
     index: u64,
     scan: Scan,
@@ -132,7 +132,7 @@ impl Scans {
         &mut self,
         group: &mut Group,
         now: Duration,
-        asker: Asker,
+        requester: Requester,
         scan: Scan,
         out: &mut Outbox,
     ) -> Result<(), CallError> {
@@ -142,7 +142,12 @@ impl Scans {
                 message: "too many requests are waiting for a metadata scan".into(),
             });
         }
-        self.waiting.push(Waiting { cell: group.cell(), asker, index: group.state().applied_index(), scan });
+        self.waiting.push(Waiting {
+            cell: group.cell(),
+            requester,
+            index: group.state().applied_index(),
+            scan,
+        });
         self.begin(group, now, out);
         Ok(())
     }
@@ -166,7 +171,7 @@ impl Scans {
         let Some(scan) = own().next().map(|first| first.scan.clone()) else { return };
         // Identical requests share one scan.
         let served = self.waiting.extract_if(.., |it| it.cell == cell && it.scan == scan);
-        self.running = served.map(|it| it.asker).collect();
+        self.running = served.map(|it| it.requester).collect();
         let totals = group.state().totals();
         self.expected = match scan {
             // The check reads each inode twice, and its entry.
@@ -193,7 +198,7 @@ impl Scans {
         out: &mut Outbox,
     ) {
         let damage = self.cell.and_then(damage).unwrap_or_default();
-        for Asker { conn, header, paths } in std::mem::take(&mut self.running) {
+        for Requester { conn, header, paths } in std::mem::take(&mut self.running) {
             let reply = found.as_ref().map(|found| found.reply(&damage, &paths));
             out.reply(conn, header, reply.as_deref().map_err(|error| *error));
         }
@@ -202,7 +207,7 @@ impl Scans {
     /// Refuses a cell's waiting requests when this master loses leadership, so that they go to the next leader.
     pub(super) fn refuse_waiting(&mut self, cell: CellId, error: &CallError, out: &mut Outbox) {
         for it in self.waiting.extract_if(.., |it| it.cell == cell) {
-            out.reply(it.asker.conn, it.asker.header, Err(error));
+            out.reply(it.requester.conn, it.requester.header, Err(error));
         }
     }
 }
