@@ -51,8 +51,8 @@ impl Walk<'_> {
         let row = self.t.need(entry.inode)?;
         let wanted = match row.kind {
             FileKind::Directory if row.size > 0 => READ | SEARCH,
-            FileKind::Symlink => 0,
-            _ => READ,
+            FileKind::Directory | FileKind::File => READ,
+            _ => 0,
         };
         self.t.check_user(&self.job.wanted.user, (entry.inode, &row), wanted)?;
         actor.check_kind(row.kind, row.rdev)

@@ -109,9 +109,9 @@ impl Walk<'_> {
         wanted.apply_to(self.t, self.stamp, copy)
     }
 
-    /// Removes what a copy replaces. The safety snapshot of a restore keeps that.
+    /// Removes what a copy replaces.
     pub(super) fn vacate(&mut self, place: Place<'_>) {
-        self.drop_entry(place, if self.is_restore() { Disposal::Delete } else { Disposal::Trash });
+        self.drop_entry(place, Disposal::Trash);
     }
 
     /// Copies anything but a directory. It replaces what has its name.

@@ -25,7 +25,6 @@ impl Entry {
 pub(super) enum Disposal {
     /// To the trash, if its class has one.
     Trash,
-    /// Past the trash, unless a restore finds it changed since its safety snapshot.
     Delete,
 }
 
@@ -71,12 +70,11 @@ impl Walk<'_> {
     pub(super) fn drop_entry(&mut self, place: Place<'_>, disposal: Disposal) {
         let Some(Dentry { inode, kind }) = self.t.dentry(place.dir, place.name) else { return };
         let Some(row) = self.t.inode(inode) else { return };
-        let purges = disposal == Disposal::Delete && !self.is_newer_than_safety(inode);
         self.spend(CHANGE_COST);
         self.t.delete_dentry(place.dir, place.name);
         unlink::drop_name(self.t, self.stamp, inode, row, place);
         self.count_entry(place.dir, kind, -1);
-        if purges {
+        if disposal == Disposal::Delete {
             trash::purge(self.t, &[inode]);
         }
     }

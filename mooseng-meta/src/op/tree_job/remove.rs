@@ -104,7 +104,7 @@ impl Walk<'_> {
         let result = match () {
             () if self.is_stage(&entry.name) => Err(FsError::InUse),
             () if entry.is_dir() => self.enter_to_remove(frame, entry, &row).map(Some),
-            () => self.remove(frame, entry, &row, Disposal::Delete).map(|()| None),
+            () => self.remove(frame, entry, &row).map(|()| None),
         };
         Ok(result.map_err(|error| self.leave_alone(error)).ok().flatten())
     }
@@ -114,27 +114,20 @@ impl Walk<'_> {
         let (Some((parent, name)), Some(row)) = (self.place_of_frame(), self.t.inode(frame.target)) else {
             return;
         };
-        // The paths of files that are in the trash need their directory.
-        let disposal = if self.job.phase == Phase::Prune { Disposal::Trash } else { Disposal::Delete };
         if !row.is_dir() || row.size == 0 {
             let entry = Entry { name, inode: frame.target, kind: row.kind };
-            self.remove(&parent, &entry, &row, disposal).unwrap_or_else(|error| self.leave_alone(error));
+            self.remove(&parent, &entry, &row).unwrap_or_else(|error| self.leave_alone(error));
         } else if self.job.left == 0 {
             // Otherwise an entry that has stayed is the cause.
             self.leave_alone(FsError::NotEmpty);
         }
     }
 
-    /// Removes an entry. Where the user has asked for all, the `disposal` is always the trash.
-    fn remove(
-        &mut self,
-        parent: &Frame,
-        entry: &Entry,
-        row: &InodeRow,
-        disposal: Disposal,
-    ) -> Result<(), FsError> {
+    /// Removes an entry. Only stages and marked objects bypass the trash.
+    fn remove(&mut self, parent: &Frame, entry: &Entry, row: &InodeRow) -> Result<(), FsError> {
         self.check_removal(parent, entry, row)?;
-        let disposal = if self.scope() == Some(Scope::All) { Disposal::Trash } else { disposal };
+        let is_kept = self.scope() == Some(Scope::All) || self.job.phase == Phase::Prune;
+        let disposal = if is_kept { Disposal::Trash } else { Disposal::Delete };
         self.drop_entry(Place { dir: parent.target, name: &entry.name }, disposal);
         self.job.objects += u64::from(self.scope().is_some());
         Ok(())

@@ -66,12 +66,6 @@ impl Walk<'_> {
                 && matches!(self.note(inode), Some(Note::Name(_)))
     }
 
-    /// Whether the safety snapshot of a restore has an earlier state of an object than its present one.
-    pub(super) fn is_newer_than_safety(&self, inode: InodeId) -> bool {
-        let Task::Restore { safety, .. } = self.job.wanted.task else { return false };
-        self.t.rows.head(&key::inode(inode)).as_of(safety).is_some() && self.in_safety(inode).is_some()
-    }
-
     /// Whether a live object has a name in the restored tree.
     fn is_in_tree(&mut self, inode: InodeId) -> bool {
         let mut passed = BTreeMap::new();

@@ -218,7 +218,8 @@ fn user_gets_no_secret_no_privilege_and_no_foreign_directory() {
     let world = &mut pair().primary;
     let (top, home) = (world.make(ROOT, "top", DIR), world.make(ROOT, "home", DIR));
     let (program, secret) = (world.make(top, "program", FILE), world.make(top, "secret", FILE));
-    [(top, 0, 0o755), (home, 7, 0o755), (program, 0, 0o4755), (secret, 0, 0o600)]
+    let pipe = world.make(top, "pipe", FileKind::Fifo);
+    [(top, 0, 0o755), (home, 7, 0o755), (pipe, 0, 0o200), (program, 0, 0o4755), (secret, 0, 0o600)]
         .into_iter()
         .for_each(|(inode, uid, mode)| set(world, inode, uid, mode));
     let (_, source) = snapshot(world, top);
@@ -234,7 +235,7 @@ fn user_gets_no_secret_no_privilege_and_no_foreign_directory() {
         assert_eq!(world.lookup(home, name).map(|attr| (attr.uid, attr.mode)), Ok((uid, mode)));
     }
     let removal = run(world, 7, ROOT, Task::Remove { name: World::name("top"), scope: Scope::All });
-    assert_eq!((removal.objects, error(&removal), names(world, top)), (0, Some(FsError::AccessDenied), 2));
+    assert_eq!((removal.objects, error(&removal), names(world, top)), (0, Some(FsError::AccessDenied), 3));
 }
 
 #[test]
@@ -316,7 +317,7 @@ fn restore_brings_back_flags_and_quotas_and_spares_newer_files() {
     world.make(top, "newer", FILE);
 
     let job = run(world, 0, top, Task::Restore { source, safety });
-    assert_eq!((job.outcome(), job.left, trashed(world)), (Some(Outcome::Done), 1, 0));
+    assert_eq!((job.outcome(), job.left, trashed(world)), (Some(Outcome::Done), 1, 2));
     assert_eq!(world.lookup(top, "log").map(|it| (it.size, it.flags())), Ok((0, InodeFlags::APPEND)));
     assert_eq!(["added", "newer"].map(|name| world.lookup(top, name).is_ok()), [false, true]);
     let account = Account::Directory(world.lookup(top, "limited").unwrap().inode);

@@ -28,16 +28,18 @@ fn staged_file_yields_to_one_that_has_taken_its_name() {
 }
 
 #[test]
-fn file_that_is_written_after_the_safety_snapshot_goes_to_the_trash() {
+fn trash_keeps_what_is_written_to_a_replaced_or_pruned_file() {
     let world = &mut pair().primary;
     let top = world.make(ROOT, "top", DIR);
     let replaced = world.make(top, "replaced", FILE);
     let (_, source) = snapshot(world, top);
-    let [added, _] = ["added", "idle"].map(|name| world.make(top, name, FILE));
-    let token = restore_until(world, (top, source), |_| true);
-    [replaced, added].into_iter().for_each(|inode| write(world, inode, 0, 9));
-    complete(world, token);
-    assert!([replaced, added].iter().all(|inode| world.state.tables.trashed(*inode).is_some()));
+    write(world, replaced, 0, 5);
+    let added = world.make(top, "added", FILE);
+    restore(world, top, source);
+    for inode in [replaced, added] {
+        write(world, inode, 0, 9);
+        assert!(world.state.tables.trashed(inode).is_some());
+    }
     assert_eq!((names(world, top), trashed(world)), (1, 2));
 }
 
