@@ -26,7 +26,9 @@ use mooseng_types::{Attributes, FileKind, FsError, InodeId};
 pub(crate) use self::cells::{Cells, check_same_cell};
 pub use self::files::Allocation;
 pub(crate) use self::files::OpenMode;
-pub(crate) use self::ids::{Ids, Privilege};
+pub(crate) use self::ids::Ids;
+#[cfg(feature = "fuse")]
+pub(crate) use self::ids::Privilege;
 pub(crate) use self::names::Name;
 pub(crate) use self::outage::{Asked, Outage};
 pub(crate) use self::permissions::STICKY;
