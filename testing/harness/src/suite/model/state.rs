@@ -140,7 +140,11 @@ pub(super) fn difference(offset: u64, expected: &[u8], read: &[u8]) -> Option<St
         (expected != read).then(|| expected.iter().zip(read).position(|(one, other)| one != other))?;
     let (from, wanted, got) = (offset, expected.len(), read.len());
     Some(match wrong {
-        None => format!("wrong length: {got} bytes instead of {wanted} from {from}"),
+        None => {
+            // A zero points to the kernel's padding of a short read, and another byte to a stale page.
+            let excess = read.get(wanted).map(|byte| format!(", the first extra one is {byte}"));
+            format!("wrong length: {got} bytes instead of {wanted} from {from}{}", excess.unwrap_or_default())
+        }
         Some(at) if read[at] == 0 => {
             format!("wrong zeros: at {} in {got} bytes from {from}", from + at as u64)
         }
