@@ -4,6 +4,8 @@
 //! too), so each extent is one chunkserver request. An extent being sent is "in flight". Data written over it meanwhile
 //! forms a separate extent that waits for the earlier one to be acknowledged, so overlapping writes apply in order. An
 //! extent whose write failed stays in flight and is resent before any extent that overlaps it.
+//!
+//! The file is long because the operations that keep this order stand together with the check of it.
 
 mod copies;
 mod growing;

@@ -1,18 +1,21 @@
 //! The subscriber's side: logs the steps of a round, has its data fetched, and reports the progress.
 
+mod problems;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_meta::{
-    InboundPhase, InboundRound, InstallCommand, InstallStep, MetaState, Omitted, Record, RoleStage,
-    RoleState, SourceCut, StagePosition,
+    InboundPhase, InboundRound, InstallCommand, InstallStep, MetaState, Record, RoleStage, RoleState,
+    SourceCut, StagePosition,
 };
 use mooseng_protocol::schema::round_message::Body;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, ClassId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
+use self::problems::{MASTERS_FULL, SKIPPED, describe_omitted, too_many_versions};
 use super::merging::MemberHandler;
 use super::messages::{self, EXTENTS_MAX};
 use super::{Failure, Purpose, Rounds, age_of, may_log, propose_for_round, send_round_message};
@@ -34,10 +37,6 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
 const WINDOWS_PER_SECOND: u64 = 2;
 /// A round waits this long for lost data or for space before it omits its first file, and so ceases to be a cut.
 const OMIT_AFTER: Duration = Duration::from_secs(5);
-
-const MASTERS_FULL: &str = "the round waits for space on this cell's masters: free or enlarge their disks";
-const SKIPPED: &str =
-    "the last round skipped some files, so there is no recovery point until a full round has ended";
 
 /// The soft state for one source.
 #[derive(Debug)]
@@ -458,28 +457,6 @@ fn patience(state: &MetaState, source: CellId, reports: &CellReports) -> Option<
     let oldest = reports.latest(source)?.level.min(state.format_version().raw().into());
     let patience = if state.source(source)?.round?.omitted.any() { Duration::ZERO } else { OMIT_AFTER };
     (oldest >= u32::from(FormatVersion::RESILIENCE.raw())).then_some(patience)
-}
-
-/// Says why the last round has omitted files; empty if it has not.
-fn describe_omitted(omitted: Omitted, source: CellId) -> String {
-    let lost = format!(
-        "the source cell has lost data: save any older version from this region, then restore or delete the files in `mooseng chunk list --missing --cell {}`",
-        source.raw()
-    );
-    let causes = [(omitted.lost, lost), (omitted.no_space, ImportProblem::NoSpace.to_string())];
-    let describe = |(count, why): (u64, String)| match count {
-        0 => None,
-        1 => Some(format!("1 file is left out because {why}")),
-        _ => Some(format!("{count} files are left out because {why}")),
-    };
-    causes.into_iter().filter_map(describe).collect::<Vec<_>>().join("; ")
-}
-
-fn too_many_versions(path: &[u8]) -> String {
-    format!(
-        "{:?} has too many conflicting versions for a round: run `mooseng conflict resolve` on it, with the source's region as --region",
-        String::from_utf8_lossy(path)
-    )
 }
 
 /// Returns a class of these records that the cell has yet to inherit.
