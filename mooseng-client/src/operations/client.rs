@@ -180,7 +180,7 @@ impl Client {
             AttrWriter::new(&base, &attrs, &access_times, &attr_sender, &executor, &closed_files, &quotas);
         let ranges = Ranges::new(&base, &attrs, &executor, &closed_files, &reader, &writer, &attr_writer);
         let names = Names::new(&base, &attrs, &dirs, &attr_sender, &executor, &closed_files, &quotas);
-        let handles = Handles::new(&base, &dirs, &executor, &names);
+        let handles = Handles::new(&base, &dirs, &executor, &names, &events);
         let syncer = Syncer::new(&base, &access_times, &executor, &closed_files, &writer, &handles);
         let background =
             BackgroundWriter::new(&base, &attrs, &attr_sender, &executor, &closed_files, &syncer, &handles);

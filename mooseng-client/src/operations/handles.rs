@@ -1,5 +1,6 @@
 //! Open files: create and open.
 
+mod leases;
 mod release;
 mod retained;
 mod unnamed;
@@ -18,6 +19,7 @@ use super::dirs::Directories;
 use super::executor::Executor;
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
+use super::keepalive::Events;
 use super::names::Names;
 use super::services::Base;
 use crate::file::AwaitChange;
@@ -51,6 +53,7 @@ pub(crate) struct Handles {
     dirs: Arc<Directories>,
     executor: Arc<Executor>,
     names: Arc<Names>,
+    keepalive: Events,
 }
 
 impl Handles {
@@ -59,6 +62,7 @@ impl Handles {
         dirs: &Arc<Directories>,
         executor: &Arc<Executor>,
         names: &Arc<Names>,
+        keepalive: &Events,
     ) -> Arc<Self> {
         Arc::new(Self {
             retained: Mutex::default(),
@@ -74,6 +78,7 @@ impl Handles {
             dirs: Arc::clone(dirs),
             executor: Arc::clone(executor),
             names: Arc::clone(names),
+            keepalive: keepalive.clone(),
         })
     }
 
@@ -88,6 +93,7 @@ impl Handles {
     ) -> Result<(Attributes, Arc<OpenFile>)> {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
+        self.await_leases()?;
         let mut tries = 0;
         loop {
             let number = self.inodes.opens().begin_create();
@@ -174,6 +180,7 @@ impl Handles {
     }
 
     fn open_with(&self, inode: InodeId, links_min: u32) -> Result<Arc<OpenFile>> {
+        self.await_leases()?;
         let number = self.inodes.opens().begin(inode);
         let requested_at = self.meta_cache.next_stamp();
         let had_expired = self.have_leases_expired();
@@ -190,26 +197,6 @@ impl Handles {
         }
         held.lock().file.apply_content(opened, requested_at, self.meta_cache.next_stamp());
         self.opened(held, attr)
-    }
-
-    fn have_leases_expired(&self) -> bool {
-        let now = self.meta_cache.now();
-        self.meta_cache.enter().have_expired(now)
-    }
-
-    /// Has a newly opened file revalidated if the leases had expired before its request, or have now, as an idle client's do.
-    fn check_lease(&self, inode: InodeId, had_expired: bool) {
-        if had_expired || self.have_leases_expired() {
-            self.inodes.opens().mark_unleased(inode);
-        }
-    }
-
-    /// Has a new file revalidated if it has no read lease. A recall may arrive before the reply to the create, and then finds
-    /// no open file.
-    fn check_early_recall(&self, inode: InodeId) {
-        if self.meta_cache.are_leased() && !self.meta_cache.is_leased(inode) {
-            self.inodes.opens().mark_stale(inode);
-        }
     }
 
     /// Creates a new handle for a file with these attributes.

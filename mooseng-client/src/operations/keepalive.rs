@@ -38,6 +38,8 @@ enum Event {
     ConnectionEnded,
     /// A recall waits for a deferred commit, or for credit.
     CommitDue,
+    /// An open waits for the read leases, until this sender is dropped.
+    LeasesWanted(SyncSender<()>),
     Stop,
 }
 
@@ -58,6 +60,13 @@ impl Events {
     pub(crate) fn stop(&self) {
         // An error means that the thread has already ended.
         drop(self.0.send(Event::Stop));
+    }
+
+    /// Has the thread send a due keep-alive at once. The result is disconnected when that has succeeded or failed.
+    pub(super) fn renew_leases(&self) -> Receiver<()> {
+        let (sender, receiver) = sync_channel(0);
+        self.push(Event::LeasesWanted(sender));
+        receiver
     }
 
     /// Sends an event that must not be dropped. Fails only if the thread has ended.
@@ -117,7 +126,9 @@ pub(crate) fn run(
     loop {
         let event = receiver.0.recv_timeout(pause);
         let Some(client) = client.upgrade().filter(|_| !masters.failure().has_occurred()) else { return };
+        let mut waiter = None;
         match event {
+            Ok(Event::LeasesWanted(sender)) => waiter = Some(sender),
             Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             Ok(Event::Connected(address, outcome)) => keepalive.connected(&address, outcome),
             Ok(Event::LeaderChanged | Event::ConnectionEnded | Event::CommitDue)
@@ -129,6 +140,7 @@ pub(crate) fn run(
         if keepalive.keep_alive(&client, now) {
             keepalive.keep_alive(&client, now);
         }
+        drop(waiter);
         let reconnects = keepalive.controls.iter().filter_map(|control| control.reconnects_in(now));
         pause = reconnects.fold(keepalive.again.unwrap_or(RELEASE_INTERVAL), Duration::min);
         keepalive.revalidate_open_files(&client);

@@ -23,6 +23,7 @@ impl Handles {
     ) -> Result<(Attributes, Arc<OpenFile>)> {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
+        self.await_leases()?;
         for _ in 0..CREATE_TRIES {
             let (lists, number) = {
                 let mut opens = self.inodes.opens();

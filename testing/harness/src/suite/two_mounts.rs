@@ -11,6 +11,7 @@ mod driver;
 mod exclusive;
 mod first_write;
 mod followed;
+mod idle;
 mod kernel_cache;
 mod length;
 mod listings;
@@ -69,6 +70,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("mapped", &|| concurrent::mapped(points, rounds(context))),
         ("open files", &|| open_files::polled(&cluster, points)),
         ("frozen reader", &|| open_files::frozen(&a, &b)),
+        ("idle reader", &|| idle::opened_after_a_pause(&cluster, points[0])),
         ("kernel cache", &|| kernel_cache::kernel_cache(&a, &b)),
         ("removed", &|| removed::removed(&cluster, points)),
         ("contested", &|| replaced::contested(points)),
