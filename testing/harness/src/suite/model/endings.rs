@@ -36,6 +36,14 @@ impl Run<'_> {
         serde_json::from_str(&done.stdout).with_context(|| format!("{words:?} printed {}", done.stderr))
     }
 
+    /// Waits until the chunks of killed writers have their final versions. Only those can be read from another cell.
+    pub(super) fn await_reconciled(&self) -> Result<()> {
+        self.note("wait for the chunks in doubt");
+        wait::until(SETTLE_LIMIT, "the chunks in doubt to be reconciled", || {
+            Ok(self.admin(&["chunk", "list", "--in-doubt", "--json"])?.trim().is_empty())
+        })
+    }
+
     /// Reads files through the auditor's mount, all at once, since each lost one takes some seconds.
     fn read_all(&self, files: &[(&String, &Object)]) -> Vec<Contents> {
         let read = |path: String, object: &Object| {

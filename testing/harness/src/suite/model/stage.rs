@@ -103,7 +103,8 @@ fn run_with_mirror(options: &Options, swarm: &Swarm, record: &mut Record) -> Res
         set_weather(&mut driver, Weather::Calm)?;
     }
     driver.steps(CALM_STEPS)?;
-    driver.perform(|run| run.close_all().and_then(|()| run.audit()).map(drop))?;
+    driver.perform(|run| run.close_all().and_then(|()| run.await_reconciled()))?;
+    driver.perform(|run| run.audit().map(drop))?;
     audit_without_mirrored_chunks(&mut regions, &mut driver)?;
     driver.perform(|run| run.remove_everything().and_then(|()| run.await_space()))?;
     drop(mounts);
