@@ -100,6 +100,11 @@ pub enum ClientError {
     /// The client has been closed.
     #[error("the client has been closed")]
     Closed,
+    /// This process was forked from one that had a connection.
+    #[error(
+        "a child of fork can use no connection if its parent had one; connect only after the fork, or exec first"
+    )]
+    Forked,
     /// A signal interrupted the wait. Dirty data is kept; a request that was already sent may still take effect.
     #[error("the call was interrupted")]
     Interrupted,
@@ -124,6 +129,7 @@ impl ClientError {
             | Self::InDoubt { .. }
             | Self::Failed { .. }
             | Self::Rejected { .. }
+            | Self::Forked
             | Self::Closed => EIO,
         }
     }

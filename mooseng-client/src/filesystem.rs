@@ -16,8 +16,11 @@ mod locks;
 mod metadata;
 mod names;
 mod open;
+mod process;
+mod stream;
 mod target;
 mod walk;
+mod whole;
 mod xattrs;
 
 use std::io;

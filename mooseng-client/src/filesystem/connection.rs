@@ -10,6 +10,7 @@ use mooseng_types::InodeId;
 
 use super::changes::Changes;
 use super::error;
+use super::process::Process;
 use crate::config::{ClientOptions, discovery};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::posix::{CellFs, Cells, Duties, FrontEnd, Name, Outage, Scope, Unreported};
@@ -36,10 +37,12 @@ pub(super) struct Connection {
     stop_timers: SyncSender<()>,
     is_closing: AtomicBool,
     closed: OnceLock<Result<()>>,
+    pub(super) process: Process,
 }
 
 impl Connection {
     pub(super) fn open(mut options: ClientOptions) -> io::Result<Arc<Self>> {
+        let process = Process::connecting()?;
         if options.config.name.is_empty() {
             options.config.name = discovery::default_name(format_args!("pid-{}", std::process::id()));
         }
@@ -62,6 +65,7 @@ impl Connection {
             stop_timers,
             is_closing: AtomicBool::new(false),
             closed: OnceLock::new(),
+            process,
             namespace,
         });
         let (threads, cells) = (Arc::clone(&connection.threads), Arc::clone(&connection.cells));
@@ -186,7 +190,10 @@ pub(super) struct Owner(pub(super) Arc<Connection>);
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        if self.0.begin_closing() {
+        if self.0.process.check().is_err() {
+            // Any destructor could write to the parent's sockets, or wait for its threads.
+            std::mem::forget(Arc::clone(&self.0));
+        } else if self.0.begin_closing() {
             self.0.close_or_log();
         }
     }

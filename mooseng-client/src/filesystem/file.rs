@@ -1,6 +1,6 @@
 //! [`File`]: reads and writes an open file.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mooseng_types::FsError;
 
-use super::error::{ensure, os};
+use super::error::ensure;
 use super::handle::Handle;
 use super::{FileSystem, Metadata};
 use crate::Result;
@@ -17,7 +17,7 @@ use crate::operations::inode::OpenFile;
 use crate::posix::{Allocation, Cause, CellFs, Scope, check_same_cell, require};
 
 /// The most that one read or write transfers. A failed write is then no partial one.
-const TRANSFER_MAX: usize = PIECE_SIZE as usize;
+pub(super) const TRANSFER_MAX: usize = PIECE_SIZE as usize;
 /// The most that one copy transfers, as in Linux.
 const COPY_MAX: u64 = 1 << 31;
 
@@ -30,12 +30,19 @@ pub struct File {
     /// `None` only while the file is being closed.
     handle: Option<Arc<Handle>>,
     pub(super) fs: FileSystem,
-    position: u64,
 }
 
 impl File {
     pub(super) fn new(fs: &FileSystem, handle: Arc<Handle>) -> Self {
-        Self { handle: Some(handle), fs: fs.clone(), position: 0 }
+        handle.files.fetch_add(1, Ordering::AcqRel);
+        Self { handle: Some(handle), fs: fs.clone() }
+    }
+
+    /// Returns another `File` with the same position and locks, like `dup(2)`. The locks end when both are closed.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        self.fs.connection.process.check()?;
+        self.fs.connection.check_open()?;
+        Ok(Self::new(&self.fs, Arc::clone(self.handle())))
     }
 
     pub(super) fn handle(&self) -> &Arc<Handle> {
@@ -151,7 +158,11 @@ impl File {
         self.fs.run(name, move |fs| Ok(handle.change(fs, change)?))
     }
 
-    fn sync(&self, name: &'static str, sync: fn(&CellFs, &OpenFile) -> Result<()>) -> io::Result<()> {
+    pub(super) fn sync(
+        &self,
+        name: &'static str,
+        sync: fn(&CellFs, &OpenFile) -> Result<()>,
+    ) -> io::Result<()> {
         let handle = Arc::clone(self.handle());
         let synced = self.fs.run(name, move |fs| {
             let cell = handle.enter()?;
@@ -173,8 +184,9 @@ impl File {
     }
 
     /// Writes the start of `data`. Returns where it went, and its length.
-    fn store(&self, offset: u64, data: &[u8]) -> io::Result<(u64, usize)> {
+    pub(super) fn store(&self, offset: u64, data: &[u8]) -> io::Result<(u64, usize)> {
         let (handle, data) = (self.handle(), &data[..data.len().min(TRANSFER_MAX)]);
+        self.fs.connection.process.check()?;
         ensure(handle.mode.writes(), libc::EBADF)?;
         let at = (!handle.mode.has(libc::O_APPEND)).then_some(offset);
         let write = move |fs: &FileSystem, cell: &CellFs, file: &OpenFile, data: &[u8]| {
@@ -215,50 +227,5 @@ impl FileExt for File {
     /// As in Linux, a file that was opened for appending ignores the offset.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<usize> {
         Ok(self.store(offset, data)?.1)
-    }
-}
-
-impl Read for File {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.read_at(buffer, self.position).inspect(|count| self.position += *count as u64)
-    }
-
-    /// The default begins with small reads, each of which would be a request.
-    fn read_to_end(&mut self, content: &mut Vec<u8>) -> io::Result<usize> {
-        let before = content.len();
-        loop {
-            let data = self.fetch(self.position, TRANSFER_MAX)?;
-            content.try_reserve(data.len())?;
-            content.extend_from_slice(&data);
-            self.position += data.len() as u64;
-            if data.len() < TRANSFER_MAX {
-                return Ok(content.len() - before);
-            }
-        }
-    }
-}
-
-impl Write for File {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let (start, count) = self.store(self.position, data)?;
-        self.position = start + count as u64;
-        Ok(count)
-    }
-
-    /// Makes the written data visible to all clients, as a close does.
-    fn flush(&mut self) -> io::Result<()> {
-        self.sync("flush", |cell, file| cell.client.flush(file))
-    }
-}
-
-impl Seek for File {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let position = match to {
-            SeekFrom::Start(offset) => Some(offset),
-            SeekFrom::Current(distance) => self.position.checked_add_signed(distance),
-            SeekFrom::End(distance) => self.metadata()?.len().checked_add_signed(distance),
-        };
-        self.position = position.filter(|it| i64::try_from(*it).is_ok()).ok_or_else(|| os(libc::EINVAL))?;
-        Ok(self.position)
     }
 }

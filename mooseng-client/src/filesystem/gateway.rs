@@ -16,6 +16,7 @@ use crate::runtime::master::gateway::Replacement;
 impl FileSystem {
     /// Returns the view that a user has of an export. The caller enforces its other options.
     pub fn with_export(&self, export: &Export, uid: u32, gid: u32) -> io::Result<Self> {
+        self.connection.process.check()?;
         let namespace = &self.connection.namespace;
         let credentials = Credentials::new(export.squash_uid(uid), export.squash_gid(gid));
         Ok(Self {

@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use mooseng_types::Attributes;
+use parking_lot::Mutex;
 
 use super::FileSystem;
 use super::connection::Connection;
@@ -26,6 +27,10 @@ pub(super) struct Handle {
     /// Whether it has asked for a lock on the whole file, and for one on a range.
     pub(super) has_locked: [AtomicBool; 2],
     pub(super) connection: Arc<Connection>,
+    /// Locked throughout a read or a write that uses it.
+    pub(super) position: Mutex<u64>,
+    /// The files that share it and are not closed.
+    pub(super) files: AtomicUsize,
 }
 
 impl fmt::Debug for Handle {
@@ -44,6 +49,8 @@ impl Handle {
             number: unique_number(),
             has_locked: Default::default(),
             connection,
+            position: Mutex::new(0),
+            files: AtomicUsize::new(0),
         })
     }
 
@@ -77,16 +84,18 @@ impl Handle {
         self.connection.unreported.keep(self.scope(), error.clone());
     }
 
-    /// Flushes the file and releases its locks. This goes on even if the caller stops waiting.
+    /// Flushes the file, and releases its locks unless a clone is open. This goes on even if the caller stops waiting.
     pub(super) fn close(&self) -> Result<()> {
         let (changes, inode) = (&self.connection.changes, self.file.inode());
+        let is_last = self.files.fetch_sub(1, Ordering::AcqRel) == 1;
         self.connection.check_open()?;
         interrupt::detached(|| changes.await_abandoned(|it| it == inode))?;
         let _running = changes.begin_close(inode);
         interrupt::detached(|| {
             let flushed =
                 if self.mode.writes() { self.cell.client.flush(&self.file) } else { self.file.check_fence() };
-            self.connection.unreported.take(self.scope()).and(flushed).and(self.await_unlocked())
+            let unlocked = if is_last { self.await_unlocked() } else { Ok(()) };
+            self.connection.unreported.take(self.scope()).and(flushed).and(unlocked)
         })
         .inspect_err(|error| {
             if self.mode.writes() {
@@ -98,6 +107,9 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
+        if self.connection.process.check().is_err() {
+            return std::mem::forget((Arc::clone(&self.cell), Arc::clone(&self.file)));
+        }
         let unreported = &self.connection.unreported;
         if let Err(error) = unreported.take(self.scope()) {
             unreported.keep(Scope::Mount, error);

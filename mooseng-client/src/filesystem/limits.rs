@@ -12,7 +12,7 @@ use super::error::{ensure, os};
 use crate::interrupt::Interrupt;
 
 /// How soon a waiting call notices a cancellation.
-const CANCEL_POLL: Duration = Duration::from_millis(50);
+pub(super) const CANCEL_POLL: Duration = Duration::from_millis(50);
 
 /// Cancels the calls of the views that have it; see [`FileSystem::with_cancellation`].
 #[derive(Debug, Clone, Default)]
@@ -87,6 +87,7 @@ impl FileSystem {
         name: &'static str,
         call: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        self.connection.process.check()?;
         self.connection.check_open()?;
         self.limits.started().remaining()?;
         self.finish(name, call)
@@ -98,6 +99,7 @@ impl FileSystem {
         name: &'static str,
         call: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        self.connection.process.check()?;
         let span = tracing::debug_span!("call", name);
         let call = move |view: &Self| view.connection.guarded(|| span.in_scope(|| call(view)))?;
         if self.limits.is_unlimited() {

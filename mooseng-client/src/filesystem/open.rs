@@ -1,6 +1,6 @@
 //! Opens and creates files.
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -130,19 +130,6 @@ impl FileSystem {
             })?)
         })?;
         Ok(File::new(self, handle))
-    }
-
-    /// Reads a whole file.
-    pub fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-        let (mut file, mut content) = (self.started().open(path)?, Vec::new());
-        file.read_to_end(&mut content)?;
-        Ok(content)
-    }
-
-    /// Creates or empties a file, writes it and closes it.
-    pub fn write(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> io::Result<()> {
-        let mut file = self.started().create(path)?;
-        file.write_all(content.as_ref()).and(file.close())
     }
 }
 

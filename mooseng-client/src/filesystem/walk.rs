@@ -1,8 +1,9 @@
 //! Resolves paths as Linux does (`path_resolution(7)`), across junctions.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use mooseng_env::procfs;
@@ -53,8 +54,8 @@ pub(super) enum LastLink {
 pub(super) struct Place {
     /// The directory of the last name. Without a name, the object itself.
     pub(super) directory: Attributes,
-    /// The directories above it.
-    ancestors: Vec<Attributes>,
+    /// The directories above it, each with the name that leads on.
+    ancestors: Vec<(Attributes, FileName)>,
     /// `None` if the path is the root, or ends with `.` or `..`.
     pub(super) name: Option<FileName>,
     pub(super) object: Option<Attributes>,
@@ -81,7 +82,11 @@ impl Place {
     }
 
     pub(super) fn is_below(&self, object: &Attributes) -> bool {
-        self.ancestors.iter().chain([&self.directory]).any(|it| it.inode == object.inode)
+        self.ancestors
+            .iter()
+            .map(|(directory, _)| directory)
+            .chain([&self.directory])
+            .any(|it| it.inode == object.inode)
     }
 
     /// Whether another user may have planted the object for this caller, in a sticky directory that `writers` may change.
@@ -110,6 +115,19 @@ pub(super) fn stale_if_gone(error: impl Into<io::Error>) -> io::Error {
 }
 
 impl FileSystem {
+    /// Returns an object's path from the view's root, without `.`, `..` and symbolic links.
+    pub fn canonicalize(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+        let path = path.as_ref().to_owned();
+        self.walk("canonicalize", move |walk| {
+            let place = walk.resolve(&path, walk.fs.last_link())?;
+            place.existing()?;
+            let names = place.ancestors.iter().map(|(_, name)| name).chain(&place.name);
+            let mut canonical = PathBuf::from("/");
+            canonical.extend(names.map(|name| OsStr::from_bytes(name.as_bytes())));
+            Ok(canonical)
+        })
+    }
+
     /// Runs a call that resolves paths, and repeats it after `ESTALE`.
     pub(super) fn walk<T: Send + 'static>(
         &self,
@@ -162,7 +180,8 @@ impl Walk<'_> {
         while let Some(name) = names.pop() {
             if matches!(&name[..], b"." | b"..") {
                 self.check_search(&place.directory)?;
-                place.directory = place.ancestors.pop_if(|_| name.len() == 2).unwrap_or(place.directory);
+                place.directory =
+                    place.ancestors.pop_if(|_| name.len() == 2).map_or(place.directory, |(above, _)| above);
                 continue;
             }
             let (name, is_last) = (FileName::parse(&name).map_err(ClientError::from)?, names.is_empty());
@@ -190,7 +209,7 @@ impl Walk<'_> {
                 }
                 object if is_last => return Ok(Place { name: Some(name), object, ..place }),
                 Some(next) if next.kind == FileKind::Directory => {
-                    place.ancestors.push(std::mem::replace(&mut place.directory, next));
+                    place.ancestors.push((std::mem::replace(&mut place.directory, next), name));
                 }
                 Some(_) => return Err(os(libc::ENOTDIR)),
                 None => return Err(os(libc::ENOENT)),

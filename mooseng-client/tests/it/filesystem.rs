@@ -1,10 +1,11 @@
 //! `FileSystem` with faults that a real cluster cannot produce on demand.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mooseng_client::filesystem::Credentials;
+use mooseng_client::filesystem::{Credentials, OpenOptions};
 use mooseng_client::{ClientError, ClientOptions, FileSystem};
 use mooseng_env::secret::Secret;
 use tracing::span::{Attributes, Id, Record};
@@ -88,4 +89,60 @@ fn drop_saves_everything_although_a_call_was_abandoned() {
     drop((file, fs));
     assert!(world.take_log().contains(&"CloseSessionRequest"));
     assert_eq!(connect(&world).read("file").unwrap().len(), 500_000);
+}
+
+#[test]
+fn clones_and_references_share_the_position() {
+    let fs = connect(&World::new(1));
+    let file = fs.open_with("file", OpenOptions::new().read(true).write(true).create(true)).unwrap();
+    let mut clone = file.try_clone().unwrap();
+    (&file).write_all(b"one ").unwrap();
+    clone.write_all(b"two").unwrap();
+    (&file).seek(SeekFrom::Start(4)).unwrap();
+    file.close().unwrap();
+    assert_eq!(std::io::read_to_string(&clone).unwrap(), "two");
+    assert_eq!(fs.read_to_string("file").unwrap(), "one two");
+    clone.write_all(b"\xff").unwrap();
+    assert_eq!(fs.read_to_string("file").unwrap_err().kind(), ErrorKind::InvalidData);
+}
+
+/// Runs `child` in a forked process, and returns its result.
+#[expect(unsafe_code, reason = "the standard library has no fork")]
+fn in_child(child: impl FnOnce() -> bool) -> bool {
+    // SAFETY: the child is killed if it hangs, and ends without running the test harness's code.
+    unsafe {
+        let (pid, mut status) = (libc::fork(), 0);
+        if pid == 0 {
+            libc::alarm(30);
+            let passed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
+            libc::_exit(if matches!(passed, Ok(true)) { 0 } else { 1 });
+        }
+        libc::waitpid(pid, &raw mut status, 0) == pid && status == 0
+    }
+}
+
+#[test]
+fn child_gets_errors_and_leaves_the_session_to_its_parent() {
+    let world = World::new(1);
+    let fs = connect(&world);
+    let mut file = fs.create("file").unwrap();
+    file.write_all(b"before ").unwrap();
+    let mut inherited = Some((fs, file));
+    let is_forked =
+        |result: std::io::Result<()>| matches!(result.unwrap_err().downcast(), Ok(ClientError::Forked));
+    let connect_anew = || FileSystem::connect_with(ClientOptions::default()).map(drop);
+    assert!(in_child(|| inherited.take().map(drop).is_some() && is_forked(connect_anew())));
+    assert!(in_child(|| {
+        let (fs, mut file) = inherited.take().unwrap();
+        let limited = fs.with_timeout(Duration::from_secs(9));
+        let on_file =
+            [file.write_all(b"child"), file.write_all_at(b"child", 0), file.lock(), file.sync_all()];
+        let others = [file.try_clone().map(drop), file.close(), limited.metadata("/").map(drop), fs.close()];
+        on_file.into_iter().chain(others).all(is_forked)
+    }));
+    let (fs, mut file) = inherited.unwrap();
+    file.write_all(b"and after").unwrap();
+    file.close().unwrap();
+    assert!(!world.take_log().contains(&"CloseSessionRequest"));
+    assert_eq!(fs.read("file").unwrap(), b"before and after");
 }

@@ -29,6 +29,8 @@ pub(crate) enum PathCall {
     CreateDirAll,
     Symlink(String),
     ReadLink,
+    Canonicalize,
+    Copy(String),
     HardLink(String),
     /// The target, and the flags of `renameat2(2)`.
     Rename(String, u8),
@@ -74,6 +76,7 @@ pub(crate) enum FileCall {
     CopyRange(u64, u64, u64, u64),
     HardLink(String),
     Metadata,
+    TryClone,
     SyncAll,
     Lock,
     TryLock(bool),

@@ -90,6 +90,8 @@ impl Session {
             PathCall::CreateDirAll => fs.create_dir_all(path)?,
             PathCall::Symlink(target) => fs.symlink(target, path)?,
             PathCall::ReadLink => return Ok(json!(fs.read_link(path)?.to_string_lossy())),
+            PathCall::Canonicalize => return Ok(json!(fs.canonicalize(path)?.to_string_lossy())),
+            PathCall::Copy(to) => return Ok(json!(fs.copy(path, to)?)),
             PathCall::HardLink(to) => fs.hard_link(path, to)?,
             PathCall::Rename(to, flags) => {
                 let modes = [RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange];
@@ -164,6 +166,10 @@ impl Session {
             }
             FileCall::HardLink(to) => self.view.hard_link(&*file, to)?,
             FileCall::Metadata => return Ok(describe(&file.metadata()?)),
+            FileCall::TryClone => {
+                let clone = file.try_clone()?;
+                return Ok(self.add(clone));
+            }
             FileCall::SyncAll => file.sync_all()?,
             FileCall::Lock => file.lock()?,
             FileCall::TryLock(true) => return attempt(file.try_lock()),

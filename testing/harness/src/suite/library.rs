@@ -3,6 +3,7 @@
 mod outside;
 
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -28,6 +29,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let script = Script::start(&program, &cluster, "")?;
     let check = || {
         step(options, "library: files", || files(&script, cluster.mount_point()))?;
+        step(options, "library: copies and clones", || copies(&script, cluster.mount_point()))?;
         step(options, "library: a root of its own", || confinement(&script))?;
         step(options, "library: locks", || locks(&script, &cluster))?;
         step(options, "library: an export", || export(&program, &cluster))?;
@@ -85,6 +87,33 @@ fn files(script: &Script, mount: &Path) -> Result<()> {
     Ok(())
 }
 
+fn copies(script: &Script, mount: &Path) -> Result<()> {
+    script.write("/copy", &pattern(2, 5_000_000))?;
+    for length in [3_000_000, 100, 0] {
+        let content = pattern(3, length);
+        script.write("/original", &content)?;
+        script.on_path::<()>("/original", json!({"set_mode": 0o751}))?;
+        ensure!(script.on_path::<u64>("/original", json!({"copy": "/copy"}))? == length);
+        script.refuses(json!({"path": ["/copy", {"copy": "/./copy"}]}), Errno::INVAL)?;
+        let copy = mount.join("copy");
+        ensure!(
+            fs::read(&copy)? == content && copy.metadata()?.mode() & 0o7777 == 0o751,
+            "a copy of {length} bytes"
+        );
+    }
+    let file = script.open("/copy")?;
+    script.on_file::<()>(file, json!("lock"))?;
+    let clone: u64 = script.on_file(file, json!("try_clone"))?;
+    for (closed, is_free) in [(file, false), (clone, true)] {
+        script.on_file::<()>(closed, json!("close"))?;
+        ensure!(
+            File::open(mount.join("copy"))?.try_lock().is_ok() == is_free,
+            "the lock must end with the last clone"
+        );
+    }
+    Ok(())
+}
+
 fn confinement(script: &Script) -> Result<()> {
     script.on_path::<()>("/jail/cell", json!("create_dir_all"))?;
     script.view("/jail", None)?;
@@ -94,7 +123,9 @@ fn confinement(script: &Script) -> Result<()> {
     }
     for path in ["../kept", "absolute", "cell/up/kept", "cell/up/../cell/..//kept"] {
         ensure!(script.read(path)? == b"inside", "{path} leads out of the root");
+        ensure!(script.on_path::<String>(path, json!("canonicalize"))? == "/kept", "{path} has another name");
     }
+    ensure!(script.on_path::<String>("cell/up/cell/.", json!("canonicalize"))? == "/cell");
     let long = "cell/../".repeat(600);
     for (path, errno) in [
         ("loop", Errno::LOOP),
