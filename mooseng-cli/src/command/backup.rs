@@ -2,6 +2,7 @@
 
 mod create;
 mod discovery;
+mod encryption;
 mod list;
 mod master;
 mod restore;

@@ -1,12 +1,13 @@
 //! `mooseng backup create`: has the leader store a backup, or writes one to a file or a pipe.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use age::Encryptor;
 use anyhow::Context as _;
 use clap::Args;
 use mooseng_env::{Clock as _, Disk as _, Entropy as _, FsDisk, SystemClock, SystemEntropy};
@@ -17,6 +18,7 @@ use mooseng_types::CellId;
 use prost::bytes::Bytes;
 
 use super::Backup;
+use super::encryption::{EncryptArgs, Output};
 use crate::Target;
 use crate::admin::{self, Masters};
 use crate::command::node::usage;
@@ -31,12 +33,15 @@ pub(crate) struct CreateArgs {
     /// Replace the file if it exists, once the new backup is complete
     #[arg(long, requires = "file")]
     force: bool,
+    #[command(flatten)]
+    encryption: EncryptArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) fn run(target: &Target, args: &CreateArgs) -> anyhow::Result<ExitCode> {
+    let encryptor = args.encryption.encryptor()?;
     let masters = admin::masters(target)?;
     let is_stdout = args.file.as_deref().is_some_and(is_stdout);
     if is_stdout && (args.json || std::io::stdout().is_terminal()) {
@@ -46,10 +51,10 @@ pub(super) fn run(target: &Target, args: &CreateArgs) -> anyhow::Result<ExitCode
         None => store(&masters)?,
         Some(_) if is_stdout => {
             let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
-            (stream(&masters, &stdout)?, vec!["standard output".into()])
+            (stream(&masters, &stdout, encryptor)?, vec!["standard output".into()])
         }
         Some(path) => {
-            let written = write_file(&masters, path, args.force);
+            let written = write_file(&masters, path, args.force, encryptor);
             (
                 written.with_context(|| format!("back up to {}", output::path(path)))?,
                 vec![output::json_path(path)],
@@ -93,28 +98,36 @@ fn store(masters: &Masters) -> anyhow::Result<(pb::StoredBackup, Vec<String>)> {
 }
 
 /// A regular file gets its name only once it is complete and durable.
-fn write_file(masters: &Masters, path: &Path, replaces: bool) -> anyhow::Result<pb::StoredBackup> {
+fn write_file(
+    masters: &Masters,
+    path: &Path,
+    replaces: bool,
+    encryptor: Option<Encryptor>,
+) -> anyhow::Result<pb::StoredBackup> {
     let path = match path.metadata() {
-        Ok(found) if !found.is_file() => return stream(masters, &File::options().write(true).open(path)?),
+        Ok(found) if !found.is_file() => {
+            return stream(masters, &File::options().write(true).open(path)?, encryptor);
+        }
         Ok(_) if !replaces => return Err(usage("the file exists: choose another name, or use --force")),
         Ok(_) => path.canonicalize()?,
         Err(_) => std::path::absolute(path)?,
     };
     let dir = path.parent().context("it names no file")?;
     let file = tempfile::Builder::new().prefix("mooseng-backup-").suffix(".partial").tempfile_in(dir)?;
-    let stored = stream(masters, file.as_file())?;
+    let stored = stream(masters, file.as_file(), encryptor)?;
     if replaces { file.persist(&path) } else { file.persist_noclobber(&path) }.map_err(|it| it.error)?;
     FsDisk.sync_dir(dir)?;
     Ok(stored)
 }
 
-fn stream(masters: &Masters, file: &File) -> anyhow::Result<pb::StoredBackup> {
+fn stream(masters: &Masters, file: &File, encryptor: Option<Encryptor>) -> anyhow::Result<pb::StoredBackup> {
     // Without a leader, this gives the usual error and exit code.
     admin::call_leader(masters, &pb::GetTopologyRequest {})?;
-    let mut sink = Writer { file, progress: Progress::new("backing up", "objects") };
+    let output = Output::new(file, encryptor).context("write the backup")?;
+    let mut sink = Writer { output, progress: Progress::new("backing up", "objects") };
     let stored =
         collect(&admin::BackupNodes(masters), &masters.addresses, SystemClock::default().wall(), &mut sink)?;
-    match file.sync_all() {
+    match sink.output.finish().context("write the backup")?.sync_all() {
         // Pipes cannot be synced.
         Err(error) if error.kind() != std::io::ErrorKind::InvalidInput => {
             Err(error).context("sync the backup")
@@ -124,13 +137,13 @@ fn stream(masters: &Masters, file: &File) -> anyhow::Result<pb::StoredBackup> {
 }
 
 struct Writer<'a> {
-    file: &'a File,
+    output: Output<&'a File>,
     progress: Progress,
 }
 
 impl Sink for Writer<'_> {
     fn write(&mut self, bytes: Bytes) -> anyhow::Result<()> {
-        self.file.write_all(&bytes).context("write the backup")
+        self.output.write_all(&bytes).context("write the backup")
     }
 
     fn progress(&mut self, cell: CellId, objects: u64, expected: u64) {

@@ -135,7 +135,7 @@ impl Discovery {
         let mut found = found_in(&self.survey, key);
         for path in &self.files {
             let read = || anyhow::Ok((read_header(&mut File::open(path)?, key)?, path.metadata()?.len()));
-            let copy = Source::File(path.clone());
+            let copy = Source::File(path.clone(), Default::default());
             match read() {
                 Ok((header, length_bytes)) => match found.iter_mut().find(|it| it.header == header) {
                     Some(known) => known.copies.insert(0, copy),

@@ -20,6 +20,7 @@ use mooseng_types::format_version::SUPPORTED;
 use serde::{Deserialize, Serialize};
 
 use super::discovery::{Discovery, select};
+use super::encryption::DecryptArgs;
 use super::master::{self, NewMasterArgs, address_of};
 use super::source::{Metered, Source, SpoolError};
 use super::{Backup, KeyArgs};
@@ -49,6 +50,8 @@ pub(crate) struct RestoreArgs {
     id: Option<String>,
     #[command(flatten)]
     key: KeyArgs,
+    #[command(flatten)]
+    decryption: DecryptArgs,
     /// Accept a file that was signed with another cluster key, because that key is lost
     #[arg(long, requires = "file")]
     ignore_signature: bool,
@@ -230,7 +233,7 @@ fn prepare(
     let mut discovery = Discovery::new(secret);
     discovery.search(&places)?;
     let copies = match &args.file {
-        Some(file) => vec![Source::File(file.clone())],
+        Some(file) => vec![Source::File(file.clone(), args.decryption.clone())],
         None if places.is_empty() => {
             return Err(usage("name a backup's file, or any chunkserver with --from"));
         }

@@ -12,6 +12,7 @@ use mooseng_master::backup::stored::Download;
 use mooseng_protocol::backup::BackupKey;
 use mooseng_protocol::pb;
 
+use super::encryption::DecryptArgs;
 use crate::command::node::usage;
 use crate::output::{self, Progress};
 
@@ -19,7 +20,7 @@ use crate::output::{self, Progress};
 #[derive(Clone, Debug)]
 pub(super) enum Source {
     /// A file or a pipe; `-` is standard input.
-    File(PathBuf),
+    File(PathBuf, DecryptArgs),
     Server {
         address: String,
         id: String,
@@ -49,8 +50,8 @@ impl std::error::Error for SpoolError {}
 impl Source {
     pub(super) fn name(&self) -> String {
         match self {
-            Self::File(path) if path == Path::new("-") => "standard input".into(),
-            Self::File(path) => output::path(path),
+            Self::File(path, _) if path == Path::new("-") => "standard input".into(),
+            Self::File(path, _) => output::path(path),
             Self::Server { address, .. } => output::printable(address),
         }
     }
@@ -84,11 +85,11 @@ impl Source {
         key: Option<&BackupKey>,
     ) -> anyhow::Result<Box<dyn Read + 'a>> {
         Ok(match self {
-            Self::File(path) if path != Path::new("-") => Box::new(File::open(path)?),
-            Self::File(_) if io::stdin().is_terminal() => {
+            Self::File(path, keys) if path != Path::new("-") => keys.open(File::open(path)?)?,
+            Self::File(..) if io::stdin().is_terminal() => {
                 return Err(usage("redirect it from a file or a pipe"));
             }
-            Self::File(_) => Box::new(io::stdin()),
+            Self::File(_, keys) => keys.open(io::stdin())?,
             Self::Server { address, id } => Box::new(Download::new(nodes, address, id, key)),
         })
     }
@@ -128,7 +129,8 @@ mod tests {
 
     #[test]
     fn full_spool_is_not_blamed_on_the_backup() {
-        let (source, nodes) = (Source::File("/dev/zero".into()), Dialer::new(Vec::new()));
+        let (source, nodes) =
+            (Source::File("/dev/zero".into(), DecryptArgs::default()), Dialer::new(Vec::new()));
         assert!(source.verify(&nodes, None, &mut [0_u8; 0][..]).unwrap_err().is::<SpoolError>());
         assert!(source.verify(&nodes, None, io::sink()).unwrap_err().to_string().contains("unusable"));
     }

@@ -11,6 +11,7 @@ use mooseng_protocol::backup::BackupKey;
 use serde::Serialize;
 
 use super::discovery::{found_in, select};
+use super::encryption::DecryptArgs;
 use super::source::{Source, Verified};
 use super::{Backup, KeyArgs};
 use crate::{Target, admin, output};
@@ -24,6 +25,8 @@ pub(crate) struct VerifyArgs {
     id: Option<String>,
     #[command(flatten)]
     key: KeyArgs,
+    #[command(flatten)]
+    decryption: DecryptArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -39,7 +42,7 @@ struct Report {
 
 pub(super) fn run(target: &Target, args: &VerifyArgs) -> anyhow::Result<ExitCode> {
     let key = args.key.load_if_there(target)?.map(|secret| BackupKey::new(secret.bytes()));
-    let (verified, copies) = match args.file.clone().map(Source::File) {
+    let (verified, copies) = match args.file.clone().map(|file| Source::File(file, args.decryption.clone())) {
         Some(file) => (file.verify(&Dialer::new(Vec::new()), key.as_ref(), io::sink())?, vec![file]),
         None => verify_stored(target, args.id.as_deref(), key.as_ref())?,
     };

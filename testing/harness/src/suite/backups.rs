@@ -30,6 +30,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
     let file = cluster.data().join("metadata.backup").display().to_string();
     json(&cluster, &["backup", "create", &file])?;
+    let (encrypted, identity) = create_encrypted(&cluster)?;
     let newest = json(&cluster, &["backup", "create"])?;
     let id = newest["id"].as_str().context("the backup has no id")?;
     for server in &SERVERS[..2] {
@@ -57,8 +58,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     fs::create_dir(&home)?;
     fs::write(&config, text)?;
     let from = disk(&cluster, SERVERS[0]).display().to_string();
-    for words in [["--from", &from], [&file, "--replace"]] {
-        let restored = json(&cluster, &[&["backup", "restore", "--config", &config], &words[..]].concat())?;
+    for words in [&["--from", &from][..], &[&encrypted, "--replace", "--identity", &identity]] {
+        let restored = json(&cluster, &[&["backup", "restore", "--config", &config], words].concat())?;
         ensure!((restored["backup"]["id"] == id) == (words[0] == "--from"), "the wrong backup: {restored}");
         cluster.restart(MASTERS[0])?;
         json(&cluster, &["fsck"])?;
@@ -78,6 +79,22 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     cluster.kill_all();
     Ok(Outcome::Passed)
+}
+
+/// Returns an encrypted backup and its private key, which `age` has made and can use.
+fn create_encrypted(cluster: &Cluster) -> Result<(String, String)> {
+    let [file, identity, plain] =
+        ["backup.age", "identity", "decrypted"].map(|name| cluster.data().join(name).display().to_string());
+    shell::stdout(Command::new("age-keygen").args(["-o", &identity]))?;
+    let recipient = shell::stdout(Command::new("age-keygen").args(["-y", &identity]))?;
+    json(cluster, &["backup", "create", &file, "--encrypt-to", recipient.trim()])?;
+    refused(cluster, &["backup", "verify", &file], "--identity")?;
+    json(cluster, &["backup", "verify", &file, "--identity", &identity])?;
+    shell::stdout(Command::new("age").args(["--decrypt", "-i", &identity, "-o", &plain, &file]))?;
+    json(cluster, &["backup", "verify", &plain])?;
+    truncate(Path::new(&file), Path::new(&plain))?;
+    refused(cluster, &["backup", "verify", &plain, "--identity", &identity], "unusable")?;
+    Ok((file, identity))
 }
 
 /// The schedule is on by default, keeps a bounded number, and reports that it fails.
