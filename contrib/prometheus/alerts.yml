@@ -60,7 +60,7 @@ groups:
         for: 5m
         labels: {severity: warning, health_id: CLOCK_SKEW}
         annotations:
-          summary: "A server's clock differs from the others."
+          summary: "A machine's clock differs from the others."
           runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - alert: MooseNGServerDown
         expr: max by (cluster) (mooseng_health_conditions{id="SERVER_DOWN"}) > 0
@@ -187,6 +187,13 @@ groups:
         labels: {severity: warning, health_id: WRITE_BACK_FAILED}
         annotations:
           summary: "A client could not store changes that it had accepted."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGMountUnsafe
+        expr: max by (cluster) (mooseng_health_conditions{id="MOUNT_UNSAFE"}) > 0
+        for: 1m
+        labels: {severity: warning, health_id: MOUNT_UNSAFE}
+        annotations:
+          summary: "A mount's machine has unsafe settings."
           runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - alert: MooseNGSessionHoldsSpace
         expr: max by (cluster) (mooseng_health_conditions{id="SESSION_HOLDS_SPACE"}) > 0

@@ -8,6 +8,7 @@ mod certificates;
 mod completeness;
 mod conditions;
 mod data;
+mod machines;
 mod members;
 mod mirrors;
 mod nodes;
@@ -18,6 +19,8 @@ pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missin
 #[doc(hidden)]
 pub use self::completeness::Completeness;
 pub use self::conditions::{CONDITIONS, Condition, condition};
+#[doc(hidden)]
+pub use self::machines::describe_hazard;
 pub use self::members::Member;
 pub use self::mirrors::{Mirror, installed_snapshot};
 pub use self::nodes::is_scrub_overdue;
@@ -129,6 +132,7 @@ pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthR
     found.extend(replies.chunks.into_iter().flat_map(data::chunks));
     found.extend(totals.into_iter().flat_map(repair::findings));
     found.extend(replies.chunks.into_iter().flat_map(data::clients));
+    found.extend(totals.into_iter().flat_map(machines::findings));
     found.extend(replies.cells.into_iter().flat_map(cells::cells));
     found.extend(
         status.security.iter().flat_map(|it| certificates::certificates(it, status.wall_ns.unwrap_or(0))),

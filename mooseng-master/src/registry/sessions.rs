@@ -59,6 +59,16 @@ struct Session {
     /// Whether it is about to be evicted, so that its leases must not be renewed.
     evicted: bool,
     traffic: Option<Traffic>,
+    machine: Machine,
+}
+
+/// What is wrong with a client's machine, as of its last keep-alive.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Machine {
+    /// How far its clock is ahead, if it is far off.
+    pub(crate) clock_skew_s: i64,
+    /// The numbers of its `MountHazard`s.
+    pub(crate) hazards: Vec<i32>,
 }
 
 /// The chunk data that a client has transferred, as of its last keep-alive.
@@ -97,6 +107,7 @@ impl Session {
             credential: None,
             evicted: false,
             traffic: None,
+            machine: Machine::default(),
         }
     }
 
@@ -180,6 +191,18 @@ impl Sessions {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.losses = losses;
         }
+    }
+
+    pub(crate) fn set_machine(&mut self, id: SessionId, machine: Machine) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.machine = machine;
+        }
+    }
+
+    /// Returns the machine of a connected client, if something is wrong with it.
+    pub(crate) fn faulty_machine(&self, id: SessionId) -> Option<&Machine> {
+        let connected = self.sessions.get(&id).filter(|session| session.conn.is_some())?;
+        Some(&connected.machine).filter(|machine| **machine != Machine::default())
     }
 
     /// Records the byte counters that a client reports.

@@ -65,7 +65,7 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "CLOCK_SKEW",
-        meaning: "The clock of a master or a chunkserver differs from the masters' time by more than a second, or file times are more than a minute ahead of it.",
+        meaning: "The clock of a master or a chunkserver differs from the masters' time by more than a second, that of a client by more than a minute, or file times are more than a minute ahead of it.",
         remedy: "Run NTP on that machine. Data is not at risk, but times in logs and on files may be wrong.",
         command: "timedatectl timesync-status",
     },
@@ -163,6 +163,12 @@ pub const CONDITIONS: &[Condition] = &[
         id: "WRITE_BACK_FAILED",
         meaning: "Within the last hour, a mount could not store data or a name change that it had accepted.",
         remedy: "Restore or rewrite the files that the mount's log names.",
+        command: "mooseng session list",
+    },
+    Condition {
+        id: "MOUNT_UNSAFE",
+        meaning: "A mount is exported by NFS with unsafe settings, or its kernel limits how long a request may wait.",
+        remedy: "Follow the remedy in the message, on that mount's machine.",
         command: "mooseng session list",
     },
     Condition {

@@ -10,6 +10,7 @@ use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ReplicaId, ServerId};
 
 use crate::group::{Group, Now, Unready};
 use crate::registry::KnownServer;
+use crate::registry::sessions::{Machine, display_name};
 use crate::repair::{
     Availability, ChunkState, Condition, CopyState, Inspector, Ledger, Obstacle, Tally, assess, assess_shards,
 };
@@ -19,6 +20,8 @@ use crate::service::overview::Overview;
 
 /// The maximum number of chunks in one reply.
 const LIST_MAX: u32 = 1000;
+/// The clients whose machines one reply names.
+const MACHINES_MAX: usize = 32;
 
 /// Returns the state of a group's cell, if this master may serve reads of it.
 pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Result<&'a CellState, Unready> {
@@ -39,6 +42,11 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     let losses =
         |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
     reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
+    let machine = |row: SessionRow| {
+        let Machine { clock_skew_s, hazards } = cell.sessions.faulty_machine(row.session)?.clone();
+        Some(schema::ClientMachine { client: display_name(&row.name).into(), clock_skew_s, hazards })
+    };
+    reply.machines.extend(group.state().sessions().into_iter().filter_map(machine).take(MACHINES_MAX));
     reply.held.extend(cell.sessions.held_space(group.state()).into_iter().map(|it| pb::HeldSpace {
         session: it.session.raw(),
         client: it.client,

@@ -3,21 +3,25 @@
 use mooseng_meta::{ClusterCommand, MetaState, SessionRow};
 use mooseng_protocol::convert::id16;
 use mooseng_protocol::limits::{CLIENT_NAME_MAX, INVALIDATE_MAX, OPEN_MAX, WRITE_BACK_MAX};
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FormatVersion, FsError, InodeId, SessionId};
+use mooseng_protocol::{pb, schema};
+use mooseng_types::{FormatVersion, FsError, InodeId, SessionId, TimeNs};
 
 use super::call::Call;
 use super::changes::{ChangeRequest, inode, session, session_of};
 use super::operation::{Change, Operation};
 use crate::lease::{TERM, epoch_at};
-use crate::registry::sessions::{Traffic, export_of};
+use crate::registry::sessions::{Machine, Traffic, export_of};
 use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, Context, at_most, respond};
 use crate::service::placement::copies;
 use crate::service::reply::{master_addresses, region_map_for};
 use crate::service::{ServiceConfig, locks};
 use crate::wire::read_cell;
+
+/// A client's clock may be off by this much. The time that a keep-alive is on its way counts too.
+const CLIENT_SKEW_MAX_S: i64 = 60;
+const HAZARDS_MAX: usize = 8;
 
 /// Opens a session. With `replaces`, a disconnected session of the same name is assumed to belong to the mount's dead
 /// predecessor. That session expires soon, so that its leases block no one, unless it shows activity first: two mounts
@@ -84,7 +88,7 @@ fn timeout_ms(config: &ServiceConfig) -> u32 {
     u32::try_from(config.session_timeout.as_millis()).unwrap_or(u32::MAX)
 }
 
-impl Operation for pb::ResumeSessionRequest {
+impl Operation for schema::ResumeSessionRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
@@ -105,6 +109,7 @@ impl Operation for pb::ResumeSessionRequest {
         }
         cell.sessions.resumed(id, call.conn, now);
         cell.sessions.set_losses(id, self.recent_losses);
+        cell.sessions.set_machine(id, machine(&self, call.now.wall));
         if group.state().role().flush_attempt() == Some(self.flushed_attempt) {
             cell.ledger.promotion.flushed(id, self.flushed_attempt, &self.flush_error);
         }
@@ -145,7 +150,15 @@ impl Operation for pb::ResumeSessionRequest {
     }
 }
 
-impl Screened for pb::ResumeSessionRequest {
+fn machine(request: &schema::ResumeSessionRequest, now: TimeNs) -> Machine {
+    let skew_s = request.wall_ns.map_or(0, |wall_ns| wall_ns.saturating_sub(now.raw()) / 1_000_000_000);
+    Machine {
+        clock_skew_s: if skew_s.abs() > CLIENT_SKEW_MAX_S { skew_s } else { 0 },
+        hazards: request.hazards.iter().copied().take(HAZARDS_MAX).collect(),
+    }
+}
+
+impl Screened for schema::ResumeSessionRequest {
     fn session(&self) -> u64 {
         self.session
     }

@@ -33,6 +33,21 @@ fn losses_of_a_client_are_reported() {
     assert_provoked("WRITE_BACK_FAILED", &before, &leader.health());
 }
 
+#[test]
+fn wrong_clock_and_hazards_of_a_client_are_reported_until_they_end() {
+    use mooseng_protocol::schema::{MountHazard, ResumeSessionRequest};
+    let mut leader = Leader::new();
+    let (session, before) = (leader.open(1), leader.health());
+    let plain = ResumeSessionRequest { session, ..Default::default() };
+    leader.call(1, &ResumeSessionRequest { wall_ns: Some(i64::MIN), ..plain.clone() }).unwrap();
+    assert_provoked("CLOCK_SKEW", &before, &leader.health());
+    let hazards = vec![MountHazard::ExportWithoutOption.into()];
+    leader.call(1, &ResumeSessionRequest { hazards, ..plain.clone() }).unwrap();
+    assert_provoked("MOUNT_UNSAFE", &before, &leader.health());
+    leader.call(1, &plain).unwrap();
+    assert_eq!(leader.health(), before);
+}
+
 /// Sends the heartbeats of `count` servers for 10 s. `link_ms` gives the time from one server to another, and `first`
 /// is the disk of server 1.
 fn probe(leader: &mut Leader, count: u32, first: &pb::DiskStatus, link_ms: fn(u32, u32) -> u32) {
