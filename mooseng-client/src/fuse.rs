@@ -2,6 +2,7 @@
 
 mod acl;
 mod adapter;
+mod appends;
 mod backup;
 mod bypass;
 mod caller;
@@ -52,8 +53,8 @@ use self::bypass::Bypass;
 use self::calls::{Call, Request};
 pub(crate) use self::calls::{Calls, Phase};
 use self::dir::OpenDir;
-pub(crate) use self::features::BACKGROUND_MAX;
 use self::features::Features;
+pub(crate) use self::features::{BACKGROUND_MAX, session_config};
 use self::handles::Handles;
 use self::invalidate::Kernel;
 use self::junctions::Junctions;
@@ -79,6 +80,8 @@ struct FuseFs {
     files: Handles<OpenFile>,
     dirs: Arc<Handles<Mutex<OpenDir>>>,
     listings: Listings,
+    unlisted: export::Unlisted,
+    split_appends: appends::SplitAppends,
     lock_users: Arc<LockUsers>,
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
@@ -120,6 +123,8 @@ impl FuseFs {
             files: Handles::new(OpenFile::check_fence),
             dirs: Arc::clone(&router.dirs),
             listings: Listings::default(),
+            unlisted: Default::default(),
+            split_appends: Default::default(),
             lock_users: LockUsers::new(Arc::clone(&client.locks), router.namespace.ledger().clone()),
             killable: killable::Killable::default(),
             bypass: Mutex::default(),

@@ -4,6 +4,8 @@ mod args;
 mod background;
 mod channel;
 mod control;
+mod hazards;
+mod memory;
 mod metrics;
 mod options;
 mod place;
@@ -17,18 +19,19 @@ mod supervisor;
 
 use std::ffi::{CString, OsString};
 use std::io::{self, Write as _};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::{CommandFactory as _, Parser as _};
 use fuser::{MountOption, Session};
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
+use mooseng_types::Squash;
 use prost::Message as _;
 
 use self::args::{Args, Settings};
@@ -127,6 +130,7 @@ fn mount_and_serve(args: &Args, supervisor: Option<&Arc<Channel>>) -> ExitCode {
     }
     daemon::start_logging(settings.client.config.json_logs);
     daemon::raise_open_files();
+    memory::shield();
     let detach = settings.detach;
     match serve(settings, key.as_ref(), supervisor) {
         Ok(()) => ExitCode::SUCCESS,
@@ -165,6 +169,10 @@ fn serve(
         Some(path) => Some(background::open_log(path)?),
         None => detach.then(|| background::open_default_log(&config.mount_point)).transpose()?,
     };
+    memory::fit_buffers(config);
+    if options.reexport {
+        hazards::disable_file_leases()?;
+    }
     let start_endpoint = || Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
     // The endpoint logs its address, so it waits until a log file is in use.
     let endpoint = log.is_none().then(start_endpoint);
@@ -172,11 +180,17 @@ fn serve(
         supervisor.and_then(|_| new_ledger().inspect_err(warn_of_no_successor).ok()).unwrap_or_default();
     let namespace = connect(&options, key, mount_timeout, &ledger)?;
     let started = source.resolve(&namespace).and_then(|root| {
+        let squashes = namespace.export().is_some_and(|export| export.squash != Squash::None);
+        ensure!(
+            !(options.idmap && squashes),
+            "the export squashes users, whom `idmap` would hide: omit that option"
+        );
         let mounted = Mounted::new(&namespace, Root(root));
         let server = Server::new(&namespace, mounted, supervisor)?;
-        Ok((mount(&server, &source)?, server, mounted))
+        let session = mount(&server, &source)?;
+        Ok((session.as_fd().try_clone_to_owned()?, session, server, mounted))
     });
-    let (mut session, server, mounted) = started.inspect_err(|_| namespace.abort_start())?;
+    let (device, mut session, server, mounted) = started.inspect_err(|_| namespace.abort_start())?;
     let config = namespace.config();
     let place = Place {
         point: config.mount_point.clone(),
@@ -184,10 +198,9 @@ fn serve(
     };
     place.device.iter().for_each(|device| point::raise_read_ahead(device));
     let bequest = ledger.client_id().zip(server.router.offer.get()).map(|(client_id, offer)| {
-        let (protocol, device) =
-            (offer.accepted(&options, mounted.kernel_checks)?, session.as_fd().try_clone_to_owned()?);
+        let protocol = offer.accepted(&options, mounted.kernel_checks)?;
         protocol.attach(&mut session, device.as_fd())?;
-        Ok((Setup::new(&options, key, client_id, &place, mounted, protocol)?, device))
+        Ok((Setup::new(&options, key, client_id, &place, mounted, protocol)?, device.as_fd()))
     });
     let bequest = bequest.and_then(|it| it.inspect_err(warn_of_no_successor).ok());
     let leave = if supervisor.is_some() { background::leave_caller } else { background::detach };
@@ -202,7 +215,8 @@ fn serve(
         Some(supervisor) => report_mounted(supervisor, bequest, &ledger),
         None => daemon::notify("READY=1"),
     }
-    server.start(session, String::new()).inspect_err(|_| namespace.abort_start())?;
+    server.start(session, device.as_fd(), String::new()).inspect_err(|_| namespace.abort_start())?;
+    drop(device);
     server.wait(place, &endpoint, stop_timeout)
 }
 
@@ -217,7 +231,7 @@ fn warn_of_no_successor(error: &anyhow::Error) {
 }
 
 /// Gives the supervisor the log, and the setup and the device if the mount can have a successor.
-fn report_mounted(supervisor: &Channel, bequest: Option<(Setup, OwnedFd)>, ledger: &Ledger) {
+fn report_mounted(supervisor: &Channel, bequest: Option<(Setup, BorrowedFd<'_>)>, ledger: &Ledger) {
     let (log, mut message) = (io::stderr(), Message::new(Kind::Mounted, ""));
     let mut files = vec![log.as_fd()];
     if let Some(((setup, device), [records, pages])) = bequest.as_ref().zip(ledger.files()) {
@@ -266,7 +280,7 @@ fn instance(mount_point: &Path) -> String {
 fn mount(server: &Server, source: &Source) -> anyhow::Result<Session<Adapter>> {
     let (config, mut options) = (server.namespace.config(), server.session_config());
     let is_read_only = config.read_only || server.namespace.export().is_some_and(|export| export.read_only);
-    options.mount_options = mount_options(config, is_read_only, server.router.kernel_checks);
+    options.mount_options.extend(mount_options(config, is_read_only));
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     options.mount_options.extend(name_options(source.name(&config.masters), &release));
     let wants_allow_other = config.allow_other && !rustix::process::geteuid().is_root();
@@ -285,11 +299,8 @@ fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
     vec![MountOption::FSName(source), MountOption::CUSTOM("subtype=mooseng".into())]
 }
 
-fn mount_options(config: &ClientConfig, is_read_only: bool, kernel_checks: bool) -> Vec<MountOption> {
-    let mut options = Vec::from_iter(kernel_checks.then_some(MountOption::DefaultPermissions));
-    if is_read_only {
-        options.push(MountOption::RO);
-    }
+fn mount_options(config: &ClientConfig, is_read_only: bool) -> Vec<MountOption> {
+    let mut options = Vec::from_iter(is_read_only.then_some(MountOption::RO));
     let flag = |flag: &MountFlag| match flag {
         MountFlag::Dev => Some(MountOption::Dev),
         MountFlag::Suid => Some(MountOption::Suid),
@@ -310,7 +321,7 @@ mod tests {
     fn dev_and_suid_are_opt_in() {
         let options = |text: &str| {
             let config = ClientConfig::parse(text).unwrap();
-            mount_options(&config, config.read_only, true)
+            mount_options(&config, config.read_only)
         };
         let usual = options("");
         assert!(usual.contains(&MountOption::NoAtime) && !usual.contains(&MountOption::RO));

@@ -16,6 +16,7 @@ mod races;
 mod root;
 pub(crate) mod time;
 mod unreported;
+mod user_namespace;
 mod xattrs;
 
 use std::fmt::Debug;

@@ -4,6 +4,8 @@
 //! implementations of the same traits.
 
 pub mod buffer;
+#[doc(hidden)]
+pub mod cgroup;
 pub mod clock;
 mod compat;
 mod condvar;

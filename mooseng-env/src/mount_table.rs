@@ -66,7 +66,9 @@ pub(crate) fn parse(line: &[u8]) -> Option<Entry> {
 }
 
 /// The kernel writes white space and backslashes as a backslash and three octal digits.
-pub(crate) fn unescape(mut field: &[u8]) -> PathBuf {
+#[doc(hidden)]
+#[must_use]
+pub fn unescape(mut field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     while let Some((&byte, rest)) = field.split_first() {
         let digits = rest.get(..3).filter(|_| byte == b'\\').and_then(|digits| str::from_utf8(digits).ok());

@@ -47,6 +47,11 @@ pub struct ClientOptions {
     /// Whether the mount shows one snapshot for a backup: read-only and `nosuid`, with the inode numbers, set-ID bits and
     /// capabilities that its objects had.
     pub backup: bool,
+    /// Whether the mount is safe for the kernel's NFS server to export: a change is durable when its call returns, and the
+    /// mount turns off the machine's file leases.
+    pub reexport: bool,
+    /// Whether idmapped mounts of the mount are possible. The kernel then names no caller in its requests.
+    pub idmap: bool,
     /// Whether reads through a mount update access times, by the `relatime` rule of `mount(8)`.
     pub relatime: bool,
     /// Whether a handled signal ends a call that waits for the servers, with `EINTR`. A fatal signal always does.
@@ -74,6 +79,8 @@ impl From<ClientConfig> for ClientOptions {
             acl: true,
             birth_time: true,
             backup: false,
+            reexport: false,
+            idmap: false,
             relatime: false,
             intr: false,
             mirrors: true,
@@ -110,6 +117,9 @@ impl ClientOptions {
         self.config.masters = config::masters(&self.config.masters)?;
         if self.relatime {
             self.config.options.retain(|flag| *flag != MountFlag::NoAtime);
+        }
+        if self.reexport {
+            (self.config.name_delay_ms, self.config.close_delay_ms) = (0, 0);
         }
         self.config.cluster_id = config::cluster_id(&self.config.cluster_id);
         Daemon::Mount.normalize_listen(&mut self.metrics_listen)
@@ -240,6 +250,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                         OptionKey::Acl => self.options.acl = self.map.next_value()?,
                         OptionKey::BirthTime => self.options.birth_time = self.map.next_value()?,
                         OptionKey::Backup => self.options.backup = self.map.next_value()?,
+                        OptionKey::Reexport => self.options.reexport = self.map.next_value()?,
+                        OptionKey::Idmap => self.options.idmap = self.map.next_value()?,
                         OptionKey::Relatime => self.options.relatime = self.map.next_value()?,
                         OptionKey::Intr => self.options.intr = self.map.next_value()?,
                         OptionKey::Mirrors => self.options.mirrors = self.map.next_value()?,
@@ -281,6 +293,8 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("acl", OptionKey::Acl),
     ("birth_time", OptionKey::BirthTime),
     ("backup", OptionKey::Backup),
+    ("reexport", OptionKey::Reexport),
+    ("idmap", OptionKey::Idmap),
     ("relatime", OptionKey::Relatime),
     ("intr", OptionKey::Intr),
     ("mirrors", OptionKey::Mirrors),
@@ -296,6 +310,8 @@ enum OptionKey {
     CaFile,
     BirthTime,
     Backup,
+    Reexport,
+    Idmap,
     Relatime,
     Intr,
     Mirrors,
@@ -370,6 +386,12 @@ mod tests {
             assert!(shown.lines().any(|shown| shown == line), "{line}: {shown}");
         }
         assert_eq!(ClientOptions::parse(&shown).unwrap(), options);
+    }
+
+    #[test]
+    fn reexport_overrides_the_delays() {
+        let config = ClientOptions::parse("name_delay_ms = 50\nreexport = true").unwrap().config;
+        assert_eq!((config.name_delay_ms, config.close_delay_ms), (0, 0));
     }
 
     #[test]

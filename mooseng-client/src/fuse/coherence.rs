@@ -61,7 +61,7 @@ impl FuseFs {
             self.publish_writes(inode, attr.size);
             kernel.raise_length(inode, attr.size, || file.inode.lock().file.size());
         }
-        are_dropped && !self.kernel.may_have_longer(attr)
+        are_dropped && self.features.raises_length && !self.kernel.may_have_longer(attr)
     }
 
     /// Raises the kernel's length before it gets these attributes. By itself it would raise the length first, and then drop

@@ -10,7 +10,7 @@ use std::time::Duration;
 use fuser::{FileHandle, INodeNo};
 use mooseng_env::waits;
 use mooseng_types::permission::READ;
-use mooseng_types::{Attributes, FileKind, InodeFlags, InodeId};
+use mooseng_types::{Attributes, FileKind, InodeFlags, InodeId, snapshot};
 use parking_lot::Mutex;
 
 use super::FuseFs;
@@ -35,6 +35,8 @@ const WAITED_FOR: u32 = 256;
 const PAGES_AHEAD: usize = 8;
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
+/// The cookie of `.snapshots` in a listing that the kernel searches. No other listing reaches it, so none is cached with it.
+const UNLISTED: u64 = i64::MAX as u64;
 
 /// An entry as reported to the kernel.
 pub(super) struct Listed<'a> {
@@ -132,6 +134,15 @@ impl FuseFs {
         if offset == 0 {
             self.client.access_times.record_read(directory);
         }
+        if let Some(snapshots) = self.unlisted.take(thread, directory, self.now()).filter(|_| offset == 0) {
+            // The kernel stops at this entry.
+            let (attr, name) =
+                (self.client.attrs.getattr_current(snapshots)?.0, snapshot::DIRECTORY.as_bytes());
+            add(&Listed { attr: plus.then_some(attr), ..dot(snapshots, UNLISTED, name, false) });
+            self.client.meta_cache.forget_kernel_listing(directory);
+            return Ok(());
+        }
+        let offset = if offset == UNLISTED { 0 } else { offset };
         if !self.features.kernel_leases {
             // The state begins with the first read, so a successor needs no record of the handle.
             let dir = self.dirs.get_or_insert(handle, || Mutex::new(OpenDir::new(directory)));

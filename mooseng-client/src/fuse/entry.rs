@@ -89,7 +89,7 @@ impl FuseFs {
     /// Replies to a lookup.
     pub(super) fn lookup(&self, parent: INodeNo, name: &[u8], ids: Ids, call: &Call<'_, ReplyEntry>) {
         if matches!(name, b"." | b"..") {
-            return self.lookup_handle(parent, name == b"..", call);
+            return self.lookup_handle(parent, name == b"..", ids.thread, call);
         }
         if let Err(error) = self.posix.check_access(ids, self.id(parent), SEARCH) {
             return call.fail(error);

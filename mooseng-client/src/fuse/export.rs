@@ -4,12 +4,44 @@
 use std::time::Duration;
 
 use fuser::{FileAttr, Generation, INodeNo, ReplyEntry};
-use mooseng_types::{Attributes, FsError};
+use mooseng_types::{Attributes, FsError, InodeId, snapshot};
+use parking_lot::Mutex;
 
 use super::calls::Call;
 use super::junctions::is_cell_root;
 use super::{FuseFs, Root};
 use crate::Result;
+use crate::runtime::kernel_leases::KernelCache as _;
+
+/// How long after a lookup of `..` the kernel may list that directory.
+const SEARCH_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// The `.snapshots` directories whose names the kernel is about to search in the listings of their parents.
+#[derive(Debug, Default)]
+pub(super) struct Unlisted(Mutex<Vec<Search>>);
+
+#[derive(Debug)]
+struct Search {
+    thread: u32,
+    parent: InodeId,
+    snapshots: InodeId,
+    until: Duration,
+}
+
+impl Unlisted {
+    fn announce(&self, thread: u32, parent: InodeId, snapshots: InodeId, now: Duration) {
+        let mut searches = self.0.lock();
+        searches.retain(|search| now < search.until && (search.thread, search.parent) != (thread, parent));
+        searches.push(Search { thread, parent, snapshots, until: now + SEARCH_DELAY_MAX });
+    }
+
+    /// Returns the `.snapshots` that this listing must show.
+    pub(super) fn take(&self, thread: u32, parent: InodeId, now: Duration) -> Option<InodeId> {
+        let mut searches = self.0.lock();
+        let mut own = searches.extract_if(.., |search| (search.thread, search.parent) == (thread, parent));
+        own.next().filter(|search| now < search.until).map(|search| search.snapshots)
+    }
+}
 
 /// Replies to a lookup of `.` or `..`. The attributes get no time in the kernel's cache, so they need no kernel lease.
 pub(super) fn reply_handle(
@@ -28,8 +60,21 @@ pub(super) fn reply_handle(
 
 impl FuseFs {
     /// Replies to a lookup of `.`, or with `is_parent` of `..`.
-    pub(super) fn lookup_handle(&self, node: INodeNo, is_parent: bool, call: &Call<'_, ReplyEntry>) {
+    pub(super) fn lookup_handle(
+        &self,
+        node: INodeNo,
+        is_parent: bool,
+        thread: u32,
+        call: &Call<'_, ReplyEntry>,
+    ) {
         let found = if is_parent { self.parent(node) } else { self.object(node) };
+        if let Ok(parent) = &found
+            && snapshot::is_in_range(self.id(node))
+            && !snapshot::is_in_range(parent.inode)
+        {
+            self.unlisted.announce(thread, parent.inode, self.id(node), self.now());
+            self.kernel.invalidate_listing(parent.inode);
+        }
         let found =
             found.map_err(|error| if error.is(FsError::NotFound) { FsError::Stale.into() } else { error });
         call.finish(found, |reply, attr| {

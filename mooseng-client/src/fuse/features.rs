@@ -1,8 +1,8 @@
 //! Negotiates the kernel's capabilities and limits when the file system is mounted.
 
-use fuser::{InitFlags, KernelConfig, Version};
+use fuser::{Config, InitFlags, KernelConfig, MountOption, SessionACL, Version};
 
-use super::invalidate::notify;
+use super::invalidate::{notify, probe};
 use crate::config::ClientOptions;
 
 /// The largest write and read of one request.
@@ -30,6 +30,17 @@ const CAPABILITIES: [InitFlags; 11] = [
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
 
+/// Returns the settings of a session of fuser. They decide which capabilities it accepts.
+pub(crate) fn session_config(options: &ClientOptions, kernel_checks: bool) -> Config {
+    let mut session = Config::default();
+    let is_shared = rustix::process::geteuid().is_root() || options.config.allow_other;
+    session.acl = if is_shared { SessionACL::All } else { SessionACL::Owner };
+    session.mount_options.extend(kernel_checks.then_some(MountOption::DefaultPermissions));
+    // The additional thread keeps reading while all others wait for servers.
+    session.n_threads = Some(options.config.threads + 1);
+    session
+}
+
 /// What the kernel and the mount have agreed on.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Features {
@@ -47,31 +58,40 @@ pub(super) struct Features {
     pub(super) kernel_checks: bool,
     /// Whether handled signals end waiting calls.
     pub(super) intr: bool,
+    /// Whether idmapped mounts are possible.
+    idmaps: bool,
+    /// Whether the kernel can pass unanswered requests to another process.
+    resends: bool,
+    /// Whether the mount can raise the kernel's length of a file.
+    pub(super) raises_length: bool,
 }
 
 impl Features {
     pub(super) fn negotiate(options: &ClientOptions, kernel_checks: bool, config: &mut KernelConfig) -> Self {
-        let mut features = Self { kernel_checks, intr: options.intr, ..Self::default() };
+        let mut features = Self {
+            kernel_checks,
+            intr: options.intr,
+            resends: config.capabilities().contains(InitFlags::FUSE_HAS_RESEND),
+            raises_length: probe::raises_length(),
+            ..Self::default()
+        };
         for capability in CAPABILITIES {
             // An older kernel may lack the capability.
             let granted = config.add_capabilities(capability).is_ok();
             features.direct_maps |= granted && capability == InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
             features.drops_privileges |= granted && capability == InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         }
-        features.writes_back =
-            options.config.exclusive && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
+        // Only a handle that bypasses the cache can refuse a write beyond a quota, and programs must be able to map it.
+        features.writes_back = options.config.exclusive
+            && features.direct_maps
+            && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
         // This flag implies `default_permissions`.
         let acl_checks = if kernel_checks { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
         features.checks_acls =
             options.acl && config.add_capabilities(acl_checks | InitFlags::FUSE_DONT_MASK).is_ok();
+        features.idmaps = options.idmap && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_ok();
         let Version(major, minor) = config.kernel_abi();
-        let can_expire = (major, minor) >= notify::EXPIRES_SINCE;
-        if !can_expire {
-            tracing::info!(
-                "kernels before Linux 6.2 cannot expire dentries; kernel leases are off, so lookups are slower"
-            );
-        }
-        features.kernel_leases = can_expire && options.config.kernel_leases;
+        features.kernel_leases = (major, minor) >= notify::EXPIRES_SINCE && options.config.kernel_leases;
         config.set_max_write(REQUEST_MAX).ok();
         if let Err(most) = config.set_max_readahead(REQUEST_MAX) {
             config.set_max_readahead(most).ok();
@@ -79,5 +99,17 @@ impl Features {
         config.set_max_background(BACKGROUND_MAX).ok();
         config.set_congestion_threshold(CONGESTION_THRESHOLD).ok();
         features
+    }
+
+    /// Returns each feature that depends on the kernel, by its name in docs/platforms.md, and whether it is on.
+    pub(super) fn list(self) -> [(&'static str, bool); 6] {
+        [
+            ("kernel_leases", self.kernel_leases),
+            ("direct_mmap", self.direct_maps),
+            ("resend", self.resends),
+            ("raise_length", self.raises_length),
+            ("write_back_cache", self.writes_back),
+            ("idmap", self.idmaps),
+        ]
     }
 }

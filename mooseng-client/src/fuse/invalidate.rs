@@ -11,6 +11,7 @@
 mod lowering;
 pub(crate) mod notify;
 pub(crate) mod pages;
+pub(super) mod probe;
 mod turns;
 
 use std::collections::HashMap;
@@ -408,6 +409,9 @@ impl KernelCache for Kernel {
 
     fn extend(&self, inode: InodeId, length: u64) {
         let Some(device) = self.device.get() else { return };
+        if !probe::raises_length() {
+            return self.invalidate_own_change(inode);
+        }
         waits::begin();
         self.root.nodes(inode).for_each(|node| notify::extend(device, node, length));
         self.record_length(inode, length);

@@ -110,11 +110,16 @@ impl Router {
     }
 
     /// Sets the FUSE device, and connects all present and future clients to the kernel's cache. Called once, before
-    /// requests are read.
-    pub(crate) fn connect(self: &Arc<Self>, device: BorrowedFd<'_>) -> io::Result<()> {
+    /// requests are read from `source`, which may be a clone of the device. A notification that waits in the kernel would
+    /// keep a clone open after the death of this process.
+    pub(crate) fn connect(
+        self: &Arc<Self>,
+        device: BorrowedFd<'_>,
+        source: BorrowedFd<'_>,
+    ) -> io::Result<()> {
         self.join_switches();
         self.kernel.connect(device)?;
-        self.dispatcher.connect(device)?;
+        self.dispatcher.connect(source)?;
         let (kernel, calls) = (Arc::clone(&self.kernel), Arc::clone(&self.calls));
         let (succession, dispatcher) = (Arc::clone(&self.succession), Arc::clone(&self.dispatcher));
         self.namespace.on_open(Box::new(move |client| {
@@ -166,6 +171,11 @@ impl Router {
 
     pub(super) fn features(&self) -> Features {
         self.features.get().copied().unwrap_or_default()
+    }
+
+    /// Returns each feature that depends on the kernel, and whether it is on.
+    pub(crate) fn kernel_features(&self) -> Vec<(&'static str, bool)> {
+        self.features().list().into()
     }
 
     /// Invalidates the attributes in a removed cell, so that any access asks and gets `ESTALE`.

@@ -3,6 +3,7 @@
 
 mod authors;
 mod caches;
+mod closer;
 mod connection;
 mod gate;
 mod pause;

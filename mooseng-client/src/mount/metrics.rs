@@ -24,12 +24,14 @@ mooseng_types::define_metrics! {
     LOST = Counter "mooseng_mount_sessions_lost_total" [] "Sessions that could not be reclaimed, and lost their leases.";
     FAILURES = Gauge "mooseng_mount_recent_write_back_failures" [] "Write-back failures that could be reported to no program. It returns to 0 an hour after the last.";
     CELLS = Gauge "mooseng_mount_cells" [state] "Cells in which the mount has a session: `connected`, or `silent` for longer than the session timeout.";
+    FEATURES = Gauge "mooseng_mount_kernel_feature" [feature] "1 if the mount uses this feature of the kernel, and otherwise 0.";
 }
 
 /// The parts of a mount that the monitoring endpoint reads.
 pub(super) struct Monitor {
     pub(super) namespace: Arc<Namespace>,
     pub(super) calls: Arc<Calls>,
+    pub(super) kernel_features: Vec<(&'static str, bool)>,
 }
 
 fn has_leader(client: &Client) -> bool {
@@ -63,6 +65,9 @@ impl Source for Monitor {
         let responsive = clients.iter().filter(|client| has_leader(client)).count();
         samples.set(&CELLS, &["connected"], responsive);
         samples.set(&CELLS, &["silent"], clients.len() - responsive);
+        for (feature, is_on) in &self.kernel_features {
+            samples.set(&FEATURES, &[feature], u64::from(*is_on));
+        }
     }
 
     fn readiness(&self) -> Result<(), &'static str> {

@@ -1,12 +1,12 @@
 //! Serves a FUSE connection until the mount ends, or a successor takes over.
 
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use fuser::{Session, SessionACL};
+use fuser::Session;
 use mooseng_env::Threads;
 use mooseng_env::metrics::Endpoint;
 use rustix::process::{Signal, getpid, kill_process};
@@ -14,10 +14,11 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::channel::{Channel, Kind};
+use super::hazards;
 use super::metrics::Monitor;
 use super::place::Place;
 use super::stop::{self, Event, Mount};
-use crate::fuse::{Adapter, Mounted, Router};
+use crate::fuse::{Adapter, Mounted, Router, session_config};
 use crate::namespace::Namespace;
 
 /// The serving side of a mount.
@@ -50,17 +51,17 @@ impl Server {
     }
 
     pub(super) fn session_config(&self) -> fuser::Config {
-        let (config, mut session) = (self.namespace.config(), fuser::Config::default());
-        let is_shared = rustix::process::geteuid().is_root() || config.allow_other;
-        session.acl = if is_shared { SessionACL::All } else { SessionACL::Owner };
-        // The additional thread keeps reading while all others wait for servers.
-        session.n_threads = Some(config.threads + 1);
-        session
+        session_config(self.namespace.options(), self.router.kernel_checks)
     }
 
     /// Starts to read requests. `outcome` is the answer for those who asked the predecessor for an upgrade.
-    pub(super) fn start(&self, session: Session<Adapter>, outcome: String) -> Result<()> {
-        self.router.connect(session.as_fd())?;
+    pub(super) fn start(
+        &self,
+        session: Session<Adapter>,
+        device: BorrowedFd<'_>,
+        outcome: String,
+    ) -> Result<()> {
+        self.router.connect(device, session.as_fd())?;
         if self.namespace.ledger().is_inherited() {
             self.router.restore()?;
         }
@@ -94,13 +95,25 @@ impl Server {
         stop_timeout: Option<Duration>,
     ) -> Result<()> {
         let Self { namespace, router, supervisor, .. } = self;
-        endpoint.attach(Arc::new(Monitor { namespace: Arc::clone(&namespace), calls: router.calls() }));
+        let (calls, kernel_features) = (router.calls(), router.kernel_features());
+        log_features(&kernel_features);
+        endpoint.attach(Arc::new(Monitor { namespace: Arc::clone(&namespace), calls, kernel_features }));
+        let _watching = hazards::watch(&namespace, &place)
+            .inspect_err(|error| tracing::warn!(%error, "failed to watch this machine's settings"));
         let mount =
             Mount { namespace, calls: router.calls(), unreported: router.unreported(), place, supervisor };
         let outcome = mount.wait_and_stop(&self.threads, self.events, &self.received, stop_timeout);
         self.signals.close();
         outcome
     }
+}
+
+fn log_features(features: &[(&str, bool)]) {
+    let names = |wanted: bool| -> Vec<&str> {
+        features.iter().filter(|(_, is_on)| *is_on == wanted).map(|(name, _)| *name).collect()
+    };
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    tracing::info!(release, on = names(true).join(","), off = names(false).join(","), "kernel features");
 }
 
 fn obey(supervisor: &Channel, router: &Arc<Router>) {

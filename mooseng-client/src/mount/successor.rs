@@ -13,7 +13,7 @@ use super::channel::{Channel, Kind, Message};
 use super::server::Server;
 use super::setup::Setup;
 use super::supervisor::worker::Program;
-use super::{RECONNECT_PAUSE, connect, instance};
+use super::{RECONNECT_PAUSE, connect, instance, memory};
 use crate::config::ClientOptions;
 use crate::fuse::Adapter;
 use crate::fuse::control::UPGRADED;
@@ -36,17 +36,18 @@ pub(super) fn run(
 ) -> Result<()> {
     let setup = Setup::read(&message.setup)?;
     let [device, records, pages] = files.try_into().map_err(|_| anyhow!("the supervisor sent no ledger"))?;
-    let (memory, mut options) = (Memory::open([records, pages])?, setup.options()?);
+    let (shared, mut options) = (Memory::open([records, pages])?, setup.options()?);
     daemon::start_logging(options.config.json_logs);
     daemon::raise_open_files();
+    memory::shield();
     let mut masters: Vec<String> = Vec::new();
-    let learnt = memory.entries(Topic::Masters).into_iter().filter_map(|it| String::from_utf8(it.1).ok());
+    let learnt = shared.entries(Topic::Masters).into_iter().filter_map(|it| String::from_utf8(it.1).ok());
     for master in learnt.chain(options.config.masters) {
         masters.extend((masters.len() < MASTERS_MAX && !masters.contains(&master)).then_some(master));
     }
     options.config.masters = masters;
     if message.kind() == Kind::Prepare {
-        memory.check()?;
+        shared.check()?;
         rehearse(&setup, &options)?;
         supervisor.send(&Message::new(Kind::Prepared, ""), &[Program::own()?.0.as_fd()]);
     }
@@ -56,8 +57,8 @@ pub(super) fn run(
     options.config.instance = instance(&options.config.mount_point);
     let generation =
         message.generation.try_into().context("the mount has restarted too often; mount it again")?;
-    let cached = memory.entries(Topic::KernelCache);
-    let ledger = Ledger::adopt(memory, setup.client_id[..].try_into()?, generation)?;
+    let cached = shared.entries(Topic::KernelCache);
+    let ledger = Ledger::adopt(shared, setup.client_id[..].try_into()?, generation)?;
     setup.protocol.requeue(device.as_fd()).context("have the kernel resend its requests")?;
     let repetition = invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
     let namespace = reconnect(&setup, &options, device.as_fd(), &ledger)?;
@@ -68,6 +69,7 @@ pub(super) fn run(
     let version = version::text();
     server.start(
         session,
+        device.as_fd(),
         if message.text.is_empty() { format!("{UPGRADED}{version}") } else { message.text },
     )?;
     repetition.join(&server.router);

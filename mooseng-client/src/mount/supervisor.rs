@@ -21,7 +21,7 @@ use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR2};
 use self::worker::{Program, Worker};
 use super::channel::{Kind, Message};
 use super::setup::Setup;
-use super::{background, stop};
+use super::{background, memory, stop};
 
 /// How often the workers are checked, usually and while one is about to end.
 const IDLE_TICK: Duration = Duration::from_millis(200);
@@ -76,6 +76,7 @@ struct Supervisor {
 
 /// Runs workers with these arguments until the mount has ended, and returns the exit code of the last.
 pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
+    memory::shield();
     let (stops, upgrades) = (watch(&[SIGTERM, SIGINT])?, watch(&[SIGUSR2])?);
     let program = Program::own().context("find this program")?;
     let worker = Worker::spawn(&program.path(), &arguments).context("start the serving process")?;

@@ -29,6 +29,8 @@ pub(crate) struct Admission {
     confined: Option<Confined>,
     /// The directory that callers mean by [`InodeId::ROOT`].
     root: InodeId,
+    /// NFS clients never repeat a change that was confirmed.
+    is_reexported: bool,
     config: Arc<ClientConfig>,
     clock: Arc<dyn Clock>,
     masters: Arc<MasterClient>,
@@ -44,6 +46,7 @@ impl Admission {
                 .export
                 .get()
                 .map_or(InodeId::ROOT, |it| root_in(&it.export(), services.masters.cell().id)),
+            is_reexported: shared.options.reexport,
             config: Arc::clone(&services.config),
             clock: Arc::clone(&services.clock),
             masters: Arc::clone(&services.masters),

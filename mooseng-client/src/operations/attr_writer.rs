@@ -189,13 +189,13 @@ impl AttrWriter {
         inode: InodeId,
         kind: AclKind,
         value: &[u8],
-        may_set_gid: impl FnOnce(u32) -> bool,
+        may_set_gid: impl FnOnce(&Attributes) -> bool,
     ) -> Result<()> {
         let _change = self.admission.writable()?;
         let (acl, attr) = (Acl::parse(value)?, self.attrs.current_attr(inode)?);
         attr.flags().check_unrestricted()?;
         let access = acl.as_ref().filter(|_| kind == AclKind::Access);
-        let clears_set_gid = access.is_some() && attr.mode & SET_GID != 0 && !may_set_gid(attr.gid);
+        let clears_set_gid = access.is_some() && attr.mode & SET_GID != 0 && !may_set_gid(&attr);
         // `cp -a` and `mv` set the mode of every file through its ACL, which must cost no more than `chmod`.
         if !attr.flags().has(kind.flag()) {
             if let Some(minimal) = access.filter(|acl| acl.is_minimal()) {

@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, FsError, InodeId, SessionId};
 
 use self::control::{Attempted, Control};
@@ -236,21 +236,22 @@ impl KeepAlive<'_> {
         read_epoch: u64,
         flushed: Option<&Flushed>,
         now: Duration,
-    ) -> pb::ResumeSessionRequest {
+    ) -> schema::ResumeSessionRequest {
         let recent_losses = self.masters.op_queue().incidents.recent(now);
-        pb::ResumeSessionRequest {
+        schema::ResumeSessionRequest {
             session: session.raw(),
             read_epoch,
             recent_losses,
             flushed_attempt: flushed.map_or(0, |it| it.attempt),
             flush_error: flushed.and_then(|it| it.error.clone()).unwrap_or_default(),
+            hazards: self.masters.hazards(),
             traffic: Some(self.masters.metrics().traffic()),
             ..Default::default()
         }
     }
 
     /// Adds the open files and the delegations to a keep-alive.
-    fn list_files(&self, client: &Client, request: &mut pb::ResumeSessionRequest) {
+    fn list_files(&self, client: &Client, request: &mut schema::ResumeSessionRequest) {
         // A new epoch confirms that everything cached in the previous one is invalidated.
         client.meta_cache.await_pass(client.meta_cache.pass_needed(), INVALIDATION_WAIT);
         let open = client.inodes.list_open();
@@ -302,6 +303,7 @@ impl KeepAlive<'_> {
         if list || client.inodes.opens().has_unlisted() {
             self.list_files(client, &mut request);
         }
+        request.wall_ns = Some(client.clock.wall().raw());
         let sent = client.meta_cache.now();
         // The presumed leader is tried first; if it is down, another master may lead.
         self.controls.sort_by_key(|control| *control.address != *leader);

@@ -55,7 +55,7 @@ impl CellFs {
             return Ok(());
         }
         // Kernels before Linux 5.13 check nothing, and later ones compare with flags that may have changed since.
-        let caller = ids.capabilities();
+        let caller = ids.capabilities_over(&attr);
         require(
             caller.sets_flags && (ids.uid == Some(attr.uid) || caller.acts_as_owner),
             FsError::NotPermitted,

@@ -1,10 +1,9 @@
 //! The identity of a caller: that of a thread behind a mount, or one that a program declares.
 
-use std::fs;
-
 use mooseng_env::procfs::{field, mask, status};
-use mooseng_types::{Export, Squash};
+use mooseng_types::{Attributes, Export, Squash};
 
+use super::user_namespace;
 use crate::types::Caller;
 
 const CAP_DAC_OVERRIDE: u32 = 1;
@@ -36,9 +35,11 @@ pub(crate) struct Ids<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Capabilities {
     pub(crate) groups: Vec<u32>,
-    /// `CAP_FSETID`.
+    /// `CAP_FSETID`, which keeps the bits through a write.
     pub(crate) keeps_set_id: bool,
-    /// `CAP_FOWNER`.
+    /// `CAP_FSETID` over the object, which stands for its group.
+    pub(crate) acts_as_member: bool,
+    /// `CAP_FOWNER` over the object.
     pub(crate) acts_as_owner: bool,
     /// `CAP_LINUX_IMMUTABLE`.
     pub(crate) sets_flags: bool,
@@ -110,9 +111,12 @@ impl<'a> Ids<'a> {
         self.uid.zip(self.gid).filter(|_| self.is_mapped).map_or(owner, |(uid, gid)| Caller { uid, gid })
     }
 
-    /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace.
+    /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace, or
+    /// behind an idmapped mount.
     pub(crate) fn is_hidden(self) -> bool {
-        !self.is_declared() && self.squash != Squash::All && status(self.thread).is_empty()
+        !self.is_declared()
+            && self.squash != Squash::All
+            && (self.uid.is_none() || status(self.thread).is_empty())
     }
 
     /// Returns the caller's groups.
@@ -126,7 +130,7 @@ impl<'a> Ids<'a> {
         }
         let full = 1 << CAP_DAC_OVERRIDE | 1 << CAP_FOWNER;
         match mask(&status(self.thread), "CapEff:") {
-            Some(0) => Privilege::None,
+            Some(0) if self.uid.is_some() => Privilege::None,
             Some(mask) if mask & full == full && self.shares_user_namespace() => Privilege::Full,
             _ => Privilege::Unknown,
         }
@@ -134,8 +138,23 @@ impl<'a> Ids<'a> {
 
     /// Capabilities in another user namespace do not count here.
     pub(super) fn shares_user_namespace(self) -> bool {
-        let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
-        namespace(&self.thread.to_string()) == namespace("self")
+        user_namespace::is_own(self.thread) == Some(true)
+    }
+
+    /// Like `capabilities`, with those that the caller's own user namespace gives it over an object.
+    pub(crate) fn capabilities_over(self, object: &Attributes) -> Capabilities {
+        let mut caller = self.capabilities();
+        if self.is_declared() || self.squash != Squash::None || self.shares_user_namespace() {
+            return caller;
+        }
+        let capabilities = mask(&status(self.thread), "CapEff:").unwrap_or(0);
+        let has = |capability: u32| capabilities >> capability & 1 == 1;
+        // An idmapped mount shows the caller other ids than the object has.
+        let knows = |table, id| self.uid.is_none() || user_namespace::maps(self.thread, table, id);
+        let knows_owner = knows("uid_map", object.uid);
+        caller.acts_as_owner |= has(CAP_FOWNER) && knows_owner;
+        caller.acts_as_member |= has(CAP_FSETID) && knows_owner && knows("gid_map", object.gid);
+        caller
     }
 
     /// Without `/proc`, root has all capabilities and a caller has only its primary group.
@@ -146,8 +165,11 @@ impl<'a> Ids<'a> {
             status(self.thread)
         };
         let is_root = self.uid == Some(0);
-        let is_local = || is_root || self.squash == Squash::None && self.shares_user_namespace();
-        let capabilities = mask(&status, "CapEff:").filter(|_| is_local());
+        let is_local = || match user_namespace::is_own(self.thread) {
+            Some(is_own) => is_own && (is_root || self.squash == Squash::None),
+            None => is_root,
+        };
+        let capabilities = mask(&status, "CapEff:").map(|mask| if is_local() { mask } else { 0 });
         let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
         let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();
         let declared =
@@ -161,6 +183,7 @@ impl<'a> Ids<'a> {
                 .chain(self.gid)
                 .collect(),
             keeps_set_id: has(CAP_FSETID),
+            acts_as_member: has(CAP_FSETID),
             acts_as_owner: has(CAP_FOWNER),
             sets_flags: has(CAP_LINUX_IMMUTABLE),
             sees_trusted: has(CAP_SYS_ADMIN),
@@ -180,6 +203,7 @@ mod tests {
             Capabilities {
                 groups: vec![5],
                 keeps_set_id: true,
+                acts_as_member: true,
                 acts_as_owner: true,
                 sets_flags: true,
                 sees_trusted: true
@@ -190,6 +214,7 @@ mod tests {
             Capabilities {
                 groups: vec![5],
                 keeps_set_id: false,
+                acts_as_member: false,
                 acts_as_owner: false,
                 sets_flags: false,
                 sees_trusted: false

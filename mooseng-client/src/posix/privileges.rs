@@ -38,7 +38,7 @@ impl CellFs {
         if attr.mode & (SET_UID | SET_GID) == 0 {
             return Ok(None);
         }
-        let mode = attr.mode & !cleared_bits(&attr, cause, ids.uid, &ids.capabilities());
+        let mode = attr.mode & !cleared_bits(&attr, cause, ids.uid, &ids.capabilities_over(&attr));
         Ok((mode != attr.mode).then_some(mode))
     }
 
@@ -63,7 +63,7 @@ fn cleared_bits(attr: &Attributes, cause: Cause, uid: Option<u32>, caller: &Capa
     };
     // Without group execute permission the bit grants nothing, and a caller that could set it keeps it.
     let may_set_gid =
-        caller.groups.contains(&attr.gid) || caller.keeps_set_id && cause != Cause::UnprivilegedWrite;
+        caller.groups.contains(&attr.gid) || caller.acts_as_member && cause != Cause::UnprivilegedWrite;
     match (applies, attr.mode & GROUP_EXECUTE == 0 && may_set_gid) {
         (false, _) => 0,
         (true, true) => SET_UID,

@@ -54,12 +54,12 @@ impl CellFs {
     pub(crate) fn set_acl(&self, ids: Ids<'_>, inode: InodeId, kind: AclKind, value: &[u8]) -> Result<()> {
         require(self.duties.has_acls, FsError::NotSupported)?;
         self.check_set_xattr(ids, inode, kind.attribute(), value.is_empty())?;
-        self.client.attr_writer.set_acl(inode, kind, value, |gid| {
-            let caller = ids.capabilities();
+        self.client.attr_writer.set_acl(inode, kind, value, |attr| {
+            let caller = ids.capabilities_over(attr);
             // On a directory the bit confers no privilege, so a caller with unknown groups keeps it.
-            let is_directory =
-                || self.client.attrs.current_attr(inode).is_ok_and(|attr| attr.kind == FileKind::Directory);
-            caller.keeps_set_id || caller.groups.contains(&gid) || ids.is_hidden() && is_directory()
+            caller.acts_as_member
+                || caller.groups.contains(&attr.gid)
+                || ids.is_hidden() && attr.kind == FileKind::Directory
         })
     }
 

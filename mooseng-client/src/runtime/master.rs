@@ -231,6 +231,11 @@ impl MasterClient {
         self.op_queue.close();
     }
 
+    /// Returns what keep-alives report about a mount's machine.
+    pub(crate) fn hazards(&self) -> Vec<i32> {
+        self.identity.hazards.lock().iter().map(|hazard| i32::from(*hazard)).collect()
+    }
+
     pub(crate) fn credentials(&self) -> &Credentials {
         &self.identity.credentials
     }

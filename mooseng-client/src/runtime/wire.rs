@@ -44,6 +44,8 @@ pub(crate) struct Identity {
     pub(crate) cell: Arc<CellLink>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) ledger: Ledger,
+    /// What keep-alives report about a mount's machine.
+    pub(crate) hazards: Arc<parking_lot::Mutex<Vec<mooseng_protocol::schema::MountHazard>>>,
 }
 
 impl Identity {
@@ -63,6 +65,7 @@ impl Identity {
             cell: CellLink::new(CellId::ROOT),
             failure: Arc::default(),
             ledger: Ledger::default(),
+            hazards: Arc::default(),
         }
     }
 

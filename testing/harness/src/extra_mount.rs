@@ -44,6 +44,15 @@ impl ExtraMount {
         ExtraMount::launch(cluster, template, name, settings, |command| command.envs(variable))
     }
 
+    /// Like `start`, with these environment variables.
+    pub(crate) fn start_with_environment(
+        cluster: &Cluster,
+        name: &str,
+        variables: &[(&str, &str)],
+    ) -> Result<ExtraMount> {
+        ExtraMount::launch(cluster, "mount", name, "", |command| command.envs(variables.iter().copied()))
+    }
+
     /// Like `start`, with a certificate instead of the client key.
     pub(crate) fn start_with_certificate(cluster: &Cluster, name: &str, file: &str) -> Result<ExtraMount> {
         ExtraMount::start(cluster, name, &format!("certificate_file = {file:?}"))

@@ -10,8 +10,9 @@ use std::os::unix::net::UnixDatagram;
 
 use fuser::{Config, Filesystem, InitFlags, KernelConfig, Request, Session};
 
+use super::closer;
 use crate::config::ClientOptions;
-use crate::fuse::features::Features;
+use crate::fuse::features::{Features, session_config};
 use crate::fuse::invalidate::notify;
 
 const FUSE_INIT: u32 = 26;
@@ -50,8 +51,10 @@ impl Protocol {
 
     /// Returns the part of these terms that this program accepts.
     pub(crate) fn accepted(self, options: &ClientOptions, kernel_checks: bool) -> io::Result<Self> {
-        let (_, capabilities) =
-            self.replay(Negotiator { options: options.clone(), kernel_checks }, Config::default())?;
+        let (_, capabilities) = self.replay(
+            Negotiator { options: options.clone(), kernel_checks },
+            session_config(options, kernel_checks),
+        )?;
         Ok(Self { capabilities, ..self })
     }
 
@@ -75,7 +78,12 @@ impl Protocol {
         session: &mut Session<F>,
         device: BorrowedFd<'_>,
     ) -> io::Result<()> {
-        let source = if self.can_resend { device.try_clone_to_owned()? } else { clone_device(device)? };
+        let source = if self.can_resend {
+            device.try_clone_to_owned()?
+        } else {
+            closer::start()?;
+            clone_device(device)?
+        };
         // SAFETY: both descriptors are open, and the session, which nothing else uses, goes on owning its number.
         let result = unsafe { libc::dup3(source.as_raw_fd(), session.as_fd().as_raw_fd(), libc::O_CLOEXEC) };
         if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }

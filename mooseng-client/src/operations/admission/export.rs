@@ -81,7 +81,7 @@ impl Admission {
         let is_safe = |it: &Confined| {
             it.is_checked.load(Ordering::Acquire) || it.shared.export().squash == Squash::None
         };
-        self.confined.as_ref().is_none_or(is_safe)
+        !self.is_reexported && self.confined.as_ref().is_none_or(is_safe)
     }
 
     /// Applies a umask and the export's squash to a new object. Also returns the bits that the umask has removed.

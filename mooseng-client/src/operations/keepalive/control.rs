@@ -5,11 +5,11 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::Mux;
+use mooseng_protocol::{pb, schema};
 use prost::Message as _;
 
 use super::{Event, Events};
@@ -61,13 +61,13 @@ pub(crate) enum Attempted {
 fn call(
     masters: &MasterClient,
     mux: &Arc<Mux>,
-    request: &pb::ResumeSessionRequest,
+    request: &schema::ResumeSessionRequest,
     keep_waiting: impl Fn() -> bool,
 ) -> std::result::Result<pb::ResumeSessionReply, CallError> {
     let (sender, receiver) = sync_channel(1);
     let timeout = masters.timers().keep_alive();
     let (metrics, link) = (masters.metrics(), Link::to(mux.peer()));
-    let mut trace = metrics.enter::<pb::ResumeSessionRequest>(link);
+    let mut trace = metrics.enter::<schema::ResumeSessionRequest>(link);
     mux.start(request, &[], move |reply| {
         // An error means that the caller has stopped waiting.
         drop(sender.try_send(reply));
@@ -104,7 +104,7 @@ impl Control {
     pub(super) fn call(
         &mut self,
         masters: &MasterClient,
-        request: &pb::ResumeSessionRequest,
+        request: &schema::ResumeSessionRequest,
         term: u64,
     ) -> Option<std::result::Result<pb::ResumeSessionReply, CallError>> {
         let is_working = || !masters.failure().has_occurred();

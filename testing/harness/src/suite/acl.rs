@@ -1,6 +1,7 @@
 //! POSIX ACLs and inode flags, with the real tools and as several users: compared with a local file system, and seen
 //! from a second mount.
 
+mod containers;
 mod scripts;
 mod shared;
 
@@ -43,6 +44,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         }
         println!("acl: {name}: {} commands behave as on a local file system", expected.len());
     }
+    containers::run(&cluster, &local)?;
     shared::dirty_pages_precede_flag(mounts)?;
     exclusive.stop()?;
     shared::run(&cluster, &context.binary)?;

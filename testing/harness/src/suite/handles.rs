@@ -51,6 +51,7 @@ fn all(cluster: &mut Cluster, scratch: &Path) -> Result<()> {
     // First, so that the count of inodes is at rest.
     unnamed::run(cluster).context("unnamed files")?;
     handles(cluster, &top).context("file handles")?;
+    in_snapshot(cluster, &top).context("file handles in a snapshot")?;
     times::run(cluster).context("times")?;
     for name in ["plain", "trashed"] {
         overlay::run(&top.join(name), &scratch.join(name)).with_context(|| format!("overlayfs on {name}"))?;
@@ -123,4 +124,21 @@ fn handles(cluster: &Cluster, top: &Path) -> Result<()> {
         mount.stop()?;
     }
     Ok(())
+}
+
+/// The kernel connects a directory by searching its parents' listings, which otherwise omit `.snapshots`.
+fn in_snapshot(cluster: &Cluster, top: &Path) -> Result<()> {
+    const INNER: &str = "tree/.snapshots/one/inner";
+    fs::create_dir_all(top.join("tree/inner"))?;
+    shell::stdout(cluster.mooseng(&["snapshot", "create"]).arg(top.join("tree")).arg("one"))?;
+    let handle = Handle::of(File::open(top)?.as_fd(), INNER)?;
+    let mount = ExtraMount::start(cluster, "fresh-snapshot", "")?;
+    let count = || anyhow::Ok(fs::read_dir(mount.point().join("tree"))?.count());
+    ensure!(count()? == 1);
+    let directory = handle.open_on(File::open(mount.point())?.as_fd())?;
+    let path = fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd()))?;
+    ensure!(path == mount.point().join(INNER), "the directory is connected as {}", path.display());
+    ensure!(count()? == 1 && count()? == 1, "a listing shows .snapshots");
+    drop(directory);
+    mount.stop()
 }

@@ -60,6 +60,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 fn check(doctor: &mut Doctor) -> Result<()> {
     doctor.wait_healthy()?;
     check_capacity(doctor)?;
+    clocks::skew_client(doctor)?;
     certificates::audit_a_chunkserver(doctor)?;
     certificates::let_one_expire(doctor)?;
     // Three copies put one on every server.

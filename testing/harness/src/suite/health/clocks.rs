@@ -8,7 +8,13 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::SERVERS;
 use super::doctor::{Doctor, LIMIT};
+use crate::extra_mount::ExtraMount;
 use crate::{shell, wait};
+
+fn faketime_library() -> Result<String> {
+    let library = shell::stdout(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]))?;
+    Ok(library.trim().to_owned())
+}
 
 fn restart_ahead(doctor: &mut Doctor, name: &str) -> Result<()> {
     restart_ahead_with(doctor, name, &[])
@@ -16,9 +22,9 @@ fn restart_ahead(doctor: &mut Doctor, name: &str) -> Result<()> {
 
 /// Starts a stopped daemon with its clock ahead. `faketime` itself would stay between the harness and the daemon.
 pub(super) fn restart_ahead_with(doctor: &mut Doctor, name: &str, variables: &[(&str, &str)]) -> Result<()> {
-    let library = shell::stdout(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]))?;
+    let library = faketime_library()?;
     let environment =
-        [("LD_PRELOAD", library.trim()), ("FAKETIME", "+61d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+        [("LD_PRELOAD", &*library), ("FAKETIME", "+61d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
     doctor.cluster.restart_with(name, &[&environment, variables].concat())
 }
 
@@ -35,6 +41,16 @@ pub(super) fn make_surplus_copy(doctor: &Doctor, directory: &Path) -> Result<()>
     let surplus = directory.join("surplus");
     write(&surplus)?;
     doctor.run(&["file", "class", "--set", "default", &surplus.to_string_lossy()]).map(drop)
+}
+
+/// A mount whose clock is an hour ahead is named, until it ends.
+pub(super) fn skew_client(doctor: &mut Doctor) -> Result<()> {
+    let library = faketime_library()?;
+    let environment = [("LD_PRELOAD", &*library), ("FAKETIME", "+1h"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+    let mount = ExtraMount::start_with_environment(&doctor.cluster, "hasty", &environment)?;
+    doctor.expect("CLOCK_SKEW", "client \"hasty\"")?;
+    mount.stop()?;
+    doctor.wait_healthy()
 }
 
 /// Chunkservers with a wrong clock keep their quarantine, and accept the masters' tokens.
