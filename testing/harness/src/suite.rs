@@ -26,6 +26,7 @@ mod health;
 mod input;
 mod join;
 mod journal;
+pub(crate) mod kernels;
 mod kill_all;
 mod kill_chunkserver;
 mod killed_mounts;
@@ -203,6 +204,7 @@ const fn suite(
 /// All suites. `test/tiers.rs` assigns them to tiers.
 pub(crate) const SUITES: &[Suite] = &[
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
+    suite("kernels", Usage::AllCores, |_| minutes(180), kernels::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("model", Busy, |context| minutes(5 + 4 * model::rounds(context)), model::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),

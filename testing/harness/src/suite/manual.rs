@@ -25,6 +25,18 @@ pub(super) fn blocks(root: &Path, page: &str, heading: &str) -> Result<Vec<Block
     Ok(blocks)
 }
 
+/// Returns the commands of a section as a script, for a test in which one machine plays all parts.
+pub(super) fn script(root: &Path, page: &str, heading: &str) -> Result<String> {
+    Ok(blocks(root, page, heading)?.iter().flatten().flat_map(|prompt| [&prompt.command, "\n"]).collect())
+}
+
+/// Returns the first block of a page in this language.
+pub(super) fn listing(root: &Path, page: &str, language: &str) -> Result<String> {
+    let text = fs::read_to_string(root.join("docs").join(page)).with_context(|| format!("read {page}"))?;
+    let block = text.split_once(&format!("```{language}\n")).and_then(|(_, rest)| rest.split_once("```"));
+    Ok(block.with_context(|| format!("{page} has no block of {language}"))?.0.to_owned())
+}
+
 fn parse(page: &str, heading: &str) -> Vec<Block> {
     let (mut blocks, mut section_level) = (Vec::new(), None);
     let mut lines = page.lines().map(str::trim_start);

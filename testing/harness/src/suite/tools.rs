@@ -34,6 +34,7 @@ const fn program(
 
 /// `.ci/run` installs the same programs.
 pub(crate) const PROGRAMS: &[Program] = &[
+    program("age", "age", &["backups"], &[]),
     program("chattr", "e2fsprogs", &["acl"], &[]),
     program("chromium", "chromium", &["web"], &[]),
     program("dpipe", "vdeplug", &["regions_packets"], &[]),
@@ -91,6 +92,19 @@ pub(crate) const PROGRAMS: &[Program] = &[
 
 /// With `--full`, suite `procedures` boots its machines with this program.
 pub(crate) const NSPAWN: Program = program("systemd-nspawn", "systemd-container", &["procedures"], &[]);
+
+/// Suite `kernels` boots its guests with these, and runs the rest in them. Only the long tier installs them.
+pub(crate) const FOR_GUESTS: [Program; 9] = [
+    program("busybox", "busybox-static", &["kernels"], &[]),
+    program("cryptsetup", "cryptsetup-bin", &["kernels"], &[]),
+    program("depmod", "kmod", &["kernels"], &[]),
+    program("exportfs", "nfs-kernel-server", &["kernels"], &[]),
+    program("mount.cifs", "cifs-utils", &["kernels"], &[]),
+    program("qemu-system-x86_64", "qemu-system-x86", &["kernels"], &[]),
+    program("smbclient", "smbclient", &["kernels"], &[]),
+    program("smbd", "samba", &["kernels"], &[]),
+    program("xz", "xz-utils", &["kernels"], &[]),
+];
 
 /// A test tool from crates.io. The crate, its program and any suite that runs it have the same name.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 use super::job::{Job, Load};
 use super::simulator::HISTORY_STEPS;
+use crate::suite::kernels;
 use crate::{release, stall};
 
 /// `cargo xtask test`. These need no root, no download and no git history.
@@ -93,6 +94,7 @@ pub(super) fn shards() -> Result<Vec<Stage>> {
     shards.extend(LARGE.iter().map(|names| jobs(names, Load::Large)));
     shards.push(jobs(&format!("smoke {}", stall::SUITES.join(" ")), Load::Timed));
     shards.extend(release::ROLLING.map(|commit| one_step("rolling_upgrade", commit.to_owned())));
+    shards.extend(kernels::VERSIONS.map(|version| one_step("kernels", version.to_owned())));
     shards.extend(HISTORY_STEPS.map(|step| one_step("histories", step.to_string())));
     (1..).zip(shards).map(|(number, jobs)| Ok(Stage::new(format!("shard {number}"), jobs?))).collect()
 }
@@ -142,7 +144,8 @@ mod tests {
         let reached: Vec<&Job> = rotation.chain(&every_time).flat_map(|stage| &stage.jobs).collect();
         assert!(reached.iter().all(|job| job.load == Load::Small));
         let left = Work::all().map(Work::name).filter(|name| reached.iter().all(|job| job.name() != *name));
-        let longest = ["api", "explore", "fuzz", "histories", "regions_packets", "rolling_upgrade"];
+        let longest =
+            ["api", "explore", "fuzz", "histories", "kernels", "regions_packets", "rolling_upgrade"];
         assert_eq!(left.collect::<BTreeSet<_>>(), longest.into());
     }
 
@@ -150,8 +153,11 @@ mod tests {
     fn divided_check_has_each_step_once_with_each_load() {
         let jobs = long_tier();
         let divided = jobs.iter().filter(|job| !job.steps.is_empty()).map(Job::name);
-        // The steps of the other two come from their own lists.
-        assert_eq!(divided.collect::<BTreeSet<_>>(), ["histories", "rolling_upgrade", "simulator"].into());
+        // The steps of the others come from their own lists.
+        assert_eq!(
+            divided.collect::<BTreeSet<_>>(),
+            ["histories", "kernels", "rolling_upgrade", "simulator"].into()
+        );
         let mut expected = simulator::steps();
         expected.sort_unstable();
         for load in [Load::Small, Load::Large] {

@@ -1,0 +1,39 @@
+#!/bin/bash
+# A mount that shares a tight memory limit with its programs keeps writing, and is not the first to be killed.
+. "$(dirname "$0")/common.sh"
+
+group=/sys/fs/cgroup/tight
+echo +memory >/sys/fs/cgroup/cgroup.subtree_control
+mkdir "$group"
+echo 96M >"$group/memory.max"
+limited() { (echo 0 >"$group/cgroup.procs"; exec "$@"); }
+head -c 128M <(yes 0123456789) >"$TMPDIR/source"
+
+for options in defaults exclusive; do
+    limited mooseng mount -o "$options" /mnt/mooseng
+    processes=$(mount_processes)
+    limited dd if="$TMPDIR/source" of=/mnt/mooseng/written bs=1M conv=fsync status=none
+    limited python3 -c '
+import mmap, shutil, sys
+with open(sys.argv[1], "rb") as source, open(sys.argv[2], "w+b") as target:
+    target.truncate(128 << 20)
+    with mmap.mmap(target.fileno(), 0) as mapping:
+        shutil.copyfileobj(source, mapping)
+        mapping.flush()' "$TMPDIR/source" /mnt/mooseng/mapped
+    # Each of these is smaller than the mount, and together they exceed the limit.
+    for _ in $(seq 12); do limited python3 -S -c 'import time; kept = b"x" * (8 << 20); time.sleep(15)' & done
+    wait
+    fails grep -qx 'oom_kill 0' "$group/memory.events"
+    is "$(mount_processes)" "$processes"
+    mooseng umount /mnt/mooseng
+    cmp "$TMPDIR/source" "$B/written"
+    cmp "$TMPDIR/source" "$B/mapped"
+    rm "$B/written" "$B/mapped"
+done
+
+if [ -e /proc/sys/fs/fuse/default_request_timeout ]; then
+    sysctl -q fs.fuse.default_request_timeout=600
+    mooseng mount /mnt/mooseng
+    eventually health_says 'MOUNT_UNSAFE.*timeout'
+    mooseng umount /mnt/mooseng
+fi

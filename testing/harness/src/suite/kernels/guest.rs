@@ -1,0 +1,98 @@
+//! A machine under software emulation, with two processors and no network device. Its root is this machine's, read-only,
+//! below a disk that takes the changes.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::shell;
+use crate::suite::Context;
+
+/// A word of the guest's kernel command line.
+const MARK: &str = "mooseng_test_guest";
+/// Spares the emulator work that changes no behaviour.
+const KERNEL_OPTIONS: &str = "console=ttyS0 loglevel=0 panic=-1 mitigations=off no_timer_check tsc=reliable \
+                              cryptomgr.notests init_on_alloc=0 transparent_hugepage=never";
+const MACHINE: &str = "-accel tcg,thread=multi -cpu Nehalem -smp 2 -m 4096 -nodefaults -nic none -display none \
+                       -serial stdio -no-reboot";
+const DISK_BYTES: u64 = 40 << 30;
+const PREPARE_LIMIT: Duration = Duration::from_secs(15 * 60);
+const RUN_LIMIT: Duration = Duration::from_secs(60 * 60);
+
+pub(super) fn is_inside() -> bool {
+    fs::read_to_string("/proc/cmdline").is_ok_and(|line| line.split_whitespace().any(|word| word == MARK))
+}
+
+pub(super) struct Guest {
+    root: PathBuf,
+    /// The kernel, its modules and its initial RAM disk.
+    kernel: PathBuf,
+    /// The only directory that the guest can write.
+    shared: PathBuf,
+    disk: PathBuf,
+}
+
+impl Guest {
+    /// Downloads the kernel on first use. `programs` are `mooseng`, the library's test program and the harness.
+    pub(super) fn prepare(context: &Context, version: &str, programs: &[PathBuf; 3]) -> Result<Self> {
+        let kernel = context.root.join("target/tools/kernels").join(version);
+        if !kernel.join("initrd").exists() {
+            let mut unpack = Command::new("bash");
+            unpack.arg(context.root.join("testing/harness/guest/unpack-kernel.sh")).arg(version).arg(&kernel);
+            shell::stdout_within(&mut unpack, PREPARE_LIMIT)
+                .with_context(|| format!("get Linux {version}"))?;
+        }
+        let (shared, disk) = (context.scratch.join("shared"), context.scratch.join("disk"));
+        fs::create_dir_all(shared.join("bin"))?;
+        for (program, name) in programs.iter().zip(["mooseng", "mooseng-script", "mooseng-harness"]) {
+            shell::stdout(Command::new("strip").arg("-o").arg(shared.join("bin").join(name)).arg(program))?;
+        }
+        File::create(&disk)?.set_len(DISK_BYTES)?;
+        shell::stdout(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk))?;
+        Ok(Self { root: context.root.clone(), kernel, shared, disk })
+    }
+
+    /// Boots, and runs the harness's task `suite` with these arguments.
+    pub(super) fn run_suite(&self, words: &[&str]) -> Result<()> {
+        let quoted: Vec<String> = words.iter().map(|word| quote(word)).collect();
+        let job = format!(
+            "cd {} && KERNEL={} exec bash testing/harness/guest/run-suite.sh {}\n",
+            quote(&self.root.to_string_lossy()),
+            quote(&self.kernel.to_string_lossy()),
+            quoted.join(" ")
+        );
+        let status = self.shared.join("status");
+        fs::write(self.shared.join("job"), job)?;
+        fs::write(&status, "unknown")?;
+        shell::visible(&mut self.emulator(), RUN_LIMIT)?;
+        let status = fs::read_to_string(status)?;
+        ensure!(status.trim() == "0", "exit code {}", status.trim());
+        Ok(())
+    }
+
+    fn emulator(&self) -> Command {
+        // A comma within an option of QEMU is written twice.
+        let option = |path: &Path| path.to_string_lossy().replace(',', ",,");
+        let mut command = Command::new("qemu-system-x86_64");
+        command.args(MACHINE.split_whitespace()).arg("-append").arg(format!("{KERNEL_OPTIONS} {MARK}"));
+        command
+            .arg("-kernel")
+            .arg(self.kernel.join("vmlinuz"))
+            .arg("-initrd")
+            .arg(self.kernel.join("initrd"));
+        command.arg("-drive").arg(format!("file={},format=raw,if=virtio,snapshot=on", option(&self.disk)));
+        command
+            .args(["-virtfs", "local,mount_tag=host,path=/,security_model=none,readonly=on,multidevs=remap"]);
+        command
+            .arg("-virtfs")
+            .arg(format!("local,mount_tag=shared,path={},security_model=none", option(&self.shared)));
+        command
+    }
+}
+
+fn quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
