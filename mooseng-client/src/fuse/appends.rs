@@ -6,27 +6,56 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use fuser::FileHandle;
+use mooseng_env::Condvar;
 use mooseng_env::disk::page_size;
 use parking_lot::Mutex;
 
 use super::features::REQUEST_MAX;
 use super::files::Write;
 use super::{FuseFs, Scope, caller};
+use crate::ledger::{Risks, Slot};
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::{OpenFile, Result, interrupt};
+
+/// How long a head waits. Its program may have been killed, or have passed a bad address.
+const REST_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Head {
     /// Where the kernel has put it.
     offset: u64,
     data: Vec<u8>,
+    /// The kernel's id of its request.
+    request: u64,
+    /// Makes a successor report its loss.
+    _risk: Option<Slot>,
 }
 
 /// The heads that wait, at most one for each handle.
 #[derive(Debug, Default)]
-pub(super) struct SplitAppends(Mutex<HashMap<FileHandle, Head>>);
+pub(super) struct SplitAppends {
+    heads: Mutex<HashMap<FileHandle, Head>>,
+    taken: Condvar,
+}
+
+impl SplitAppends {
+    fn take(&self, handle: FileHandle) -> Option<Head> {
+        self.heads.lock().remove(&handle).inspect(|_| self.taken.notify_all())
+    }
+
+    /// Waits until a request's head has been taken. Returns the head if that has not happened in time.
+    fn take_late(&self, handle: FileHandle, request: u64) -> Option<Head> {
+        let waits = |heads: &mut HashMap<FileHandle, Head>| {
+            heads.get(&handle).is_some_and(|head| head.request == request)
+        };
+        let mut heads = self.heads.lock();
+        self.taken.wait_while_for(&mut heads, waits, REST_WAIT);
+        waits(&mut heads).then(|| heads.remove(&handle)).flatten()
+    }
+}
 
 /// Where an append has gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,19 +79,19 @@ fn unlocked_part(request: &Range<u64>, page_size: u64) -> Range<u64> {
 
 impl FuseFs {
     /// Appends the data of a request, or keeps it if its call is certain to go on in another.
-    pub(super) fn append(&self, file: &OpenFile, write: Write, data: &[u8]) -> Result<()> {
+    pub(super) fn append(&self, file: &OpenFile, id: u64, write: Write, data: &[u8]) -> Result<()> {
         if file.bypasses_pages.load(Ordering::Relaxed) {
             return self.append_at_end(file, write.offset, data).map(drop);
         }
         let request = write.offset..write.offset.saturating_add(data.len() as u64);
-        let head = self.split_appends.0.lock().remove(&write.handle);
-        let placement = match head {
+        let placement = match self.split_appends.take(write.handle) {
             Some(head) => self.append_after(file, write, &head, data)?,
             None if self.is_head(write.ids.thread, &request) => {
-                self.split_appends
-                    .0
-                    .lock()
-                    .insert(write.handle, Head { offset: write.offset, data: data.into() });
+                let _risk = (Risks::DIRTY | Risks::SYNC)
+                    .of(file.inode())
+                    .map(|it| self.client.masters.ledger().keep(it));
+                let head = Head { offset: write.offset, data: data.into(), request: id, _risk };
+                self.split_appends.heads.lock().insert(write.handle, head);
                 return Ok(());
             }
             None => self.append_at_end(file, write.offset, data)?,
@@ -90,10 +119,18 @@ impl FuseFs {
             .inspect_err(|_| self.append_head(file, write.handle, head))
     }
 
-    /// Appends a head whose rest has not come, because its program was killed or passed a bad address.
+    /// Keeps an answered request in progress while its data waits as a head, so that an upgrade waits too.
+    pub(super) fn await_rest(&self, handle: FileHandle, request: u64) {
+        if let Some(head) = self.split_appends.take_late(handle, request)
+            && let Ok(file) = self.files.get_unchecked(handle)
+        {
+            self.append_head(&file, handle, &head);
+        }
+    }
+
+    /// Appends a head whose rest has not come before a sync or a close.
     pub(super) fn finish_split_append(&self, file: &OpenFile, handle: FileHandle) {
-        let head = self.split_appends.0.lock().remove(&handle);
-        if let Some(head) = head {
+        if let Some(head) = self.split_appends.take(handle) {
             self.append_head(file, handle, &head);
         }
     }

@@ -247,7 +247,7 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                self.write_coherently(&file, range, || self.append(&file, write, data))?;
+                self.write_coherently(&file, range, || self.append(&file, call.id, write, data))?;
                 return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
@@ -271,6 +271,9 @@ impl FuseFs {
             && self.features.intr
         {
             self.unreported.keep_append(write.handle.0, data);
+        }
+        if appends {
+            self.await_rest(write.handle, call.id);
         }
     }
 
