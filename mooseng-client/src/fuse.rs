@@ -2,7 +2,6 @@
 
 mod acl;
 mod adapter;
-mod appends;
 mod backup;
 mod bypass;
 mod caller;
@@ -53,8 +52,8 @@ use self::bypass::Bypass;
 use self::calls::{Call, Request};
 pub(crate) use self::calls::{Calls, Phase};
 use self::dir::OpenDir;
+pub(crate) use self::features::BACKGROUND_MAX;
 use self::features::Features;
-pub(crate) use self::features::{BACKGROUND_MAX, session_config};
 use self::handles::Handles;
 use self::invalidate::Kernel;
 use self::junctions::Junctions;
@@ -81,7 +80,6 @@ struct FuseFs {
     dirs: Arc<Handles<Mutex<OpenDir>>>,
     listings: Listings,
     unlisted: export::Unlisted,
-    split_appends: appends::SplitAppends,
     lock_users: Arc<LockUsers>,
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
@@ -124,7 +122,6 @@ impl FuseFs {
             dirs: Arc::clone(&router.dirs),
             listings: Listings::default(),
             unlisted: Default::default(),
-            split_appends: Default::default(),
             lock_users: LockUsers::new(Arc::clone(&client.locks), router.namespace.ledger().clone()),
             killable: killable::Killable::default(),
             bypass: Mutex::default(),

@@ -25,13 +25,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
 use fuser::{MountOption, Session};
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
-use mooseng_types::Squash;
 use prost::Message as _;
 
 use self::args::{Args, Settings};
@@ -180,11 +179,6 @@ fn serve(
         supervisor.and_then(|_| new_ledger().inspect_err(warn_of_no_successor).ok()).unwrap_or_default();
     let namespace = connect(&options, key, mount_timeout, &ledger)?;
     let started = source.resolve(&namespace).and_then(|root| {
-        let squashes = namespace.export().is_some_and(|export| export.squash != Squash::None);
-        ensure!(
-            !(options.idmap && squashes),
-            "the export squashes users, whom `idmap` would hide: omit that option"
-        );
         let mounted = Mounted::new(&namespace, Root(root));
         let server = Server::new(&namespace, mounted, supervisor)?;
         let session = mount(&server, &source)?;
@@ -280,7 +274,7 @@ fn instance(mount_point: &Path) -> String {
 fn mount(server: &Server, source: &Source) -> anyhow::Result<Session<Adapter>> {
     let (config, mut options) = (server.namespace.config(), server.session_config());
     let is_read_only = config.read_only || server.namespace.export().is_some_and(|export| export.read_only);
-    options.mount_options.extend(mount_options(config, is_read_only));
+    options.mount_options = mount_options(config, is_read_only, server.router.kernel_checks);
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     options.mount_options.extend(name_options(source.name(&config.masters), &release));
     let wants_allow_other = config.allow_other && !rustix::process::geteuid().is_root();
@@ -299,8 +293,11 @@ fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
     vec![MountOption::FSName(source), MountOption::CUSTOM("subtype=mooseng".into())]
 }
 
-fn mount_options(config: &ClientConfig, is_read_only: bool) -> Vec<MountOption> {
-    let mut options = Vec::from_iter(is_read_only.then_some(MountOption::RO));
+fn mount_options(config: &ClientConfig, is_read_only: bool, kernel_checks: bool) -> Vec<MountOption> {
+    let mut options = Vec::from_iter(kernel_checks.then_some(MountOption::DefaultPermissions));
+    if is_read_only {
+        options.push(MountOption::RO);
+    }
     let flag = |flag: &MountFlag| match flag {
         MountFlag::Dev => Some(MountOption::Dev),
         MountFlag::Suid => Some(MountOption::Suid),
@@ -321,7 +318,7 @@ mod tests {
     fn dev_and_suid_are_opt_in() {
         let options = |text: &str| {
             let config = ClientConfig::parse(text).unwrap();
-            mount_options(&config, config.read_only)
+            mount_options(&config, config.read_only, true)
         };
         let usual = options("");
         assert!(usual.contains(&MountOption::NoAtime) && !usual.contains(&MountOption::RO));

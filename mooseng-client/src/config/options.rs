@@ -50,8 +50,6 @@ pub struct ClientOptions {
     /// Whether the mount is safe for the kernel's NFS server to export: a change is durable when its call returns, and the
     /// mount turns off the machine's file leases.
     pub reexport: bool,
-    /// Whether idmapped mounts of the mount are possible. The kernel then names no caller in its requests.
-    pub idmap: bool,
     /// Whether reads through a mount update access times, by the `relatime` rule of `mount(8)`.
     pub relatime: bool,
     /// Whether a handled signal ends a call that waits for the servers, with `EINTR`. A fatal signal always does.
@@ -80,7 +78,6 @@ impl From<ClientConfig> for ClientOptions {
             birth_time: true,
             backup: false,
             reexport: false,
-            idmap: false,
             relatime: false,
             intr: false,
             mirrors: true,
@@ -251,7 +248,6 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                         OptionKey::BirthTime => self.options.birth_time = self.map.next_value()?,
                         OptionKey::Backup => self.options.backup = self.map.next_value()?,
                         OptionKey::Reexport => self.options.reexport = self.map.next_value()?,
-                        OptionKey::Idmap => self.options.idmap = self.map.next_value()?,
                         OptionKey::Relatime => self.options.relatime = self.map.next_value()?,
                         OptionKey::Intr => self.options.intr = self.map.next_value()?,
                         OptionKey::Mirrors => self.options.mirrors = self.map.next_value()?,
@@ -294,7 +290,6 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("birth_time", OptionKey::BirthTime),
     ("backup", OptionKey::Backup),
     ("reexport", OptionKey::Reexport),
-    ("idmap", OptionKey::Idmap),
     ("relatime", OptionKey::Relatime),
     ("intr", OptionKey::Intr),
     ("mirrors", OptionKey::Mirrors),
@@ -311,7 +306,6 @@ enum OptionKey {
     BirthTime,
     Backup,
     Reexport,
-    Idmap,
     Relatime,
     Intr,
     Mirrors,

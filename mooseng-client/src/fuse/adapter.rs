@@ -496,8 +496,7 @@ impl Filesystem for Adapter {
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            let file = fs.files.get_unchecked(fh).inspect(|file| fs.finish_split_append(file, fh));
-            let synced = file.and_then(|file| fs.sync_file(&file, datasync));
+            let synced = fs.files.get_unchecked(fh).and_then(|file| fs.sync_file(&file, datasync));
             fs.finish_sync(call, Scope::Handle(fh.0), synced);
         });
     }

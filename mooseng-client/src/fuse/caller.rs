@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_env::procfs::{field, flags, mask, read, status};
+use mooseng_env::procfs::{flags, mask, read, status};
 use mooseng_env::{Clock, waits};
 
 /// The task flags `PF_EXITING` and `PF_SIGNALED`.
@@ -71,26 +71,10 @@ pub(super) fn is_outside_unmount(thread: u32) -> bool {
 /// Whether a thread that waits for a reply is in a `stat` of a path, rather than of a descriptor. Returns `None` for
 /// other calls, and if `/proc` does not tell.
 pub(super) fn stats_path(thread: u32, clock: &dyn Clock) -> Option<bool> {
-    is_stat_of_path(&blocking_call(thread, clock)?)
-}
-
-/// Returns the length of the `write` or `pwrite` in which a thread waits for a reply, if `/proc` tells.
-pub(super) fn write_length(thread: u32, clock: &dyn Clock) -> Option<u64> {
-    length_of_write(&blocking_call(thread, clock)?)
-}
-
-fn length_of_write(syscall: &str) -> Option<u64> {
-    let mut words = syscall.split(' ');
-    let is_write = [libc::SYS_write, libc::SYS_pwrite64].contains(&words.next()?.parse().ok()?);
-    u64::from_str_radix(words.nth(2)?.strip_prefix("0x")?, 16).ok().filter(|_| is_write)
-}
-
-/// Returns the number and the arguments of the system call in which a thread waits for a reply.
-fn blocking_call(thread: u32, clock: &dyn Clock) -> Option<String> {
     for _ in 0..BLOCK_PAUSES_MAX {
         let syscall = read(thread, "syscall");
         if !syscall.starts_with("running") {
-            return Some(syscall);
+            return is_stat_of_path(&syscall);
         }
         waits::begin();
         clock.sleep(BLOCK_PAUSE);
@@ -130,12 +114,6 @@ fn has_mount_below(table: &str, name: &str) -> bool {
         let mut paths = inner.filter_map(|it| it.get(4)?.strip_prefix(outer.get(4)?));
         paths.any(|path| path.split('/').any(|component| component == escaped))
     })
-}
-
-/// Returns the user and the group with which a thread accesses files, as this process sees them.
-pub(super) fn file_system_ids(thread: u32) -> [Option<u32>; 2] {
-    let status = status(thread);
-    ["Uid:", "Gid:"].map(|name| field(&status, name)?.split_whitespace().nth(3)?.parse().ok())
 }
 
 /// Returns the arguments of the thread's program, each followed by a NUL byte.

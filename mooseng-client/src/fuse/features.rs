@@ -1,6 +1,6 @@
 //! Negotiates the kernel's capabilities and limits when the file system is mounted.
 
-use fuser::{Config, InitFlags, KernelConfig, MountOption, SessionACL, Version};
+use fuser::{InitFlags, KernelConfig, Version};
 
 use super::invalidate::{notify, probe};
 use crate::config::ClientOptions;
@@ -30,17 +30,6 @@ const CAPABILITIES: [InitFlags; 11] = [
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
 
-/// Returns the settings of a session of fuser. They decide which capabilities it accepts.
-pub(crate) fn session_config(options: &ClientOptions, kernel_checks: bool) -> Config {
-    let mut session = Config::default();
-    let is_shared = rustix::process::geteuid().is_root() || options.config.allow_other;
-    session.acl = if is_shared { SessionACL::All } else { SessionACL::Owner };
-    session.mount_options.extend(kernel_checks.then_some(MountOption::DefaultPermissions));
-    // The additional thread keeps reading while all others wait for servers.
-    session.n_threads = Some(options.config.threads + 1);
-    session
-}
-
 /// What the kernel and the mount have agreed on.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Features {
@@ -58,8 +47,6 @@ pub(super) struct Features {
     pub(super) kernel_checks: bool,
     /// Whether handled signals end waiting calls.
     pub(super) intr: bool,
-    /// Whether idmapped mounts are possible.
-    idmaps: bool,
     /// Whether the kernel can pass unanswered requests to another process.
     resends: bool,
     /// Whether the mount can raise the kernel's length of a file.
@@ -89,7 +76,6 @@ impl Features {
         let acl_checks = if kernel_checks { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
         features.checks_acls =
             options.acl && config.add_capabilities(acl_checks | InitFlags::FUSE_DONT_MASK).is_ok();
-        features.idmaps = options.idmap && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_ok();
         let Version(major, minor) = config.kernel_abi();
         features.kernel_leases = (major, minor) >= notify::EXPIRES_SINCE && options.config.kernel_leases;
         config.set_max_write(REQUEST_MAX).ok();
@@ -102,14 +88,13 @@ impl Features {
     }
 
     /// Returns each feature that depends on the kernel, by its name in docs/platforms.md, and whether it is on.
-    pub(super) fn list(self) -> [(&'static str, bool); 6] {
+    pub(super) fn list(self) -> [(&'static str, bool); 5] {
         [
             ("kernel_leases", self.kernel_leases),
             ("direct_mmap", self.direct_maps),
             ("resend", self.resends),
             ("raise_length", self.raises_length),
             ("write_back_cache", self.writes_back),
-            ("idmap", self.idmaps),
         ]
     }
 }

@@ -122,6 +122,16 @@ impl FuseFs {
         }
     }
 
+    /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
+    fn append(&self, file: &OpenFile, expected_offset: u64, data: &[u8]) -> Result<()> {
+        let offset = self.client.append(file, data)?;
+        if offset != expected_offset {
+            self.kernel.invalidate_attributes(file.inode());
+            self.client.stale_pages.note(file.inode());
+        }
+        Ok(())
+    }
+
     pub(super) fn create_file(
         &self,
         ids: Ids,
@@ -194,8 +204,8 @@ impl FuseFs {
         interrupt::masked(|| self.sync_file(file, flags.0 & libc::O_SYNC != libc::O_SYNC))
     }
 
-    /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle does, because only the
-    /// masters know the end of the file, unless a program could then not map it.
+    /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle does, because only the masters
+    /// know the end of the file.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
         self.add_page_writer(inode, flags.acc_mode());
         if self.features.writes_back {
@@ -205,12 +215,13 @@ impl FuseFs {
         }
         let bypasses =
             self.bypass.lock().open(inode, self.may_bypass() && flags.acc_mode() == OpenAccMode::O_WRONLY);
-        let may_append_directly = match flags.acc_mode() {
+        let appends_directly = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => false,
             OpenAccMode::O_WRONLY => true,
-            OpenAccMode::O_RDWR => self.features.direct_maps,
+            // The cache splits appends, which only other mounts can notice.
+            OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
         };
-        if bypasses || (flags.0 & libc::O_APPEND != 0 && may_append_directly) {
+        if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
             FopenFlags::empty()
@@ -247,7 +258,7 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                self.write_coherently(&file, range, || self.append(&file, call.id, write, data))?;
+                self.write_coherently(&file, range, || self.append(&file, write.offset, data))?;
                 return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
@@ -271,9 +282,6 @@ impl FuseFs {
             && self.features.intr
         {
             self.unreported.keep_append(write.handle.0, data);
-        }
-        if appends {
-            self.await_rest(write.handle, call.id);
         }
     }
 
@@ -300,7 +308,6 @@ impl FuseFs {
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         self.succession.forget_handle(handle);
         if let Some(file) = self.files.remove(handle) {
-            self.finish_split_append(&file, handle);
             self.bypass.lock().close(file.inode());
             self.remove_page_writer(file.inode(), flags.acc_mode());
             self.unreported.release(handle.0);

@@ -3,31 +3,14 @@
 use mooseng_types::permission::{Actor, SEARCH};
 use mooseng_types::{Accessor, Acl, AclKind, InodeFlags, InodeId, Squash};
 
-use super::caller::{self, Ids};
+use super::caller::Ids;
 use super::{FuseFs, Router};
-
-/// Returns the user and the group of a request's caller. A mount that allows idmapped mounts gets neither from the kernel.
-pub(super) fn unmapped_ids(request: &fuser::Request) -> [Option<u32>; 2] {
-    match request.uid() {
-        Some(uid) => [Some(uid), request.gid()],
-        None => caller::file_system_ids(request.pid()),
-    }
-}
 
 impl Router {
     /// Returns the ids as which a request's caller acts. If the kernel checks nothing, all callers stay squashed
     /// whatever the export becomes.
     pub(super) fn ids(&self, request: &fuser::Request) -> Ids {
-        self.squash(Ids::new(request.pid(), request.uid(), request.gid()))
-    }
-
-    /// Like `ids`, for a request of the `mooseng` command, which no kernel checks.
-    pub(super) fn ids_of_command(&self, request: &fuser::Request) -> Ids {
-        let [uid, gid] = unmapped_ids(request);
-        self.squash(Ids::new(request.pid(), uid, gid))
-    }
-
-    fn squash(&self, ids: Ids) -> Ids {
+        let ids = Ids::new(request.pid(), request.uid(), request.gid());
         self.namespace.export().map_or(ids, |export| ids.squashed(&export, !self.kernel_checks))
     }
 }

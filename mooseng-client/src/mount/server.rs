@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use fuser::Session;
+use fuser::{Session, SessionACL};
 use mooseng_env::Threads;
 use mooseng_env::metrics::Endpoint;
 use rustix::process::{Signal, getpid, kill_process};
@@ -18,7 +18,7 @@ use super::hazards;
 use super::metrics::Monitor;
 use super::place::Place;
 use super::stop::{self, Event, Mount};
-use crate::fuse::{Adapter, Mounted, Router, session_config};
+use crate::fuse::{Adapter, Mounted, Router};
 use crate::namespace::Namespace;
 
 /// The serving side of a mount.
@@ -51,7 +51,12 @@ impl Server {
     }
 
     pub(super) fn session_config(&self) -> fuser::Config {
-        session_config(self.namespace.options(), self.router.kernel_checks)
+        let (config, mut session) = (self.namespace.config(), fuser::Config::default());
+        let is_shared = rustix::process::geteuid().is_root() || config.allow_other;
+        session.acl = if is_shared { SessionACL::All } else { SessionACL::Owner };
+        // The additional thread keeps reading while all others wait for servers.
+        session.n_threads = Some(config.threads + 1);
+        session
     }
 
     /// Starts to read requests. `outcome` is the answer for those who asked the predecessor for an upgrade.

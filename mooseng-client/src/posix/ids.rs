@@ -111,12 +111,9 @@ impl<'a> Ids<'a> {
         self.uid.zip(self.gid).filter(|_| self.is_mapped).map_or(owner, |(uid, gid)| Caller { uid, gid })
     }
 
-    /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace, or
-    /// behind an idmapped mount.
+    /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace.
     pub(crate) fn is_hidden(self) -> bool {
-        !self.is_declared()
-            && self.squash != Squash::All
-            && (self.uid.is_none() || status(self.thread).is_empty())
+        !self.is_declared() && self.squash != Squash::All && status(self.thread).is_empty()
     }
 
     /// Returns the caller's groups.
@@ -130,7 +127,7 @@ impl<'a> Ids<'a> {
         }
         let full = 1 << CAP_DAC_OVERRIDE | 1 << CAP_FOWNER;
         match mask(&status(self.thread), "CapEff:") {
-            Some(0) if self.uid.is_some() => Privilege::None,
+            Some(0) => Privilege::None,
             Some(mask) if mask & full == full && self.shares_user_namespace() => Privilege::Full,
             _ => Privilege::Unknown,
         }
@@ -149,8 +146,7 @@ impl<'a> Ids<'a> {
         }
         let capabilities = mask(&status(self.thread), "CapEff:").unwrap_or(0);
         let has = |capability: u32| capabilities >> capability & 1 == 1;
-        // An idmapped mount shows the caller other ids than the object has.
-        let knows = |table, id| self.uid.is_none() || user_namespace::maps(self.thread, table, id);
+        let knows = |table, id| user_namespace::maps(self.thread, table, id);
         let knows_owner = knows("uid_map", object.uid);
         caller.acts_as_owner |= has(CAP_FOWNER) && knows_owner;
         caller.acts_as_member |= has(CAP_FSETID) && knows_owner && knows("gid_map", object.gid);

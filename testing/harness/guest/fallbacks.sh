@@ -1,18 +1,18 @@
 #!/bin/bash
-# A mount reports its kernel's features, and programs can map every file whichever it lacks.
+# A mount reports its kernel's features, and an exclusive mount's files can be mapped whichever it lacks.
 . "$(dirname "$0")/common.sh"
 
 mkdir "$A/limited"
 admin quota set /limited --bytes 4MiB
-mooseng mount -o exclusive,idmap,log_file="$TMPDIR/log" /mnt/mooseng
+mooseng mount -o exclusive,log_file="$TMPDIR/log" /mnt/mooseng
 case $(uname -r) in
-    6.1.*) expected='off="direct_mmap,resend,write_back_cache,idmap"' ;;
+    6.1.*) expected='off="direct_mmap,resend,write_back_cache"' ;;
     *) expected='off=""' ;;
 esac
 eventually grep -q "kernel features" "$TMPDIR/log"
 grep -F "$expected" "$TMPDIR/log"
 
-for file in "$A/mapped" /mnt/mooseng/limited/mapped; do
+for file in /mnt/mooseng/{,limited/}mapped; do
     python3 -c '
 import mmap, sys
 with open(sys.argv[1], "a+b", 0) as file:
@@ -20,6 +20,7 @@ with open(sys.argv[1], "a+b", 0) as file:
     with mmap.mmap(file.fileno(), 0) as mapping:
         mapping[:2] = b"ok"' "$file"
 done
+mooseng sync /mnt/mooseng
 is "$(head -c 2 "$B/mapped")" ok
 is "$(sqlite3 /mnt/mooseng/limited/db 'pragma journal_mode=wal; create table t(x); pragma integrity_check' | xargs)" "wal ok"
 # The write itself must fail, and not only its write-back.

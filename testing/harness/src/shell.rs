@@ -195,13 +195,6 @@ pub(crate) fn command_line(pid: u32) -> String {
     procfs::read(pid, "cmdline").replace('\0', " ")
 }
 
-/// Returns the major and the minor number of the running kernel.
-pub(crate) fn kernel_version() -> (u32, u32) {
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
-}
-
 /// Whether a program of that name is found in `PATH` (or in the places only root's `PATH` names).
 pub(crate) fn has_program(name: &str) -> bool {
     let path = std::env::var("PATH").unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Encrypts and decrypts backup files in the format of `age(1)`.
 
-use std::io::{self, Cursor, Read, Write};
+use std::io::{self, BufWriter, Cursor, Read, Write};
 use std::path::{Path, PathBuf};
 
 use age::stream::StreamWriter;
@@ -12,6 +12,7 @@ use crate::command::node::usage;
 use crate::output;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
+const ARMOR: &[u8] = b"-----BEGIN AGE";
 const KEY_FILE_MAX: u64 = 64 << 10;
 const PUBLIC_KEY: &str = "a public key from age-keygen (age1...)";
 const PRIVATE_KEY: &str = "a private key from age-keygen (AGE-SECRET-KEY-...)";
@@ -54,6 +55,11 @@ impl DecryptArgs {
     pub(super) fn open<'a>(&self, mut input: impl Read + 'a) -> anyhow::Result<Box<dyn Read + 'a>> {
         let mut start = Vec::new();
         input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start)?;
+        if start.starts_with(ARMOR) {
+            return Err(usage(
+                "it is in the text form of age: pipe the output of `age --decrypt` into this command",
+            ));
+        }
         let is_encrypted = start == MAGIC;
         let input = Cursor::new(start).chain(input);
         if !is_encrypted {
@@ -107,13 +113,14 @@ fn read_keys<Key>(path: &Path, expected: &str, key: fn(&str) -> Option<Key>) -> 
 /// The way of a backup into its file.
 pub(super) enum Output<W: Write> {
     Plain(W),
-    Encrypted(Box<StreamWriter<W>>),
+    Encrypted(Box<StreamWriter<BufWriter<W>>>),
 }
 
 impl<W: Write> Output<W> {
     pub(super) fn new(file: W, encryptor: Option<Encryptor>) -> io::Result<Self> {
         Ok(match encryptor {
-            Some(encryptor) => Self::Encrypted(Box::new(encryptor.wrap_output(file)?)),
+            // Without the buffer, age would garble an error in writing its header.
+            Some(encryptor) => Self::Encrypted(Box::new(encryptor.wrap_output(BufWriter::new(file))?)),
             None => Self::Plain(file),
         })
     }
@@ -128,7 +135,7 @@ impl<W: Write> Output<W> {
     pub(super) fn finish(self) -> io::Result<W> {
         match self {
             Self::Plain(file) => Ok(file),
-            Self::Encrypted(stream) => stream.finish(),
+            Self::Encrypted(stream) => Ok(stream.finish()?.into_inner()?),
         }
     }
 }

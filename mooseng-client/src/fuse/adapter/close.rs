@@ -31,7 +31,6 @@ impl Adapter {
             let flushed = fs
                 .files
                 .get_unchecked(fh)
-                .inspect(|file| fs.finish_split_append(file, fh))
                 .and_then(|file| fs.client.flush(&file).map(|()| fs.refresh_blocks(&file)))
                 .and(unlocking.wait());
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);

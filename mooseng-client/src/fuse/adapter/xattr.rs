@@ -30,7 +30,6 @@ impl Adapter {
         }
         let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let ids = self.0.ids_of_command(req);
             return self.0.serve(
                 self.on(req, Kind::Change, ino),
                 reply,
@@ -63,7 +62,6 @@ impl Adapter {
     pub(super) fn get_xattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let ids = self.0.ids_of_command(req);
             return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
                 xattr_bytes(fs.ask_file_request(fs.id(ino), ids, &request), size, call);
             });

@@ -12,7 +12,7 @@ use fuser::{Config, Filesystem, InitFlags, KernelConfig, Request, Session};
 
 use super::closer;
 use crate::config::ClientOptions;
-use crate::fuse::features::{Features, session_config};
+use crate::fuse::features::Features;
 use crate::fuse::invalidate::notify;
 
 const FUSE_INIT: u32 = 26;
@@ -51,10 +51,8 @@ impl Protocol {
 
     /// Returns the part of these terms that this program accepts.
     pub(crate) fn accepted(self, options: &ClientOptions, kernel_checks: bool) -> io::Result<Self> {
-        let (_, capabilities) = self.replay(
-            Negotiator { options: options.clone(), kernel_checks },
-            session_config(options, kernel_checks),
-        )?;
+        let (_, capabilities) =
+            self.replay(Negotiator { options: options.clone(), kernel_checks }, Config::default())?;
         Ok(Self { capabilities, ..self })
     }
 

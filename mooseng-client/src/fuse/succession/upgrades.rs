@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 
 use super::RESENT;
 use crate::fuse::control::VALUE_MAX;
-use crate::fuse::squash::unmapped_ids;
 
 /// The requests that may wait for the same upgrade.
 const WAITING_MAX: usize = 64;
@@ -44,7 +43,7 @@ impl Upgrades {
             reply.size(VALUE_MAX as u32);
         } else if (size as usize) < VALUE_MAX {
             reply.error(Errno::ERANGE);
-        } else if ![Some(0), Some(rustix::process::geteuid().as_raw())].contains(&unmapped_ids(request)[0]) {
+        } else if ![Some(0), Some(rustix::process::geteuid().as_raw())].contains(&request.uid()) {
             answer(reply, "only root and the user who mounted may upgrade a mount");
         } else if request.request_id().0 & RESENT != 0 {
             answer(reply, outcome);

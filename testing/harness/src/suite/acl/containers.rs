@@ -1,26 +1,19 @@
-//! Compares a mount with a local file system for root in a user namespace, also through idmapped mounts.
+//! Compares a mount with a local file system for root in a user namespace.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::fd::AsRawFd as _;
+use std::fs;
 use std::os::unix::fs::chown;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use rustix::fs::CWD;
-use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
+use anyhow::Result;
 
 use super::{compare, sh};
 use crate::cluster::Cluster;
-use crate::extra_mount::ExtraMount;
-use crate::{shell, wait};
+use crate::wait;
 
 /// The id that the container's root has outside.
 const FIRST_ID: u32 = 100_000;
-/// The first kernel that can idmap a FUSE mount.
-const IDMAP_SINCE: (u32, u32) = (6, 12);
 
 /// Each line runs as root of the container.
 const SCRIPT: &str = r"
@@ -62,18 +55,6 @@ impl Container {
         };
         SCRIPT.lines().filter(|line| !line.is_empty()).map(run).collect()
     }
-
-    /// Like `transcript`, through a mount of `top` that shows the ids from 0 on as the container's.
-    fn idmapped_transcript(&self, top: &Path) -> Result<Vec<String>> {
-        let tree = open_tree(CWD, top, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
-        set_idmap(&File::from(tree.try_clone()?), &File::open(format!("/proc/{}/ns/user", self.0.id()))?)
-            .with_context(|| format!("idmap {}", top.display()))?;
-        move_mount(tree, "", CWD, top, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
-        let found = self.transcript(top);
-        unmount(top, UnmountFlags::DETACH)?;
-        let stored = sh(top, "find . -mindepth 1 -printf '%p %U:%G %m\\n' | sort")?;
-        Ok([found?, vec![stored]].concat())
-    }
 }
 
 impl Drop for Container {
@@ -81,29 +62,6 @@ impl Drop for Container {
         self.0.kill().ok();
         self.0.wait().ok();
     }
-}
-
-#[expect(unsafe_code, reason = "no library offers `mount_setattr(2)`")]
-fn set_idmap(tree: &File, namespace: &File) -> io::Result<()> {
-    let attributes = libc::mount_attr {
-        attr_set: libc::MOUNT_ATTR_IDMAP,
-        attr_clr: 0,
-        propagation: 0,
-        userns_fd: namespace.as_raw_fd() as u64,
-    };
-    let (tree, size) = (tree.as_raw_fd(), size_of_val(&attributes));
-    // SAFETY: the call only reads the empty path and the attributes, which outlive it.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_mount_setattr,
-            tree,
-            c"".as_ptr(),
-            libc::AT_EMPTY_PATH,
-            &raw const attributes,
-            size,
-        )
-    };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 pub(super) fn run(cluster: &Cluster, local: &Path) -> Result<()> {
@@ -115,16 +73,5 @@ pub(super) fn run(cluster: &Cluster, local: &Path) -> Result<()> {
     }
     compare(&container.transcript(&tops[0])?, &container.transcript(&tops[1])?, &tops[0])?;
     println!("acl: root in a user namespace behaves as on a local file system");
-    if shell::kernel_version() < IDMAP_SINCE {
-        return Ok(());
-    }
-    let mount = ExtraMount::start(cluster, "idmap", "idmap = true")?;
-    let tops = [mount.point(), local].map(|top| top.join("idmapped"));
-    tops.iter().try_for_each(fs::create_dir)?;
-    compare(&container.idmapped_transcript(&tops[0])?, &container.idmapped_transcript(&tops[1])?, &tops[0])?;
-    // Commands need the caller's ids, which such a mount does not get from the kernel.
-    shell::stdout(cluster.mooseng(&["file", "class", "--set", "default"]).arg(&tops[0]))?;
-    shell::stdout(cluster.mooseng(&["upgrade-mount"]).arg(mount.point()))?;
-    println!("acl: so does it through an idmapped mount");
-    mount.stop()
+    Ok(())
 }

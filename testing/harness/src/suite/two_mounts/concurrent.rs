@@ -23,7 +23,7 @@ const READERS: usize = 4;
 /// Read-backs per owner and round: enough to catch a failure that occurs once in two thousand.
 const READ_BACKS: u32 = 8000;
 /// Threads that append through each mount, and what each appends in one round.
-const APPENDERS: usize = 3;
+const APPENDERS: usize = 2;
 const RECORDS: u32 = 150;
 /// Does not divide the page size, so that records span pages.
 const RECORD_BYTES: usize = 100;
@@ -157,13 +157,7 @@ pub(super) fn appends(points: [&Path; 2], rounds: u32) -> Result<()> {
 }
 
 fn append(path: &Path, thread: usize, count: u32) -> Result<()> {
-    // On each mount, the appenders get `O_APPEND` in different ways.
-    let mut file = match thread / 2 % 3 {
-        0 => File::options().append(true).open(path)?,
-        1 => File::options().read(true).append(true).open(path)?,
-        _ => File::options().read(true).write(true).open(path)?,
-    };
-    rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::APPEND)?;
+    let mut file = File::options().append(true).open(path)?;
     for number in 0..count {
         wait::check_interrupt()?;
         file.write_all(&record(thread, number)).with_context(|| format!("append record {number}"))?;
