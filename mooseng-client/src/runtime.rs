@@ -12,6 +12,7 @@ pub(crate) mod dirty_files;
 pub(crate) mod export;
 pub(crate) mod failure;
 pub(crate) mod flusher;
+pub(crate) mod hazards;
 pub(crate) mod heap;
 pub(crate) mod incidents;
 pub(crate) mod job_offers;

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mooseng_env::{Threads, mount_table};
-use mooseng_protocol::health;
-use mooseng_protocol::schema::MountHazard;
 
 use super::place::Place;
 use crate::Namespace;
+use crate::runtime::hazards::Hazard;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// With file leases, the NFS server grants delegations that no other mount can recall.
@@ -49,17 +48,13 @@ pub(super) fn watch(namespace: &Arc<Namespace>, place: &Place) -> io::Result<Syn
         loop {
             let exported = device.as_deref().is_some_and(is_exported);
             let found = [
-                (MountHazard::RequestTimeout, has_timeout),
-                (MountHazard::ExportWithoutOption, exported && !is_reexport),
-                (MountHazard::ExportWithDelegations, exported && is_reexport && is_set(FILE_LEASES)),
+                (Hazard::RequestTimeout, has_timeout),
+                (Hazard::ExportWithoutOption, exported && !is_reexport),
+                (Hazard::ExportWithDelegations, exported && is_reexport && is_set(FILE_LEASES)),
             ];
-            let found: Vec<MountHazard> =
+            let found: Vec<Hazard> =
                 found.into_iter().filter_map(|(hazard, applies)| applies.then_some(hazard)).collect();
-            let earlier = std::mem::replace(&mut *reported.lock(), found.clone());
-            for hazard in found.into_iter().filter(|hazard| !earlier.contains(hazard)) {
-                let (problem, remedy) = health::describe_hazard(hazard);
-                tracing::warn!("this mount {problem}. {remedy}");
-            }
+            reported.set(&found);
             if ended.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return;
             }

@@ -233,7 +233,7 @@ impl MasterClient {
 
     /// Returns what keep-alives report about a mount's machine.
     pub(crate) fn hazards(&self) -> Vec<i32> {
-        self.identity.hazards.lock().iter().map(|hazard| i32::from(*hazard)).collect()
+        self.identity.hazards.to_wire()
     }
 
     pub(crate) fn credentials(&self) -> &Credentials {

@@ -45,7 +45,7 @@ pub(crate) struct Identity {
     pub(crate) failure: Arc<Failure>,
     pub(crate) ledger: Ledger,
     /// What keep-alives report about a mount's machine.
-    pub(crate) hazards: Arc<parking_lot::Mutex<Vec<mooseng_protocol::schema::MountHazard>>>,
+    pub(crate) hazards: Arc<super::hazards::Hazards>,
 }
 
 impl Identity {

@@ -110,15 +110,16 @@ fn clones_and_references_share_the_position() {
 #[expect(unsafe_code, reason = "the standard library has no fork")]
 fn in_child(child: impl FnOnce() -> bool) -> bool {
     // SAFETY: the child is killed if it hangs, and ends without running the test harness's code.
-    unsafe {
-        let (pid, mut status) = (libc::fork(), 0);
-        if pid == 0 {
-            libc::alarm(30);
-            let passed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
-            libc::_exit(if matches!(passed, Ok(true)) { 0 } else { 1 });
-        }
-        libc::waitpid(pid, &raw mut status, 0) == pid && status == 0
-    }
+    let Some(pid) = rustix::process::Pid::from_raw(unsafe { libc::fork() }) else {
+        // SAFETY: the call takes only a number.
+        unsafe { libc::alarm(30) };
+        let passed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
+        // SAFETY: the same.
+        unsafe { libc::_exit(if matches!(passed, Ok(true)) { 0 } else { 1 }) }
+    };
+    let (_, status) =
+        rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::empty()).unwrap().unwrap();
+    status.exit_status() == Some(0)
 }
 
 #[test]

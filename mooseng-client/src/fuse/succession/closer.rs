@@ -6,7 +6,7 @@
 use std::io;
 use std::ptr::null_mut;
 
-use rustix::process::{Pid, Signal, getpid, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, chdir, getpid, getppid, set_parent_process_death_signal};
 
 /// A worker opens all its descriptors of the device at its start, so they have lower numbers.
 const DESCRIPTORS_MAX: libc::c_int = 4096;
@@ -23,27 +23,41 @@ pub(super) fn start() -> io::Result<()> {
     }
 }
 
-#[expect(unsafe_code, reason = "a child of a process with threads may make only system calls")]
+/// A child of a process with threads may make only system calls.
+#[expect(unsafe_code, reason = "the descriptors have owners in the worker")]
 fn close_after(worker: Pid) -> ! {
-    // SAFETY: the signal sets and the information are local and zeroed. The descriptors are closed only once their process
-    // is ending.
-    unsafe {
-        let (mut signals, mut cause): (libc::sigset_t, libc::siginfo_t) = std::mem::zeroed();
-        // The worker's handlers must not run here.
-        libc::sigfillset(&raw mut signals);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const signals, null_mut());
-        libc::chdir(c"/".as_ptr());
-        set_parent_process_death_signal(Some(Signal::HUP)).ok();
-        while getppid() == Some(worker) {
-            let signal = libc::sigwaitinfo(&raw const signals, &raw mut cause);
-            // The parent's id stays until its last thread has gone.
-            if signal == libc::SIGHUP && cause.si_pid() == worker.as_raw_pid() {
-                break;
-            }
-        }
-        for descriptor in 0..DESCRIPTORS_MAX {
-            libc::close(descriptor);
-        }
-        libc::_exit(0)
+    let signals = block_signals();
+    chdir(c"/").ok();
+    set_parent_process_death_signal(Some(Signal::HUP)).ok();
+    // The parent's id stays until its last thread has gone, but the signal comes earlier.
+    while getppid() == Some(worker) && await_signal(&signals) != (libc::SIGHUP, worker.as_raw_pid()) {}
+    for descriptor in 0..DESCRIPTORS_MAX {
+        // SAFETY: the process that used the descriptor has been killed.
+        unsafe { libc::close(descriptor) };
     }
+    // SAFETY: the call runs none of the worker's code.
+    unsafe { libc::_exit(0) }
+}
+
+/// Keeps the worker's handlers from running here. Returns the set of all signals.
+#[expect(unsafe_code, reason = "no library in use offers these calls")]
+fn block_signals() -> libc::sigset_t {
+    // SAFETY: zeros are a valid set.
+    let mut signals: libc::sigset_t = unsafe { std::mem::zeroed() };
+    // SAFETY: the set outlives the call.
+    unsafe { libc::sigfillset(&raw mut signals) };
+    // SAFETY: the same.
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const signals, null_mut()) };
+    signals
+}
+
+/// Returns the next signal and its sender.
+#[expect(unsafe_code, reason = "no library in use offers this call")]
+fn await_signal(signals: &libc::sigset_t) -> (libc::c_int, libc::pid_t) {
+    // SAFETY: zeros are valid in every field.
+    let mut cause: libc::siginfo_t = unsafe { std::mem::zeroed() };
+    // SAFETY: both structures outlive the call.
+    let signal = unsafe { libc::sigwaitinfo(signals, &raw mut cause) };
+    // SAFETY: the field is an initialised number for every kind of signal.
+    (signal, unsafe { cause.si_pid() })
 }
