@@ -31,7 +31,7 @@ echo kept >"$B/tree/inner/file"
 admin snapshot create /tree one
 for view in /mnt/nfs /mnt/nfs3; do
     # The gateway crashes right after it has confirmed these changes.
-    new=confirmed-${view##*/}
+    new=confirmed-${view##*/} processes=$(mount_processes)
     exec 3<"$view/tree/.snapshots/one/inner"
     python3 -c '
 import os, signal, sys
@@ -44,7 +44,7 @@ os.fchmod(file, 0o640)
 # The worker comes first, because it also ends with its supervisor.
 for process in reversed(sys.argv[2:]):
     os.kill(int(process), signal.SIGKILL)
-os._exit(0)' "$view/$new" $(mount_processes) 3<&- &
+os._exit(0)' "$view/$new" $processes 3<&- &
     eventually fails mount_processes >/dev/null
     rpc.nfsd 0
     exportfs -ua
