@@ -84,6 +84,7 @@ impl DecryptArgs {
 
 #[expect(deprecated, reason = "the age-keygen of distributions makes only X25519 keys")]
 fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
+    let text = text.to_ascii_lowercase();
     if let Ok(key) = text.parse::<x25519::Recipient>() {
         return Some(Box::new(key));
     }
@@ -91,6 +92,7 @@ fn recipient(text: &str) -> Option<Box<dyn Recipient>> {
 }
 
 fn identity(text: &str) -> Option<Box<dyn Identity>> {
+    let text = text.to_ascii_uppercase();
     if let Ok(key) = text.parse::<x25519::Identity>() {
         return Some(Box::new(key));
     }
