@@ -48,7 +48,7 @@ pub(super) fn skew_client(doctor: &mut Doctor) -> Result<()> {
     let library = faketime_library()?;
     let environment = [("LD_PRELOAD", &*library), ("FAKETIME", "+1h"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
     let mount = ExtraMount::start_with_environment(&doctor.cluster, "hasty", &environment)?;
-    doctor.expect("CLOCK_SKEW", "client \"hasty\"")?;
+    doctor.expect("CLOCK_SKEW", "mnt.hasty")?;
     mount.stop()?;
     doctor.wait_healthy()
 }
