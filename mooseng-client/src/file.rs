@@ -154,6 +154,8 @@ pub struct File {
     appends: u64,
     /// Offsets that the masters assigned to appends, until their callers collect them.
     placed: BTreeMap<u64, u64>,
+    /// Until when the rest of the last append's record may follow.
+    rest_due: Option<Duration>,
     /// Maximum number of chunks per commit; 1 while searching for a lost lease.
     commit_width: usize,
     session: u64,
@@ -200,6 +202,7 @@ impl File {
             deferred_reply: None,
             appends: 0,
             placed: BTreeMap::new(),
+            rest_due: None,
             commit_width: mooseng_protocol::limits::COMMIT_MAX,
             session,
             fence: Fence::default(),

@@ -2,6 +2,7 @@
 
 mod acl;
 mod adapter;
+mod append;
 mod backup;
 mod bypass;
 mod caller;

@@ -122,16 +122,6 @@ impl FuseFs {
         }
     }
 
-    /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
-    fn append(&self, file: &OpenFile, expected_offset: u64, data: &[u8]) -> Result<()> {
-        let offset = self.client.append(file, data)?;
-        if offset != expected_offset {
-            self.kernel.invalidate_attributes(file.inode());
-            self.client.stale_pages.note(file.inode());
-        }
-        Ok(())
-    }
-
     pub(super) fn create_file(
         &self,
         ids: Ids,
@@ -218,8 +208,8 @@ impl FuseFs {
         let appends_directly = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => false,
             OpenAccMode::O_WRONLY => true,
-            // The cache splits appends, which only other mounts can notice.
-            OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
+            // Only such a handle can be mapped.
+            OpenAccMode::O_RDWR => self.features.direct_maps,
         };
         if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
             FopenFlags::FOPEN_DIRECT_IO
@@ -258,7 +248,7 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                self.write_coherently(&file, range, || self.append(&file, write.offset, data))?;
+                self.write_coherently(&file, range, || self.append(&file, &write, data))?;
                 return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.

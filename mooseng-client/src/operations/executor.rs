@@ -31,6 +31,8 @@ use crate::{ClientError, Result, interrupt};
 pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
 /// How long a background thread works on a file whose servers do not reply.
 const SLICE: Duration = Duration::from_secs(1);
+/// How often the release of a lease checks whether a split append has ended.
+const REST_POLL: Duration = Duration::from_micros(500);
 /// Threads that help a flush with the syncs of further chunks.
 const HELPERS_MAX: usize = 7;
 
@@ -378,15 +380,35 @@ impl Executor {
     /// Releases all write leases, with a limit on the wait.
     pub(crate) fn release_leases_with(&self, inode: &Inode, time_limit: WaitLimit) -> Result<()> {
         let now = self.clock.monotonic();
-        let release = LeaseRelease::new(&mut inode.lock().file, None, now);
+        let release = LeaseRelease::new(&mut self.lock_between_records(inode).file, None, now);
         self.run_with(inode, release, time_limit)
     }
 
     /// Releases a recalled write lease. Returns `false` if that is not possible yet.
     pub(crate) fn release_recalled(&self, inode: &Inode, index: ChunkIndex) -> Result<bool> {
-        let now = self.clock.monotonic();
-        let release = LeaseRelease::recalled(&mut inode.lock().file, index, now);
+        let release =
+            LeaseRelease::recalled(&mut self.lock_between_records(inode).file, index, self.clock.monotonic());
         release.map_or(Ok(false), |release| self.run_with(inode, release, WaitLimit::Slice).map(|()| true))
+    }
+
+    /// Locks a file once no append waits for the rest of its record.
+    fn lock_between_records<'a>(&self, inode: &'a Inode) -> InodeGuard<'a> {
+        loop {
+            let core = inode.lock();
+            let Some(call) = core.split_call.filter(|_| core.file.awaits_rest(self.clock.monotonic())) else {
+                return core;
+            };
+            drop(core);
+            if call.has_ended() {
+                let mut core = inode.lock();
+                if core.split_call == Some(call) {
+                    core.file.expect_no_rest();
+                }
+            } else {
+                mooseng_env::waits::begin();
+                self.clock.sleep(REST_POLL);
+            }
+        }
     }
 
     /// Releases the recalled lease. Returns `false` if that is not possible yet.

@@ -23,6 +23,7 @@ use crate::runtime::flusher::{Rescue, WriteBackQueue};
 use crate::runtime::master::MasterClient;
 use crate::runtime::revocations::Revocations;
 use crate::runtime::stale_pages::StalePages;
+use crate::runtime::write_call::WriteCall;
 use crate::writeback::deferred_attrs::DeferredAttrs;
 
 /// What a file consults when it is locked, and notifies when it is unlocked.
@@ -84,6 +85,8 @@ pub(crate) struct Core {
     /// Budget reserved for the bytes that the file buffers.
     permit: Permit,
     pub(crate) last_used: Duration,
+    /// The call of the last append that the kernel may have split.
+    pub(super) split_call: Option<WriteCall>,
     /// Whether the file is in the write-back queue.
     pub(crate) is_scheduled: bool,
     /// What the ledger says about the file.
@@ -107,6 +110,7 @@ impl Inode {
             attrs: DeferredAttrs::default(),
             permit,
             last_used: Duration::ZERO,
+            split_call: None,
             is_scheduled: false,
             recorded: Default::default(),
             author: None,

@@ -23,6 +23,7 @@ use crate::file::{Append, Syscall};
 use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;
 use crate::runtime::workers::Workers;
+use crate::runtime::write_call::WriteCall;
 use crate::{ClientError, Result};
 
 /// Writes, flushes and syncs through open files.
@@ -123,8 +124,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Implements [`Client::append`](crate::Client::append).
-    pub(crate) fn append(self: &Arc<Self>, file: &OpenFile, data: &[u8]) -> Result<u64> {
+    /// Implements [`Client::append`](crate::Client::append). With `split_call`, the data may be the first part of that call's.
+    pub(crate) fn append(
+        self: &Arc<Self>,
+        file: &OpenFile,
+        data: &[u8],
+        split_call: Option<WriteCall>,
+    ) -> Result<u64> {
         let _change = self.admission.writable()?;
         self.check_growth(file, None, data.len() as u64)?;
         let _spent = self.quotas.for_write(&file.inode, None, data.len() as u64)?;
@@ -141,10 +147,15 @@ impl Writer {
                 file.writes();
                 core.last_used = self.clock.monotonic();
                 core.attrs.written();
+                core.split_call = split_call.or(core.split_call);
                 let data = Bytes::copy_from_slice(slice);
                 Append::new(&core.file, data, self.clock.wall(), self.clock.monotonic())
             };
             let append = if is_current { append.with_current_size() } else { append };
+            let append = match split_call {
+                Some(call) => append.with_rest_within(call.pause_max()),
+                None => append,
+            };
             let appended = self.executor.run(inode, append)?;
             inode.lock().add_permit(permit);
             begins.get_or_insert(appended.offset);

@@ -178,3 +178,26 @@ fn only_appends_keep_the_committed_part_cacheable() {
     cluster.write(&mut a, 9009, b"log");
     assert_eq!(a.cacheable(), (key + 1, 0));
 }
+
+#[test]
+fn recall_waits_for_the_rest_of_a_record() {
+    const WAIT: Duration = Duration::from_secs(3);
+    // The first part ends an inline file, a page, and a chunk.
+    for size in [0, 10_000, CHUNK_SIZE - 100] {
+        let (mut cluster, mut a) = (Cluster::new(2), file());
+        cluster.size = size;
+        cluster.open(&mut a);
+        let part = |a: &File, seed, now| Append::new(a, pattern(100, seed).into(), TimeNs::from_raw(3), now);
+        let first = part(&a, 1, cluster.now).with_rest_within(WAIT);
+        assert_eq!(cluster.run(1, &mut a, first).unwrap().offset, size);
+        let last = ChunkIndex::from_raw(u32::from(size > 10_000));
+        assert!(LeaseRelease::recalled(&mut a, last, cluster.now + WAIT / 2).is_none(), "size {size}");
+        assert!(!a.awaits_rest(cluster.now + WAIT));
+        let rest = part(&a, 2, cluster.now);
+        assert_eq!(cluster.run(1, &mut a, rest).unwrap().offset, size + 100);
+        let release = LeaseRelease::recalled(&mut a, last, cluster.now).unwrap();
+        cluster.run(1, &mut a, release).unwrap();
+        close(&mut cluster, 1, &mut a).unwrap();
+        assert_eq!(cluster.read(1, &mut a, size, 300).unwrap(), [pattern(100, 1), pattern(100, 2)].concat());
+    }
+}

@@ -38,6 +38,8 @@ pub struct Append {
     given_up: u64,
     /// Whether the size was fetched from the masters; other clients may have extended the file in another chunk.
     has_located: bool,
+    /// How long to keep other appenders out afterwards, if the data may be the first part of a record.
+    rest_wait: Option<Duration>,
 }
 
 impl Append {
@@ -45,7 +47,14 @@ impl Append {
     #[must_use]
     pub fn new(file: &File, data: Bytes, mtime: TimeNs, now: Duration) -> Self {
         let (until, given_up) = (now + file.options.patience, file.given_up.0);
-        Self { data, mtime, until, before: None, request_number: None, given_up, has_located: false }
+        let (before, request_number) = (None, None);
+        Self { data, mtime, until, before, request_number, given_up, has_located: false, rest_wait: None }
+    }
+
+    /// Marks the data as the first part of a record. Recalls wait for the next append, for `wait` at most.
+    #[must_use]
+    pub(crate) fn with_rest_within(self, wait: Duration) -> Self {
+        Self { rest_wait: Some(wait), ..self }
     }
 
     /// Saves the request for the file's size. Since the program's call began, the file must have received attributes
@@ -95,6 +104,18 @@ impl Append {
     }
 }
 
+impl File {
+    /// Whether the last append may lack the rest of its record, so that no other client may append.
+    pub(crate) fn awaits_rest(&self, now: Duration) -> bool {
+        self.rest_due.is_some_and(|due| now < due)
+    }
+
+    /// Records that the last append was a whole record after all.
+    pub(crate) fn expect_no_rest(&mut self) {
+        self.rest_due = None;
+    }
+}
+
 impl Operation for Append {
     type Output = Appended;
 
@@ -103,7 +124,8 @@ impl Operation for Append {
         if let Some(offset) = self.request_number.take().and_then(|number| file.placed.remove(&number)) {
             return Step::Done(Ok(Appended { offset, full: false }));
         }
-        if file.is_small() && file.size + length <= INLINE_MAX {
+        // Only a lease keeps the place for the rest of a record.
+        if file.is_small() && file.size + length <= INLINE_MAX && self.rest_wait.is_none() {
             return self.next_small(file, now);
         }
         let Some(end) = file.size.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX) else {
@@ -115,7 +137,9 @@ impl Operation for Append {
         {
             return Step::Done(Err(Loss::Unwritable(cause).into()));
         }
-        match Self::acquire_leases(file, end - length, end, now) {
+        // The rest may begin in the next chunk.
+        let leased_end = (end + u64::from(self.rest_wait.is_some())).min(FILE_SIZE_MAX);
+        match Self::acquire_leases(file, end - length, leased_end, now) {
             Progress::Ready if !self.has_located => {
                 self.has_located = true;
                 Step::Do(Action::Locate(file.locate_job(ChunkIndex::from_raw(0))))
@@ -132,6 +156,7 @@ impl Operation for Append {
                 let (offset, data, mtime) = (file.size, self.data.clone(), self.mtime);
                 let full = file.accept(offset, &data, mtime, true);
                 file.mark_dirty(offset, length, now);
+                file.rest_due = self.rest_wait.map(|wait| now + wait);
                 Step::Done(Ok(Appended { offset, full }))
             }
             Progress::Do(action) => Step::Do(action),

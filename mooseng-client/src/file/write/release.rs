@@ -44,6 +44,9 @@ impl LeaseRelease {
     /// held is released anyway, and not requested meanwhile.
     pub fn recalled(file: &mut File, index: ChunkIndex, now: Duration) -> Option<Self> {
         let unknown = file.has_no_lease(index);
+        if !unknown && file.awaits_rest(now) {
+            return None;
+        }
         // Across regions, the next recall always arrives while the copies are being prepared.
         let phase = file.lease_of(index).phase;
         if phase == Phase::Granting || (file.timers.is_wan() && phase == Phase::Preparing { running: true }) {

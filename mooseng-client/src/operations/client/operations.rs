@@ -10,6 +10,7 @@ use mooseng_types::{Attr, Attributes, Export, FileName, InodeId, SetAttr};
 use crate::Result;
 use crate::operations::Client;
 use crate::operations::inode::OpenFile;
+use crate::runtime::write_call::WriteCall;
 use crate::types::{DirPage, FsStats, NewNode, RenameMode, XattrMode};
 
 impl Client {
@@ -168,7 +169,17 @@ impl Client {
 
     /// Appends to the file (`O_APPEND`), atomically across mounts for up to 1 MiB. Returns the offset of the data.
     pub fn append(self: &Arc<Self>, file: &OpenFile, data: &[u8]) -> Result<u64> {
-        self.call(|| self.writer.append(file, data))
+        self.append_part(file, data, None)
+    }
+
+    /// Like [`Client::append`]. With `split_call`, no other client appends before that call has sent its rest, or ended.
+    pub(crate) fn append_part(
+        self: &Arc<Self>,
+        file: &OpenFile,
+        data: &[u8],
+        split_call: Option<WriteCall>,
+    ) -> Result<u64> {
+        self.call(|| self.writer.append(file, data, split_call))
     }
 
     /// Implements `close(2)`: all written data is on the chunkservers and visible to all clients, though not
