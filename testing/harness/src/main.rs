@@ -8,6 +8,7 @@ mod chunks;
 mod cluster;
 mod conda;
 mod dist;
+mod emulation;
 mod extra_mount;
 mod fixture;
 mod fuzz;

@@ -34,6 +34,7 @@ pub(crate) fn check_interrupt() -> Result<()> {
 
 /// Polls `done` until it returns true. Fails after `limit` or on a signal.
 pub(crate) fn until(limit: Duration, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
+    let limit = crate::emulation::stretched(limit);
     let deadline = Instant::now() + limit;
     loop {
         let start = Instant::now();

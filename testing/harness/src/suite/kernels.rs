@@ -5,28 +5,27 @@
 mod guest;
 mod recipes;
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 
 use self::guest::Guest;
 use super::{Context, Outcome, script, tools};
+use crate::emulation;
 
 pub(crate) const VERSIONS: [&str; 2] = ["6.1", "6.12"];
 
 /// The parts that are other suites, each with the arguments of the task `suite`.
-const SUITES: [(&str, &[&str]); 2] = [("posix", &["pjdfstest"]), ("permissions", &["acl"])];
-
-/// Emulation slows a program down by about this factor.
-const EMULATION_COST: u32 = 10;
-
-/// Adapts a time limit that only ends a hang to the machine that this process runs on.
-pub(super) fn stretched(limit: Duration) -> Duration {
-    if guest::is_inside() { limit * EMULATION_COST } else { limit }
-}
+const SUITES: [(&str, &[&str]); 4] = [
+    ("posix", &["pjdfstest"]),
+    ("permissions", &["acl"]),
+    ("coherence", &["two_mounts", "--steps", COHERENCE]),
+    ("model", &["model", "--rounds", "2"]),
+];
+/// The steps of `two_mounts` that depend on the kernel, and not on its speed.
+const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reader,removed,access,length,dirty page,\
+                         new end,listings,capabilities";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    if guest::is_inside() {
+    if emulation::is_inside() {
         return recipes::run(context).map(|()| Outcome::Passed);
     }
     if !cfg!(target_arch = "x86_64") || !rustix::process::geteuid().is_root() {

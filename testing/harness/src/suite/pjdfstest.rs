@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Context, Outcome, kernels, tools};
+use super::{Context, Outcome, tools};
 use crate::shell;
 
 const LIMIT: Duration = Duration::from_secs(200);
@@ -63,7 +63,7 @@ pub(super) fn check(context: &Context, top: &Path) -> Result<()> {
         .arg(&directory)
         .env("RUST_BACKTRACE", "0")
         .current_dir(&context.scratch);
-    let done = shell::finish(&mut test, kernels::stretched(LIMIT))?;
+    let done = shell::finish(&mut test, LIMIT)?;
     for line in done.stdout.lines().filter(|line| line.ends_with("FAILED")) {
         println!("pjdfstest: {line}");
     }

@@ -37,7 +37,7 @@ use super::{Context, Outcome, erasure_coding};
 use crate::chunks::Chunks;
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::{ExtraMount, NO_KERNEL_LEASES};
-use crate::{shell, wait};
+use crate::{emulation, shell, wait};
 
 /// Sequential operations per round.
 const OPERATIONS: u32 = 1000;
@@ -55,7 +55,9 @@ pub(super) fn rounds(context: &Context) -> u32 {
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let seed = context.seed();
     println!("two_mounts: seed {seed}");
-    let cluster = Cluster::start(&Options { chunkservers: 6, ..context.options() })?;
+    // Replication among the masters would take most of an emulated machine.
+    let masters = if emulation::is_inside() { 1 } else { 3 };
+    let cluster = Cluster::start(&Options { masters, chunkservers: 6, ..context.options() })?;
     let a = ExtraMount::start(&cluster, "mount-a", "")?;
     let b = ExtraMount::start(&cluster, "mount-b", "")?;
     let points = [a.point(), b.point()];

@@ -8,23 +8,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::emulation::MARK;
 use crate::shell;
 use crate::suite::Context;
 
-/// A word of the guest's kernel command line.
-const MARK: &str = "mooseng_test_guest";
 /// Spares the emulator work that changes no behaviour.
 const KERNEL_OPTIONS: &str = "console=ttyS0 loglevel=0 panic=-1 mitigations=off no_timer_check tsc=reliable \
-                              cryptomgr.notests init_on_alloc=0 transparent_hugepage=never";
+                              cryptomgr.notests init_on_alloc=0 norandmaps transparent_hugepage=never";
 const MACHINE: &str = "-accel tcg,thread=multi -cpu Nehalem -smp 2 -m 4096 -nodefaults -nic none -display none \
                        -serial stdio -no-reboot";
 const DISK_BYTES: u64 = 40 << 30;
 const PREPARE_LIMIT: Duration = Duration::from_secs(15 * 60);
 const RUN_LIMIT: Duration = Duration::from_secs(60 * 60);
-
-pub(super) fn is_inside() -> bool {
-    fs::read_to_string("/proc/cmdline").is_ok_and(|line| line.split_whitespace().any(|word| word == MARK))
-}
 
 pub(super) struct Guest {
     root: PathBuf,

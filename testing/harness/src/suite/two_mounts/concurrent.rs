@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use super::super::syscall::{self, Mapping};
 use super::content::{difference, to_index};
+use crate::emulation::repetitions;
 use crate::random::Random;
 use crate::wait;
 
@@ -25,8 +26,8 @@ const READ_BACKS: u32 = 8000;
 /// Threads that append through each mount, and what each appends in one round.
 const APPENDERS: usize = 2;
 const RECORDS: u32 = 150;
-/// Does not divide the page size, so that records span pages.
-const RECORD_BYTES: usize = 100;
+/// They do not divide the page size, so that records span pages.
+const RECORD_SIZES: [usize; 2] = [100, 3000];
 const SHOWN_MAX: usize = 10;
 /// Stores through mappings in one round, and the longest until the other mount shows what they have left, on a busy machine.
 const STORES: u32 = 10;
@@ -43,7 +44,9 @@ pub(super) fn blocks(points: [&Path; 2], rounds: u32) -> Result<()> {
         let owners: Vec<_> = (0..OWNERS)
             .map(|owner| {
                 let path = &path;
-                scope.spawn(move || own_blocks(path, owner, READ_BACKS.saturating_mul(rounds.min(4))))
+                scope.spawn(move || {
+                    own_blocks(path, owner, repetitions(READ_BACKS).saturating_mul(rounds.min(4)))
+                })
             })
             .collect();
         let stale = joined(owners);
@@ -129,14 +132,18 @@ fn own_blocks(path: &Path, owner: usize, count: u32) -> Result<(u32, Vec<String>
 
 /// Records appended through both mounts at once are all there, each once and whole.
 pub(super) fn appends(points: [&Path; 2], rounds: u32) -> Result<()> {
-    let name = "appends";
+    RECORD_SIZES.into_iter().try_for_each(|size| appends_of(size, points, rounds))
+}
+
+fn appends_of(size: usize, points: [&Path; 2], rounds: u32) -> Result<()> {
+    let name = &format!("appends-{size}");
     File::create_new(points[0].join(name))?;
     let each = RECORDS.saturating_mul(rounds.min(4));
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..2 * APPENDERS)
             .map(|number| {
                 let path = points.get(number % 2).map(|point| point.join(name)).unwrap_or_default();
-                scope.spawn(move || append(&path, number, each))
+                scope.spawn(move || append(&path, number, each, size))
             })
             .collect();
         joined(threads)
@@ -145,7 +152,7 @@ pub(super) fn appends(points: [&Path; 2], rounds: u32) -> Result<()> {
     for point in points {
         let bytes = fs::read(point.join(name))?;
         problems.extend(
-            wrong_records(&bytes, each).into_iter().map(|text| format!("{}: {text}", point.display())),
+            wrong_records(&bytes, each, size).into_iter().map(|text| format!("{}: {text}", point.display())),
         );
     }
     let shown = problems.get(..SHOWN_MAX.min(problems.len())).unwrap_or_default().join("\n");
@@ -156,11 +163,13 @@ pub(super) fn appends(points: [&Path; 2], rounds: u32) -> Result<()> {
     Ok(())
 }
 
-fn append(path: &Path, thread: usize, count: u32) -> Result<()> {
-    let mut file = File::options().append(true).open(path)?;
+fn append(path: &Path, thread: usize, count: u32, size: usize) -> Result<()> {
+    let mut file = File::options().read(true).write(true).append(thread < 2).open(path)?;
+    // A descriptor that gets the flag later uses the page cache, which splits records.
+    rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::APPEND)?;
     for number in 0..count {
         wait::check_interrupt()?;
-        file.write_all(&record(thread, number)).with_context(|| format!("append record {number}"))?;
+        file.write_all(&record(thread, number, size)).with_context(|| format!("append record {number}"))?;
         if number % 50 == 49 {
             file.sync_data().with_context(|| format!("fdatasync after record {number}"))?;
         }
@@ -169,29 +178,29 @@ fn append(path: &Path, thread: usize, count: u32) -> Result<()> {
 }
 
 /// Returns a record that starts with its writer and derives the rest from that, so that tearing is detectable.
-fn record(thread: usize, number: u32) -> Vec<u8> {
+fn record(thread: usize, number: u32, size: usize) -> Vec<u8> {
     let mut random = Random::seeded(thread as u64 * 1_000_003 + u64::from(number));
     let mut bytes = format!("{thread:02} {number:08} ").into_bytes();
-    while bytes.len() < RECORD_BYTES - 1 {
+    while bytes.len() < size - 1 {
         bytes.push(b'a' + u8::try_from(random.below(26)).unwrap_or_default());
     }
     bytes.push(b'\n');
     bytes
 }
 
-fn wrong_records(bytes: &[u8], each: u32) -> Vec<String> {
+fn wrong_records(bytes: &[u8], each: u32, size: usize) -> Vec<String> {
     let mut violations = Vec::new();
     let mut found = std::collections::BTreeMap::<&[u8], u32>::new();
-    for part in bytes.chunks(RECORD_BYTES) {
+    for part in bytes.chunks(size) {
         *found.entry(part).or_default() += 1;
     }
-    let total = 2 * APPENDERS * to_index(u64::from(each)) * RECORD_BYTES;
+    let total = 2 * APPENDERS * to_index(u64::from(each)) * size;
     if bytes.len() != total {
         violations.push(format!("{} bytes, {total} were appended", bytes.len()));
     }
     for thread in 0..2 * APPENDERS {
         for number in 0..each {
-            match found.remove(record(thread, number).as_slice()) {
+            match found.remove(record(thread, number, size).as_slice()) {
                 Some(1) => {}
                 Some(times) => {
                     violations.push(format!("record {number} of thread {thread} is there {times} times"))
@@ -224,8 +233,8 @@ mod tests {
         let mut bytes: Vec<u8> =
             (0..2 * APPENDERS).flat_map(|thread| (0..3).flat_map(move |n| record(thread, n))).collect();
         assert_eq!(wrong_records(&bytes, 3), Vec::<String>::new());
-        let end = bytes.len() - RECORD_BYTES;
-        bytes.copy_within(0..RECORD_BYTES, end);
+        let end = bytes.len() - size;
+        bytes.copy_within(0..size, end);
         assert_eq!(wrong_records(&bytes, 3).len(), 2);
         bytes[end + 50] ^= 1;
         assert_eq!(wrong_records(&bytes, 3).len(), 2);

@@ -18,7 +18,7 @@ const FILES: u32 = 300;
 const WRITERS: usize = 2;
 
 pub(super) fn first_write(points: [&Path; 2], rounds: u32) -> Result<()> {
-    let files = FILES.saturating_mul(rounds.min(4));
+    let files = crate::emulation::repetitions(FILES).saturating_mul(rounds.min(4));
     let start = Barrier::new(2 * WRITERS);
     let failed = std::thread::scope(|scope| {
         let writers = (0..2 * WRITERS).map(|writer| {

@@ -28,7 +28,7 @@ pub(super) fn listed(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
     let directories = points.map(|point| point.join("listed"));
     fs::create_dir(&directories[0])?;
     let (mut random, mut marks) = (Random::seeded(seed), Marks::new());
-    let changes = CHANGES.saturating_mul(rounds.min(4));
+    let changes = crate::emulation::repetitions(CHANGES).saturating_mul(rounds.min(4));
     for number in 1..=changes {
         wait::check_interrupt()?;
         let changing = random.index(2);
