@@ -208,8 +208,8 @@ impl FuseFs {
         let appends_directly = match flags.acc_mode() {
             OpenAccMode::O_RDONLY => false,
             OpenAccMode::O_WRONLY => true,
-            // Only such a handle can be mapped.
-            OpenAccMode::O_RDWR => self.features.direct_maps,
+            // The cache endangers only other mounts' records, and an older kernel maps no other handle.
+            OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
         };
         if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
             FopenFlags::FOPEN_DIRECT_IO

@@ -1,5 +1,5 @@
 #!/bin/bash
-# A mount reports its kernel's features, and files can be mapped whichever it lacks.
+# A mount reports its kernel's features, and an exclusive mount's files can be mapped whichever it lacks.
 . "$(dirname "$0")/common.sh"
 
 mkdir "$A/limited"
@@ -12,7 +12,7 @@ esac
 eventually grep -q "kernel features" "$TMPDIR/log"
 grep -F "$expected" "$TMPDIR/log"
 
-for file in /mnt/mooseng/{,limited/}mapped "$A/appended"; do
+for file in /mnt/mooseng/{,limited/}mapped; do
     python3 -c '
 import mmap, sys
 with open(sys.argv[1], "a+b", 0) as file:
