@@ -28,6 +28,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use crate::runtime::master::gateway::{ChangedNames, NameCursor};
 use mooseng_types::FsError;
 pub use mooseng_types::lock::LockMode;
 pub use mooseng_types::{Acl, AclKind, FileKind, InodeFlags};

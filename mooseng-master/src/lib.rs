@@ -43,6 +43,7 @@ mod lease;
 mod lock;
 pub mod multiregion;
 pub mod raft;
+mod recent;
 pub mod recover;
 pub mod registry;
 mod repair;

@@ -59,6 +59,11 @@ impl InodeRow {
         self.kind == FileKind::File
     }
 
+    /// Whether it is a file that no quota refuses.
+    pub(crate) fn is_prepaid(&self) -> bool {
+        self.flags.has(InodeFlags::LINKABLE) && self.rdev == mooseng_types::quota::PREPAID
+    }
+
     /// Checks that the object may lose its name: `EPERM` if it is restricted, `EBUSY` if it leads to a cell.
     pub(crate) fn check_movable(&self) -> Result<(), FsError> {
         self.flags.check_unrestricted()?;

@@ -30,11 +30,11 @@ use zeroize::Zeroizing;
 
 pub use self::token::{JoinToken, ParseTokenError, Roles, TOKEN_PREFIX};
 
-use crate::pb;
 use crate::principal::{Keyring, Role, finish, hmac};
 use crate::status::CallError;
 use crate::tls::Request;
 use crate::token::TokenKey;
+use crate::{pb, schema};
 
 const OFFER_LABEL: &[u8; 8] = b"MNG1offr";
 const GRANT_LABEL: &[u8; 8] = b"MNG1grnt";
@@ -100,12 +100,19 @@ impl Applicant {
 
     /// Decrypts the reply, which proves that its sender belongs to the cluster that issued the token.
     pub fn open(self, reply: &pb::JoinReply) -> Result<pb::JoinGrant, CallError> {
+        self.open_current(reply).map(Into::into)
+    }
+
+    /// Like [`Self::open`], with the fields of the current schema.
+    #[doc(hidden)]
+    pub fn open_current(self, reply: &pb::JoinReply) -> Result<schema::JoinGrant, CallError> {
         let unproven = || reject("the peer has not proved that it issued this token: correct its address");
         let transcript = [&self.request.offer[..], &reply.exchange_key[..]];
         let key = grant_key(&self.token, self.exchange_key, &reply.exchange_key, transcript);
         let mut sealed = Zeroizing::new(reply.sealed.to_vec());
         let plain = key.ok_or_else(unproven)?.open_in_place(only_nonce(), Aad::empty(), &mut sealed);
-        pb::JoinGrant::decode(&*plain.map_err(|_| unproven())?).map_err(|_| reject("the grant is malformed"))
+        schema::JoinGrant::decode(&*plain.map_err(|_| unproven())?)
+            .map_err(|_| reject("the grant is malformed"))
     }
 }
 
@@ -210,13 +217,23 @@ impl<'a> Issuer<'a> {
     /// Adds the keys of the applicant's roles to `grant`, and encrypts it. With a policy in the grant, certificates
     /// replace the shared keys, except on a master.
     pub fn seal(&self, application: &Application, grant: pb::JoinGrant) -> Result<pb::JoinReply, CallError> {
+        self.seal_current(application, grant.into())
+    }
+
+    /// Like [`Self::seal`], with the fields of the current schema.
+    #[doc(hidden)]
+    pub fn seal_current(
+        &self,
+        application: &Application,
+        grant: schema::JoinGrant,
+    ) -> Result<pb::JoinReply, CallError> {
         let (wanted, is_certified) = (application.wanted, grant.policy.is_some());
         let gets_cluster_key = !application.renews
             && if is_certified { wanted.has(Role::Master) } else { wanted.needs_cluster_key() };
         let is_chunkserver = grant.certificates.iter().any(|it| it.role() == pb::Role::Chunkserver);
         let key =
             |given: bool, key: &[u8; 32]| if given { Bytes::copy_from_slice(key) } else { Bytes::new() };
-        let grant = pb::JoinGrant {
+        let grant = schema::JoinGrant {
             cluster_key: key(gets_cluster_key, self.cluster_key.bytes()),
             client_key: key(gets_cluster_key || !is_certified, self.keys.of(Role::Client).bytes()),
             token_key: key(is_chunkserver, self.cluster_key.derived()),

@@ -115,6 +115,8 @@ macro_rules! with_requests {
             0x0174 GetExportRequest [Client] => GetExportReply,
             0x0175 ReplaceRequest [Client] => NamesReply as operation,
             0x0176 DescribeNamesRequest [Client] => DescribeNamesReply as operation,
+            0x0177 ChangedNamesRequest [Client] => ChangedNamesReply as operation,
+            0x0178 GetGrowthRequest [Client] => GetGrowthReply as operation,
             0x0180 Recall [Master] => Empty,
             0x0181 LeaderChanged [Master] => Empty,
             0x0182 Forget [Master] => Empty,

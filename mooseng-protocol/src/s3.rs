@@ -10,6 +10,41 @@ pub const WHOLE: &str = "/";
 pub const NAMES_MAX: usize = 256;
 /// The longest value in its reply.
 pub const VALUE_MAX: usize = 8 << 10;
+/// Stands for a longer one.
+pub const LONG_VALUE: &[u8] = &[0];
+/// In place of a join token's export, allows a gateway.
+pub const GATEWAY_TOKEN: u32 = u32::MAX;
+/// Separates the host from the address in the name of a gateway's session.
+const SESSION_MARK: &str = ":s3-";
+
+/// Returns the name of the session of the gateway that listens on an address.
+#[must_use]
+pub fn session_name(host: &str, listen: &str) -> String {
+    format!("{host}{SESSION_MARK}{listen}")
+}
+
+/// Whether a session belongs to a gateway, which acknowledges only durable changes.
+#[must_use]
+pub fn is_gateway_session(name: &str) -> bool {
+    let has_port = name.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    name.contains(SESSION_MARK) && !name.contains(['/', ' ']) && has_port
+}
+
+fn gateway_mac(cluster_key: &[u8; 32]) -> impl hmac::Mac<OutputSize = sha2::digest::consts::U32> {
+    hmac(cluster_key).chain_update(b"MooseNG S3 gateway 1")
+}
+
+/// Derives the key with which a client proves that it is a gateway.
+#[must_use]
+pub fn gateway_key(cluster_key: &[u8; 32]) -> [u8; 32] {
+    gateway_mac(cluster_key).finalize().into_bytes().into()
+}
+
+/// Compares bytes with that key in constant time.
+#[must_use]
+pub fn is_gateway_key(cluster_key: &[u8; 32], bytes: &[u8]) -> bool {
+    gateway_mac(cluster_key).verify_slice(bytes).is_ok()
+}
 
 /// Returns a key's id as clients state it.
 #[must_use]
@@ -23,4 +58,26 @@ pub fn secret(cluster_key: &[u8; 32], id: u64, created_ns: i64) -> String {
     let mac = hmac(cluster_key).chain_update(b"MooseNG S3 key 1").chain_update(id.to_be_bytes());
     let digest = finish(mac.chain_update(created_ns.to_be_bytes()));
     hex_simd::encode_to_string(&digest[..20], hex_simd::AsciiCase::Lower)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_gateway_has_its_kind_of_name() {
+        for listen in ["127.0.0.1:9400", "[::]:443", "s3.example:1"] {
+            assert!(is_gateway_session(&session_name("host", listen)), "{listen}");
+        }
+        for name in ["host:/mnt/x:s3-a:1", "host:s3-backup", "s3-host:9400", ""] {
+            assert!(!is_gateway_session(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn gateway_key_belongs_to_one_cluster() {
+        let key = gateway_key(&[1; 32]);
+        assert!(is_gateway_key(&[1; 32], &key));
+        assert!(!is_gateway_key(&[2; 32], &key) && !is_gateway_key(&[1; 32], &[]));
+    }
 }

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use mooseng_client::FileSystem;
-use mooseng_client::filesystem::FileKind;
+use mooseng_client::filesystem::{FileKind, XattrMode};
 use mooseng_types::permission::{SEARCH, WRITE};
 use s3s::dto;
 
@@ -15,6 +15,7 @@ use crate::tree::{KEY_MAX, STAGING};
 use crate::uploads::Upload;
 
 const PAGE_MAX: i32 = 10_000;
+const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn list(call: &mut Call, input: dto::ListBucketsInput) -> Result<dto::ListBucketsOutput> {
     let (prefix, count) = (
@@ -23,7 +24,7 @@ pub(crate) fn list(call: &mut Call, input: dto::ListBucketsInput) -> Result<dto:
     );
     let from = input.continuation_token.as_deref().unwrap_or_default().max(prefix);
     let (mut buckets, mut continuation_token) = (Vec::new(), None);
-    for entry in call.shared.directories.names(&call.fs, from.as_bytes(), None)? {
+    for entry in call.shared.directories.names(&call.fs, from.as_bytes())? {
         let entry = entry?;
         let Some(name) = entry
             .strip_suffix('/')
@@ -81,6 +82,24 @@ pub(crate) fn versioning(
     input: dto::GetBucketVersioningInput,
 ) -> Result<dto::GetBucketVersioningOutput> {
     call.bucket(&input.bucket).map(|_| Default::default())
+}
+
+/// Stores or removes a part of a bucket's configuration.
+pub(crate) fn set_document(call: &Call, bucket: &str, xattr: &str, xml: Option<Vec<u8>>) -> Result<()> {
+    let bucket = call.bucket(bucket)?;
+    if let Some(xml) = xml {
+        require!(
+            xml.len() <= DOCUMENT_BYTES_MAX,
+            MaxMessageLengthExceeded,
+            "A configuration has at most 64 KiB."
+        );
+        bucket.set_xattr("/", xattr, &xml, XattrMode::Any)?;
+    } else if let Err(error) = bucket.remove_xattr("/", xattr)
+        && bucket.xattr("/", xattr)?.is_some()
+    {
+        return Err(error.into());
+    }
+    Ok(())
 }
 
 pub(crate) fn delete(call: &mut Call, input: dto::DeleteBucketInput) -> Result<dto::DeleteBucketOutput> {

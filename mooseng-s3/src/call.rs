@@ -1,25 +1,36 @@
 //! What an operation works with.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, Uri};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Uri};
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::Cancellation;
 use mooseng_env::metrics::Source;
+use mooseng_env::{Entropy as _, SystemEntropy};
 use mooseng_types::InodeId;
 use mooseng_types::metrics::Samples;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use s3s::{S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+use s3s::{S3Result, s3_error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::access_log::AccessLog;
+use crate::body::{Pieces, Trailers};
+use crate::config::Config;
+use crate::connections::{CONNECTIONS_MAX, Connections};
 use crate::error::{Result, if_found, require};
 use crate::hosts::Domains;
-use crate::keys::Keys;
+use crate::keys::{Key, Keys};
+use crate::memory::Pool;
 use crate::metrics::Metrics;
+use crate::screen;
 use crate::sorted::Directories;
 
 /// Each has a thread. One that has sent a change outlasts its connection.
@@ -34,6 +45,71 @@ pub(crate) struct Shared {
     /// The attributes of files, by inode, change time and content version.
     pub(crate) labels: Cache<(InodeId, i64, u64), Bytes>,
     pub(crate) turns: Arc<Semaphore>,
+    pub(crate) connections: Connections,
+    /// Downloads have their own pool, because stalled ones keep their part.
+    pub(crate) download_memory: Pool,
+    pub(crate) xml_memory: Pool,
+    pub(crate) access_log: Option<AccessLog>,
+    next_request: AtomicU64,
+}
+
+/// What has become known about a request.
+pub(crate) struct Progress {
+    pub(crate) id: String,
+    pub(crate) peer: IpAddr,
+    /// The key that has signed it.
+    pub(crate) key: OnceLock<Arc<Key>>,
+    pub(crate) operation: OnceLock<&'static str>,
+    /// The object's key, if a form names it.
+    pub(crate) form_key: OnceLock<String>,
+}
+
+impl Progress {
+    pub(crate) fn new(id: String, peer: IpAddr) -> Self {
+        Self { id, peer, key: OnceLock::new(), operation: OnceLock::new(), form_key: OnceLock::new() }
+    }
+}
+
+/// A request whose signature has been verified.
+pub(crate) struct Authenticated {
+    pub(crate) method: Method,
+    pub(crate) uri: Uri,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Pieces,
+    pub(crate) trailers: Trailers,
+    pub(crate) progress: Arc<Progress>,
+    key: Arc<Key>,
+}
+
+impl Authenticated {
+    /// Its body is empty.
+    pub(crate) fn new(head: &Parts, key: Arc<Key>, progress: &Arc<Progress>) -> Self {
+        progress.key.set(Arc::clone(&key)).ok();
+        let Parts { method, uri, headers, .. } = head.clone();
+        Self {
+            method,
+            uri,
+            headers,
+            body: stream::empty().boxed(),
+            trailers: Trailers::default(),
+            progress: Arc::clone(progress),
+            key,
+        }
+    }
+}
+
+/// The original request, on its way through `s3s`.
+#[derive(Clone)]
+pub(crate) struct Original(Arc<Mutex<Option<Authenticated>>>);
+
+impl Original {
+    pub(crate) fn new(request: Authenticated) -> Self {
+        Self(Arc::new(Mutex::new(Some(request))))
+    }
+
+    pub(crate) fn take(&self) -> Option<Authenticated> {
+        self.0.lock().take()
+    }
 }
 
 pub(crate) struct Call {
@@ -43,7 +119,8 @@ pub(crate) struct Call {
     pub(crate) uid: u32,
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
-    pub(crate) trailers: Option<TrailingHeaders>,
+    pub(crate) body: Option<Pieces>,
+    pub(crate) trailers: Trailers,
     pub(crate) reply: HeaderMap,
     pub(crate) turn: Arc<OwnedSemaphorePermit>,
     client: Weak<Waiting>,
@@ -51,7 +128,7 @@ pub(crate) struct Call {
 
 /// Lasts while the client waits. Its end frees the thread, which an unreachable cell would otherwise keep.
 #[derive(Default)]
-struct Waiting(Cancellation);
+pub(crate) struct Waiting(pub(crate) Cancellation);
 
 impl Drop for Waiting {
     fn drop(&mut self) {
@@ -60,41 +137,38 @@ impl Drop for Waiting {
 }
 
 impl Shared {
-    pub(crate) fn new(keys: Keys, domains: Domains) -> Self {
+    pub(crate) fn new(keys: Keys, config: &Config, access_log: Option<AccessLog>) -> Self {
+        let memory = config.memory();
         Self {
             keys,
-            domains,
-            directories: Directories::new(),
+            domains: config.all_domains(),
+            directories: Directories::new(memory.sorted_names()),
             metrics: Metrics::default(),
             labels: Cache::new(LABELS_MAX),
             turns: Arc::new(Semaphore::new(OPERATIONS_MAX)),
+            connections: Connections::new(CONNECTIONS_MAX),
+            download_memory: Pool::new(memory.bodies() / 2),
+            xml_memory: Pool::new(memory.bodies() / 2),
+            access_log,
+            next_request: SystemEntropy.next_u64().into(),
         }
     }
 
-    /// Runs an authenticated request on a thread, if its export allows it.
-    pub(crate) async fn run<I: Send + 'static, O: Send + 'static>(
+    pub(crate) fn next_request_id(&self) -> String {
+        format!("{:016X}", self.next_request.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Runs a request on a thread, if its export allows it. Also returns the headers of the response.
+    pub(crate) async fn run<O: Send + 'static>(
         self: &Arc<Self>,
         name: &'static str,
-        request: S3Request<I>,
-        operation: fn(&mut Call, I) -> Result<O>,
-    ) -> S3Result<S3Response<O>> {
-        let S3Request {
-            input,
-            method,
-            uri,
-            headers,
-            extensions,
-            credentials,
-            trailing_headers: trailers,
-            ..
-        } = request;
-        let found = credentials.and_then(|credentials| {
-            let table = self.keys.table.borrow();
-            table.fs.clone().zip(table.keys.get(&credentials.access_key).cloned())
-        });
-        let (fs, key) = found.ok_or_else(|| s3_error!(AccessDenied))?;
+        request: Authenticated,
+        operation: impl FnOnce(&mut Call) -> Result<O> + Send + 'static,
+    ) -> S3Result<(O, HeaderMap)> {
+        let Authenticated { method, uri, headers, body, trailers, progress, key } = request;
+        progress.operation.set(name).ok();
         require!(
-            extensions.get::<IpAddr>().is_some_and(|address| key.export.allows(*address)),
+            key.export.allows(progress.peer),
             AccessDenied,
             "The key's export does not allow this address."
         );
@@ -103,11 +177,12 @@ impl Shared {
         let (shared, waiting, begun) = (Arc::clone(self), Arc::new(Waiting::default()), Instant::now());
         let (client, cancellation) = (Arc::downgrade(&waiting), waiting.0.clone());
         let work = move || -> Result<_> {
-            let (fs, uid) = (fs.with_export(&key.export, key.uid, key.gid)?, key.export.squash_uid(key.uid));
-            let mut call =
-                Call { shared, fs, uid, uri, headers, trailers, reply: HeaderMap::new(), turn, client };
+            let (fs, uid) =
+                (key.fs.with_export(&key.export, key.uid, key.gid)?, key.export.squash_uid(key.uid));
+            let (body, reply) = (Some(body), HeaderMap::new());
+            let mut call = Call { shared, fs, uid, uri, headers, body, trailers, reply, turn, client };
             call.check_host()?;
-            Ok(S3Response::with_headers(operation(&mut call, input)?, call.reply))
+            Ok((operation(&mut call)?, call.reply))
         };
         let result = tokio::task::spawn_blocking(move || cancellation.run(work))
             .await
@@ -119,17 +194,33 @@ impl Shared {
 
 impl Source for Shared {
     fn collect(&self, samples: &mut Samples) {
-        self.metrics.collect(OPERATIONS_MAX - self.turns.available_permits(), samples);
+        self.metrics.collect(
+            OPERATIONS_MAX - self.turns.available_permits(),
+            self.connections.count(),
+            samples,
+        );
     }
 
     fn readiness(&self) -> std::result::Result<(), &'static str> {
-        if self.keys.table.borrow().is_fresh() { Ok(()) } else { Err("the masters do not answer") }
+        if self.keys.table.borrow().is_fresh() {
+            self.connections.readiness()
+        } else {
+            Err("the masters do not answer")
+        }
     }
 }
 
 impl Call {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         str::from_utf8(self.headers.get(name)?.as_bytes()).ok()
+    }
+
+    /// Returns the parameters that stand for headers in a presigned URL. A signature of version 2 does not cover them.
+    pub(crate) fn signed_parameters(&self) -> impl Iterator<Item = (String, String)> {
+        let is_signed = screen::query(&self.uri).all(|(name, _)| name != "Signature");
+        screen::query(&self.uri)
+            .filter(move |_| is_signed)
+            .map(|(name, value)| (name.to_lowercase(), value.into()))
     }
 
     /// Adds a header to the response, if it is a valid one.

@@ -81,8 +81,7 @@ impl Checksum {
     /// Compares the value with the request's header or trailer.
     pub(crate) fn verify(&self, call: &Call) -> Result<()> {
         let name = format!("{PREFIX}{}", self.algorithm);
-        let trailer =
-            call.trailers.as_ref().and_then(|trailers| trailers.read(|all| all.get(&name).cloned())?);
+        let trailer = call.trailers.get().and_then(|all| all.get(&name).cloned());
         require!(
             trailer.is_some() || call.header("x-amz-trailer").is_none(),
             IncompleteBody,

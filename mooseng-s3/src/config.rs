@@ -3,15 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_client::FileSystem;
 use mooseng_env::config::{self, ConfigError};
+use mooseng_env::secret::Secret;
 use serde::{Deserialize, Serialize};
 
 use crate::hosts::{self, Domains};
+use crate::memory::Shares;
 
 /// The default port.
 pub const PORT: u16 = 9400;
-const METRICS_PORT: u16 = 9414;
+const METRICS_PORT: u16 = 9418;
+const MEMORY_BYTES_MIN: usize = 64 << 20;
 
 /// The keys of `s3.toml`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -33,6 +37,14 @@ pub struct Config {
     pub metrics_listen: String,
     /// How long a multipart upload is kept after its last part.
     pub upload_expiry_s: u64,
+    /// The file to which each request adds a line.
+    pub access_log: Option<PathBuf>,
+    /// The memory for buffers and caches.
+    pub memory_bytes: usize,
+    /// How long a stop waits for the transfers in progress.
+    pub stop_timeout_s: u64,
+    /// The key with which the gateway may read the S3 secrets.
+    pub gateway_key_file: Option<PathBuf>,
     /// The configuration of a mount.
     pub client_config: Option<PathBuf>,
     /// Other values for its keys.
@@ -49,6 +61,10 @@ impl Default for Config {
             tls_key_file: None,
             metrics_listen: format!("127.0.0.1:{METRICS_PORT}"),
             upload_expiry_s: 7 * 86_400,
+            access_log: None,
+            memory_bytes: 256 << 20,
+            stop_timeout_s: 80,
+            gateway_key_file: None,
             client_config: None,
             client: toml::Table::new(),
         }
@@ -83,6 +99,9 @@ impl Config {
             if parsed.upload_expiry_s == 0 {
                 return Err(ConfigError::value("upload_expiry_s", "must be at least 1"));
             }
+            if !(MEMORY_BYTES_MIN..=1 << 40).contains(&parsed.memory_bytes) {
+                return Err(ConfigError::value("memory_bytes", "must be from 64 MiB to 1 TiB"));
+            }
             if parsed.tls_key_file.is_some() && parsed.tls_certificate_file.is_none() {
                 return Err(ConfigError::value("tls_key_file", "needs tls_certificate_file"));
             }
@@ -105,8 +124,18 @@ impl Config {
         Duration::from_secs(self.upload_expiry_s)
     }
 
+    pub(crate) fn memory(&self) -> Shares {
+        Shares(self.memory_bytes.max(MEMORY_BYTES_MIN))
+    }
+
+    /// Reads the gateway key; empty if there is none.
+    pub(crate) fn gateway_key(&self) -> anyhow::Result<Bytes> {
+        let Some(path) = &self.gateway_key_file else { return Ok(Bytes::new()) };
+        Ok(Bytes::copy_from_slice(Secret::load(path, "create it with `mooseng key s3`")?.bytes()))
+    }
+
     pub(crate) fn connect(&self) -> std::io::Result<FileSystem> {
-        let name = format!("{}:s3-{}", mooseng_env::host::name(), self.listen);
+        let name = mooseng_protocol::s3::session_name(&mooseng_env::host::name(), &self.listen);
         // S3 promises that a change is durable and visible everywhere before its response.
         let fixed = [
             ("name", &name[..]),
@@ -121,7 +150,14 @@ impl Config {
             .client
             .iter()
             .map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), Into::into)));
-        let keys: Vec<_> = given.chain(fixed.map(|(key, value)| (key.into(), value.into()))).collect();
+        let shares = [
+            ("write_buffer_bytes", self.memory().write_buffer()),
+            ("read_ahead_bytes", self.memory().read_ahead()),
+        ];
+        let shares = shares.into_iter().filter(|(key, _)| !self.client.contains_key(*key));
+        let shares = shares.map(|(key, bytes)| (key.to_owned(), bytes.to_string()));
+        let keys: Vec<_> =
+            given.chain(shares).chain(fixed.map(|(key, value)| (key.into(), value.into()))).collect();
         Ok(FileSystem::connect_as_instance(name, self.client_config.as_deref(), &keys)?.no_follow())
     }
 }

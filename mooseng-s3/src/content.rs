@@ -1,31 +1,28 @@
 //! Fills an unnamed file, and gives it its name.
 
 use std::io::{self, ErrorKind, Write};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hyper::StatusCode;
+use mooseng_client::FileSystem;
 use mooseng_client::filesystem::{AclKind, File};
 use mooseng_types::CHUNK_SIZE;
 use s3s::crypto::{Checksum as _, Md5};
-use s3s::dto::StreamingBlob;
-use s3s::{S3Error, StdError, s3_error};
+use s3s::s3_error;
 
 use crate::call::Call;
 use crate::checksum::Checksum;
 use crate::conditions;
-use crate::error::{Result, custom, if_found, require};
+use crate::error::{Result, if_found, require};
 use crate::label::{Label, Object, XATTR};
-use crate::read::Opened;
+use crate::read::PIECE_SIZE;
+use crate::signature::hex;
 use crate::tree::{self, Place, retrying};
 
-const BODY_BYTES_MAX: u64 = 5 << 30;
-
-pub(crate) fn hex(digest: &[u8]) -> String {
-    hex_simd::encode_to_string(digest, hex_simd::AsciiCase::Lower)
-}
+pub(crate) const BODY_BYTES_MAX: u64 = 5 << 30;
+const MODE: u16 = 0o666;
 
 /// Writes pieces, and puts their MD5 and checksum into the label. Returns their length.
 pub(crate) fn digest(
@@ -44,43 +41,77 @@ pub(crate) fn digest(
         length += piece.len() as u64;
     }
     label.etag = hex(&md5.finalize());
+    label.parts.clear();
     if let Some(checksum) = &mut label.checksum {
         checksum.finish(hasher);
     }
     Ok(length)
 }
 
-/// Returns the length of the content, which `s3s` has put in place of that of the chunks.
+/// Returns the length of the content that a request announces.
 pub(crate) fn stated_length(call: &Call) -> Result<u64> {
-    let stated = call.header("content-length").or(call.header("x-amz-decoded-content-length"));
+    let is_chunked = call.header("x-amz-content-sha256").is_some_and(|mode| mode.starts_with("STREAMING-"));
+    let [sent, decoded] = ["content-length", "x-amz-decoded-content-length"].map(|name| call.header(name));
+    let stated = if is_chunked { decoded } else { sent.or(decoded) };
+    require!(
+        decoded.is_none_or(|decoded| Some(decoded) == stated),
+        InvalidRequest,
+        "A chunked body needs an x-amz-content-sha256 of STREAMING-*."
+    );
     let length = stated.and_then(|text| text.parse().ok()).ok_or_else(|| s3_error!(MissingContentLength))?;
     require!(
         length <= BODY_BYTES_MAX,
         EntityTooLarge,
         "A request has at most 5 GiB: use a multipart upload."
     );
-    let is_chunked =
-        call.header("x-amz-decoded-content-length").is_some_and(|decoded| Some(decoded) != stated);
-    require!(!is_chunked, InvalidRequest, "A chunked body needs an x-amz-content-sha256 of STREAMING-*.");
     Ok(length)
 }
 
-/// The error types of `s3s` are private.
-fn body_error(error: &StdError) -> S3Error {
-    match error.to_string() {
-        text if text.contains("Sha256Mismatch") => {
-            custom("XAmzContentSHA256Mismatch", StatusCode::BAD_REQUEST, "The content is not the signed one.")
+/// The length that a body must have.
+#[derive(Clone)]
+pub(crate) enum Length {
+    Stated(u64),
+    /// What a form's policy or the protocol allows.
+    Within(RangeInclusive<u64>),
+}
+
+impl Length {
+    /// Fails if so many bytes are too many.
+    fn check_part(&self, received: u64) -> Result<()> {
+        match self {
+            Self::Stated(length) => {
+                require!(received <= *length, IncompleteBody, "The body is longer than stated.")
+            }
+            Self::Within(range) => require!(
+                received <= *range.end(),
+                EntityTooLarge,
+                "The file may have at most {} bytes.",
+                range.end()
+            ),
         }
-        text if text.contains("SignatureMismatch") => s3_error!(SignatureDoesNotMatch),
-        text if text.contains("elapsed") => s3_error!(RequestTimeout, "The body has paused for too long."),
-        text => s3_error!(IncompleteBody, "{text}"),
+        Ok(())
+    }
+
+    fn check_whole(&self, received: u64) -> Result<()> {
+        match self {
+            Self::Stated(length) => {
+                require!(received == *length, IncompleteBody, "The body is shorter than stated.")
+            }
+            Self::Within(range) => require!(
+                received >= *range.start(),
+                EntityTooSmall,
+                "The file must have at least {} bytes.",
+                range.start()
+            ),
+        }
+        Ok(())
     }
 }
 
 /// Writes a request's body, and verifies all that the request states about it.
 pub(crate) fn receive(
     call: &mut Call,
-    mut body: Option<StreamingBlob>,
+    length: &Length,
     to: &mut impl Write,
     label: &mut Label,
 ) -> Result<()> {
@@ -89,15 +120,14 @@ pub(crate) fn receive(
         .header("content-md5")
         .map(|text| decode(text).ok_or_else(|| s3_error!(InvalidDigest)))
         .transpose()?;
-    let (length, runtime, mut received) = (stated_length(call)?, tokio::runtime::Handle::current(), 0);
+    let (mut body, runtime, mut received) = (call.body.take(), tokio::runtime::Handle::current(), 0);
     let pieces = std::iter::from_fn(|| runtime.block_on(body.as_mut()?.next())).map(|piece| {
-        let piece = piece.map_err(|error| body_error(&error))?;
+        let piece = piece?;
         received += piece.len() as u64;
         call.shared.metrics.written.add(piece.len() as u64);
-        require!(received <= length, IncompleteBody, "The body is longer than stated.");
-        Ok(piece)
+        length.check_part(received).map(|()| piece)
     });
-    require!(digest(call, pieces, to, label)? == length, IncompleteBody, "The body is shorter than stated.");
+    length.check_whole(digest(call, pieces, to, label)?)?;
     require!(
         md5.is_none_or(|stated| hex(&stated) == label.etag),
         BadDigest,
@@ -110,25 +140,25 @@ pub(crate) fn receive(
     Ok(())
 }
 
-/// Copies a whole object to an offset. Within a cell the chunkservers do that, or the files share the data.
-pub(crate) fn splice(call: &Call, source: &Opened, to: &File, offset: u64) -> Result<()> {
-    let Some(from) = &source.file else { return Ok(()) };
-    let mut rest: Range<u64> = 0..source.object.length();
+/// Copies a range to an offset. Within a cell the chunkservers do that, or the files share the data. The caller checks
+/// afterwards that the source has not changed.
+pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, mut at: u64) -> Result<()> {
     while !rest.is_empty() {
         call.check_awaited()?;
-        let at = offset + rest.start;
-        rest.start += match to.copy_range(from, rest.start, at, (4 * CHUNK_SIZE).min(rest.end - rest.start)) {
-            Ok(count @ 1..) => count,
-            Err(error) if error.kind() != ErrorKind::CrossesDevices => return Err(error.into()),
-            // Between cells, the gateway copies the data itself.
-            _ => {
-                let piece = source.piece(&rest)?;
-                to.write_all_at(&piece, at)?;
-                piece.len() as u64
+        let left = rest.end - rest.start;
+        let count = match to.copy_range(from, rest.start, at, left.min(4 * CHUNK_SIZE - at % CHUNK_SIZE)) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                // Between cells, the gateway copies the data itself.
+                let piece =
+                    from.fetch(rest.start, left.min(PIECE_SIZE - rest.start % PIECE_SIZE) as usize)?;
+                to.write_all_at(&piece, at).map(|()| piece.len() as u64)?
             }
+            copied => copied?,
         };
+        require!(count > 0, SlowDown, "A program has shortened the file: try again.");
+        (rest.start, at) = (rest.start + count, at + count);
     }
-    source.check_unchanged()
+    Ok(())
 }
 
 /// Checks the request's conditions. If it has any, returns what has the name.
@@ -143,12 +173,21 @@ pub(crate) fn expectation(call: &Call, place: &Place<'_>) -> Result<Option<Optio
 
 /// Creates the file for an object. It disappears with the gateway's session, unless it is published.
 pub(crate) fn begin(call: &Call, place: &Place<'_>) -> Result<File> {
+    begin_with(call, place, |directory| directory.create_unnamed("/", MODE))
+}
+
+/// Like [`begin`], for content that the quotas count already.
+pub(crate) fn begin_prepaid(call: &Call, place: &Place<'_>) -> Result<File> {
+    begin_with(call, place, |directory| directory.create_prepaid(MODE))
+}
+
+fn begin_with(call: &Call, place: &Place<'_>, create: fn(FileSystem) -> io::Result<File>) -> Result<File> {
     require!(
         !place.has_slash,
         InvalidArgument,
         "A key that ends with a slash is a directory, and has no content."
     );
-    retrying(|| expectation(call, place).and_then(|_| Ok(place.nearest()?.create_unnamed("/", 0o666)?)))
+    retrying(|| expectation(call, place).and_then(|_| Ok(create(place.nearest()?)?)))
 }
 
 /// Gives a file the permissions of the one that it will replace, and its owner and group as far as the user may.
@@ -187,9 +226,9 @@ pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label)
         call.check_awaited()?;
         match parent.replace(place.name, expected, Some((file, (XATTR, label.sealed(&stat))))) {
             Err(error)
-                if error.kind() == ErrorKind::IsADirectory && tree::prune(call, &parent, place.name) =>
+                if error.kind() == ErrorKind::IsADirectory && tree::clear(call, &parent, place.name) =>
             {
-                // An unused directory had the name. This error causes another attempt.
+                // A directory without keys had the name. This error causes another attempt.
                 Err(io::Error::from(ErrorKind::AlreadyExists).into())
             }
             replaced => Ok(replaced?),

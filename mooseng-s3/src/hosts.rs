@@ -1,13 +1,23 @@
-//! Finds the bucket that a request names in its `Host` header. Pure.
+//! Finds the bucket that a request names in its `Host` header or its path. Pure.
 
 use std::net::IpAddr;
 
+use hyper::http::request::Parts;
 use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};
 
 /// The names under which clients know the gateway, in lower case.
 #[derive(Clone)]
 pub(crate) struct Domains(Vec<String>);
+
+/// What a request is about. Either name may be empty.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    /// Whether the host names the bucket.
+    pub(crate) is_in_host: bool,
+}
 
 /// Returns the name in a `Host` header or an address, in lower case. An IP address has none.
 pub(crate) fn name_in(host: &str) -> Option<String> {
@@ -28,6 +38,16 @@ impl Domains {
             labels => labels.strip_suffix('.'),
         };
         self.0.iter().filter_map(before).min_by_key(|bucket| bucket.len())
+    }
+
+    pub(crate) fn target(&self, head: &Parts) -> Target {
+        let host = head.headers.get("host").and_then(|host| name_in(host.to_str().ok()?)).unwrap_or_default();
+        let path = urlencoding::decode_binary(head.uri.path().as_bytes());
+        let path = String::from_utf8_lossy(path.strip_prefix(b"/").unwrap_or_default());
+        let in_host = self.bucket_in(&host).filter(|bucket| !bucket.is_empty());
+        let (bucket, key) =
+            in_host.map(|bucket| (bucket, &*path)).or(path.split_once('/')).unwrap_or((&path, ""));
+        Target { bucket: bucket.into(), key: key.into(), is_in_host: in_host.is_some() }
     }
 
     /// Returns the buckets that a host outside the domains may stand for.

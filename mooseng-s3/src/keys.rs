@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use mooseng_client::FileSystem;
 use mooseng_env::{Clock as _, SystemClock};
-use mooseng_protocol::{pb, s3};
+use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::{Export, InodeId};
 use parking_lot::Mutex;
-use s3s::auth::{S3Auth, SecretKey};
+use s3s::auth::SecretKey;
 use s3s::{S3Result, s3_error};
 use tokio::sync::watch;
 
@@ -26,10 +26,20 @@ const KNOWN_WAIT: Duration = Duration::from_millis(500);
 const UNKNOWN_WAIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Key {
+    /// The access key.
+    pub(crate) name: String,
     secret: SecretKey,
+    /// The whole file system.
+    pub(crate) fs: FileSystem,
     pub(crate) export: Arc<Export>,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
+}
+
+impl Key {
+    pub(crate) fn secret(&self) -> &str {
+        self.secret.expose()
+    }
 }
 
 /// What the masters have last said.
@@ -47,11 +57,11 @@ impl Table {
         self.asked.is_some_and(|asked| asked.elapsed() < FRESH_FOR)
     }
 
-    fn fetch(fs: &FileSystem, url: String) -> anyhow::Result<Self> {
-        let asked = Some(Instant::now());
-        let reply = fs
-            .ask_leader(pb::ServeS3Request { url })
-            .context("cannot read the S3 keys, which needs a credential for the whole file system")?;
+    fn fetch(fs: &FileSystem, config: &Config, url: String) -> anyhow::Result<Self> {
+        let (asked, gateway_key) = (Some(Instant::now()), config.gateway_key()?);
+        let reply = fs.ask_leader(schema::ServeS3Request { url, gateway_key }).context(
+            "cannot read the S3 keys, which needs a gateway's credentials for the whole file system",
+        )?;
         let mut exports = reply
             .exports
             .iter()
@@ -62,9 +72,10 @@ impl Table {
         exports.push(Arc::new(whole));
         let key = |key: pb::S3Key| {
             let export = Arc::clone(exports.iter().find(|export| export.name == key.export)?);
+            let (name, secret) = (s3::access_key(key.id), key.secret.into());
             Some((
-                s3::access_key(key.id),
-                Arc::new(Key { secret: key.secret.into(), export, uid: key.uid, gid: key.gid }),
+                name.clone(),
+                Arc::new(Key { name, secret, fs: fs.clone(), export, uid: key.uid, gid: key.gid }),
             ))
         };
         Ok(Self {
@@ -79,7 +90,7 @@ impl Table {
 
 /// Checks that a gateway with this configuration could serve.
 pub fn probe(config: &Config) -> anyhow::Result<()> {
-    Table::fetch(&config.connect()?.with_timeout(UNKNOWN_WAIT), String::new()).map(drop)
+    Table::fetch(&config.connect()?.with_timeout(UNKNOWN_WAIT), config, String::new()).map(drop)
 }
 
 #[derive(Clone)]
@@ -108,7 +119,7 @@ fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
     while is_wanted && !table.is_closed() {
         let fs =
             connected.take().map_or_else(|| config.connect().context("cannot connect to the cluster"), Ok);
-        match fs.and_then(|fs| Table::fetch(connected.insert(fs), config.url())) {
+        match fs.and_then(|fs| Table::fetch(connected.insert(fs), config, config.url())) {
             Ok(new) => drop(table.send_replace(new)),
             Err(error) => table.send_modify(|table| {
                 let failure = Some(format!("{error:#}"));
@@ -123,9 +134,20 @@ fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
     }
 }
 
-#[async_trait::async_trait]
-impl S3Auth for Keys {
-    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+impl Keys {
+    /// Returns all keys. The first call connects to the cluster.
+    pub(crate) async fn all(&self) -> Vec<Arc<Key>> {
+        let is_loaded = self.table.borrow().asked.is_some();
+        if !is_loaded {
+            self.refresh();
+            tokio::time::timeout(UNKNOWN_WAIT, self.table.clone().wait_for(|table| table.asked.is_some()))
+                .await
+                .ok();
+        }
+        self.table.borrow().keys.values().cloned().collect()
+    }
+
+    pub(crate) async fn find(&self, access_key: &str) -> S3Result<Arc<Key>> {
         let (arrived, is_known) = (Some(Instant::now()), self.table.borrow().keys.contains_key(access_key));
         let asked = self.table.borrow().asked;
         // During an outage, only the first requests wait. Later ones use the old keys.
@@ -140,7 +162,7 @@ impl S3Auth for Keys {
         }
         let table = self.table.borrow();
         match table.keys.get(access_key) {
-            Some(key) => Ok(key.secret.clone()),
+            Some(key) => Ok(Arc::clone(key)),
             None if table.asked >= arrived => {
                 Err(s3_error!(InvalidAccessKeyId, "The access key is unknown or revoked."))
             }

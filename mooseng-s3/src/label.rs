@@ -2,21 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::{Metadata, Target, XattrMode};
+use mooseng_protocol::s3::LONG_VALUE;
 use mooseng_types::InodeId;
 use prost::Message;
 use s3s::dto::ETag;
 
 use crate::call::Call;
 use crate::checksum::Checksum;
-use crate::error::{Result, require};
-use crate::screen;
+use crate::error::{Result, if_found, require};
+use crate::tag_set::{self, Tag};
 
 pub(crate) const XATTR: &str = "user.mooseng.s3";
+pub(crate) const PARTS_MAX: i32 = 10_000;
 const USER: &str = "x-amz-meta-";
 const STANDARD: [&str; 6] = [
     "cache-control",
@@ -60,20 +63,48 @@ pub(crate) struct Label {
     /// A hash of the settings with which a gateway has created a directory.
     #[prost(fixed64, tag = "11")]
     pub(crate) settings: u64,
+    #[prost(message, repeated, tag = "13")]
+    pub(crate) tags: Vec<Tag>,
+    /// The parts that made an object.
+    #[prost(message, repeated, tag = "14")]
+    pub(crate) parts: Vec<EqualParts>,
+    /// Set for a part whose content is in its upload's shared file. Its own `etag` is then empty, so that a gateway of an
+    /// earlier release refuses it.
+    #[prost(message, optional, tag = "15")]
+    pub(crate) slot: Option<Slot>,
+    /// For an upload in progress, the number of its key's directories that lead to its parts.
+    #[prost(uint32, tag = "16")]
+    pub(crate) depth: u32,
 }
 
-fn is_stored(name: &str) -> bool {
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct EqualParts {
+    #[prost(uint32, tag = "1")]
+    pub(crate) count: u32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) length: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Slot {
+    #[prost(uint64, tag = "1")]
+    pub(crate) offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) length: u64,
+    #[prost(string, tag = "3")]
+    pub(crate) etag: String,
+}
+
+pub(crate) fn is_stored(name: &str) -> bool {
     name.starts_with(USER) || STANDARD.contains(&name)
 }
 
 impl Label {
-    /// Collects the headers that are stored with an object.
+    /// Collects the headers and the tags that are stored with an object.
     pub(crate) fn of_request(call: &Call) -> Result<Self> {
-        // A URL may carry metadata only if the signature covers it, which one of version 2 does not.
-        let is_query_signed = screen::query(&call.uri).all(|(name, _)| name != "Signature");
-        let in_url = screen::query(&call.uri).filter(|(name, _)| is_query_signed && name.starts_with(USER));
+        let in_url = call.signed_parameters().filter(|(name, _)| name.starts_with(USER));
         let mut headers: BTreeMap<String, Vec<u8>> =
-            in_url.map(|(name, value)| (name.to_lowercase(), value.as_bytes().into())).collect();
+            in_url.map(|(name, value)| (name, value.into())).collect();
         let stored =
             call.headers.iter().filter(|(name, _)| is_stored(name.as_str()) && *name != "content-encoding");
         headers.extend(stored.map(|(name, value)| (name.to_string(), value.as_bytes().into())));
@@ -89,7 +120,7 @@ impl Label {
             MetadataTooLarge,
             "An object has at most 6 KiB of metadata."
         );
-        Ok(label)
+        Ok(Self { tags: tag_set::of_request(call)?, ..label })
     }
 
     /// Returns the attribute's value for a file with this content.
@@ -134,7 +165,11 @@ impl Object {
         label.headers.retain(|name, _| name == "content-type" || ((is_valid || is_copy) && is_stored(name)));
         Self {
             stat,
-            label: if is_valid { label } else { Label { headers: label.headers, ..Label::default() } },
+            label: if is_valid {
+                label
+            } else {
+                Label { headers: label.headers, tags: label.tags, ..Label::default() }
+            },
         }
     }
 
@@ -147,8 +182,14 @@ impl Object {
         directory: &FileSystem,
         names: impl IntoIterator<Item = &'a str>,
     ) -> io::Result<Vec<Option<Self>>> {
-        let names = names.into_iter().map(|name| Bytes::copy_from_slice(name.as_bytes())).collect();
-        Ok(directory.describe(names, XATTR)?.into_iter().map(|found| found.map(Self::new)).collect())
+        let names: Vec<_> = names.into_iter().collect();
+        let found = directory
+            .describe(names.iter().map(|name| Bytes::copy_from_slice(name.as_bytes())).collect(), XATTR)?;
+        let complete = |(name, found): (&str, Option<(Metadata, Bytes)>)| match found {
+            Some((_, value)) if value == LONG_VALUE => if_found(Self::read(directory, name)),
+            found => Ok(found.map(Self::new)),
+        };
+        names.into_iter().zip(found).map(complete).collect()
     }
 
     /// Whether it is an object under a key that ends with a slash, or under one that does not.
@@ -168,6 +209,24 @@ impl Object {
             true => format!("{:x}-{:x}-{:x}", stat.inode.count(), stat.mtime.raw(), stat.content_version),
             false => label.etag.clone(),
         })
+    }
+
+    /// Returns the content version in a tag that this file had without a label.
+    pub(crate) fn version_in(&self, tag: &str) -> Option<u64> {
+        let rest =
+            tag.strip_prefix(&format!("{:x}-", self.stat.inode.count())).filter(|_| self.stat.is_file())?;
+        u64::from_str_radix(rest.split_once('-')?.1, 16)
+            .ok()
+            .filter(|version| *version < self.stat.content_version)
+    }
+
+    /// Returns the ranges of the parts from which it was made; none if it was not, or they are unknown.
+    pub(crate) fn parts(&self) -> Vec<Range<u64>> {
+        let lengths =
+            self.label.parts.iter().flat_map(|equal| std::iter::repeat_n(equal.length, equal.count as usize));
+        let place = |end: &mut u64, length| Some(std::mem::replace(end, end.checked_add(length)?)..*end);
+        let parts: Vec<_> = lengths.take(PARTS_MAX as usize).scan(0, place).collect();
+        if parts.last().is_some_and(|last| last.end == self.length()) { parts } else { Vec::new() }
     }
 
     pub(crate) fn length(&self) -> u64 {

@@ -3,7 +3,6 @@
 mod page;
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use base64_simd::URL_SAFE_NO_PAD;
 use s3s::{dto, s3_error};
@@ -30,7 +29,7 @@ pub(crate) fn owner(uid: u32) -> dto::Owner {
 
 fn query(texts: [&Option<String>; 3], count: Option<i32>) -> Result<Query<'_>> {
     let [prefix, delimiter, after] = texts.map(|text| text.as_deref().unwrap_or_default());
-    Ok(Query { prefix, delimiter, after, count: page_size(count)?, began: Instant::now() })
+    Ok(Query { prefix, delimiter, after, count: page_size(count)? })
 }
 
 /// Whether the client wants keys encoded as in a URL.
@@ -93,25 +92,20 @@ pub(crate) fn version_1(call: &mut Call, input: dto::ListObjectsInput) -> Result
 
 pub(crate) fn version_2(call: &mut Call, input: dto::ListObjectsV2Input) -> Result<dto::ListObjectsV2Output> {
     let decode = |token| String::from_utf8(URL_SAFE_NO_PAD.decode_to_vec(token).ok()?).ok();
-    // A token has the last key, and after a dot the mark of its gateway.
-    let (token, mark) =
-        input.continuation_token.as_deref().map(|it| it.split_once('.').unwrap_or((it, ""))).unzip();
+    // A token has the last key. Earlier releases have added a dot and a mark.
+    let token = input.continuation_token.as_deref().and_then(|token| token.split('.').next());
     let token = token.map(|token| {
         decode(token).ok_or_else(|| s3_error!(InvalidArgument, "The token is not from a listing."))
     });
     let after = token.transpose()?.filter(|key| !key.is_empty()).or(input.start_after.clone());
-    let mut query = query([&input.prefix, &input.delimiter, &after], input.max_keys)?;
-    let directories = &call.shared.directories;
-    query.began = mark.and_then(|mark| directories.began(mark)).unwrap_or(query.began);
-    let token_after =
-        |key| format!("{}.{}", URL_SAFE_NO_PAD.encode_to_string(key), directories.mark(query.began));
+    let query = query([&input.prefix, &input.delimiter, &after], input.max_keys)?;
     let (page, encode) = (query.run(call, &input.bucket)?, Encoding(input.encoding_type.is_some()));
     Ok(dto::ListObjectsV2Output {
         key_count: page.entries.len().try_into().ok(),
         contents: encode.objects(&page, input.fetch_owner == Some(true)),
         common_prefixes: encode.prefixes(&page.entries),
         is_truncated: Some(page.next.is_some()),
-        next_continuation_token: page.next.map(token_after),
+        next_continuation_token: page.next.map(|key| URL_SAFE_NO_PAD.encode_to_string(key)),
         continuation_token: input.continuation_token,
         start_after: encode.optional(&input.start_after),
         prefix: encode.text(query.prefix),

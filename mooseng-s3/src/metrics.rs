@@ -13,6 +13,8 @@ mooseng_types::define_metrics! {
     DURATION = Histogram "mooseng_s3_operation_duration_seconds" [operation] "The time until a response begins.";
     BYTES = Counter "mooseng_s3_bytes_total" [direction] "The content that clients have `read` and `written`.";
     RUNNING = Gauge "mooseng_s3_operations" [] "Operations in progress.";
+    CONNECTIONS = Gauge "mooseng_s3_connections" [] "Open connections of clients.";
+    UNLOGGED = Counter "mooseng_s3_unlogged_requests_total" [] "Requests that the access log could not keep up with.";
 }
 
 #[derive(Default)]
@@ -21,6 +23,7 @@ pub(crate) struct Metrics {
     durations: Mutex<BTreeMap<&'static str, Histogram>>,
     pub(crate) read: Counter,
     pub(crate) written: Counter,
+    pub(crate) unlogged: Counter,
 }
 
 impl Metrics {
@@ -32,7 +35,7 @@ impl Metrics {
         self.durations.lock().entry(operation).or_default().record(took);
     }
 
-    pub(crate) fn collect(&self, running: usize, samples: &mut Samples) {
+    pub(crate) fn collect(&self, running: usize, connections: usize, samples: &mut Samples) {
         self.responses
             .lock()
             .iter()
@@ -44,6 +47,8 @@ impl Metrics {
         samples.set(&BYTES, &["read"], self.read.get());
         samples.set(&BYTES, &["written"], self.written.get());
         samples.set(&RUNNING, &[], running);
+        samples.set(&CONNECTIONS, &[], connections);
+        samples.set(&UNLOGGED, &[], self.unlogged.get());
     }
 }
 

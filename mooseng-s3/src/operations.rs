@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use s3s::{S3Request, S3Response, S3Result, dto};
+use s3s::{S3Request, S3Response, S3Result, dto, s3_error};
 
-use crate::call::Shared;
-use crate::{buckets, listing, multipart, read, screen, write};
+use crate::call::{Call, Original, Shared};
+use crate::{attributes, buckets, cors, download, listing, multipart, screen, tags, write};
 
 pub(crate) struct Operations(pub(crate) Arc<Shared>);
 
@@ -14,8 +14,11 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl s3s::S3 for Operations {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                screen::check_parameters(stringify!($name), &$parameters, &request.method, &request.uri)?;
-                self.0.run(stringify!($name), request, $function).await
+                let original = request.extensions.get().and_then(Original::take).ok_or_else(|| s3_error!(AccessDenied))?;
+                screen::check_parameters(stringify!($name), &$parameters, &original.method, &original.uri)?;
+                let operation = move |call: &mut Call| $function(call, request.input);
+                let (output, headers) = self.0.run(stringify!($name), original, operation).await?;
+                Ok(S3Response::with_headers(output, headers))
             })*
         }
     };
@@ -29,9 +32,18 @@ operations! {
     delete_bucket(DeleteBucketInput) -> DeleteBucketOutput = buckets::delete, [];
     get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput = buckets::location, ["location"];
     get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput = buckets::versioning, ["versioning"];
-    get_object(GetObjectInput) -> GetObjectOutput = read::get, ["partNumber"];
-    head_object(HeadObjectInput) -> HeadObjectOutput = read::head, ["partNumber"];
-    get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = read::tags, ["tagging"];
+    get_object(GetObjectInput) -> GetObjectOutput = download::get, ["partNumber"];
+    head_object(HeadObjectInput) -> HeadObjectOutput = download::head, ["partNumber"];
+    get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = tags::of_object, ["tagging"];
+    put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput = tags::put_on_object, ["tagging"];
+    delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput = tags::delete_from_object, ["tagging"];
+    get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput = tags::of_bucket, ["tagging"];
+    put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput = tags::put_on_bucket, ["tagging"];
+    delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput = tags::delete_from_bucket, ["tagging"];
+    get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput = cors::get, ["cors"];
+    put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput = cors::put, ["cors"];
+    delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput = cors::delete, ["cors"];
+    get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput = attributes::get, ["attributes"];
     put_object(PutObjectInput) -> PutObjectOutput = write::put, [];
     copy_object(CopyObjectInput) -> CopyObjectOutput = write::copy, [];
     delete_object(DeleteObjectInput) -> DeleteObjectOutput = write::delete, [];

@@ -1,20 +1,18 @@
-//! Reads objects.
+//! An open object, and its content as of that moment.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
-use mooseng_client::filesystem::File;
-
-use s3s::{Body, S3Error, dto, s3_error};
+use mooseng_client::FileSystem;
+use mooseng_client::filesystem::{File, XattrMode};
+use s3s::{dto, s3_error};
 
 use crate::call::Call;
+use crate::conditions;
 use crate::error::{Result, require};
-use crate::label::{Object, XATTR};
+use crate::label::{Label, Object, XATTR};
 use crate::tree::Place;
-use crate::{conditions, screen};
 
 /// The most that the client reads at once.
 pub(crate) const PIECE_SIZE: u64 = 1 << 20;
@@ -26,6 +24,7 @@ pub(crate) struct Opened {
     pub(crate) object: Object,
     /// `None` for a directory.
     pub(crate) file: Option<File>,
+    fs: FileSystem,
 }
 
 impl Opened {
@@ -35,6 +34,7 @@ impl Opened {
             return Ok(Self {
                 object: place.occupant()?.filter(|object| object.suits(true)).ok_or_else(missing)?,
                 file: None,
+                fs: call.fs.clone(),
             });
         }
         let parent = place.parent()?.ok_or_else(missing)?;
@@ -53,11 +53,11 @@ impl Opened {
         if value.len() <= CACHED_BYTES_MAX {
             labels.insert(key, value.clone());
         }
-        Ok(Self { object: Object::new((stat, value)), file: Some(file) })
+        Ok(Self { object: Object::new((stat, value)), file: Some(file), fs: call.fs.clone() })
     }
 
     /// A key that is no path names no object.
-    fn of(call: &Call, bucket: &str, key: &str) -> Result<Self> {
+    pub(crate) fn of(call: &Call, bucket: &str, key: &str) -> Result<Self> {
         let missing = || s3_error!(NoSuchKey, "The key does not exist.");
         let opened = Self::at(call, &Place::new(call.bucket(bucket)?, key).map_err(|_| missing())?);
         opened
@@ -77,16 +77,30 @@ impl Opened {
         conditions::check_read(call, "x-amz-copy-source-", &opened.object).map(|()| opened)
     }
 
+    /// Replaces the label of a file.
+    pub(crate) fn relabel(&self, label: &Label) -> io::Result<()> {
+        let file = self.file.as_ref().ok_or(ErrorKind::IsADirectory)?;
+        self.fs.set_xattr(file, XATTR, &label.sealed(&self.object.stat), XattrMode::Any)
+    }
+
+    /// Whether the file has only been appended to since it had this content version.
+    pub(crate) fn has_only_grown(&self, version: u64) -> io::Result<bool> {
+        self.fs.has_only_grown(self.object.stat.inode, version)
+    }
+
+    /// Fails if the bytes that the object had have changed.
     pub(crate) fn check_unchanged(&self) -> Result<()> {
-        let now = self.file.as_ref().map(File::metadata).transpose()?;
-        let is_same = now.is_none_or(|stat| stat.content_version == self.object.stat.content_version);
+        let (now, version) =
+            (self.file.as_ref().map(File::metadata).transpose()?, self.object.stat.content_version);
+        let is_same =
+            now.is_none_or(|stat| stat.content_version == version) || self.has_only_grown(version)?;
         require!(is_same, SlowDown, "A program is changing the file: try again, or read it from a snapshot.");
         Ok(())
     }
 
-    /// Reads the beginning of a range. The last piece fails if the file has changed.
-    pub(crate) fn piece(&self, range: &Range<u64>) -> Result<Bytes> {
-        let length = (range.end - range.start).min(PIECE_SIZE - range.start % PIECE_SIZE);
+    /// Reads the beginning of a range, up to a multiple of `size`. The last piece fails if the file has changed.
+    pub(crate) fn piece(&self, range: &Range<u64>, size: u64) -> Result<Bytes> {
+        let length = (range.end - range.start).min(size - range.start % size);
         let data = self
             .file
             .as_ref()
@@ -102,87 +116,9 @@ impl Opened {
 
     pub(crate) fn pieces(&self, mut range: Range<u64>) -> impl Iterator<Item = Result<Bytes>> {
         std::iter::from_fn(move || {
-            let piece = (!range.is_empty()).then(|| self.piece(&range))?;
+            let piece = (!range.is_empty()).then(|| self.piece(&range, PIECE_SIZE))?;
             range.start = piece.as_ref().map_or(range.end, |data| range.start + data.len() as u64);
             Some(piece)
         })
     }
-}
-
-/// Sets the headers of a GET or HEAD, and returns the range to send.
-fn describe(
-    call: &mut Call,
-    object: &Object,
-    range: Option<dto::Range>,
-    part: Option<i32>,
-) -> Result<Range<u64>> {
-    require!(
-        part.is_none_or(|number| number == 1),
-        NotImplemented,
-        "An object has one part: ask for a range."
-    );
-    conditions::check_read(call, "", object)?;
-    let range = range.filter(|_| conditions::allows_range(call, object));
-    let range = range
-        .map(|range| range.check(object.length()))
-        .transpose()
-        .map_err(S3Error::from)?
-        .filter(|range| !range.is_empty());
-    match (&range, &object.label.checksum) {
-        (Some(range), _) => call.reply(
-            "content-range",
-            format!("bytes {}-{}/{}", range.start, range.end - 1, object.length()).as_bytes(),
-        ),
-        (None, Some(checksum)) if call.header("x-amz-checksum-mode").is_some() => checksum.reply(call),
-        (None, _) => {}
-    }
-    let (range, mut headers) = (range.unwrap_or(0..object.length()), object.label.headers.clone());
-    headers.entry("content-type".into()).or_insert_with(|| "application/octet-stream".into());
-    // `s3s` sets these from the URL.
-    headers.retain(|name, _| {
-        screen::query(&call.uri).all(|(parameter, _)| parameter.strip_prefix("response-") != Some(name))
-    });
-    headers.iter().for_each(|(name, value)| call.reply(name, value));
-    call.reply("accept-ranges", b"bytes");
-    call.reply("content-length", (range.end - range.start).to_string().as_bytes());
-    call.reply("etag", format!(r#""{}""#, object.etag().value()).as_bytes());
-    call.reply("last-modified", httpdate::fmt_http_date(object.modified()).as_bytes());
-    Ok(range)
-}
-
-pub(crate) fn head(call: &mut Call, input: dto::HeadObjectInput) -> Result<dto::HeadObjectOutput> {
-    let opened = Opened::of(call, &input.bucket, &input.key)?;
-    describe(call, &opened.object, input.range, input.part_number).map(|_| Default::default())
-}
-
-pub(crate) fn get(call: &mut Call, input: dto::GetObjectInput) -> Result<dto::GetObjectOutput> {
-    let opened = Opened::of(call, &input.bucket, &input.key)?;
-    let mut range = describe(call, &opened.object, input.range, input.part_number)?;
-    // Only an error in the first piece can still become the status. A later one breaks the connection.
-    let first = opened.pieces(range.clone()).next().transpose()?.unwrap_or_default();
-    range.start += first.len() as u64;
-    call.shared.metrics.read.add(first.len() as u64);
-    if range.is_empty() {
-        return Ok(dto::GetObjectOutput { body: Some(Body::from(first).into()), ..Default::default() });
-    }
-    let (sender, mut rest) = tokio::sync::mpsc::channel(1);
-    let (shared, turn) = (Arc::clone(&call.shared), Arc::clone(&call.turn));
-    tokio::task::spawn_blocking(move || {
-        // The reader outlives the call, and counts as an operation.
-        let _turn = turn;
-        let count = |piece: &Bytes| shared.metrics.read.add(piece.len() as u64);
-        opened
-            .pieces(range)
-            .all(|piece| sender.blocking_send(piece.inspect(count).map_err(S3Error::from)).is_ok())
-    });
-    let pieces = stream::iter([Ok(first)]).chain(stream::poll_fn(move |context| rest.poll_recv(context)));
-    Ok(dto::GetObjectOutput { body: Some(dto::StreamingBlob::wrap(pieces)), ..Default::default() })
-}
-
-/// No object has tags. The AWS CLI asks before it copies a large one.
-pub(crate) fn tags(
-    call: &mut Call,
-    input: dto::GetObjectTaggingInput,
-) -> Result<dto::GetObjectTaggingOutput> {
-    Opened::of(call, &input.bucket, &input.key).map(|_| Default::default())
 }

@@ -1,6 +1,4 @@
-//! Refuses the requests that `s3s` would wrongly accept, and the options that the gateway would ignore. Pure.
-
-use std::time::{Duration, SystemTime};
+//! Refuses the requests that `s3s` would misunderstand, and the options that the gateway would ignore. Pure.
 
 use hyper::http::request::Parts;
 use hyper::{Method, Uri};
@@ -9,11 +7,9 @@ use s3s::S3Result;
 use crate::error::require;
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
-const EXPIRY_MAX_S: u64 = 7 * 86_400;
-const CLOCK_SKEW_S: u64 = 900;
 
 /// The beginnings of the names of options, and their values that ask for nothing.
-const UNSUPPORTED: [(&str, &[&str]); 13] = [
+const UNSUPPORTED: [(&str, &[&str]); 12] = [
     ("x-amz-acl", &["private", "bucket-owner-full-control"]),
     ("x-amz-bucket-object-lock-", &["false"]),
     ("x-amz-copy-source-server-side-encryption", &[]),
@@ -23,7 +19,6 @@ const UNSUPPORTED: [(&str, &[&str]); 13] = [
     ("x-amz-rename-", &[]),
     ("x-amz-server-side-encryption", &[]),
     ("x-amz-storage-class", &["standard"]),
-    ("x-amz-tagging", &["copy", "replace"]),
     ("x-amz-website-", &[]),
     ("x-amz-write-offset-bytes", &[]),
     ("versionid", &["null"]),
@@ -37,7 +32,7 @@ pub(crate) fn query(uri: &Uri) -> form_urlencoded::Parse<'_> {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
 }
 
-pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
+pub(crate) fn check(head: &Parts) -> S3Result<()> {
     let bytes: usize = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
     require!(
@@ -45,17 +40,20 @@ pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
         InvalidRequest,
         "The URL and the headers have at most 16 KiB."
     );
-    let is_form = head
+    for name in head
         .headers
-        .get_all("content-type")
-        .iter()
-        .any(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"multipart/form-data"));
-    require!(
-        !(is_form && head.method == Method::POST),
-        NotImplemented,
-        "Use a presigned PUT instead of a form."
-    );
-    check_signature(head, now)?;
+        .keys()
+        .filter(|name| name.as_str().starts_with("x-amz-") && *name != "x-amz-object-attributes")
+    {
+        require!(
+            head.headers.get_all(name).iter().count() == 1,
+            InvalidArgument,
+            "The header {name} is repeated."
+        );
+    }
+    if head.method == Method::OPTIONS {
+        return Ok(());
+    }
     head.headers.iter().try_for_each(|(name, value)| check_option(name.as_str(), value.as_bytes()))?;
     query(&head.uri).try_for_each(|(name, value)| check_option(&name.to_ascii_lowercase(), value.as_bytes()))
 }
@@ -89,54 +87,13 @@ fn may_select(name: &str, value: &str) -> bool {
         && name.starts_with(|first: char| first.is_ascii_alphabetic())
 }
 
-fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
+pub(crate) fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
     let Some((_, harmless)) = UNSUPPORTED.iter().find(|(prefix, _)| name.starts_with(prefix)) else {
         return Ok(());
     };
     let is_harmless =
         value.is_empty() || harmless.iter().any(|known| value.eq_ignore_ascii_case(known.as_bytes()));
     require!(is_harmless, NotImplemented, "The gateway cannot honour {}: omit it.", name.escape_debug());
-    Ok(())
-}
-
-/// Checks what the signature covers. `s3s` verifies it, and tries the three forms in the same order.
-fn check_signature(head: &Parts, now: SystemTime) -> S3Result<()> {
-    let parameter = |name: &str| query(&head.uri).find(|(key, _)| key == name).map(|(_, value)| value);
-    let is_within = |name, limit| {
-        parameter(name).and_then(|text| text.parse().ok()).is_some_and(|seconds: u64| seconds <= limit)
-    };
-    let header = head.headers.get("authorization").map(|value| value.to_str().unwrap_or_default());
-    let is_version_4 = |header: &str| {
-        header.starts_with("AWS4-HMAC-SHA256 ") && header.matches("SignedHeaders=").count() == 1
-    };
-    require!(header.is_none_or(is_version_4), InvalidRequest, "Please use AWS4-HMAC-SHA256.");
-    let (signed, expires_in_time) = if parameter("Signature").is_some() {
-        // Version 2 covers every `x-amz-` header.
-        let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        (None, is_within("Expires", now.as_secs() + EXPIRY_MAX_S + CLOCK_SKEW_S))
-    } else if parameter("X-Amz-Signature").is_some() {
-        (Some(parameter("X-Amz-SignedHeaders").unwrap_or_default()), is_within("X-Amz-Expires", EXPIRY_MAX_S))
-    } else {
-        (
-            header
-                .and_then(|header| header.split_once("SignedHeaders=")?.1.split(',').next())
-                .map(Into::into),
-            true,
-        )
-    };
-    require!(expires_in_time, AccessDenied, "A presigned URL must expire within seven days.");
-    for (name, value) in head.headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-")) {
-        let is_plain =
-            head.headers.get_all(name).iter().count() == 1 && str::from_utf8(value.as_bytes()).is_ok();
-        require!(is_plain, InvalidArgument, "The header {name} is repeated, or is not UTF-8.");
-        let is_signed =
-            signed.as_ref().is_none_or(|list| list.split(';').any(|listed| listed == name.as_str()));
-        require!(
-            is_signed || name == "x-amz-content-sha256",
-            AccessDenied,
-            "The header {name} is not signed."
-        );
-    }
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use mooseng_client::FileSystem;
-use mooseng_client::filesystem::XattrMode;
+use mooseng_client::filesystem::{Credentials, FileKind, InodeFlags, XattrMode};
 use mooseng_types::NAME_MAX;
 
 use crate::call::Call;
@@ -15,6 +15,8 @@ pub(crate) const KEY_MAX: usize = 1024;
 pub(crate) const STAGING: &str = ".mooseng-uploads";
 /// Attempts at a change while others keep changing the same names.
 const TRIES: u32 = 32;
+/// A tree with more directories is taken to have keys.
+const EXAMINED_MAX: usize = 1000;
 
 /// Where a key leads: a name, below some directories of a bucket.
 pub(crate) struct Place<'a> {
@@ -64,26 +66,101 @@ pub(crate) fn settings(directory: &FileSystem) -> io::Result<u64> {
     Ok(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &all))
 }
 
+pub(crate) fn as_root(fs: &FileSystem) -> FileSystem {
+    fs.with_credentials(Credentials::new(0, 0).with_umask(0))
+}
+
+/// Whether an administrator has given a directory an export or a quota.
+fn is_administered(call: &Call, parent: &FileSystem, name: &str, object: &Object) -> io::Result<bool> {
+    let is_exported = call
+        .shared
+        .keys
+        .table
+        .borrow()
+        .exports
+        .iter()
+        .any(|export| export.root.count() == object.stat.inode.count());
+    Ok(is_exported || parent.has_quota(name)?)
+}
+
 /// Removes a directory that a gateway has created for keys, if it has none and is as it was created.
-pub(crate) fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
+fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || {
         let directory = parent.with_root(name)?;
         let object = Object::read(&directory, "/")?;
-        let is_exported = call
-            .shared
-            .keys
-            .table
-            .borrow()
-            .exports
-            .iter()
-            .any(|export| export.root.count() == object.stat.inode.count());
         let is_kept = !object.is_unused()
-            || is_exported
-            || parent.has_quota(name)?
+            || is_administered(call, parent, name, &object)?
             || settings(&directory)? != object.label.settings;
         if is_kept { Ok(false) } else { parent.remove_dir(name).map(|()| true) }
     };
     parent.metadata(name).is_ok_and(|stat| stat.size == 0) && remove().unwrap_or(false)
+}
+
+/// A directory that holds no key.
+struct Vacant {
+    parent: FileSystem,
+    name: String,
+    object: Object,
+}
+
+/// Returns the directories of a tree from the top down, unless it may have a key.
+fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
+    let (mut found, mut next) = (vec![top], 0);
+    while let Some(Vacant { parent, name, object }) = found.get(next) {
+        let (stat, subdirectories) = (object.stat, u64::from(object.stat.nlink).saturating_sub(2));
+        let is_plain = stat.is_dir() && !object.suits(true) && !stat.flags().has(InodeFlags::JUNCTION);
+        if !is_plain
+            || stat.size > subdirectories
+            || found.len() as u64 + subdirectories > EXAMINED_MAX as u64
+        {
+            return Ok(None);
+        }
+        next += 1;
+        if stat.size == 0 {
+            continue;
+        }
+        let (directory, mut names) = (parent.with_root(name)?, Vec::new());
+        for entry in directory.read_dir("/")? {
+            let entry = entry?;
+            match entry.file_name().to_str().filter(|_| entry.kind() == FileKind::Directory) {
+                Some(STAGING) => {}
+                Some(name) => names.push(name.to_owned()),
+                None => return Ok(None),
+            }
+        }
+        for page in names.chunks(mooseng_protocol::s3::NAMES_MAX) {
+            let objects = page.iter().zip(Object::describe(&directory, page.iter().map(String::as_str))?);
+            found.extend(objects.filter_map(|(name, it)| {
+                Some(Vacant { parent: directory.clone(), name: name.clone(), object: it? })
+            }));
+        }
+    }
+    Ok(Some(found))
+}
+
+/// Whether a file or directory is a key, or may lead to one.
+pub(crate) fn may_have_keys(parent: &FileSystem, name: &str, object: &Object) -> io::Result<bool> {
+    match vacant_tree(Vacant { parent: parent.clone(), name: name.into(), object: object.clone() }) {
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotFound) => Ok(true),
+        tree => Ok(tree?.is_none()),
+    }
+}
+
+/// Removes a tree of empty directories, so that an object can take its name.
+pub(crate) fn clear(call: &Call, parent: &FileSystem, name: &str) -> bool {
+    let remove = || -> io::Result<bool> {
+        let Some(object) = Object::describe(parent, [name])?.pop().flatten() else { return Ok(true) };
+        let Some(tree) = vacant_tree(Vacant { parent: parent.clone(), name: name.into(), object })? else {
+            return Ok(false);
+        };
+        for Vacant { parent, name, object } in &tree {
+            if is_administered(call, parent, name, object)? || object.stat.flags().has(InodeFlags::SNAPSHOT) {
+                return Ok(false);
+            }
+        }
+        tree.iter().rev().try_for_each(|it| if_found(it.parent.remove_dir(&it.name)).map(drop)).map(|()| true)
+    };
+    remove().unwrap_or(false)
 }
 
 impl<'a> Place<'a> {
@@ -126,6 +203,18 @@ impl<'a> Place<'a> {
     /// Returns the directory whose permissions, class and quotas apply to a new object.
     pub(crate) fn nearest(&self) -> io::Result<FileSystem> {
         self.existing()?.pop().ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    /// Returns the number of directories above the name that lead to the lowest with a quota or a cell of its own.
+    pub(crate) fn accounting_depth(&self) -> io::Result<usize> {
+        let chain = self.existing()?;
+        for (depth, pair) in chain.windows(2).enumerate().rev() {
+            let cells = [pair[0].metadata("/")?, pair[1].metadata("/")?].map(|stat| stat.inode.cell());
+            if cells[0] != cells[1] || pair[0].has_quota(self.above[depth])? {
+                return Ok(depth + 1);
+            }
+        }
+        Ok(0)
     }
 
     pub(crate) fn parent(&self) -> io::Result<Option<FileSystem>> {

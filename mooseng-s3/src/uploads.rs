@@ -1,4 +1,4 @@
-//! The state of multipart uploads: a directory for each, with a file for each part.
+//! The state of multipart uploads: a directory for each in its bucket, and one under its key's quotas if those differ.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -12,20 +12,28 @@ use s3s::s3_error;
 
 use crate::error::{Result, if_found};
 use crate::label::{Label, Object};
-use crate::tree::{STAGING, retrying};
+use crate::tree::{STAGING, as_root, retrying};
 
+/// The file with the slots of the parts. Its name sorts before theirs.
+pub(crate) const SHARED_FILE: &str = "+slots";
 const SHARED_MODE: u16 = 0o1777;
 
 pub(crate) struct Upload {
     pub(crate) id: String,
+    /// It has the parts.
     pub(crate) directory: FileSystem,
     /// Its label is that of the object to come.
     pub(crate) plan: Object,
-    bucket: FileSystem,
+    /// The directories whose staging directories have one for it, the bucket last.
+    homes: Vec<FileSystem>,
 }
 
-fn as_root(fs: &FileSystem) -> FileSystem {
-    fs.with_credentials(Credentials::new(0, 0).with_umask(0))
+/// Returns the directory on the way to an upload's key that holds its parts.
+fn home(bucket: &FileSystem, label: &Label) -> io::Result<FileSystem> {
+    let mut names = label.key.split('/').take(label.depth as usize);
+    names.try_fold(bucket.clone(), |fs, name| {
+        if ["", ".", ".."].contains(&name) { Err(ErrorKind::NotFound.into()) } else { fs.with_root(name) }
+    })
 }
 
 /// Root creates the staging directory, because a user may have write permission only further down.
@@ -50,22 +58,39 @@ impl Upload {
     pub(crate) fn create(bucket: &FileSystem, label: &Label) -> Result<String> {
         retrying(|| {
             let id = format!("{:016x}{:016x}", SystemClock::default().wall().raw(), SystemEntropy.next_u64());
-            let staging = provide_staging(bucket)?;
-            staging.create_node(&id, FileKind::Directory, 0o700, 0)?;
-            label.attach(&staging.with_root(&id)?, XattrMode::Any)?;
+            let make = |home: &FileSystem| {
+                let staging = provide_staging(home)?;
+                staging.create_node(&id, FileKind::Directory, 0o700, 0)?;
+                label.attach(&staging.with_root(&id)?, XattrMode::Any)
+            };
+            make(bucket)?;
+            if label.depth > 0 {
+                let undo = |_: &_| drop(Self::open(bucket, &id).map(|upload| upload.map(|it| it.discard())));
+                home(bucket, label).and_then(|home| make(&home)).inspect_err(undo)?;
+            }
             Ok(id)
         })
     }
 
     fn open(bucket: &FileSystem, id: &str) -> io::Result<Option<Self>> {
         let open = || {
-            let directory = bucket.with_root(STAGING)?.with_root(id)?;
-            Ok(Self {
-                id: id.into(),
-                plan: Object::read(&directory, "/")?,
-                directory,
-                bucket: bucket.clone(),
-            })
+            let enter = |home: FileSystem| {
+                let directory = home.with_root(STAGING)?.with_root(id)?;
+                Ok(Self { id: id.into(), plan: Object::read(&directory, "/")?, directory, homes: vec![home] })
+            };
+            let listed: Self = enter(bucket.clone())?;
+            let inner = (listed.plan.label.depth > 0)
+                .then(|| if_found(home(bucket, &listed.plan.label).and_then(enter)));
+            Ok(
+                match inner.transpose()?.flatten().filter(|inner| inner.plan.stat.uid == listed.plan.stat.uid)
+                {
+                    Some(inner) => {
+                        let plan = Object { stat: inner.plan.stat, label: listed.plan.label };
+                        Self { plan, homes: [inner.homes, listed.homes].concat(), ..inner }
+                    }
+                    None => listed,
+                },
+            )
         };
         if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             if_found(open())
@@ -91,28 +116,42 @@ impl Upload {
         Ok(())
     }
 
-    /// Removes the upload. Its parts are emptied, so that they take no space in the trash.
-    pub(crate) fn discard(&self) -> io::Result<()> {
+    /// The depth below the bucket at which its parts are counted.
+    pub(crate) fn depth(&self) -> usize {
+        if self.homes.len() > 1 { self.plan.label.depth as usize } else { 0 }
+    }
+
+    /// Removes a file, and empties it so that it takes no space in the trash.
+    fn remove(&self, name: &std::ffi::OsStr) -> io::Result<()> {
         let owner = self.directory.with_credentials(Credentials::new(self.plan.stat.uid, self.plan.stat.gid));
-        // Only an upload's own user could have set its label. Without one, only an empty directory is removed.
-        let is_upload = !self.plan.label.key.is_empty();
+        let has_content = self.directory.metadata(name).is_ok_and(|stat| stat.is_file() && stat.size > 0);
+        let file = has_content.then(|| owner.open_with(name, OpenOptions::new().write(true)).ok()).flatten();
+        if_found(self.directory.remove_file(name))?;
+        // A file that has another name keeps its content.
+        if let Some(file) = file.filter(|file| file.metadata().is_ok_and(|stat| stat.nlink == 0)) {
+            file.set_len(0).ok();
+        }
+        Ok(())
+    }
+
+    /// Removes the upload.
+    pub(crate) fn discard(&self) -> io::Result<()> {
         let remove = || {
-            for entry in self.directory.read_dir("/")?.take_while(|_| is_upload) {
-                let name = entry?.file_name().to_owned();
-                let part = owner.open_with(&name, OpenOptions::new().write(true)).ok();
-                if_found(self.directory.remove_file(&name))?;
-                // A file that has another name keeps its content.
-                if let Some(part) = part
-                    && part.metadata().is_ok_and(|stat| stat.nlink == 0)
-                {
-                    part.set_len(0).ok();
+            // Only an upload's own user could have set its label. Without one, only an empty directory is removed.
+            if !self.plan.label.key.is_empty() {
+                // A completed object counts twice until this is gone.
+                self.remove(SHARED_FILE.as_ref())?;
+                for entry in if_found(self.directory.read_dir("/"))?.into_iter().flatten() {
+                    self.remove(entry?.file_name())?;
                 }
             }
-            self.bucket.with_root(STAGING)?.remove_dir(&self.id)
+            let remove_own =
+                |home: &FileSystem| if_found(home.with_root(STAGING).and_then(|it| it.remove_dir(&self.id)));
+            self.homes.iter().try_for_each(|home| remove_own(home).map(drop))
         };
         // A part may still arrive.
         if_found(remove().or_else(|_| remove()).or_else(|_| remove()))?;
-        tidy(&self.bucket);
+        self.homes.iter().for_each(tidy);
         Ok(())
     }
 }

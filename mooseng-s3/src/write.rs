@@ -9,26 +9,42 @@ use s3s::{S3Error, dto};
 
 use crate::call::Call;
 use crate::checksum::{Checksum, fields};
+use crate::content::Length;
 use crate::error::{Result, if_found, require};
-use crate::label::{Label, Object, XATTR};
+use crate::label::{Label, Object};
 use crate::read::{Opened, PIECE_SIZE};
 use crate::tree::{self, Place, retrying};
-use crate::{conditions, content};
+use crate::{conditions, content, tag_set};
 
 const DELETIONS_MAX: usize = 1000;
 
 pub(crate) fn put(call: &mut Call, input: dto::PutObjectInput) -> Result<dto::PutObjectOutput> {
-    let place = Place::of(call, &input.bucket, &input.key)?;
+    let is_open_ended =
+        call.header("transfer-encoding").is_some() && call.header("x-amz-decoded-content-length").is_none();
+    let length = if is_open_ended {
+        Length::Within(0..=content::BODY_BYTES_MAX)
+    } else {
+        Length::Stated(content::stated_length(call)?)
+    };
+    Ok(dto::PutObjectOutput {
+        e_tag: Some(store(call, &input.bucket, &input.key, &length)?),
+        ..Default::default()
+    })
+}
+
+/// Makes an object of a request's body.
+pub(crate) fn store(call: &mut Call, bucket: &str, key: &str, length: &Length) -> Result<dto::ETag> {
+    let place = Place::of(call, bucket, key)?;
     let mut label = Label { checksum: Checksum::requested(call)?, ..Label::of_request(call)? };
-    let object = if content::stated_length(call)? == 0 && place.has_slash {
-        content::receive(call, input.body, &mut io::sink(), &mut label)?;
+    let object = if matches!(length, Length::Stated(0)) && place.has_slash {
+        content::receive(call, length, &mut io::sink(), &mut label)?;
         put_directory(call, &place, &label)?
     } else {
         let mut file = content::begin(call, &place)?;
-        content::receive(call, input.body, &mut file, &mut label)?;
+        content::receive(call, length, &mut file, &mut label)?;
         content::publish(call, &place, &file, label)?
     };
-    Ok(dto::PutObjectOutput { e_tag: Some(object.etag()), ..Default::default() })
+    Ok(object.etag())
 }
 
 fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object> {
@@ -67,6 +83,12 @@ pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::
     if replaces {
         label.headers = Label::of_request(call)?.headers;
     }
+    if call
+        .header("x-amz-tagging-directive")
+        .is_some_and(|directive| directive.eq_ignore_ascii_case("replace"))
+    {
+        label.tags = tag_set::of_request(call)?;
+    }
     let length = source.object.length();
     // Otherwise the data need not pass through the gateway.
     let is_read = checksum.is_some() || length < PIECE_SIZE;
@@ -82,8 +104,9 @@ pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::
         let mut file = content::begin(call, &place)?;
         if is_read {
             content::digest(call, source.pieces(0..length), &mut file, &mut label)?;
-        } else {
-            content::splice(call, &source, &file, 0)?;
+        } else if let Some(from) = &source.file {
+            content::splice(call, from, 0..length, &file, 0)?;
+            source.check_unchanged()?;
         }
         content::publish(call, &place, &file, label)?
     };
@@ -100,11 +123,11 @@ pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::
 
 /// Changes only metadata, so that a file keeps its owner, mode and links.
 fn relabel(call: &Call, place: &Place<'_>, source: &Opened, label: Label) -> Result<Object> {
-    let Some(file) = source.file.as_ref().filter(|_| !place.has_slash) else {
+    if source.file.is_none() || place.has_slash {
         return put_directory(call, place, &label);
-    };
+    }
     conditions::check_write(call, Some(&source.object))?;
-    call.fs.set_xattr(file, XATTR, &label.sealed(&source.object.stat), XattrMode::Any)?;
+    source.relabel(&label)?;
     Ok(Object { stat: source.object.stat, label })
 }
 

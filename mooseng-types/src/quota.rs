@@ -4,6 +4,10 @@ use std::fmt;
 
 use crate::InodeId;
 
+/// The `rdev` of an unnamed file that no quota refuses, because it takes over the content of files that are about to be
+/// deleted. It ends with the file's first name.
+pub const PREPAID: u32 = 1;
+
 /// A tree or an owner, within one cell.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Account {

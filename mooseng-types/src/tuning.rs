@@ -169,6 +169,15 @@ pub const BACKUP_SETTINGS: &[Setting<BackupPolicy>] = &[
     },
 ];
 
+/// Whether clients without the gateway key may read the S3 secrets, as gateways of earlier releases must.
+pub const S3_OPEN_SECRETS: Setting<bool> = Setting {
+    name: "s3_open_secrets",
+    meaning: "whether every client that is not confined to an export may read the S3 secrets, instead of only gateways",
+    field: Field::Switch(|is_on| is_on),
+};
+/// Its default.
+pub const S3_OPEN_SECRETS_DEFAULT: bool = true;
+
 /// The stored name and the display name of each setting that has two names.
 const DISPLAY_NAMES: [(&str, &str); 2] =
     [("parts_delay", "encode_delay"), ("repair_gives_way", "repair_throttle")];
@@ -197,6 +206,7 @@ pub enum SettingError {
 fn names() -> String {
     let mut names: Vec<_> = SETTINGS.iter().map(Setting::display_name).collect();
     names.extend(BACKUP_SETTINGS.iter().map(Setting::display_name));
+    names.push(S3_OPEN_SECRETS.name);
     names.sort_unstable();
     names.join(", ")
 }

@@ -13,7 +13,7 @@ use mooseng_protocol::join::{Applicant, Certification, JoinToken, Roles, STALE_K
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
-use mooseng_protocol::{pb, tls};
+use mooseng_protocol::{pb, schema, tls};
 use mooseng_types::ClusterId;
 use mooseng_types::address::{MASTER_PORT, parse_list};
 use serde::Serialize;
@@ -113,7 +113,8 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     let has_client = machine.config(Role::Client).exists() && machine.has_valid_certificate(Role::Client);
     let certified =
         hosts.iter().map(|(role, _)| *role).chain((!has_client).then_some(Role::Client)).collect();
-    let (grant, keys) = obtain(&setup, token, &Wish { roles, certified, hosts, renews: false })?;
+    let Granted { grant, gateway_key, keys } =
+        obtain(&setup, token, &Wish { roles, certified, hosts, renews: false })?;
     if roles.has(Role::Master) {
         check_can_admit(target, &machine, &grant)?;
     }
@@ -134,7 +135,7 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     if let Some(address) = &s3 {
         daemons.push(args.node.start_gateway(
             &machine,
-            setup.write_gateway(address)?.url(),
+            setup.write_gateway(address, &gateway_key)?.url(),
             &admin::masters(&own)?,
         )?);
     }
@@ -177,10 +178,11 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
         hosts.push((role, machine.configured(role)?.unwrap_or_default().address()));
     }
     let certified = if args.role.is_empty() { own } else { roles }.iter().collect();
-    let (grant, keys) = obtain(&setup, token, &Wish { roles, certified, hosts, renews: true })?;
+    let Granted { grant, gateway_key, keys } =
+        obtain(&setup, token, &Wish { roles, certified, hosts, renews: true })?;
     ensure!(grant.policy.is_some(), "the masters run a release without certificates: upgrade them");
     let files = setup.write_granted(&keys, &grant)?.iter().map(|path| output::json_path(path)).collect();
-    machine.daemon_config(gateway::NAME).exists().then(|| setup.share_credentials()).transpose()?;
+    machine.daemon_config(gateway::NAME).exists().then(|| setup.renew_gateway(&gateway_key)).transpose()?;
     setup.end()?;
     let renewed = Renewed { cluster_id: cluster_id(&grant)?, files };
     if args.node.json {
@@ -191,8 +193,17 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Spends the token. Returns the grant and the key pairs that it certifies.
-fn obtain(setup: &Setup, token: &JoinToken, wish: &Wish) -> anyhow::Result<(pb::JoinGrant, KeyPairs)> {
+/// What a token has yielded.
+struct Granted {
+    grant: pb::JoinGrant,
+    /// Empty unless the token allows a gateway.
+    gateway_key: Vec<u8>,
+    /// The key pairs that the grant certifies.
+    keys: KeyPairs,
+}
+
+/// Spends the token.
+fn obtain(setup: &Setup, token: &JoinToken, wish: &Wish) -> anyhow::Result<Granted> {
     let seed = setup.begin()?;
     let ask = |reuses_keys| {
         let keys = setup.key_pairs(reuses_keys)?;
@@ -203,14 +214,16 @@ fn obtain(setup: &Setup, token: &JoinToken, wish: &Wish) -> anyhow::Result<(pb::
             roles: Roles::of(wish.certified.iter().copied()),
             renews: wish.renews,
         };
-        anyhow::Ok((request_grant(token, wish.roles, &seed, &certification)?, keys))
+        let grant = request_grant(token, wish.roles, &seed, &certification)?;
+        anyhow::Ok(Granted { gateway_key: grant.gateway_key.to_vec(), grant: grant.into(), keys })
     };
     let is_stale = |error: &anyhow::Error| matches!(error.downcast_ref(), Some(CallError::Denied { reason, .. }) if reason == STALE_KEY);
     let granted = match ask(true) {
         Err(error) if is_stale(&error) => setup.forget_key_pairs().and_then(|()| ask(false)),
         granted => granted,
     };
-    let checked = granted.and_then(|granted| setup.check_cluster(&cluster_id(&granted.0)?).map(|()| granted));
+    let checked =
+        granted.and_then(|granted| setup.check_cluster(&cluster_id(&granted.grant)?).map(|()| granted));
     match checked {
         // Only a request without a reply may have spent the token for this machine.
         Err(error) if Exit::of(&error) != Exit::NoLeader && !setup.resumes => setup.end().and(Err(error)),
@@ -243,13 +256,14 @@ fn request_grant(
     roles: Roles,
     seed: &Secret,
     certification: &Certification,
-) -> anyhow::Result<pb::JoinGrant> {
+) -> anyhow::Result<schema::JoinGrant> {
     let (clock, host) = (SystemClock::default(), host::name());
     let mut addresses = token.masters.clone();
     for turn in 0.. {
         let address = addresses[turn % addresses.len()].clone();
         let applicant = Applicant::new(token, roles, &host, seed.bytes(), certification)?;
-        let error = match call(&address, applicant.request()).and_then(|reply| applicant.open(&reply)) {
+        let error = match call(&address, applicant.request()).and_then(|reply| applicant.open_current(&reply))
+        {
             Ok(grant) => return Ok(grant),
             Err(CallError::Rejected { message }) if message.contains("begins with a hello") => {
                 bail!(

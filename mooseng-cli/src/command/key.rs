@@ -23,6 +23,8 @@ enum KeyRole {
     Client,
     /// Key for this command (--key-file)
     Admin,
+    /// Key with which an S3 gateway reads the secrets (gateway_key_file)
+    S3,
 }
 
 /// Arguments of `key`.
@@ -119,11 +121,13 @@ fn derive(args: &KeyArgs) -> anyhow::Result<ExitCode> {
     let (role, path) = args.role.zip(args.to.as_ref()).context("name a role, and a file with --to")?;
     let cluster_key = Secret::load(&args.from, secret::REMEDY)?;
     let keys = Keyring::derive(cluster_key.bytes());
-    let role = match role {
-        KeyRole::Client => Role::Client,
-        KeyRole::Admin => Role::Admin,
+    let of = |role: Role| (role.name(), *keys.of(role).bytes());
+    let (role, mut bytes) = match role {
+        KeyRole::Client => of(Role::Client),
+        KeyRole::Admin => of(Role::Admin),
+        KeyRole::S3 => ("s3", mooseng_protocol::s3::gateway_key(cluster_key.bytes())),
     };
-    let key = Secret::take(&mut keys.of(role).bytes().clone());
+    let key = Secret::take(&mut bytes);
     let to = path.display();
     if key.would_overwrite(path).with_context(|| format!("read {to}"))? {
         // Comparing the content also covers links and copies.

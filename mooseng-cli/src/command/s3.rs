@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
@@ -9,6 +10,7 @@ use mooseng_env::{Entropy as _, SystemEntropy, daemon};
 use mooseng_protocol::{pb, s3};
 use mooseng_s3::{Config, Gateway};
 use mooseng_types::TimeNs;
+use mooseng_types::tuning::S3_OPEN_SECRETS;
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -84,7 +86,31 @@ pub(crate) fn run(target: &Target, S3Command::Key(command): &S3Command) -> Resul
         KeyCommand::List { json } => list(&masters, *json),
         KeyCommand::Revoke { key, json } => revoke(&masters, &key.trim().to_uppercase(), *json),
     }
+    .inspect(|()| warn_of_open_secrets(target, &masters))
     .map(|()| ExitCode::SUCCESS)
+}
+
+/// The mounts of `mooseng up` keep their key beside the cluster's.
+fn warn_of_open_secrets(target: &Target, masters: &Masters) {
+    let name = S3_OPEN_SECRETS.name();
+    let is_open = || {
+        let reply = admin::call_leader(masters, &pb::ListSettingsRequest { name: name.into() });
+        reply.is_ok_and(|reply| reply.settings.iter().any(|it| it.value == "on"))
+    };
+    if target.data.is_none() && is_open() {
+        output::note(&format!(
+            "every unconfined client can read the S3 secrets: give each gateway its key (s3.md in the manual), and run `mooseng config set {name} off`"
+        ));
+    }
+}
+
+/// Lets only gateways read the secrets.
+pub(crate) fn close_secrets(masters: &Masters) -> Result<()> {
+    admin::call_leader(
+        masters,
+        &pb::ChangeSettingRequest { name: S3_OPEN_SECRETS.name().into(), value: Some("off".into()) },
+    )
+    .map(drop)
 }
 
 fn create(masters: &Masters, args: &CreateArgs) -> Result<()> {
@@ -155,9 +181,11 @@ pub(crate) fn serve(args: &GatewayArgs) -> Result<ExitCode> {
     daemon::raise_open_files();
     daemon::disable_huge_pages();
     let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?;
-    let gateway = Gateway::start(&config)?;
+    let mut gateway = Gateway::start(&config)?;
     gateway.connect();
     tracing::info!(url = config.url(), "serving S3");
     signals.forever().next();
+    tracing::info!("stopping when the transfers have finished; a second signal cuts them");
+    gateway.drain(Duration::from_secs(config.stop_timeout_s), || signals.pending().next().is_some());
     Ok(ExitCode::SUCCESS)
 }

@@ -39,9 +39,12 @@ pub(crate) struct Location {
 
 impl Location {
     pub(crate) fn of(text: &str, role: Role) -> anyhow::Result<Self> {
+        Self::with_default_port(text, if role == Role::Master { MASTER_PORT } else { CHUNKSERVER_PORT })
+    }
+
+    pub(crate) fn with_default_port(text: &str, port: u16) -> anyhow::Result<Self> {
         let file: Addresses = config::parse(text)?;
-        let (id, port) =
-            (file.id.unwrap_or(1), if role == Role::Master { MASTER_PORT } else { CHUNKSERVER_PORT });
+        let id = file.id.unwrap_or(1);
         let listen = Address::parse(file.listen.as_ref().map_or("127.0.0.1", |it| it.get_ref()), port)?;
         let own = file.peers.iter().flat_map(Spanned::get_ref).find(|peer| peer.id == id);
         let announced = match (own, file.advertise.filter(|it| !it.get_ref().is_empty())) {
@@ -79,6 +82,11 @@ fn set<T>(text: &str, key: &str, place: Option<&Spanned<T>>, value: &str) -> Str
         new.insert_str(comments.map(str::len).sum(), &format!("{key} = {value}\n"));
     }
     new
+}
+
+/// Adds a key that the text lacks.
+pub(crate) fn with_new_key(text: &str, key: &str, value: &Value) -> String {
+    set::<()>(text, key, None, &value.to_string())
 }
 
 fn quoted(text: &impl ToString) -> String {

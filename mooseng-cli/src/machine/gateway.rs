@@ -1,19 +1,40 @@
 //! The files of a machine's S3 gateway.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
+use mooseng_env::config::FILE_BYTES_MAX;
 use mooseng_protocol::principal::Role;
 use mooseng_s3::Config;
 use mooseng_types::address::Address;
 
-use super::files;
+use super::edit::{self, Location};
+use super::service::{Service, gateway_user};
 use super::setup::{Setup, listen};
+use super::{Machine, files};
 use crate::output;
 
 /// The name of the daemon, its unit and its files.
 pub(crate) const NAME: &str = "s3";
+
+const HTTPS_KEY: &str = "https.key";
+/// Lets the gateway's user pass through the other daemons' directory, whose entries are private.
+const SEARCH_BY_OTHERS: u32 = 0o001;
+
+impl Machine {
+    fn gateway_text(&self) -> Result<String> {
+        let path = self.daemon_config(NAME);
+        mooseng_env::text::read(&path, FILE_BYTES_MAX).with_context(|| output::path(&path))
+    }
+
+    /// Returns where the gateway is, if this machine has one.
+    pub(crate) fn gateway_location(&self) -> Result<Option<Location>> {
+        let read = || Location::with_default_port(&self.gateway_text()?, mooseng_s3::PORT);
+        self.daemon_config(NAME).exists().then(read).transpose()
+    }
+}
 
 impl Setup {
     fn gateway_file(&self, name: &str) -> PathBuf {
@@ -30,7 +51,7 @@ impl Setup {
     }
 
     /// Copies the client's credentials, which only root can read, for the gateway's user. Returns the keys that name them.
-    pub(crate) fn share_credentials(&self) -> Result<toml::Table> {
+    fn share_credentials(&self) -> Result<toml::Table> {
         let mut keys = toml::Table::new();
         for (key, name, from) in [
             ("certificate_file", "client.pem", self.machine.configured_certificate(Role::Client)?),
@@ -49,43 +70,100 @@ impl Setup {
     fn write_secret(&self, name: &str, text: &str) -> Result<PathBuf> {
         let path = self.gateway_file(name);
         fs::remove_file(&path).ok();
-        files::create(&path, text, 0o600, self.user).map(|()| path)
+        files::create(&path, text, 0o600, gateway_user(&self.machine)).map(|()| path)
+    }
+
+    /// Writes the gateway key, if the token has yielded one.
+    fn write_gateway_key(&self, key: &[u8]) -> Result<Option<PathBuf>> {
+        let text = hex_simd::encode_to_string(key, hex_simd::AsciiCase::Lower) + "\n";
+        (!key.is_empty()).then(|| self.write_secret("gateway.key", &text)).transpose()
+    }
+
+    fn create_gateway_dir(&self) -> Result<()> {
+        let state = self.machine.state_dir();
+        files::create_dir(&state, 0o750, self.user)?;
+        let opened = fs::metadata(&state).map(|it| it.permissions().mode() | SEARCH_BY_OTHERS);
+        opened
+            .and_then(|mode| fs::set_permissions(&state, fs::Permissions::from_mode(mode)))
+            .with_context(|| output::path(&state))?;
+        files::create_dir(&self.gateway_file(""), 0o700, gateway_user(&self.machine))
+    }
+
+    /// Writes a self-signed certificate for an address. Returns its file and that of its key.
+    fn write_https_certificate(&self, address: &Address) -> Result<(PathBuf, PathBuf)> {
+        let host = address.host().trim_matches(['[', ']']);
+        let names: Vec<String> = [host.to_owned()]
+            .into_iter()
+            .chain(address.ip().is_none().then(|| format!("*.{host}")))
+            .collect();
+        let (key, mut request) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(names)?);
+        // A client finds each of several trusted certificates by its name.
+        request.distinguished_name.push(rcgen::DnType::CommonName, address.to_string());
+        let config = self.machine.daemon_config(NAME);
+        let (certificate, key_file) =
+            (config.with_extension("crt"), self.write_secret(HTTPS_KEY, &key.serialize_pem())?);
+        files::create(&certificate, &request.self_signed(&key)?.pem(), 0o644, None)?;
+        output::note(&format!(
+            "S3 clients must trust {}, or name your own certificate in {}",
+            output::path(&certificate),
+            output::path(&config)
+        ));
+        Ok((certificate, key_file))
     }
 
     /// Writes the configuration and a self-signed certificate, unless an interrupted run has.
-    pub(crate) fn write_gateway(&self, address: &Address) -> Result<Config> {
+    pub(crate) fn write_gateway(&self, address: &Address, gateway_key: &[u8]) -> Result<Config> {
         let (path, mut config) = (self.machine.daemon_config(NAME), Config::default());
         if path.exists() {
             return Ok(Config::read(&path)?);
         }
         (config.listen, config.advertise) = (listen(address), address.to_string());
         config.client_config = Some(self.machine.config(Role::Client));
+        self.create_gateway_dir()?;
+        config.gateway_key_file = self.write_gateway_key(gateway_key)?;
         mooseng_s3::probe(&config)?;
-        files::create_dir(&self.machine.state_dir(), 0o750, self.user)?;
-        files::create_dir(&self.gateway_file(""), 0o700, self.user)?;
         config.client = self.share_credentials()?;
-        let host = config.advertise.rsplit_once(':').map_or("", |it| it.0.trim_matches(['[', ']']));
-        let buckets = host.parse::<std::net::IpAddr>().is_err().then(|| format!("*.{host}"));
-        let names: Vec<String> = [host.to_owned()].into_iter().chain(buckets).collect();
-        let (key, mut request) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(names)?);
-        // A client finds each of several trusted certificates by its name.
-        request.distinguished_name.push(rcgen::DnType::CommonName, config.advertise.clone());
-        let certificate = path.with_extension("crt");
-        config.tls_key_file = Some(self.write_secret("https.key", &key.serialize_pem())?);
-        self.resumes.then(|| fs::remove_file(&certificate));
-        files::create(&certificate, &request.self_signed(&key)?.pem(), 0o644, None)?;
-        output::note(&format!(
-            "S3 clients must trust {}, or name your own certificate in {}",
-            output::path(&certificate),
-            output::path(&path)
-        ));
-        config.tls_certificate_file = Some(certificate);
-        files::create(
-            &path,
-            &format!("# The manual's s3.md describes all keys.\n{}", toml::to_string(&config)?),
-            0o644,
-            None,
-        )?;
-        Ok(config)
+        self.resumes.then(|| fs::remove_file(path.with_extension("crt")));
+        (config.tls_certificate_file, config.tls_key_file) =
+            Some(self.write_https_certificate(address)?).unzip();
+        let text = format!("# The manual's s3.md describes all keys.\n{}", toml::to_string(&config)?);
+        files::create(&path, &text, 0o644, None).map(|()| config)
+    }
+
+    /// Gives the gateway the renewed credentials, and its key if it is of a release without one.
+    pub(crate) fn renew_gateway(&self, gateway_key: &[u8]) -> Result<()> {
+        self.create_gateway_dir()?;
+        self.share_credentials()?;
+        let path = self.machine.daemon_config(NAME);
+        if let Some(file) = self.write_gateway_key(gateway_key)?
+            && Config::read(&path)?.gateway_key_file.is_none()
+        {
+            let text = edit::with_new_key(
+                &self.machine.gateway_text()?,
+                "gateway_key_file",
+                &toml::Value::try_from(file)?,
+            );
+            files::replace(&path, &text)?;
+            output::note("the gateway now has its key: restart it");
+        }
+        Ok(())
+    }
+
+    /// Starts a stopped gateway at a location. Its self-signed certificate follows.
+    pub(crate) fn move_gateway(&self, to: &Location) -> Result<Service> {
+        let (machine, path) = (&self.machine, self.machine.daemon_config(NAME));
+        let (config, has_moved) = (
+            Config::read(&path)?,
+            machine.gateway_location()?.is_some_and(|old| old.announced != to.announced),
+        );
+        let own = (Some(path.with_extension("crt")), Some(self.gateway_file(HTTPS_KEY)));
+        if has_moved && (config.tls_certificate_file.clone(), config.tls_key_file) == own {
+            fs::remove_file(path.with_extension("crt")).ok();
+            self.write_https_certificate(&to.announced)?;
+        } else if has_moved && config.tls_certificate_file.is_some() {
+            output::note(&format!("the gateway's certificate must be valid for {}", to.announced.host()));
+        }
+        files::replace(&path, &edit::with_location(&machine.gateway_text()?, to)?)?;
+        Service::start(machine, NAME)
     }
 }

@@ -17,7 +17,8 @@ use super::Machine;
 use super::files::{self, Owner};
 use crate::output;
 
-/// The user that the package creates for the daemons.
+/// The users that the package creates: for the S3 gateway, which must not read the cluster key, and for the other daemons.
+const GATEWAY_USER: &str = "mooseng-s3";
 const SERVICE_USER: &str = "mooseng";
 const RENEWAL_TIMER: &str = "mooseng-renew.timer";
 /// How long a daemon may take to stop; systemd's default.
@@ -45,10 +46,19 @@ pub(crate) fn has_systemd(machine: &Machine) -> bool {
 
 /// Returns the user as which the daemons run, if it is not the caller.
 pub(super) fn service_user(machine: &Machine) -> Option<Owner> {
+    user(machine, SERVICE_USER)
+}
+
+/// The same for the S3 gateway.
+pub(super) fn gateway_user(machine: &Machine) -> Option<Owner> {
+    user(machine, GATEWAY_USER).or_else(|| service_user(machine))
+}
+
+fn user(machine: &Machine, name: &str) -> Option<Owner> {
     if !machine.is_system() || !rustix::process::geteuid().is_root() {
         return None;
     }
-    let id = |flag| run("id", &[flag, SERVICE_USER]).ok()?.parse().ok();
+    let id = |flag| run("id", &[flag, name]).ok()?.parse().ok();
     Some(Owner { uid: id("-u")?, gid: id("-g")? })
 }
 
@@ -145,11 +155,11 @@ impl Service {
         // Its own process group keeps Ctrl-C and the shell's hang-up from the daemon.
         command.process_group(0).current_dir("/").env_remove("NOTIFY_SOCKET");
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let user = service_user(machine);
+        let user = if role == super::gateway::NAME { gateway_user(machine) } else { service_user(machine) };
         if let Some(Owner { uid, gid }) = user {
             command.uid(uid).gid(gid);
         }
-        let as_user = user.map(|_| format!(" as the user {SERVICE_USER}")).unwrap_or_default();
+        let as_user = user.map(|user| format!(" as the user {}", user.uid)).unwrap_or_default();
         let child = command.spawn().with_context(|| format!("start {}{as_user}", output::path(&program)))?;
         fs::write(&pid_file, format!("{}\n", child.id()))
             .with_context(|| format!("write {}", output::path(&pid_file)))?;

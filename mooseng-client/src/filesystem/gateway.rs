@@ -10,7 +10,7 @@ use mooseng_types::{Export, FileName, InodeId};
 use super::walk::Subtree;
 use super::{Credentials, File, FileSystem, Metadata, Target};
 use crate::ClientError;
-use crate::runtime::master::gateway::Replacement;
+use crate::runtime::master::gateway::{ChangedNames, NameCursor, Replacement};
 
 #[doc(hidden)]
 impl FileSystem {
@@ -59,6 +59,33 @@ impl FileSystem {
                 &[(parent, &name)][..turns],
                 |cell, _| cell.replace(fs.ids(), (parent, &name), &replacement),
             )?)
+        })
+    }
+
+    /// Creates an unnamed file in the root, for content that is counted in files that are about to be deleted. No quota
+    /// refuses it from format version 21 on.
+    pub fn create_prepaid(&self, mode: u16) -> io::Result<File> {
+        self.create_unnamed_as("/".as_ref(), mode, mooseng_types::quota::PREPAID)
+    }
+
+    /// Lists the names in the root that have changed since an earlier reply. Returns `None` below format version 21.
+    pub fn changed_names(&self, since: Option<NameCursor>) -> io::Result<Option<ChangedNames>> {
+        self.query("changed_names", "/".into(), move |fs, cell, directory| {
+            cell.check_access_to(fs.ids(), directory, READ)?;
+            Ok(cell.client.masters.changed_names(directory.inode, since)?)
+        })
+    }
+
+    /// Whether a file's content at this version is known to be a prefix of the present one.
+    pub fn has_only_grown(&self, inode: InodeId, version: u64) -> io::Result<bool> {
+        self.run("has_only_grown", move |fs| {
+            Ok(fs
+                .connection
+                .cell(inode)?
+                .client
+                .masters
+                .growing_since(inode)?
+                .is_some_and(|since| since <= version))
         })
     }
 

@@ -120,9 +120,14 @@ impl FileSystem {
     /// Creates a file without a name, as if in `directory`, and opens it for reading and writing (`O_TMPFILE`). It
     /// disappears when it is closed or the program dies, unless [`FileSystem::hard_link`] has named it.
     pub fn create_unnamed(&self, directory: impl AsRef<Path>, mode: u16) -> io::Result<File> {
+        self.create_unnamed_as(directory.as_ref(), mode, 0)
+    }
+
+    pub(super) fn create_unnamed_as(&self, directory: &Path, mode: u16, rdev: u32) -> io::Result<File> {
         let handle = self.query("create_unnamed", directory.into(), move |fs, _, directory| {
             ensure(directory.kind == FileKind::Directory, libc::ENOTDIR)?;
-            let (node, how) = (fs.credentials.node(FileKind::File, mode), OpenMode(libc::O_RDWR));
+            let node = crate::types::NewNode { rdev, ..fs.credentials.node(FileKind::File, mode) };
+            let how = OpenMode(libc::O_RDWR);
             Ok(fs.connection.change(fs.credentials.program(), directory.inode, &[], &[], |cell, _| {
                 let (_, file) =
                     cell.create_unnamed(fs.ids(), directory.inode, node, fs.credentials.umask, how)?;

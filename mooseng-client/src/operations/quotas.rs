@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Clock;
-use mooseng_types::quota::{Account, Amount, UNLIMITED};
+use mooseng_types::quota::{Account, Amount, PREPAID, UNLIMITED};
 use mooseng_types::{Attributes, BLOCK_SIZE, FileKind, FsError, InodeId, SetAttr};
 
 use super::attr_reader::AttrReader;
@@ -55,6 +55,10 @@ impl Drop for Spent<'_> {
 
 fn owners(attr: &Attributes) -> [Account; 2] {
     [Account::User(attr.uid), Account::Group(attr.gid)]
+}
+
+fn is_prepaid(attr: &Attributes) -> bool {
+    attr.nlink == 0 && attr.rdev == PREPAID
 }
 
 /// The accounts of a change, and what it adds to them.
@@ -137,9 +141,11 @@ impl Quotas {
 
     /// Spends the credit for a link, which only a file without a name needs.
     pub(super) fn for_link(&self, inode: InodeId, parent: InodeId) -> Result<Spent<'_>> {
-        self.spend(parent, || match self.inodes.loaded_attr(inode).filter(|attr| attr.nlink == 0) {
-            Some(attr) => Ok(Some((self.accounts(parent, owners(&attr))?, whole(&attr)))),
-            None => Ok(None),
+        self.spend(parent, || {
+            match self.inodes.loaded_attr(inode).filter(|attr| attr.nlink == 0 && !is_prepaid(attr)) {
+                Some(attr) => Ok(Some((self.accounts(parent, owners(&attr))?, whole(&attr)))),
+                None => Ok(None),
+            }
         })
     }
 
@@ -151,6 +157,9 @@ impl Quotas {
     /// Returns the demand of a change that makes a file at least `end` bytes long. Working out what it `allocates` may take
     /// a request, so that is done only for a quota that counts it.
     fn growth(&self, attr: &Attributes, end: u64, allocates: impl FnOnce() -> Result<u64>) -> Result<Demand> {
+        if is_prepaid(attr) {
+            return Ok(None);
+        }
         let accounts = self.accounts(attr.inode, owners(attr))?;
         let is_counted = self.masters.credits.lock().counts_allocated(&accounts);
         let allocated = is_counted.then(allocates).transpose()?.map(Amount::of_bytes);
@@ -165,7 +174,7 @@ impl Quotas {
             let (end, is_dense) =
                 (start.saturating_add(length), attr.allocated.is_none() && start <= attr.size);
             match end.saturating_sub(attr.size) {
-                _ if length == 0 => Ok(None),
+                _ if length == 0 || is_prepaid(&attr) => Ok(None),
                 _ if !is_dense => {
                     self.growth(&attr, end, || self.filled_by_write(file, attr.size, start..end))
                 }

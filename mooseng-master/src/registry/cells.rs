@@ -141,6 +141,22 @@ impl Registry {
         self.iter().filter(|(_, server)| state.stores_in(&server.place.region))
     }
 
+    /// Returns the used and the total bytes of a cell's chunkservers; `None` unless the free space of every disk is known. A
+    /// server that is down, or a disk that has failed, is read-only or is draining, may be large and empty.
+    pub(crate) fn fill_of_cell(&self, state: &MetaState, now: Duration) -> Option<(u64, u64)> {
+        // A removed disk has no size.
+        let is_unknown = |disk: &super::Disk| disk.failed || (disk.closed && disk.total_bytes > 0);
+        let (mut used, mut total) = (0u64, 0u64);
+        for (_, server) in self.of_cell(state) {
+            if !server.is_up(now) || server.disks.is_empty() || server.disks.iter().any(is_unknown) {
+                return None;
+            }
+            let (server_used, server_total) = server.fill();
+            (used, total) = (used.saturating_add(server_used), total.saturating_add(server_total));
+        }
+        (total > 0).then_some((used, total))
+    }
+
     /// Returns the servers that could take new copies of a cell.
     pub(crate) fn candidates_for(
         &self,

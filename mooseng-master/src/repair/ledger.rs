@@ -43,6 +43,8 @@ impl Mark {
 pub(crate) struct Ledger {
     /// Whether the state may be behind the chunkservers, so that nothing may be deleted.
     pub(crate) holds_deletions: bool,
+    /// Objects in the trash whose space a writer waits for.
+    pub(crate) trash_in_demand: Vec<mooseng_types::InodeId>,
     /// A chunkserver may already store the next chunk ids.
     pub(crate) awaits_timeline: bool,
     /// Whether the running servers have had the time to connect, and have reported.

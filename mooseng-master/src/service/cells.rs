@@ -151,6 +151,7 @@ pub(crate) struct CellState {
     /// The data that inbound rounds are waiting for, while this master leads.
     pub(super) imports: Imports,
     pub(super) rounds: Rounds,
+    pub(super) recent: crate::recent::Recent,
     /// Whether this master leads the cell's group, according to the events processed so far.
     pub(super) leads: bool,
 }
@@ -176,6 +177,7 @@ impl CellState {
             ledger: Ledger::default(),
             imports: Imports::default(),
             rounds: Rounds::default(),
+            recent: Default::default(),
             leads: false,
         }
     }

@@ -40,6 +40,7 @@ impl Service {
                         session,
                         now.mono,
                     );
+                    cell.recent.record(&command, &response, &touched);
                     let applied = (&command, &response);
                     cell.snapshots.note_unseen((group.state(), &cell.leases), applied, &waits, now.mono);
                     waits
@@ -290,6 +291,7 @@ impl Service {
     /// Empties the tables that belong to one term and grow with the cell.
     fn discard_tables(&mut self, cell: CellId) {
         let cell = self.cell(cell);
+        cell.recent = Default::default();
         let pieces = cell.ledger.reset().chain(cell.leases.discard_holders());
         self.cluster.registry.debris.add(pieces);
     }

@@ -10,10 +10,10 @@ use mooseng_meta::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX};
 use mooseng_meta::security::{SharedKey, TlsMode};
 use mooseng_meta::{JoinToken, Member, MetaState, TokenCommand, TokenUse};
 use mooseng_protocol::join::{Application, Issuer, Roles};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::{ExportId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
@@ -76,6 +76,7 @@ pub(super) fn dispatch(
 fn check_export(state: &MetaState, export: u32) -> Result<(), CallError> {
     match export {
         0 => Ok(()),
+        s3::GATEWAY_TOKEN => require_version(state, FormatVersion::INTEGRITY, "tokens for S3 gateways"),
         _ if state.export_by_id(ExportId::from_raw(export)).is_none() => {
             rejected(format!("there is no export {export}: see mooseng export list"))
         }
@@ -90,7 +91,7 @@ fn new_token(it: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinToken, 
     let Some(roles) = Roles::from_wire(&it.roles) else {
         return rejected("a token needs one or more of the roles master, chunkserver and client".into());
     };
-    if it.export != 0 && roles.needs_cluster_key() {
+    if ![0, s3::GATEWAY_TOKEN].contains(&it.export) && roles.needs_cluster_key() {
         return rejected("a token for an export allows only the role client".into());
     }
     if !(1..=TTL_MAX_S).contains(&it.ttl_s) {
@@ -185,7 +186,12 @@ pub(super) fn reply(
         name: member.name.clone(),
         address: member.address.clone(),
     };
-    let grant = pb::JoinGrant {
+    // A master could derive the key.
+    let allows_gateway = token.export == s3::GATEWAY_TOKEN || application.token.roles.has(Role::Master);
+    let gateway_key =
+        cluster.registry.credentials.cluster_key().filter(|_| allows_gateway).map(s3::gateway_key);
+    let grant = schema::JoinGrant {
+        gateway_key: gateway_key.map(|key| Bytes::copy_from_slice(&key)).unwrap_or_default(),
         cluster_id: Bytes::copy_from_slice(&cluster.config.cluster.bytes()),
         masters: group.members().members.iter().map(peer).collect(),
         master_id: used.master.into(),
@@ -198,7 +204,7 @@ pub(super) fn reply(
         ..Default::default()
     };
     tracing::info!(id = format!("{:016x}", token.id), host = ?used.host, roles = %application.wanted, "a machine joins");
-    Ok(issuer.seal(application, grant)?.encode_to_vec())
+    Ok(issuer.seal_current(application, grant)?.encode_to_vec())
 }
 
 /// Returns a number above that of every master known here.
@@ -225,7 +231,8 @@ pub(super) fn decide(
 ) -> Result<(Option<TokenCommand>, TokenReply), CallError> {
     let application = join_issuer(cluster, group.state()).verify(&decode(body)?)?;
     let (token, command) = redemption(group, now, &application)?;
-    let certificates = certificates::certify(cluster, group.state(), &application, &token, now.wall)?;
+    let export = if token.export == s3::GATEWAY_TOKEN { 0 } else { token.export };
+    let certificates = certificates::certify(cluster, group.state(), &application, export, now.wall)?;
     Ok((command, TokenReply::Grant(Box::new(application), certificates)))
 }
 

@@ -6,6 +6,7 @@ mod batch;
 pub(super) mod call;
 pub(crate) mod changes;
 pub(super) mod credit;
+mod gateway;
 mod names;
 pub(super) mod operation;
 pub(super) mod packed;

@@ -125,7 +125,11 @@ impl Placer<'_> {
             let message = "the chunkservers of the storage class are overloaded".into();
             return Err(CallError::Unavailable { message });
         }
-        if is_new && candidates.is_empty() && self.awaits_space(state, (inode, index), now) {
+        if is_new
+            && candidates.is_empty()
+            && (self.awaits_space(state, (inode, index), now)
+                || failed.is_empty() && self.claims_trash(state, (inode, index), now))
+        {
             return Err(FsError::LeaseHeld.into());
         }
         if index.start() >= mooseng_types::FILE_SIZE_MAX {
@@ -171,10 +175,28 @@ impl Placer<'_> {
         at: (InodeId, ChunkIndex),
         now: Duration,
     ) -> bool {
-        let deletes = !self.ledger.holds_deletions;
-        now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX
-            && deletes
+        self.may_wait(state, at, now)
             && (self.awaits_orphans(state, at.0, now) || self.space().awaits_deletions(state, at.0, now))
+    }
+
+    fn may_wait(&mut self, state: &MetaState, at: (InodeId, ChunkIndex), now: Duration) -> bool {
+        now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX && !self.ledger.holds_deletions
+    }
+
+    /// Has the trash give way to a writer that would otherwise fail. Returns whether it can.
+    pub(super) fn claims_trash(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        now: Duration,
+    ) -> bool {
+        if !self.may_wait(state, at, now) || self.cluster.registry.fill_of_cell(state, now).is_none() {
+            return false;
+        }
+        if self.ledger.trash_in_demand.is_empty() {
+            self.ledger.trash_in_demand = self.space().trash_in_the_way(state, at.0);
+        }
+        !self.ledger.trash_in_demand.is_empty()
     }
 
     /// Whether unlinked files with chunks are about to be reaped. Recalls their idle leases, which delay that.

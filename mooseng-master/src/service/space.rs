@@ -1,11 +1,13 @@
 //! Checks whether a storage class has space: for reservations, and to distinguish a full class from one whose
 //! chunkservers are down.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ClassState, Goal, InodeId, ReplicaId, ServerId, StorageClass, Strictness,
+    CHUNK_SIZE, ChunkId, ChunkIndex, ClassState, Goal, InodeId, ReplicaId, ServerId, StorageClass,
+    Strictness, TimeNs,
 };
 
 use super::cluster::Cluster;
@@ -17,7 +19,7 @@ use crate::repair::{Availabilities, Availability};
 pub(super) const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long after its last heartbeat writers wait for a server with space, if the others are full. It covers a reboot.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
-/// The most unlinked files, and the most dead chunks, that one such request looks at.
+/// The most unlinked or trashed files, and the most dead chunks, that one such request looks at.
 pub(super) const EXAMINED_MAX: usize = 256;
 
 /// The goal of new chunks of a class; that of any server before the cluster has classes.
@@ -104,6 +106,25 @@ impl Space<'_> {
             server.is_up(now) && (server.is_freeing || listed.map(|(_, it)| it).chain(sent).any(is_due))
         };
         self.placeable(state, state.class_for(inode).as_ref(), is_freeing) > 0
+    }
+
+    /// Returns those of the next objects to expire whose removal frees space on a server that the file's class may use.
+    pub(super) fn trash_in_the_way(&self, state: &MetaState, inode: InodeId) -> Vec<InodeId> {
+        let mut next = state.trash_ending_by(TimeNs::from_raw(i64::MAX), EXAMINED_MAX);
+        let (class, mut known) = (state.class_for(inode), BTreeMap::new());
+        let mut is_usable = |server: ServerId| {
+            *known
+                .entry(server)
+                .or_insert_with(|| self.placeable(state, class.as_ref(), |id, _| id == server) > 0)
+        };
+        next.retain(|object| {
+            let first = state.locate(*object, ChunkIndex::from_raw(0), 1).unwrap_or_default();
+            first.iter().any(|(_, chunk, row)| {
+                !state.is_immutable(*chunk, row)
+                    && row.layout.replicas(*chunk).any(|(server, _)| is_usable(server))
+            })
+        });
+        next
     }
 
     /// Returns how many bytes of a file fit into the free space of the servers that its class may use. If they are

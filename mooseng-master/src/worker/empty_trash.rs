@@ -1,13 +1,12 @@
-//! Purges expired objects from the trash, and unexpired ones when the chunkservers are nearly full.
+//! Purges expired objects from the trash, and unexpired ones when the chunkservers are nearly full or a writer waits.
 
 use std::time::Duration;
 
 use mooseng_meta::{PURGE_MAX, TrashCommand};
-use mooseng_types::{InodeId, TimeNs};
+use mooseng_types::{CHUNK_SIZE, InodeId, TimeNs};
 
 use super::{Round, Worker};
 use crate::group::Now;
-use crate::registry::Disk;
 
 /// Total chunkserver usage at which the objects next to expire are purged early.
 const FULL_PERCENT: u128 = 95;
@@ -15,47 +14,39 @@ const FULL_PERCENT: u128 = 95;
 const STEP_PERCENT: u64 = 1;
 /// Pause that allows the purged space to be freed and reported.
 const STEP_PAUSE: Duration = Duration::from_secs(30);
+/// The same while a writer waits. It asks for space only when no deletion is pending.
+const DEMAND_PAUSE: Duration = Duration::from_secs(1);
 
 /// The trash worker. It reads the expiry order from the state.
 #[derive(Debug, Default)]
 pub(super) struct EmptyTrash {
-    /// Earliest time of the next free-space check.
-    next_step: Duration,
-}
-
-/// The used and the total bytes of all chunkservers; `None` unless the free space of every disk is known. A server that is down, or a
-/// disk that has failed, is read-only or is draining, may be large and empty.
-fn cluster_fill(round: &Round<'_>) -> Option<(u64, u64)> {
-    // A removed disk has no size.
-    let is_unknown = |disk: &Disk| disk.failed || (disk.closed && disk.total_bytes > 0);
-    let (mut used, mut total) = (0u64, 0u64);
-    for (_, server) in round.registry.of_cell(round.state()) {
-        if !server.is_up(round.now) || server.disks.is_empty() || server.disks.iter().any(is_unknown) {
-            return None;
-        }
-        let (server_used, server_total) = server.fill();
-        (used, total) = (used.saturating_add(server_used), total.saturating_add(server_total));
-    }
-    (total > 0).then_some((used, total))
+    /// When it last purged for space.
+    last_step: Option<Duration>,
 }
 
 impl EmptyTrash {
     /// Returns the objects to purge to free space, in expiry order.
-    fn purge_for_space(&mut self, round: &Round<'_>) -> Vec<InodeId> {
-        let Some((used, total)) = cluster_fill(round) else { return Vec::new() };
-        if round.now < self.next_step || u128::from(used) * 100 < u128::from(total) * FULL_PERCENT {
+    fn purge_for_space(&mut self, round: &mut Round<'_>) -> Vec<InodeId> {
+        let (demand, state) = (std::mem::take(&mut round.ledger.trash_in_demand), round.state());
+        let Some((used, total)) = round.registry.fill_of_cell(state, round.now) else { return Vec::new() };
+        let is_nearly_full = u128::from(used) * 100 >= u128::from(total) * FULL_PERCENT;
+        let step = (total / 100 * STEP_PERCENT).max(1);
+        let has_paused = |pause| self.last_step.is_none_or(|last| round.now >= last + pause);
+        let next = || state.trash_ending_by(TimeNs::from_raw(i64::MAX), PURGE_MAX);
+        let (mut going, mut wanted) = if !demand.is_empty() && has_paused(DEMAND_PAUSE) {
+            (next().into_iter().filter(|it| demand.contains(it)).collect(), step.max(2 * CHUNK_SIZE))
+        } else if is_nearly_full && has_paused(STEP_PAUSE) {
+            (next(), step)
+        } else {
             return Vec::new();
-        }
-        let mut wanted = (total / 100 * STEP_PERCENT).max(1);
-        let mut going = round.state().trash_ending_by(TimeNs::from_raw(i64::MAX), PURGE_MAX);
+        };
         let enough = going.iter().position(|inode| {
-            let length = round.state().attributes(*inode).map_or(0, |attr| attr.size);
-            wanted = wanted.saturating_sub(length);
+            wanted = wanted.saturating_sub(state.attributes(*inode).map_or(0, |attr| attr.size));
             wanted == 0
         });
         going.truncate(enough.map_or(PURGE_MAX, |last| last + 1));
         if !going.is_empty() {
-            self.next_step = round.now + STEP_PAUSE;
+            self.last_step = Some(round.now);
             tracing::warn!(
                 objects = going.len(),
                 "the chunkservers are nearly full: purging the oldest objects in the trash early"

@@ -2,16 +2,26 @@
 
 use std::time::Duration;
 
-use mooseng_meta::ClusterCommand;
 use mooseng_meta::security::SharedKey;
+use mooseng_meta::{ClusterCommand, MetaState};
 use mooseng_protocol::principal::Role;
+use mooseng_protocol::s3;
 use mooseng_protocol::tls::shared_key_of;
-use mooseng_types::{ExportId, FormatVersion};
+use mooseng_types::{ExportId, FormatVersion, SessionId};
 
 use super::{Round, Worker};
 
 /// How long a revoked client must be silent before its session ends. Its read leases expire within this time.
 pub(crate) const REVOKED_SILENCE: Duration = Duration::from_millis(2500);
+
+/// How long an S3 gateway may reclaim its session. It would only lose requests that it has not answered.
+const GATEWAY_RECLAIM: Duration = Duration::from_secs(30 * 60);
+
+fn only_gateways(state: &MetaState, sessions: &[SessionId]) -> Vec<SessionId> {
+    let rows = if sessions.is_empty() { Vec::new() } else { state.sessions() };
+    let gateways = rows.iter().filter(|row| s3::is_gateway_session(&row.name));
+    gateways.map(|row| row.session).filter(|id| sessions.contains(id)).collect()
+}
 
 /// A session that is silent for longer than `timeout` lapses.
 #[derive(Debug)]
@@ -53,7 +63,13 @@ impl Worker for ExpireSessions {
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
         expel_revoked(round);
         let until = round.registry.congestion.silence_until(round.now);
-        for session in round.sessions.due_to_end(until, self.timeout, reclaim) {
+        let mut due = round.sessions.due_to_end(until, self.timeout, reclaim);
+        if reclaim > GATEWAY_RECLAIM {
+            let mut gateways = round.sessions.due_to_end(until, self.timeout, GATEWAY_RECLAIM);
+            gateways.retain(|id| !due.contains(id));
+            due.extend(only_gateways(round.state(), &gateways));
+        }
+        for session in due {
             tracing::info!(%session, "closing an expired session");
             round.sessions.closed(session);
             round.propose(ClusterCommand::CloseSession { session });

@@ -107,7 +107,7 @@ fn check_create(t: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<(), F
 }
 
 fn check_first_name(t: &Tables, inode: InodeId, parent: InodeId) -> Result<(), FsError> {
-    let Some(row) = t.inode(inode).filter(|row| row.nlink == 0) else { return Ok(()) };
+    let Some(row) = t.inode(inode).filter(|row| row.nlink == 0 && !row.is_prepaid()) else { return Ok(()) };
     t.check_growth(&accounts(t, parent, row.uid, row.gid), |counts| Usage::of(&row).amount(counts), false)
 }
 
@@ -134,6 +134,9 @@ fn check_attributes(t: &Tables, inode: InodeId, change: &SetAttr) -> Result<(), 
 
 fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
     let inode = command.inode();
+    if t.inode(inode).is_some_and(|row| row.is_prepaid()) {
+        return Ok(());
+    }
     let end = match command {
         ContentCommand::Fallocate(it) if !it.keep_size => {
             return check_length(t, inode, it.offset.saturating_add(it.length), false);

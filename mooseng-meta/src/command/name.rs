@@ -88,6 +88,8 @@ pub enum NameCommand {
         gid: u32,
         /// Whether the file may get a name (no `O_EXCL`).
         is_linkable: bool,
+        /// Whether it is [prepaid](mooseng_types::quota::PREPAID). It must then be linkable.
+        is_prepaid: bool,
     },
     /// `renameat2(2)` with `RENAME_WHITEOUT`.
     Whiteout {
@@ -144,6 +146,7 @@ impl NameCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
+            Self::CreateUnnamed { is_prepaid: true, .. } => FormatVersion::INTEGRITY,
             Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
             Self::Resolve(_) => FormatVersion::CELLS,
             Self::RemoveAs { .. } | Self::Replace(_) => FormatVersion::RESILIENCE,
@@ -255,9 +258,10 @@ impl NameCommand {
                 let new = rename::Place { dir, name: new_name };
                 rename::rename(t, stamp, old, new, *mode)
             }
-            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable, is_prepaid } => {
                 let (kind, mode, uid, gid) = (FileKind::File, *mode, *uid, *gid);
-                let file = NewObject { kind, mode, uid, gid, rdev: 0, target_bytes: 0 };
+                let rdev = if *is_prepaid { mooseng_types::quota::PREPAID } else { 0 };
+                let file = NewObject { kind, mode, uid, gid, rdev, target_bytes: 0 };
                 unnamed::create(t, stamp, *parent, &file, *umasked, *is_linkable)
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {

@@ -26,7 +26,7 @@ pub(crate) fn create(
     let inode = t.new_inode()?;
     let attr = acl::inherit(t, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
     let flags = attr.flags().with(InodeFlags::LINKABLE, is_linkable);
-    let mut row = InodeRow { nlink: 0, flags, ..row_of(&attr, parent, dir.class) };
+    let mut row = InodeRow { nlink: 0, flags, rdev: new.rdev, ..row_of(&attr, parent, dir.class) };
     if t.format_version >= FormatVersion::RESILIENCE {
         // The directory's quotas limit it.
         row.parent = parent;
@@ -46,6 +46,7 @@ pub(crate) fn create(
 pub(super) fn end(t: &mut Tables, inode: InodeId, row: &mut InodeRow) {
     if row.flags.has(InodeFlags::LINKABLE) {
         row.flags = row.flags.with(InodeFlags::LINKABLE, false);
+        row.rdev = 0;
         t.rows.delete_written_once(&key::linkable(inode));
     }
 }

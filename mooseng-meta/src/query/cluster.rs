@@ -1,7 +1,7 @@
 //! Cluster queries: sessions, servers, settings and totals.
 
 use mooseng_types::backup::BackupPolicy;
-use mooseng_types::tuning::BACKUP_SETTINGS;
+use mooseng_types::tuning::{BACKUP_SETTINGS, S3_OPEN_SECRETS, S3_OPEN_SECRETS_DEFAULT};
 use mooseng_types::{ChunkId, FormatVersion, RequestId, SessionId, Setting, TimeNs, Topology, Tuning};
 
 use crate::clock::LogClock;
@@ -133,6 +133,14 @@ impl MetaState {
         let values = self.tables.values().0;
         let set = values.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         Setting::apply(BACKUP_SETTINGS, BackupPolicy::default(), set)
+    }
+
+    /// Whether clients without the gateway key may read the S3 secrets.
+    #[must_use]
+    pub fn has_open_s3_secrets(&self) -> bool {
+        let values = self.tables.values().0;
+        let set = values.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Setting::apply(&[S3_OPEN_SECRETS], S3_OPEN_SECRETS_DEFAULT, set)
     }
 
     /// Returns the store's cache, if any.

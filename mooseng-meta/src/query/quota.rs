@@ -48,7 +48,10 @@ impl MetaState {
     #[must_use]
     pub fn quota_charges(&self, inode: InodeId) -> Vec<(Account, u64)> {
         let t = &self.tables;
-        let Some(row) = t.inode(inode).filter(|row| row.is_file() && row.size > 0) else { return Vec::new() };
+        let Some(row) = t.inode(inode).filter(|row| row.is_file() && row.size > 0 && !row.is_prepaid())
+        else {
+            return Vec::new();
+        };
         let accounts =
             t.quotas_around(inode).into_iter().chain([Account::User(row.uid), Account::Group(row.gid)]);
         let charge =

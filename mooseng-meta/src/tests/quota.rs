@@ -183,3 +183,36 @@ fn open_unlinked_files_shrink_the_credit() {
         (50..=100).contains(&world.state.last_credit(Account::Directory(directory), world.session).bytes)
     );
 }
+
+#[test]
+fn prepaid_file_passes_a_full_quota_until_it_has_a_name() {
+    let (mut world, parent, file) = limited(hard(9, 100));
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::INTEGRITY });
+    world.attr(World::truncate(file, 100, None));
+    let [plain, prepaid] = [false, true].map(|is_prepaid| {
+        let (mode, is_linkable) = (0o600, true);
+        world
+            .attr(NameCommand::CreateUnnamed {
+                parent,
+                mode,
+                umasked: 0,
+                uid: 0,
+                gid: 0,
+                is_linkable,
+                is_prepaid,
+            })
+            .inode
+    });
+    let link = |inode| NameCommand::Link {
+        inode,
+        new_parent: parent,
+        new_name: mooseng_types::FileName::parse(b"new").unwrap(),
+    };
+    for inode in [plain, prepaid] {
+        world.attr(commit(&world, inode, 100));
+    }
+    assert!(world.state.quota_charges(prepaid).is_empty() && !world.state.quota_charges(plain).is_empty());
+    world.refused(FULL, link(plain));
+    assert_eq!(world.attr(link(prepaid)).rdev, 0);
+    world.refused(FULL, World::truncate(prepaid, 101, None));
+}

@@ -1,7 +1,6 @@
 //! Walks a bucket in the byte order of its keys.
 
 use std::io::{self, ErrorKind};
-use std::time::Instant;
 
 use mooseng_client::FileSystem;
 use mooseng_protocol::s3::NAMES_MAX;
@@ -10,7 +9,7 @@ use s3s::s3_error;
 use crate::call::Call;
 use crate::error::{Result, if_found};
 use crate::label::Object;
-use crate::tree::{KEY_MAX, Place, STAGING};
+use crate::tree::{self, KEY_MAX, Place, STAGING};
 
 /// Follows a prefix in a bound that is above all its keys. UTF-8 lacks this byte.
 const BEYOND: u8 = 0xff;
@@ -20,8 +19,6 @@ pub(super) struct Query<'a> {
     pub(super) delimiter: &'a str,
     pub(super) after: &'a str,
     pub(super) count: usize,
-    /// The page must show all changes before this time.
-    pub(super) began: Instant,
 }
 
 pub(super) struct Page {
@@ -110,7 +107,7 @@ impl Walk<'_> {
     fn directory(&mut self, directory: &FileSystem, base: &str) -> Result<()> {
         let (call, prefix) = (self.call, self.query.prefix.strip_prefix(base).unwrap_or_default());
         let Some(first) = self.first_name(base) else { return Ok(()) };
-        let names = call.shared.directories.names(directory, first, Some(self.query.began))?;
+        let names = call.shared.directories.names(directory, first)?;
         let mut names = names
             .take_while(|listed| listed.as_ref().ok().is_none_or(|name| name.starts_with(prefix)))
             .fuse();
@@ -142,7 +139,11 @@ impl Walk<'_> {
 
     fn entry(&mut self, parent: &FileSystem, name: &str, key: &str, object: Object) -> Result<()> {
         if let Some(group) = self.query.group(key) {
-            self.add(group, None);
+            if *group.as_bytes() >= *self.from
+                && tree::may_have_keys(parent, name.trim_end_matches('/'), &object)?
+            {
+                self.add(group, None);
+            }
             return Ok(());
         }
         if object.suits(name.ends_with('/')) {

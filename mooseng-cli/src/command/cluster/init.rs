@@ -80,6 +80,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         provision::write_authorities(&masters, &machine.authorities())?;
         setup.use_client_certificate()?;
     }
+    crate::command::s3::close_secrets(&masters)?;
     let token = token::create_default(&masters, keys.of(Role::Admin))?;
     setup.end()?;
 

@@ -7,8 +7,8 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use mooseng_env::{Entropy as _, SystemEntropy};
 use mooseng_protocol::join::{JoinToken, Roles};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::{PrincipalKey, Role};
+use mooseng_protocol::{pb, s3};
 use mooseng_types::{FormatVersion, TimeNs, time};
 use serde::Serialize;
 
@@ -87,16 +87,22 @@ struct Listing {
 
 impl From<pb::JoinTokenStatus> for TokenStatus {
     fn from(it: pb::JoinTokenStatus) -> Self {
+        let gateway = (it.export == s3::GATEWAY_TOKEN).then_some(crate::machine::gateway::NAME);
         Self {
             id: format!("{:016x}", it.id),
-            roles: Roles::from_wire(&it.roles).into_iter().flat_map(Roles::iter).map(Role::name).collect(),
+            roles: Roles::from_wire(&it.roles)
+                .into_iter()
+                .flat_map(Roles::iter)
+                .map(Role::name)
+                .chain(gateway)
+                .collect(),
             state: it.state,
             created_ns: it.created_ns,
             expires_ns: it.expires_ns,
             uses: it.uses,
             uses_max: it.uses_max,
             hosts: it.hosts,
-            export_id: (it.export != 0).then_some(it.export),
+            export_id: (it.export != 0 && gateway.is_none()).then_some(it.export),
         }
     }
 }
@@ -116,7 +122,7 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
         }
         None => {
             let (roles, ttl) = (args.roles()?, args.ttl.unwrap_or(DEFAULT_TTL));
-            let export = args.export.as_deref().map_or(Ok(0), |name| export_id(&masters, name))?;
+            let export = args.scope(&masters)?;
             let limits = pb::CreateJoinTokenRequest {
                 ttl_s: ttl.as_secs(),
                 uses: args.uses,
@@ -131,7 +137,8 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
                 let who =
                     if args.uses == 1 { "one machine".into() } else { format!("{} machines", args.uses) };
                 let (ttl, roles) = (output::duration(ttl), new.status.roles.join("|"));
-                let roles = if args.role.contains(&NodeRole::S3) { roles + "|s3" } else { roles };
+                let roles =
+                    if args.role.contains(&NodeRole::S3) && export == 0 { roles + "|s3" } else { roles };
                 output::note(&format!("within {ttl}, {who} can run: mooseng join TOKEN --role {roles}"));
             }
         }
@@ -178,6 +185,16 @@ fn create(
 }
 
 impl TokenArgs {
+    /// Returns what stands in the place of the token's export.
+    fn scope(&self, masters: &Masters) -> anyhow::Result<u32> {
+        if let Some(name) = &self.export {
+            return export_id(masters, name);
+        }
+        let is_for_gateway = self.role.contains(&NodeRole::S3)
+            && connect(masters)?.1.level >= FormatVersion::INTEGRITY.raw().into();
+        Ok(if is_for_gateway { s3::GATEWAY_TOKEN } else { 0 })
+    }
+
     fn roles(&self) -> anyhow::Result<Roles> {
         let roles = match (&self.role[..], &self.export) {
             ([], None) => Roles::ALL,

@@ -106,7 +106,9 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
 
 /// Fails if a mount uses one of the host's certificates.
 pub(super) fn check_mounts(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
-    for session in admin::sessions(masters)?.iter().filter(|it| it.state == "active") {
+    // A gateway has acknowledged nothing that is unwritten.
+    let is_mount = |name: &str| !mooseng_protocol::s3::is_gateway_session(name);
+    for session in admin::sessions(masters)?.iter().filter(|it| it.state == "active" && is_mount(&it.name)) {
         ensure!(
             host.certificates.iter().all(|it| it.id != session.certificate),
             "{} is mounted, and would lose its unwritten data: run `mooseng umount` there; if the host is dead, repeat the command when its session has lapsed",

@@ -24,7 +24,7 @@ use crate::command::node::usage;
 use crate::machine::edit::{self, Location};
 use crate::machine::service::Service;
 use crate::machine::setup::Setup;
-use crate::machine::{Machine, files};
+use crate::machine::{Machine, files, gateway};
 use crate::{Target, output};
 
 #[derive(Debug, Args)]
@@ -32,7 +32,7 @@ pub(crate) struct AddressArgs {
     /// Address or host name at which the other machines now reach this one
     #[arg(value_name = "HOST", value_parser = |text: &str| Address::parse(text, 0))]
     address: Address,
-    /// Port of the daemon; with both, the chunkserver takes the next [default: unchanged]
+    /// Port of the daemon; with several, the chunkserver and the S3 gateway take the next [default: unchanged]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_535))]
     port: Option<u16>,
     #[command(flatten)]
@@ -79,6 +79,7 @@ struct Host {
     /// The configuration files.
     texts: BTreeMap<Role, String>,
     daemons: BTreeMap<Role, Location>,
+    gateway: Option<Location>,
     masters: Vec<String>,
 }
 
@@ -91,7 +92,7 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
     let mut host = Host::open(target)?;
     let old = host.daemons.clone();
     ensure!(
-        !old.is_empty() || !named.is_empty(),
+        !old.is_empty() || host.gateway.is_some() || !named.is_empty(),
         "this host runs no server, so its address may change freely; if the masters have moved, run `mooseng host set-masters`"
     );
     let port = args.port.or(Some(args.address.port()).filter(|port| *port > 0));
@@ -108,8 +109,16 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
                 "no other machine can reach {}: give another address, or use --force",
                 location.announced
             );
-            check_local(location, &old).with_context(|| format!("the {role} cannot serve on {}: give this machine the address first, or choose another --port", location.announced))?;
+            check_local(location, old.values().chain(&host.gateway)).with_context(|| format!("the {role} cannot serve on {}: give this machine the address first, or choose another --port", location.announced))?;
         }
+    }
+    if let Some(gateway) = &mut host.gateway {
+        let port = port.map_or(gateway.announced.port(), |port| port.saturating_add(old.len() as u16));
+        let moved = gateway.moved_to(args.address.with_port(port))?;
+        if !args.options.force {
+            check_local(&moved, old.values().chain([&*gateway])).with_context(|| format!("the gateway cannot serve on {}: give this machine the address first, or choose another --port", moved.announced))?;
+        }
+        *gateway = moved;
     }
     if !named.is_empty() {
         host.masters = named;
@@ -132,7 +141,7 @@ pub(super) fn set_masters(target: &Target, args: &MastersArgs) -> anyhow::Result
 }
 
 /// Fails unless a daemon could listen at its new location once those at the `old` ones have stopped.
-fn check_local(new: &Location, old: &BTreeMap<Role, Location>) -> std::io::Result<()> {
+fn check_local<'a>(new: &Location, mut old: impl Iterator<Item = &'a Location>) -> std::io::Result<()> {
     match new.announced.ip() {
         Some(ip) => drop(TcpListener::bind((ip, 0))?),
         None => drop(host::resolve(&new.announced.to_string())?),
@@ -142,7 +151,7 @@ fn check_local(new: &Location, old: &BTreeMap<Role, Location>) -> std::io::Resul
             && (it.listen == new.listen || it.listen.is_wildcard() || new.listen.is_wildcard())
     };
     match TcpListener::bind(new.listen.to_string()) {
-        Err(error) if error.kind() == ErrorKind::AddrInUse && old.values().any(holds) => Ok(()),
+        Err(error) if error.kind() == ErrorKind::AddrInUse && old.any(holds) => Ok(()),
         bound => bound.map(drop),
     }
 }
@@ -181,8 +190,13 @@ impl Host {
         ensure!(target.data.is_none(), "this command changes an installed host, not the cluster in --data");
         ensure!(roles.clone().next().is_some(), "this machine is not set up: see `mooseng join --help`");
         let setup = Setup::open(machine.clone(), "host")?;
-        let mut host =
-            Self { setup, texts: BTreeMap::new(), daemons: BTreeMap::new(), masters: machine.remembered() };
+        let mut host = Self {
+            setup,
+            texts: BTreeMap::new(),
+            daemons: BTreeMap::new(),
+            gateway: machine.gateway_location()?,
+            masters: machine.remembered(),
+        };
         for role in roles {
             let path = machine.config(role);
             let text = text::read(&path, FILE_BYTES_MAX).with_context(|| output::path(&path))?;
@@ -237,7 +251,12 @@ impl Host {
         let serving = self
             .restart(&masters, options.timeout)
             .context("the change is incomplete; repeat the command")?;
-        let daemons = self.daemons.iter().map(|(role, it)| (role.name(), it.announced.to_string())).collect();
+        let daemons = self
+            .daemons
+            .iter()
+            .map(|(role, it)| (role.name(), it))
+            .chain(self.gateway.iter().map(|it| (gateway::NAME, it)));
+        let daemons = daemons.map(|(name, it)| (name, it.announced.to_string())).collect();
         let report = Report { masters: self.masters, daemons, serving };
         if options.json {
             return output::json(&report);
@@ -281,13 +300,17 @@ impl Host {
         let machine = &self.setup.machine;
         self.texts.iter().try_for_each(|(role, text)| files::replace(&machine.config(*role), text))?;
         machine.remember(&self.masters)?;
+        // The gateway's transfers need the other daemons.
+        self.gateway.iter().try_for_each(|_| Service::stop(machine, gateway::NAME))?;
         self.daemons.keys().try_for_each(|role| Service::stop(machine, role.name()))?;
+        let mut gateway = self.gateway.as_ref().map(|to| self.setup.move_gateway(to)).transpose()?;
         let start = |role: &Role| Ok((*role, Service::start(machine, role.name())?));
         let mut services = self.daemons.keys().map(start).collect::<anyhow::Result<BTreeMap<_, _>>>()?;
         let mut text = self.texts.get(&Role::Master).cloned();
         // An inner error ends the wait.
         poll(timeout, || {
-            if let Err(error) = services.values_mut().try_for_each(Service::ensure_alive) {
+            if let Err(error) = services.values_mut().chain(&mut gateway).try_for_each(Service::ensure_alive)
+            {
                 return Ok(Err(error));
             }
             let replies = admin::replies(masters).unwrap_or_default();
@@ -346,6 +369,11 @@ impl Host {
             let is_up =
                 status.servers.iter().any(|it| it.address == own.announced.to_string() && it.state == "up");
             ensure!(is_up, "the chunkserver has not registered with the masters: see its log");
+        }
+        if let Some(own) = &self.gateway {
+            let is_up =
+                status.reply.gateways.iter().any(|url| url.ends_with(&format!("://{}", own.announced)));
+            ensure!(is_up, "the gateway has not called the masters: see its log");
         }
         Ok(())
     }

@@ -61,6 +61,7 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
     host.certificates.iter().try_for_each(|it| revoke(&masters, it, true)).context("nothing was changed")?;
     let local = if target.data.is_none() { local_roles(&host, &status.cluster_id) } else { Vec::new() };
     host.notes.extend([notes, remains(&host, &policy, &local)].concat());
+    host.notes.extend(gateway_note(&masters, &host, &local)?);
     let say = |text: &str| {
         if !args.json {
             output::line(text)
@@ -109,6 +110,17 @@ fn local_roles(host: &Selection, cluster_id: &str) -> Vec<Role> {
     [Role::Client, Role::Chunkserver, Role::Master].into_iter().filter_map(is_local).collect()
 }
 
+/// Says what to do about the host's S3 gateway, if it has one.
+fn gateway_note(masters: &Masters, host: &Selection, local: &[Role]) -> anyhow::Result<Option<String>> {
+    let has_gateway = admin::sessions(masters)?.iter().any(|session| {
+        mooseng_protocol::s3::is_gateway_session(&session.name)
+            && host.certificates.iter().any(|it| it.id == session.certificate)
+    });
+    let stop =
+        if local.contains(&Role::Client) { "" } else { "run `systemctl disable --now mooseng-s3` there, " };
+    Ok(has_gateway.then(|| format!("the host has an S3 gateway: {stop}take it out of the load balancer, and erase /var/lib/mooseng/s3")))
+}
+
 /// Says what a retired host still has.
 fn remains(host: &Selection, policy: &security::Security, local: &[Role]) -> Vec<String> {
     let had = |role: Role| {
@@ -146,10 +158,10 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
     servers.iter().try_for_each(|server| drain::wait(&root, server.id))?;
     // The drain may have taken hours.
     checks::check_mounts(&root, host)?;
-    cut_off(&root, Role::Client)?;
     if local.contains(&Role::Client) {
         Service::disable(&Machine::this(), crate::machine::gateway::NAME)?;
     }
+    cut_off(&root, Role::Client)?;
     cut_off(&root, Role::Chunkserver)?;
     for server in &servers {
         // The leader refuses until the server counts as down. Without TLS, only its operator can bring that about.

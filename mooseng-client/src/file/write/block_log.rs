@@ -14,6 +14,9 @@ pub(crate) struct BlockLog {
     written: ByteRanges,
     /// The written blocks of the last commit, until it succeeds.
     reported: ByteRanges,
+    /// The first byte that was written in each of those two.
+    written_from: Option<u32>,
+    reported_from: Option<u32>,
     punched: ByteRanges,
     /// The whole blocks that commits have reported as data.
     stored: ByteRanges,
@@ -34,6 +37,7 @@ impl BlockLog {
         if !blocks.is_empty() {
             self.punched.remove(blocks.clone());
             self.written.insert(blocks);
+            self.written_from = self.written_from.into_iter().chain([range(offset, length).start]).min();
         }
     }
 
@@ -74,12 +78,19 @@ impl BlockLog {
         self.reported.extend(std::mem::take(&mut self.written));
         self.reported_punch = (!self.awaits_sync(synced)).then_some(self.last_punch);
         let punched = self.reported_punch.map(|_| self.punched.clone()).unwrap_or_default();
-        BlockChanges::new(self.reported.clone(), punched)
+        self.reported_from = self.reported_from.into_iter().chain(self.written_from.take()).min();
+        let mut written = self.reported.clone();
+        // The exact start tells an append from an overwrite. The masters round it down for the holes.
+        if let Some(first) = self.reported_from.filter(|first| first % BLOCK_SIZE as u32 > 0) {
+            written.remove(first - first % BLOCK_SIZE as u32..first);
+        }
+        BlockChanges::new(written, punched)
     }
 
     /// Records that the masters have applied the last report to the first `length` bytes of the chunk. Blocks beyond
     /// the end of the file are reported again.
     pub(crate) fn committed(&mut self, length: u64) {
+        self.reported_from = None;
         if self.punched.is_empty() {
             self.stored.extend(self.reported.iter().cloned());
             self.stored.remove(range(0, length - length % BLOCK_SIZE).end..u32::MAX);

@@ -13,6 +13,10 @@ impl Syncer {
     /// Saves the data and logs the result. The file itself reports the loss to programs.
     pub(crate) fn save_to_lost_and_found(&self, rescue: &Rescue) {
         let inode = rescue.attr.inode;
+        if self.masters.is_gateway() {
+            tracing::info!(%inode, "dropped the dirty data of a failed upload");
+            return;
+        }
         let name = format!("inode-{}.{}", inode.raw(), self.clock.wall().raw());
         match self.write_rescued(&name, rescue) {
             Ok(()) if self.admission.is_confined() => {

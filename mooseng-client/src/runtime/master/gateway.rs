@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_protocol::{convert, pb};
-use mooseng_types::{Attributes, FileName, InodeId};
+use mooseng_protocol::{convert, pb, schema};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
 
 use super::MasterClient;
 use crate::Result;
@@ -17,7 +17,31 @@ pub(crate) struct Replacement {
     pub(crate) xattr: (&'static str, Bytes),
 }
 
+/// A place in the leader's log of a directory's changed names.
+#[derive(Clone, Copy, Debug)]
+pub struct NameCursor {
+    log: i64,
+    position: u64,
+}
+
+/// A page of that log.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ChangedNames {
+    /// Where the next page begins.
+    pub cursor: NameCursor,
+    /// Each name with its present type, if it exists. `None` if the leader does not know all changes before the cursor.
+    pub names: Option<Vec<(Bytes, Option<FileKind>)>>,
+    /// Whether the next page has names already.
+    pub has_more: bool,
+}
+
 impl MasterClient {
+    /// Whether this client is a gateway, which has acknowledged none of its dirty data.
+    pub(crate) fn is_gateway(&self) -> bool {
+        mooseng_protocol::s3::is_gateway_session(&self.instance)
+    }
+
     pub(crate) fn replace(
         &self,
         (parent, name): (InodeId, &FileName),
@@ -49,6 +73,37 @@ impl MasterClient {
             it.attr.map(|attr| Ok((convert::attributes(Some(attr))?, it.value))).transpose()
         };
         self.query("describe names", request)?.names.into_iter().map(convert).collect()
+    }
+
+    /// Sends a request about recent changes. Returns `None` if the masters keep no such record.
+    fn ask_about_changes<R: Rpc + Clone>(&self, request: &R) -> Result<Option<R::Reply>> {
+        match super::inodes::supported(self.query(R::NAME, |_| request.clone())) {
+            Err(error) if error.is(FsError::NotSupported) => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
+    pub(crate) fn changed_names(
+        &self,
+        parent: InodeId,
+        since: Option<NameCursor>,
+    ) -> Result<Option<ChangedNames>> {
+        let since = since.map(|NameCursor { log, position }| schema::NameCursor { log, position });
+        let reply = self.ask_about_changes(&schema::ChangedNamesRequest { parent: parent.raw(), since })?;
+        let name =
+            |it: schema::ChangedName| (it.name, u8::try_from(it.kind).ok().and_then(FileKind::from_raw));
+        Ok(reply.and_then(|schema::ChangedNamesReply { cursor, has_gap, names, has_more }| {
+            let schema::NameCursor { log, position } = cursor?;
+            let names = (!has_gap).then(|| names.into_iter().map(name).collect());
+            Some(ChangedNames { cursor: NameCursor { log, position }, names, has_more })
+        }))
+    }
+
+    /// Returns the earliest content version of a file that is known to be a prefix of the present one.
+    pub(crate) fn growing_since(&self, inode: InodeId) -> Result<Option<u64>> {
+        Ok(self
+            .ask_about_changes(&schema::GetGrowthRequest { inode: inode.raw() })?
+            .map(|it| it.since_version))
     }
 
     /// Sends a request that is independent of this client's changes.

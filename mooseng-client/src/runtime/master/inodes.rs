@@ -12,7 +12,7 @@ use crate::writeback::access_times::Access;
 use crate::{ClientError, Result};
 
 /// Masters of an earlier release reject these requests; a cluster below format version 16 refuses the changes.
-fn supported<T>(reply: Result<T>) -> Result<T> {
+pub(super) fn supported<T>(reply: Result<T>) -> Result<T> {
     reply.map_err(|error| match error {
         ClientError::Rejected { .. } => FsError::NotSupported.into(),
         error => error,
@@ -34,16 +34,18 @@ impl MasterClient {
         linkable: bool,
         open_number: u64,
     ) -> Result<AttrReply<Attributes>> {
-        let reply = self.mutate("create an unnamed file", |meta| pb::CreateUnnamedRequest {
-            meta: Some(meta),
-            parent: parent.raw(),
-            mode: node.mode.into(),
-            umasked: umasked.into(),
-            uid: node.caller.uid,
-            gid: node.caller.gid,
-            linkable,
-            open_number,
-        });
+        let reply =
+            self.mutate("create an unnamed file", |meta| mooseng_protocol::schema::CreateUnnamedRequest {
+                meta: Some(meta),
+                parent: parent.raw(),
+                mode: node.mode.into(),
+                umasked: umasked.into(),
+                uid: node.caller.uid,
+                gid: node.caller.gid,
+                linkable,
+                open_number,
+                prepaid: node.rdev == mooseng_types::quota::PREPAID,
+            });
         Ok(attr_reply(&supported(reply)?)?)
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mooseng_meta::{ExportCommand, MetaState, S3Key};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{limits, pb, s3};
+use mooseng_protocol::{limits, pb, s3, schema};
 use mooseng_types::{Export, FormatVersion, FsError};
 use prost::Message as _;
 
@@ -12,6 +12,9 @@ use super::exports::{not_applied, propose};
 use crate::group::{Group, Now};
 use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+
+const NOT_A_GATEWAY: &str = "only a gateway with this cluster's gateway key may read the S3 secrets: join with a token from \
+                             `mooseng cluster token --role s3`, or set gateway_key_file to a file from `mooseng key s3`";
 
 pub(crate) fn dispatch(
     cluster: &mut Cluster,
@@ -54,7 +57,10 @@ pub(crate) fn dispatch(
                 .map_or_else(|| respond(&pb::S3Key::default()), |key| set(*key, false, shown(state, key)))
         }
         pb::ServeS3Request::KIND => {
-            let url = decode::<pb::ServeS3Request>(body)?.url;
+            let schema::ServeS3Request { url, gateway_key } = decode(body)?;
+            if !s3::is_gateway_key(cluster_key, &gateway_key) && !state.has_open_s3_secrets() {
+                return rejected(NOT_A_GATEWAY.into());
+            }
             at_most(url.len(), limits::TEXT_MAX, "url")?;
             cluster.daemons.record_gateway(url, now.mono);
             let exports =

@@ -8,7 +8,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::backup::BackupPolicy;
-use mooseng_types::tuning::{BACKUP_SETTINGS, SETTINGS};
+use mooseng_types::tuning::{BACKUP_SETTINGS, S3_OPEN_SECRETS, S3_OPEN_SECRETS_DEFAULT, SETTINGS};
 use mooseng_types::{FormatVersion, Setting, SettingError};
 
 use crate::group::Group;
@@ -33,7 +33,10 @@ pub(crate) fn dispatch(
 
 fn list(cluster: &Cluster, state: &MetaState, it: &pb::ListSettingsRequest) -> Result<Action, CallError> {
     let names = match it.name.as_str() {
-        "" => BACKUP_SETTINGS.iter().map(Setting::name).chain(SETTINGS.iter().map(Setting::name)).collect(),
+        "" => {
+            let names = BACKUP_SETTINGS.iter().map(Setting::name).chain(SETTINGS.iter().map(Setting::name));
+            names.chain([S3_OPEN_SECRETS.name()]).collect()
+        }
         name => vec![name],
     };
     let settings = names.into_iter().map(|name| status(cluster, state, name)).collect::<Result<_, _>>()?;
@@ -44,10 +47,15 @@ fn change(cluster: &Cluster, group: &Group, it: pb::ChangeSettingRequest) -> Res
     require_version(group.state(), FormatVersion::ADMINISTRATION, "settings")?;
     let (name, value) = match Setting::among(BACKUP_SETTINGS, &it.name) {
         Ok(setting) => stored(setting, BackupPolicy::default(), it.value)?,
+        Err(_) if is_about_s3(&it.name) => stored(&S3_OPEN_SECRETS, S3_OPEN_SECRETS_DEFAULT, it.value)?,
         Err(_) => stored(Setting::named(&it.name).map_err(refused)?, cluster.config.repair.tuning, it.value)?,
     };
     let command = Box::new(Command::from(ClusterCommand::SetValue { name: name.into(), value }));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context: Context::Setting(name) })
+}
+
+fn is_about_s3(name: &str) -> bool {
+    Setting::among(&[S3_OPEN_SECRETS], name).is_ok()
 }
 
 /// Returns the name, and the value in its canonical form, or nothing if it equals the default.
@@ -72,6 +80,9 @@ pub(crate) fn status(
     let defaults = cluster.config.repair.tuning;
     Ok(match Setting::among(BACKUP_SETTINGS, name) {
         Ok(setting) => describe(setting, state.backup_policy(), BackupPolicy::default()),
+        Err(_) if is_about_s3(name) => {
+            describe(&S3_OPEN_SECRETS, state.has_open_s3_secrets(), S3_OPEN_SECRETS_DEFAULT)
+        }
         Err(_) => describe(Setting::named(name).map_err(refused)?, state.tuning(defaults), defaults),
     })
 }

@@ -1,7 +1,7 @@
 //! The certificates of a joining machine. They are issued before the token is spent, so that a refusal leaves it usable.
 
+use mooseng_meta::MetaState;
 use mooseng_meta::security::TlsMode;
-use mooseng_meta::{JoinToken, MetaState};
 use mooseng_protocol::join::{Application, STALE_KEY};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -18,11 +18,11 @@ pub(super) fn certify(
     cluster: &mut Cluster,
     state: &MetaState,
     application: &Application,
-    token: &JoinToken,
+    export: u32,
     now: TimeNs,
 ) -> Result<Option<Vec<pb::JoinCertificate>>, CallError> {
     // A token for an export never yields the client key, whatever the mode has become.
-    if state.security().mode == TlsMode::Off && token.export == 0 && !application.renews {
+    if state.security().mode == TlsMode::Off && export == 0 && !application.renews {
         return Ok(None);
     }
     if application.requests.is_empty() {
@@ -30,7 +30,7 @@ pub(super) fn certify(
             "this cluster admits machines with certificates: upgrade MooseNG on this machine".into(),
         );
     }
-    if token.export != 0 && state.export_by_id(ExportId::from_raw(token.export)).is_none() {
+    if export != 0 && state.export_by_id(ExportId::from_raw(export)).is_none() {
         return rejected(format!("the token's export was removed: {}", super::REMEDY));
     }
     let (authority, lifetime) =
@@ -38,7 +38,7 @@ pub(super) fn certify(
     let failed = |error: PkiError| CallError::Rejected { message: error.to_string() };
     let mut issued = Vec::new();
     for (role, request) in application.certified() {
-        let export = if role == Role::Client { token.export } else { 0 };
+        let export = if role == Role::Client { export } else { 0 };
         must_be_issuable(state, request.node().as_bytes(), role, export)
             .map_err(|error| CallError::Denied { reason: STALE_KEY.into(), message: error.to_string() })?;
         let name = application.host.clone();

@@ -2,8 +2,8 @@
 
 use mooseng_meta::{ClusterCommand, Command, NameCommand, RenameMode, Replacement};
 use mooseng_protocol::convert::{BadMessage, kind as kind_of, mode};
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{FileKind, FileName, FormatVersion, FsError, SessionId};
 
 use super::call::Call;
@@ -58,7 +58,7 @@ pub(super) fn create(it: pb::CreateRequest) -> Result<ChangeRequest, CallError> 
     Ok(ChangeRequest::new(it.meta, command, Context::Creation(made)))
 }
 
-impl Change for pb::CreateUnnamedRequest {
+impl Change for schema::CreateUnnamedRequest {
     const SINCE: FormatVersion = FormatVersion::POSIX;
 
     fn meta(&self) -> Option<pb::RequestMeta> {
@@ -67,10 +67,11 @@ impl Change for pb::CreateUnnamedRequest {
 
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         screen.mask(&mut self.parent);
+        self.prepaid = false;
         Ok(())
     }
 
-    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         let parent = inode(self.parent);
         let creation = Creation {
             session: session_of(self.meta),
@@ -88,6 +89,9 @@ impl Change for pb::CreateUnnamedRequest {
             uid: self.uid,
             gid: self.gid,
             is_linkable: self.linkable,
+            is_prepaid: self.prepaid
+                && self.linkable
+                && call.supports(parent.cell(), FormatVersion::INTEGRITY),
         };
         Ok(ChangeRequest::new(self.meta, command, Context::Creation(creation)))
     }

@@ -3,7 +3,7 @@
 use mooseng_meta::{ConfineCommand, MetaState};
 use mooseng_protocol::limits::{CONTENTS_MAX, GROUP_FILES_MAX, LISTING_MAX, RELEASE_MAX};
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{pb, s3, schema};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::permission::{SEARCH, is_trusted_attribute};
 use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
@@ -74,40 +74,6 @@ impl Screened for pb::LookupRequest {
     fn filter(&self, reply: &mut pb::AttrReply, screen: &Screen<'_>) -> Option<ConfineCommand> {
         reply.content.take_if(|content| !screen.may_read(content));
         screen.record(self.parent, reply.attr.iter().map(|attr| (attr.inode, &self.name)))
-    }
-}
-
-impl Operation for pb::DescribeNamesRequest {
-    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
-
-    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        at_most(self.names.len(), s3::NAMES_MAX, "names")?;
-        at_most(self.xattr.len(), mooseng_types::NAME_MAX, "xattr")?;
-        let (state, parent) = (call.state_of(self.parent)?, inode(self.parent));
-        let mut access = Access::new(&mut call.cells.state(state.cell()).leases, state, None, call.now);
-        access.entries(parent);
-        let mut describe = |name: &[u8]| {
-            let attr = state.attributes_at(parent, &FileName::parse(name).ok()?).ok()?;
-            access.listed(&attr);
-            let value = (!attr.no_xattrs).then(|| state.getxattr(attr.inode, &self.xattr).ok()).flatten();
-            Some(pb::DescribedName {
-                attr: Some(attr.into()),
-                value: value.filter(|it| it.len() <= s3::VALUE_MAX).unwrap_or_default(),
-            })
-        };
-        let names = self.names.iter().map(|name| describe(name).unwrap_or_default()).collect();
-        access.reply(&pb::DescribeNamesReply { names })
-    }
-}
-
-impl Screened for pb::DescribeNamesRequest {
-    fn session(&self) -> u64 {
-        0
-    }
-
-    /// Only gateways need it, and they are not confined.
-    fn screen(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
-        Err(FsError::NotSupported.into())
     }
 }
 

@@ -73,12 +73,18 @@ impl Change for pb::CommitWriteRequest {
                 blocks: chunk.blocks.as_ref().filter(|_| has_holes).map(block_changes).transpose()?,
             })
         };
+        let chunks: Vec<_> = self.chunks.iter().map(chunk).collect::<Result<_, CallError>>()?;
+        if let Ok(group) = call.groups.of_inode(inode(self.inode))
+            && let Ok(before) = group.state().attributes(inode(self.inode))
+        {
+            call.cells.state(group.cell()).recent.growth.expect(&before, &chunks);
+        }
         let command = ContentCommand::CommitWrite {
             session: session_of(self.meta),
             inode: inode(self.inode),
             size_at_least: self.size_at_least,
             mtime: self.mtime_ns.map(TimeNs::from_raw),
-            chunks: self.chunks.iter().map(chunk).collect::<Result<_, CallError>>()?,
+            chunks,
         };
         Ok(ChangeRequest::new(
             self.meta,

@@ -57,6 +57,16 @@ impl Writer {
         }
         self.leader.pass(Duration::from_secs(1));
     }
+
+    /// Lets a second pass, in which both servers are far from 95% full but have no room for a whole chunk.
+    fn stay_small(&mut self) {
+        for server in [1, 2] {
+            let disk = pb::DiskStatus { total_bytes: 4 << 20, free_bytes: 1 << 20, ..Default::default() };
+            let beat = pb::HeartbeatRequest { server, disks: vec![disk], ..Default::default() };
+            self.leader.call(100 + u64::from(server), &beat).unwrap();
+        }
+        self.leader.pass(Duration::from_secs(1));
+    }
 }
 
 #[test]
@@ -139,6 +149,46 @@ fn writer_waits_until_an_unlinked_file_is_deleted() {
         writer.leader.call(100 + u64::from(server), &report).unwrap();
     }
     assert_eq!(writer.new_chunk(), Err(FsError::NoSpace));
+}
+
+#[test]
+fn trash_gives_way_only_to_a_writer_that_can_use_its_space() {
+    for (goal, gives_way) in [("2", true), ("ssd:strict", false)] {
+        let mut writer = Writer::new();
+        let old = writer.inode;
+        let create = pb::CreateRequest {
+            meta: writer.meta(),
+            parent: 1,
+            name: "g".into(),
+            kind: 8,
+            ..Default::default()
+        };
+        writer.inode = writer.leader.call(1, &create).unwrap().attr.unwrap().inode;
+        for (name, keep, inode) in [("kept", "2", old), ("new", goal, writer.inode)] {
+            let class = pb::StorageClass {
+                name: name.into(),
+                keep: keep.into(),
+                trash_retention_s: 3600,
+                ..Default::default()
+            };
+            let put = pb::PutClassRequest { class: Some(class), force: true, ..Default::default() };
+            writer.leader.call(9, &put).unwrap();
+            let set = pb::SetClassRequest { name: name.into(), inodes: vec![inode], dry_run: false };
+            writer.leader.call(9, &set).unwrap();
+        }
+        let release = pb::ReleaseLeaseRequest { meta: writer.meta(), inode: old, indexes: vec![0] };
+        writer.leader.call(1, &release).unwrap();
+        let unlink =
+            pb::UnlinkRequest { meta: writer.meta(), parent: 1, name: "f".into(), ..Default::default() };
+        writer.leader.call(1, &unlink).unwrap();
+        let is_kept = |writer: &Writer| writer.leader.core.state().attributes(InodeId::from_raw(old)).is_ok();
+        (0..12).for_each(|_| writer.stay_small());
+        assert!(is_kept(&writer), "nobody needs its space");
+        let outcome = writer.ask(pb::GrantWriteRequest::default()).and_then(|_| writer.finds_full());
+        assert_eq!(outcome, Err(if gives_way { FsError::LeaseHeld } else { FsError::NoSpace }), "{goal}");
+        (0..12).for_each(|_| writer.stay_small());
+        assert_eq!(is_kept(&writer), !gives_way, "{goal}");
+    }
 }
 
 #[test]

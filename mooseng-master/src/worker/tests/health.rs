@@ -142,6 +142,23 @@ fn lapsed_session_with_a_deleted_file_is_reported_until_it_ends() {
 }
 
 #[test]
+fn session_of_a_dead_gateway_ends_within_an_hour() {
+    let mut leader = Leader::new();
+    for (client, name) in
+        [(1, mooseng_protocol::s3::session_name("host", "127.0.0.1:9400")), (2, "host:/mnt".into())]
+    {
+        let request =
+            pb::OpenSessionRequest { client_id: vec![client; 16].into(), name, ..Default::default() };
+        leader.call(client.into(), &request).unwrap();
+    }
+    for _ in 0..120 {
+        leader.pass(30 * SECOND);
+    }
+    let names: Vec<_> = leader.core.state().sessions().into_iter().map(|row| row.name).collect();
+    assert_eq!(names, ["host:/mnt"]);
+}
+
+#[test]
 fn flapping_server_does_not_flood_the_log() {
     let mut leader = Leader::new();
     leader.serve_chunks(1);

@@ -46,8 +46,8 @@ impl NameCommand {
                 w.name(new_name);
                 w.u8(mode.raw());
             }
-            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
-                w.u8(tag::CREATE_UNNAMED);
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable, is_prepaid } => {
+                w.u8(if *is_prepaid { tag::CREATE_PREPAID } else { tag::CREATE_UNNAMED });
                 w.inode(*parent);
                 for number in [u32::from(*mode), u32::from(*umasked), *uid, *gid] {
                     w.var(number.into());
@@ -101,13 +101,14 @@ impl NameCommand {
                 new_name: r.name()?,
                 mode: RenameMode::from_raw(r.u8()?).ok_or(CodecError::Value("rename mode"))?,
             },
-            tag::CREATE_UNNAMED => Self::CreateUnnamed {
+            tag::CREATE_UNNAMED | tag::CREATE_PREPAID => Self::CreateUnnamed {
                 parent: r.inode()?,
                 mode: r.narrow()?,
                 umasked: r.narrow()?,
                 uid: r.narrow()?,
                 gid: r.narrow()?,
                 is_linkable: r.bool()?,
+                is_prepaid: tag == tag::CREATE_PREPAID,
             },
             tag::WHITEOUT => Self::Whiteout {
                 parent: r.inode()?,

@@ -16,8 +16,8 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     let mut outcomes = Vec::new();
     macro_rules! read {
         ($request:ident { $($fields:tt)* }) => {{
-            let request = pb::$request { $($fields)*, ..Default::default() };
-            outcomes.push((pb::$request::KIND, format!("{:?}", rig.call(GUEST, &request))));
+            let request = schema::$request { $($fields)*, ..Default::default() };
+            outcomes.push((schema::$request::KIND, format!("{:?}", rig.call(GUEST, &request))));
         }};
     }
     macro_rules! change {
@@ -63,6 +63,8 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     change!(ReplaceRequest { parent: x, name: name.clone() });
     change!(ReplaceRequest { parent: here, name: bytes("new"), inode: Some(x), xattr: bytes("user.a") });
     read!(DescribeNamesRequest { parent: x, names: vec![name.clone()] });
+    read!(ChangedNamesRequest { parent: x });
+    read!(GetGrowthRequest { inode: x });
     change!(LinkRequest { inode: x, new_parent: here, new_name: bytes("new") });
     change!(LinkRequest { inode: here, new_parent: x, new_name: bytes("new") });
     change!(UnlinkRequest { parent: x, name: name.clone() });

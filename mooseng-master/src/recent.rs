@@ -1,0 +1,32 @@
+//! What the leader remembers of recent changes, for S3 gateways (docs/design/s3.md). Pure.
+//!
+//! Nothing here is replicated. A reader is told when something has been forgotten.
+
+mod growth;
+mod names;
+
+use mooseng_meta::command::ContentCommand;
+use mooseng_meta::{ChangeSet, Command, Reply};
+
+pub(crate) use self::growth::Growth;
+pub(crate) use self::names::{Cursor, NameLogs};
+
+/// The records of one cell.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    pub(crate) names: NameLogs,
+    pub(crate) growth: Growth,
+}
+
+impl Recent {
+    /// Records an applied entry.
+    pub(crate) fn record(&mut self, command: &Command, reply: &Reply, touched: &ChangeSet) {
+        self.names.record(&touched.names);
+        if let (Command::Content(ContentCommand::CommitWrite { chunks, .. }), Reply::Attr(attr)) =
+            (command, reply)
+            && !touched.again
+        {
+            self.growth.committed(attr, chunks);
+        }
+    }
+}

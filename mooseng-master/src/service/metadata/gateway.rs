@@ -1,0 +1,102 @@
+//! The reads that only S3 gateways need (docs/design/s3.md).
+
+use bytes::Bytes;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, s3, schema};
+use mooseng_types::{FileName, FormatVersion, FsError, TimeNs};
+
+use super::call::Call;
+use super::changes::inode;
+use super::operation::Operation;
+use crate::lease::Access;
+use crate::recent::Cursor;
+use crate::service::confine::{Screen, Screened};
+use crate::service::dispatch::{Action, at_most};
+
+/// The changed names in one reply.
+const CHANGED_MAX: usize = 1024;
+
+impl Operation for pb::DescribeNamesRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        at_most(self.names.len(), s3::NAMES_MAX, "names")?;
+        at_most(self.xattr.len(), mooseng_types::NAME_MAX, "xattr")?;
+        let (state, parent) = (call.state_of(self.parent)?, inode(self.parent));
+        let mut access = Access::new(&mut call.cells.state(state.cell()).leases, state, None, call.now);
+        access.entries(parent);
+        let mut describe = |name: &[u8]| {
+            let attr = state.attributes_at(parent, &FileName::parse(name).ok()?).ok()?;
+            access.listed(&attr);
+            let value = (!attr.no_xattrs).then(|| state.getxattr(attr.inode, &self.xattr).ok()).flatten();
+            Some(pb::DescribedName {
+                attr: Some(attr.into()),
+                value: value
+                    .map(|it| if it.len() <= s3::VALUE_MAX { it } else { s3::LONG_VALUE.into() })
+                    .unwrap_or_default(),
+            })
+        };
+        let names = self.names.iter().map(|name| describe(name).unwrap_or_default()).collect();
+        access.reply(&pb::DescribeNamesReply { names })
+    }
+}
+
+impl Operation for schema::ChangedNamesRequest {
+    const SINCE: FormatVersion = FormatVersion::INTEGRITY;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let (state, parent) = (call.state_of(self.parent)?, inode(self.parent));
+        let cell = call.cells.state(state.cell());
+        let end = cell.recent.names.watch(parent, call.now.wall);
+        let since = self.since.map(|it| Cursor { log: TimeNs::from_raw(it.log), position: it.position });
+        let describe = |name: &FileName| schema::ChangedName {
+            name: Bytes::copy_from_slice(name.as_bytes()),
+            kind: state.attributes_at(parent, name).map_or(0, |attr| attr.kind.raw().into()),
+        };
+        let page = since.and_then(|since| {
+            let names: Vec<_> =
+                cell.recent.names.since(parent, since)?.take(CHANGED_MAX).map(describe).collect();
+            Some((Cursor { position: since.position + names.len() as u64, ..since }, names))
+        });
+        let has_gap = page.is_none();
+        let (cursor, names) = page.unwrap_or((end, Vec::new()));
+        let mut access = Access::new(&mut cell.leases, state, None, call.now);
+        access.entries(parent);
+        access.reply(&schema::ChangedNamesReply {
+            cursor: Some(schema::NameCursor { log: cursor.log.raw(), position: cursor.position }),
+            has_gap,
+            names,
+            has_more: cursor != end,
+        })
+    }
+}
+
+impl Operation for schema::GetGrowthRequest {
+    const SINCE: FormatVersion = FormatVersion::INTEGRITY;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let state = call.state_of(self.inode)?;
+        let (attr, cell) = (state.attributes(inode(self.inode))?, call.cells.state(state.cell()));
+        let since_version = cell.recent.growth.since(&attr);
+        let mut access = Access::new(&mut cell.leases, state, None, call.now);
+        access.listed(&attr);
+        access.reply(&schema::GetGrowthReply { since_version })
+    }
+}
+
+/// Gateways are not confined.
+macro_rules! refuse_confined {
+    ($($request:ty),*) => {$(
+        impl Screened for $request {
+            fn session(&self) -> u64 {
+                0
+            }
+
+            fn screen(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+                Err(FsError::NotSupported.into())
+            }
+        }
+    )*};
+}
+
+refuse_confined!(pb::DescribeNamesRequest, schema::ChangedNamesRequest, schema::GetGrowthRequest);

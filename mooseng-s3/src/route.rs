@@ -1,0 +1,158 @@
+//! Has `s3s` select the operation of an authenticated request.
+//!
+//! `s3s` refuses any header that it cannot parse, also where HTTP says to ignore it. It therefore sees only those that
+//! select or shape an operation. The operations read the others from the original request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::header::{CONTENT_LENGTH, HeaderValue};
+use hyper::{HeaderMap, Method, Request, Uri};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{Body, HttpResponse, S3Error, S3Result, StdError, s3_error};
+use tokio::time::timeout;
+
+use crate::call::{Authenticated, Original, Shared};
+use crate::error::require;
+use crate::hosts::Target;
+use crate::memory::Lease;
+use crate::operations::Operations;
+use crate::{screen, xml};
+
+const XML_BYTES_MAX: u32 = 4 << 20;
+/// A body up to this size is part of what a connection may take.
+const SMALL_BYTES: u32 = 64 << 10;
+/// The interval of the blanks that keep a client from timing out.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+const DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
+const COPY_SOURCE: &str = "x-amz-copy-source";
+const SHOWN_HEADERS: [&str; 9] = [
+    "host",
+    "x-amz-checksum-algorithm",
+    "x-amz-checksum-type",
+    COPY_SOURCE,
+    "x-amz-copy-source-range",
+    "x-amz-max-parts",
+    "x-amz-metadata-directive",
+    "x-amz-object-attributes",
+    "x-amz-part-number-marker",
+];
+
+#[derive(Clone)]
+pub(crate) struct Router {
+    service: S3Service,
+    shared: Arc<Shared>,
+}
+
+impl Router {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        let mut service = S3ServiceBuilder::new(Operations(Arc::clone(shared)));
+        service.set_host(shared.domains.clone());
+        Self { service: service.build(), shared: Arc::clone(shared) }
+    }
+
+    pub(crate) async fn route(&self, mut request: Authenticated, target: &Target) -> S3Result<HttpResponse> {
+        let has_parameter = |wanted| screen::query(&request.uri).any(|(name, _)| name == wanted);
+        let copies = (request.method == Method::PUT && request.headers.contains_key(COPY_SOURCE))
+            || (request.method == Method::POST && has_parameter("uploadId"));
+        let has_content =
+            request.method == Method::PUT && !target.key.is_empty() && !has_parameter("tagging");
+        let (xml, lease) =
+            if has_content { (Bytes::new(), None) } else { self.read_xml(&mut request).await? };
+        let mut shown = Request::new(Body::from(xml.clone()));
+        (*shown.method_mut(), *shown.uri_mut()) = (request.method.clone(), shown_uri(&request.uri)?);
+        *shown.headers_mut() = shown_headers(&request.headers);
+        shown.headers_mut().insert(CONTENT_LENGTH, xml.len().into());
+        let (service, id) = (self.service.clone(), request.progress.id.clone());
+        shown.extensions_mut().insert(Original::new(request));
+        let answer = async move {
+            let _lease = lease;
+            service.call(shown).await.map_err(|error| s3_error!(InternalError, "{error:?}"))
+        };
+        if copies { kept_alive(answer.boxed(), id).await } else { answer.await }
+    }
+
+    async fn read_xml(&self, request: &mut Authenticated) -> S3Result<(Bytes, Option<Lease>)> {
+        let (mut xml, mut lease) = (Vec::new(), None);
+        while let Some(piece) = request.body.try_next().await? {
+            let length = xml.len() + piece.len();
+            require!(
+                length <= XML_BYTES_MAX as usize,
+                MaxMessageLengthExceeded,
+                "A request has at most 4 MiB of XML."
+            );
+            if length > SMALL_BYTES as usize && lease.is_none() {
+                let stated =
+                    request.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+                lease = Some(
+                    self.shared.xml_memory.take(stated.unwrap_or(XML_BYTES_MAX).min(XML_BYTES_MAX)).await,
+                );
+            }
+            xml.extend(piece);
+        }
+        request.body = stream::empty().boxed();
+        // A bucket's policy is JSON, and must reach its `NotImplemented`.
+        let is_xml = xml.trim_ascii_start().first().is_some_and(|first| *first != b'{');
+        Ok((if is_xml { xml::plain(&xml)? } else { xml }.into(), lease))
+    }
+}
+
+/// Removes the parameters that would make `s3s` check a signature, or set headers.
+fn shown_uri(uri: &Uri) -> S3Result<Uri> {
+    let is_hidden =
+        |name: &str| ["Signature", "X-Amz-Signature"].contains(&name) || name.starts_with("response-");
+    let is_shown = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| !is_hidden(&name));
+    let pairs: Vec<_> = uri.query().unwrap_or_default().split('&').filter(is_shown).collect();
+    format!("{}?{}", uri.path(), pairs.join("&")).parse().map_err(|_| s3_error!(InvalidURI))
+}
+
+fn shown_headers(all: &HeaderMap) -> HeaderMap {
+    let escaped = |value: &HeaderValue| {
+        let escape =
+            |byte: &u8| if byte.is_ascii() { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
+        HeaderValue::try_from(value.as_bytes().iter().map(escape).collect::<String>()).ok()
+    };
+    let shown = all.iter().filter(|(name, _)| SHOWN_HEADERS.contains(&name.as_str()));
+    shown.filter_map(|(name, value)| Some((name.clone(), escaped(value)?))).collect()
+}
+
+/// Like AWS, answers a slow copy with 200, blanks, and at last its result or error.
+async fn kept_alive(
+    mut answer: BoxFuture<'static, S3Result<HttpResponse>>,
+    id: String,
+) -> S3Result<HttpResponse> {
+    if let Ok(response) = timeout(KEEP_ALIVE, &mut answer).await {
+        return response;
+    }
+    let rest = stream::try_unfold(Some((answer, id)), |state| async {
+        let Some((mut answer, id)) = state else { return Ok::<_, S3Error>(None) };
+        let Ok(response) = timeout(KEEP_ALIVE, &mut answer).await else {
+            return Ok(Some((" ".into(), Some((answer, id)))));
+        };
+        let xml = xml::completed(&response?.body().bytes().unwrap_or_default(), &id);
+        Ok(Some((Bytes::from(xml.trim_start_matches(DECLARATION).to_owned()), None)))
+    });
+    let pieces =
+        stream::iter([Ok(DECLARATION.into())]).chain(rest).map_ok(Frame::data).map_err(StdError::from);
+    Ok(HttpResponse::new(Body::http_body_unsync(StreamBody::new(pieces))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::signature::tests::head;
+
+    #[test]
+    fn router_sees_only_what_it_needs() {
+        let headers = [("expires", "0"), ("range", "bytes=0-1,4-5"), (COPY_SOURCE, "b/é%20")];
+        let head = head("GET", "/b/k?%53ignature=a&partNumber=2&response-expires=0", &headers);
+        assert_eq!(shown_uri(&head.uri).unwrap(), "/b/k?partNumber=2");
+        let shown = shown_headers(&head.headers);
+        assert!(shown.len() == 1 && shown[COPY_SOURCE] == "b/%C3%A9%20");
+    }
+}
