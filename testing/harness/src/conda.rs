@@ -11,14 +11,14 @@ use crate::shell;
 /// Installs packages from conda-forge on first use. Returns the command for a script that has them in its `PATH`.
 pub(crate) fn python(root: &Path, name: &str, packages: &[&str], script: &str) -> Result<Command> {
     let tools = root.join("target/tools").join(name);
-    if !tools.join("installed").exists() {
+    if std::fs::read_to_string(tools.join("installed")).ok() != Some(packages.join(" ")) {
         let mut install = Command::new("micromamba");
         install
             .args(["create", "-qy", "--override-channels", "-c", "conda-forge", "-p"])
             .arg(&tools)
             .args(packages);
         shell::stdout_within(&mut install, Duration::from_secs(600))?;
-        std::fs::write(tools.join("installed"), "")?;
+        std::fs::write(tools.join("installed"), packages.join(" "))?;
     }
     let mut python = Command::new(tools.join("bin/python"));
     python.arg(root.join("testing/harness/src/suite").join(script));

@@ -14,6 +14,8 @@ use crate::shell;
 use crate::tree::hex;
 
 const LIMIT: Duration = Duration::from_secs(120);
+/// The least size of a part that is not the last.
+pub(crate) const PART_BYTES: usize = 5 << 20;
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
 /// The gateway of `mooseng up`, and a key for the whole file system.
@@ -76,6 +78,24 @@ impl S3 {
 
     pub(crate) fn put(&self, target: &str, body: &[u8]) -> Result<()> {
         self.request("PUT", target, body).map(drop)
+    }
+
+    pub(crate) fn put_in_parts(&self, target: &str, body: &[u8]) -> Result<()> {
+        let created = String::from_utf8(self.request("POST", &format!("{target}?uploads="), &[])?)?;
+        let upload = format!("uploadId={}", elements(&created, "UploadId").next().context("no upload id")?);
+        for (number, part) in (1..).zip(body.chunks(PART_BYTES)) {
+            self.put(&format!("{target}?partNumber={number}&{upload}"), part)?;
+        }
+        let listed = String::from_utf8(self.get(&format!("{target}?{upload}"))?)?;
+        let part = |(number, etag): (u32, &str)| {
+            format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>")
+        };
+        let parts: String = (1..).zip(elements(&listed, "ETag")).map(part).collect();
+        let xml = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+        let result =
+            String::from_utf8(self.request("POST", &format!("{target}?{upload}"), xml.as_bytes())?)?;
+        ensure!(!result.contains("<Error>"), "POST {target}: {result}");
+        Ok(())
     }
 
     /// Returns the body of a successful response. `target` must be canonical: escaped, and with a sorted query.

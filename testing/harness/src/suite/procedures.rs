@@ -4,6 +4,7 @@
 //! `--full` the machines boot systemd, and all reboot after each procedure.
 
 mod checks;
+mod gateway;
 mod named_files;
 mod site;
 
@@ -44,9 +45,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         result.with_context(|| format!("{}step {name}", site.machines.log_tails()))?;
         println!("procedures: {name}: {:.1} s", start.elapsed().as_secs_f64());
     }
-    site.machines
-        .get("moose1")?
-        .run("mooseng cluster token --role s3 | mooseng join - --role s3 --timeout 1m")?;
+    gateway::check(site.machines.get("moose1")?).with_context(|| site.machines.log_tails())?;
     named_files::check(site.machines.get("moose1")?)?;
     Ok(Outcome::Passed)
 }

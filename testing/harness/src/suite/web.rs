@@ -1,7 +1,7 @@
 //! Watches a cluster through the web view in headless Chromium, and through `mooseng top` in a terminal, while servers
 //! freeze and masters die. A server and a file have markup in their names.
 
-mod browser;
+pub(super) mod browser;
 mod terminal;
 
 use std::fs::{self, File};

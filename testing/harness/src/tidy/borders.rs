@@ -50,6 +50,7 @@ const MASTER: &[(&str, &[&str])] = &[
     ("lease", &["conn", "group", "invariants"]),
     ("repair", &["chunk_table", "invariants", "multiregion", "registry"]),
     ("lock", &[]),
+    ("recent", &[]),
     ("write_lease", &["conn", "group", "invariants", "repair"]),
     ("worker", &["group", "multiregion", "registry", "repair"]),
     (
@@ -62,6 +63,7 @@ const MASTER: &[(&str, &[&str])] = &[
             "lock",
             "multiregion",
             "raft",
+            "recent",
             "registry",
             "repair",
             "wire",

@@ -12,6 +12,7 @@ use super::access::{Handle, Lock, TOP, Via};
 use super::run::{NAMES, Run, USERS};
 use super::state::{self, Id, Object, WINDOW, is_live};
 use super::swarm::Element;
+use crate::s3::PART_BYTES;
 use crate::suite::differential::{Bits, FileCall, PathCall};
 use crate::suite::sparse_file::{FALLOCATE_MODES, near_boundary, pattern};
 use crate::suite::syscall::Mapping;
@@ -301,14 +302,19 @@ impl<'a> Run<'a> {
             self.tree.unlink(name);
         } else {
             let kind = self.pick(&[Element::Inline, Element::Packed, Element::Large]);
-            let (length, old) =
-                (self.length_for(kind), self.tree.names.get(name).map(|id| &self.tree.objects[*id]));
+            let in_parts = self.has(Element::Large) && self.chance(40);
+            let extra = if in_parts { PART_BYTES as u64 } else { 0 };
+            let (length, old) = (
+                (self.length_for(kind) + extra).min(WINDOW - 1),
+                self.tree.names.get(name).map(|id| &self.tree.objects[*id]),
+            );
             let (owner, mode) =
                 old.map_or((user, 0o644), |old| (if user == 0 { old.owner } else { user }, old.mode));
             let (id, bytes) =
                 (self.tree.create(name, Object { owner, mode, ..Object::default() }), self.bytes(length));
             self.note(format_args!("PUT {name} #{id} as {user}, {length} bytes"));
-            self.setup.gateways[client].put(&format!("/{TOP}/{name}"), &bytes)?;
+            let (gateway, target) = (&self.setup.gateways[client], format!("/{TOP}/{name}"));
+            if in_parts { gateway.put_in_parts(&target, &bytes) } else { gateway.put(&target, &bytes) }?;
             self.wrote(id, 0, bytes);
         }
         Ok(true)

@@ -7,12 +7,13 @@ from datetime import datetime
 from botocore import xform_name
 from botocore.exceptions import ClientError
 
-from common import MOUNT, PORT, Bucket, client, fails, gateway, new_key, sh
+from common import MOUNT, PORT, URL, Bucket, client, fails, gateway, new_key, sh, signed, status
 
 SUPPORTED = """AbortMultipartUpload CompleteMultipartUpload CopyObject CreateBucket CreateMultipartUpload DeleteBucket
     DeleteObject DeleteObjects GetBucketLocation GetBucketVersioning GetObject GetObjectTagging HeadBucket HeadObject
     ListBuckets ListMultipartUploads ListObjects ListObjectsV2 ListObjectVersions ListParts PutObject UploadPart
-    UploadPartCopy""".split()
+    UploadPartCopy GetObjectAttributes PutObjectTagging DeleteObjectTagging GetBucketTagging PutBucketTagging
+    DeleteBucketTagging GetBucketCors PutBucketCors DeleteBucketCors""".split()
 # On the wire, this is ListBuckets.
 SUPPORTED += ["ListDirectoryBuckets"]
 # Operations that are newer than the installed botocore may be.
@@ -73,3 +74,18 @@ b.put_object("many/1000-new")
 for call, start in (b.list_objects_v2, "StartAfter"), (b.list_objects, "Marker"):
     assert call(Prefix="many/", **{start: "many/1000"})["Contents"][0]["Key"] == "many/1000-new"
 assert b.list_objects_v2(Prefix="many/", ContinuationToken=page["NextContinuationToken"])["KeyCount"] == 1000
+
+b.put_object("k", b"0123456789")
+for region in "EU", "us_east_1", "Main Site", "":
+    assert signed(key, "GET", f"{URL}/meant/k", region=region).read() == b"0123456789", region
+for name, value in ("Range", "bytes=0-1,4-5"), ("Range", "lines=1"), ("If-Modified-Since", "0"), ("If-Range", "é"):
+    assert signed(key, "GET", f"{URL}/meant/k", headers={name: value}).read() == b"0123456789", name
+stored = {"Expires": "0", "Content-Disposition": 'attachment; filename="résumé.pdf"', "x-amz-meta-name": "日本"}
+assert signed(key, "PUT", f"{URL}/meant/k", b"x", stored).status == 200
+response = signed(key, "GET", f"{URL}/meant/k")
+assert {name: response.getheader(name).encode("latin-1").decode() for name in stored} == stored
+assert status("PUT", b.url("put_object", "k"), iter([b"no ", b"length"])) == 200 and b.read("k") == b"no length"
+for name, written in ("\U0001F600", "&#128512;"), ("a&b", "<![CDATA[a&b]]>"):
+    b.put_object(name)
+    signed(key, "POST", f"{URL}/meant?delete", f"<Delete><Object><Key>{written}</Key></Object></Delete>".encode())
+    fails("NoSuchKey", b.read, name)

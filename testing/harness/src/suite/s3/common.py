@@ -10,7 +10,10 @@ import time
 from urllib.parse import urlsplit
 
 import boto3
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
 from botocore.config import Config
+from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
 MOUNT, PORT, MIB = os.environ["MOUNT"], int(os.environ["PORT"]), 1 << 20
@@ -100,6 +103,19 @@ def start(command, port, **more):
     until(lambda: process.poll() is not None or listens(port))
     assert process.poll() is None, command
     return process
+
+
+def signed(key, method, url, body=b"", headers={}, region="us-east-1"):
+    """Sends a request that an SDK would not make, and returns the response."""
+    request = AWSRequest(method, url, data=body, headers=headers)
+    S3SigV4Auth(Credentials(*key.values()), "s3", region).add_auth(request)
+    return send(method, url, body, {name: value.encode() for name, value in request.headers.items()}).getresponse()
+
+
+def metric(name):
+    """Returns the sum of a metric of the gateway that `gateway` has started."""
+    lines = send("GET", f"http://127.0.0.1:{PORT + 15}/metrics").getresponse().read().decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
 
 
 def gateway(config, more=""):

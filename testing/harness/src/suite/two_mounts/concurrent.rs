@@ -230,15 +230,16 @@ mod tests {
 
     #[test]
     fn lost_duplicate_and_torn_records_are_detected() {
+        let size = 100;
         let mut bytes: Vec<u8> =
-            (0..2 * APPENDERS).flat_map(|thread| (0..3).flat_map(move |n| record(thread, n))).collect();
-        assert_eq!(wrong_records(&bytes, 3), Vec::<String>::new());
+            (0..2 * APPENDERS).flat_map(|thread| (0..3).flat_map(move |n| record(thread, n, size))).collect();
+        assert_eq!(wrong_records(&bytes, 3, size), Vec::<String>::new());
         let end = bytes.len() - size;
         bytes.copy_within(0..size, end);
-        assert_eq!(wrong_records(&bytes, 3).len(), 2);
+        assert_eq!(wrong_records(&bytes, 3, size).len(), 2);
         bytes[end + 50] ^= 1;
-        assert_eq!(wrong_records(&bytes, 3).len(), 2);
+        assert_eq!(wrong_records(&bytes, 3, size).len(), 2);
         bytes.truncate(end + 60);
-        assert_eq!(wrong_records(&bytes, 3).len(), 3);
+        assert_eq!(wrong_records(&bytes, 3, size).len(), 3);
     }
 }

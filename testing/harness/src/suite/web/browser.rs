@@ -89,7 +89,7 @@ impl Browser {
     }
 }
 
-pub(super) fn find_chromium() -> Option<PathBuf> {
+pub(in crate::suite) fn find_chromium() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let places =
         |directory: PathBuf| ["chromium", "chromium-browser", "google-chrome"].map(|it| directory.join(it));
