@@ -1,6 +1,6 @@
 //! What the leader remembers of recent changes, for S3 gateways (docs/design/s3.md). Pure.
 //!
-//! Nothing here is replicated. A reader is told when something has been forgotten.
+//! Nothing here is replicated. A reader learns when something has been forgotten.
 
 mod growth;
 mod names;

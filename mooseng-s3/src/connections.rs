@@ -24,7 +24,7 @@ enum Activity {
 
 pub(crate) struct Connection {
     activity: Mutex<Activity>,
-    /// Taken when it is told to close.
+    /// Taken when it has to close.
     may_close: Mutex<Option<()>>,
     pub(crate) closing: Notify,
     _slot: OwnedSemaphorePermit,

@@ -40,7 +40,7 @@ fn parse_range(header: &str) -> Option<dto::Range> {
     dto::Range::parse(&header.replace([' ', '\t'], "").to_ascii_lowercase()).ok()
 }
 
-/// Returns the range of a part. An object that was not uploaded in parts has one.
+/// Returns the range of a part. An object that is no multipart upload has one.
 fn part_range(call: &mut Call, object: &Object, number: i32) -> Result<Range<u64>> {
     require!(call.header("range").is_none(), InvalidRequest, "A request has a range or a part number.");
     let mut parts = object.parts();

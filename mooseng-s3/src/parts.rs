@@ -22,7 +22,7 @@ use crate::uploads::{SHARED_FILE, Upload};
 pub(crate) const PART_BYTES_MIN: u64 = 5 << 20;
 /// A symbolic link whose target is the length of a slot. Its name sorts before those of the parts.
 const SLOT_LENGTH: &str = "+length";
-/// With a part's name, a symbolic link that offers the slot of a failed attempt. Whoever removes it has the slot.
+/// With a part's name, a symbolic link that offers the slot of a failed attempt. The request that removes it has the slot.
 const VACANT: &str = "+vacant";
 /// A quota counts the empty slots, so a part gets one only if its number is at most this far ahead of the parts so far.
 const LEAD_MAX: u64 = 64;

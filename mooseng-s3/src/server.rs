@@ -57,7 +57,7 @@ pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certifi
     }
 }
 
-/// Returns `None` if the connection is told to close first.
+/// Returns `None` if the connection has to close first.
 async fn unless_closed<T>(connection: &Connection, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), pin!(connection.closing.notified())).await {
         Either::Left((result, _)) => Some(result),

@@ -8,7 +8,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{
     ChunkId, ChunkIndex, ClassId, ClassState, FormatVersion, FsError, Goal, InodeId, ServerId, StorageClass,
-    Strictness,
+    Strictness, TimeNs,
 };
 
 use super::ServiceConfig;
@@ -128,7 +128,7 @@ impl Placer<'_> {
         if is_new
             && candidates.is_empty()
             && (self.awaits_space(state, (inode, index), now)
-                || failed.is_empty() && self.claims_trash(state, (inode, index), now))
+                || failed.is_empty() && self.claims_trash(state, (inode, index), &it.full_servers, now))
         {
             return Err(FsError::LeaseHeld.into());
         }
@@ -188,13 +188,18 @@ impl Placer<'_> {
         &mut self,
         state: &MetaState,
         at: (InodeId, ChunkIndex),
+        full: &[u32],
         now: Duration,
     ) -> bool {
         if !self.may_wait(state, at, now) || self.cluster.registry.fill_of_cell(state, now).is_none() {
             return false;
         }
         if self.ledger.trash_in_demand.is_empty() {
-            self.ledger.trash_in_demand = self.space().trash_in_the_way(state, at.0);
+            let next = state.trash_ending_by(TimeNs::from_raw(i64::MAX), self.shortages.trash_depth(now));
+            self.ledger.trash_in_demand = self.space().in_the_way(state, &next, at.0, full);
+            if self.ledger.trash_in_demand.is_empty() {
+                self.shortages.searched_trash_in_vain(next.len(), now);
+            }
         }
         !self.ledger.trash_in_demand.is_empty()
     }

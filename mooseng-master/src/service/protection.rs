@@ -119,7 +119,7 @@ impl Placer<'_> {
         };
         if missing.clone().next().is_some() && missing.clone().all(|it| is_full(it.name)) {
             let must_wait =
-                self.awaits_space(state, chain.at, now) || self.claims_trash(state, chain.at, now);
+                self.awaits_space(state, chain.at, now) || self.claims_trash(state, chain.at, &[], now);
             return Err(if must_wait { FsError::LeaseHeld } else { FsError::NoSpace }.into());
         }
         // A silent region is noticed anyway. One that is up may be in maintenance.

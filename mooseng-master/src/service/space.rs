@@ -1,13 +1,12 @@
 //! Checks whether a storage class has space: for reservations, and to distinguish a full class from one whose
 //! chunkservers are down.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ChunkIndex, ClassState, Goal, InodeId, ReplicaId, ServerId, StorageClass,
-    Strictness, TimeNs,
+    CHUNK_SIZE, ChunkId, ChunkIndex, ClassState, Goal, InodeId, ReplicaId, ServerId, StorageClass, Strictness,
 };
 
 use super::cluster::Cluster;
@@ -21,6 +20,8 @@ pub(super) const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 /// The most unlinked or trashed files, and the most dead chunks, that one such request looks at.
 pub(super) const EXAMINED_MAX: usize = 256;
+/// How many chunks of a trashed file show where its space is.
+const CHUNKS_EXAMINED: u32 = 4;
 
 /// The goal of new chunks of a class; that of any server before the cluster has classes.
 fn goal_of(class: Option<&StorageClass>) -> Goal {
@@ -108,23 +109,32 @@ impl Space<'_> {
         self.placeable(state, state.class_for(inode).as_ref(), is_freeing) > 0
     }
 
-    /// Returns those of the next objects to expire whose removal frees space on a server that the file's class may use.
-    pub(super) fn trash_in_the_way(&self, state: &MetaState, inode: InodeId) -> Vec<InodeId> {
-        let mut next = state.trash_ending_by(TimeNs::from_raw(i64::MAX), EXAMINED_MAX);
-        let (class, mut known) = (state.class_for(inode), BTreeMap::new());
-        let mut is_usable = |server: ServerId| {
-            *known
-                .entry(server)
-                .or_insert_with(|| self.placeable(state, class.as_ref(), |id, _| id == server) > 0)
+    /// Returns those `objects` that have a copy on a server that the file's class may use, and that lacks room. The writer has
+    /// found the `full` servers so, whatever they last reported.
+    pub(super) fn in_the_way(
+        &self,
+        state: &MetaState,
+        objects: &[InodeId],
+        inode: InodeId,
+        full: &[u32],
+    ) -> Vec<InodeId> {
+        let class = state.class_for(inode);
+        let short = self
+            .cluster
+            .registry
+            .of_cell(state)
+            .filter(|(id, server)| full.contains(&id.raw()) || !server.can_fetch());
+        let (short, mut usable): (BTreeSet<ServerId>, _) =
+            (short.map(|(id, _)| id).collect(), BTreeMap::new());
+        let mut helps = |server: ServerId| {
+            let is_usable = || self.placeable(state, class.as_ref(), |id, _| id == server) > 0;
+            short.contains(&server) && *usable.entry(server).or_insert_with(is_usable)
         };
-        next.retain(|object| {
-            let first = state.locate(*object, ChunkIndex::from_raw(0), 1).unwrap_or_default();
-            first.iter().any(|(_, chunk, row)| {
-                !state.is_immutable(*chunk, row)
-                    && row.layout.replicas(*chunk).any(|(server, _)| is_usable(server))
-            })
+        let found = objects.iter().copied().filter(|object| {
+            let first = state.locate(*object, ChunkIndex::from_raw(0), CHUNKS_EXAMINED).unwrap_or_default();
+            first.iter().any(|(_, chunk, row)| row.layout.replicas(*chunk).any(|(server, _)| helps(server)))
         });
-        next
+        found.take(EXAMINED_MAX).collect()
     }
 
     /// Returns how many bytes of a file fit into the free space of the servers that its class may use. If they are

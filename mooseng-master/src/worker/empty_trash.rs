@@ -32,11 +32,10 @@ impl EmptyTrash {
         let is_nearly_full = u128::from(used) * 100 >= u128::from(total) * FULL_PERCENT;
         let step = (total / 100 * STEP_PERCENT).max(1);
         let has_paused = |pause| self.last_step.is_none_or(|last| round.now >= last + pause);
-        let next = || state.trash_ending_by(TimeNs::from_raw(i64::MAX), PURGE_MAX);
         let (mut going, mut wanted) = if !demand.is_empty() && has_paused(DEMAND_PAUSE) {
-            (next().into_iter().filter(|it| demand.contains(it)).collect(), step.max(2 * CHUNK_SIZE))
+            (demand, step.max(2 * CHUNK_SIZE))
         } else if is_nearly_full && has_paused(STEP_PAUSE) {
-            (next(), step)
+            (state.trash_ending_by(TimeNs::from_raw(i64::MAX), PURGE_MAX), step)
         } else {
             return Vec::new();
         };

@@ -1,6 +1,6 @@
 //! Tests of writers that find no space, and of copies that have left a chain.
 
-use mooseng_types::FsError;
+use mooseng_types::{FsError, InodeId};
 
 use super::*;
 
@@ -176,6 +176,23 @@ fn trash_gives_way_only_to_a_writer_that_can_use_its_space() {
             let set = pb::SetClassRequest { name: name.into(), inodes: vec![inode], dry_run: false };
             writer.leader.call(9, &set).unwrap();
         }
+        let set = pb::SetClassRequest { name: "kept".into(), inodes: vec![1], dry_run: false };
+        writer.leader.call(9, &set).unwrap();
+        // Empty files expire first.
+        for _ in 0..300 {
+            let create = pb::CreateRequest {
+                meta: writer.meta(),
+                parent: 1,
+                name: "e".into(),
+                kind: 8,
+                ..Default::default()
+            };
+            writer.leader.call(1, &create).unwrap();
+            let unlink =
+                pb::UnlinkRequest { meta: writer.meta(), parent: 1, name: "e".into(), ..Default::default() };
+            writer.leader.call(1, &unlink).unwrap();
+        }
+        writer.stay_small();
         let release = pb::ReleaseLeaseRequest { meta: writer.meta(), inode: old, indexes: vec![0] };
         writer.leader.call(1, &release).unwrap();
         let unlink =
@@ -183,7 +200,7 @@ fn trash_gives_way_only_to_a_writer_that_can_use_its_space() {
         writer.leader.call(1, &unlink).unwrap();
         let is_kept = |writer: &Writer| writer.leader.core.state().attributes(InodeId::from_raw(old)).is_ok();
         (0..12).for_each(|_| writer.stay_small());
-        assert!(is_kept(&writer), "nobody needs its space");
+        assert!(is_kept(&writer), "no writer needs its space");
         let outcome = writer.ask(pb::GrantWriteRequest::default()).and_then(|_| writer.finds_full());
         assert_eq!(outcome, Err(if gives_way { FsError::LeaseHeld } else { FsError::NoSpace }), "{goal}");
         (0..12).for_each(|_| writer.stay_small());

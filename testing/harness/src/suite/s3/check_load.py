@@ -33,8 +33,7 @@ with ThreadPoolExecutor(64) as pool:
     while not all(upload.done() for upload in uploads):
         peak = max(peak, memory())
         time.sleep(0.05)
-print(f"s3: 64 uploads take {peak // MIB} MiB")
-assert {upload.result() for upload in uploads} == {200}
+assert {upload.result() for upload in uploads} == {200} and peak < 256 * MIB, peak
 
 link = b.url("get_object", "small")
 idle = [send("GET", link) for _ in range(1000)]
