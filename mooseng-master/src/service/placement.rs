@@ -125,11 +125,7 @@ impl Placer<'_> {
             let message = "the chunkservers of the storage class are overloaded".into();
             return Err(CallError::Unavailable { message });
         }
-        if is_new
-            && candidates.is_empty()
-            && (self.awaits_space(state, (inode, index), now)
-                || failed.is_empty() && self.claims_trash(state, (inode, index), &it.full_servers, now))
-        {
+        if is_new && candidates.is_empty() && self.makes_room(state, (inode, index), it, now) {
             return Err(FsError::LeaseHeld.into());
         }
         if index.start() >= mooseng_types::FILE_SIZE_MAX {
@@ -177,6 +173,18 @@ impl Placer<'_> {
     ) -> bool {
         self.may_wait(state, at, now)
             && (self.awaits_orphans(state, at.0, now) || self.space().awaits_deletions(state, at.0, now))
+    }
+
+    /// Whether a new chunk without a server should wait. The trash cannot help a writer that has excluded servers.
+    fn makes_room(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        it: &pb::GrantWriteRequest,
+        now: Duration,
+    ) -> bool {
+        self.awaits_space(state, at, now)
+            || it.failed_servers.is_empty() && self.claims_trash(state, at, &it.full_servers, now)
     }
 
     fn may_wait(&mut self, state: &MetaState, at: (InodeId, ChunkIndex), now: Duration) -> bool {

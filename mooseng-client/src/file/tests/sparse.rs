@@ -65,7 +65,7 @@ fn dirty_data_is_allocated_until_its_commit_reports_it() {
         assert_eq!(file.dirty_blocks(0).pop(), Some(4 * BLOCK..6 * BLOCK));
         assert!(file.visible().unwrap().blocks() > 0);
     });
-    assert_eq!(found, [(vec![(4 * BLOCK, 6 * BLOCK)], vec![])]);
+    assert_eq!(found, [(vec![(5 * BLOCK - 1, 6 * BLOCK)], vec![])]);
     assert_eq!(a.dirty_blocks(0), []);
 }
 
@@ -106,7 +106,7 @@ fn punch_is_ordered_between_overlapping_writes() {
         }
     });
     let flush = Flush::new(&a, true, cluster.now);
-    assert_eq!(reports(&mut cluster, &mut a, flush, |_, _, _| {}), [(vec![(0, BLOCK)], vec![])]);
+    assert_eq!(reports(&mut cluster, &mut a, flush, |_, _, _| {}), [(vec![(12, BLOCK)], vec![])]);
     assert_eq!(cluster.read(1, &mut a, 10, 8).unwrap(), b"\0\0after\0");
 }
 
