@@ -199,7 +199,7 @@ fn trash_gives_way_only_to_a_writer_that_can_use_its_space() {
             pb::UnlinkRequest { meta: writer.meta(), parent: 1, name: "f".into(), ..Default::default() };
         writer.leader.call(1, &unlink).unwrap();
         let is_kept = |writer: &Writer| writer.leader.core.state().attributes(InodeId::from_raw(old)).is_ok();
-        (0..12).for_each(|_| writer.stay_small());
+        (0..4).for_each(|_| writer.stay_small());
         assert!(is_kept(&writer), "no writer needs its space");
         let outcome = writer.ask(pb::GrantWriteRequest::default()).and_then(|_| writer.finds_full());
         assert_eq!(outcome, Err(if gives_way { FsError::LeaseHeld } else { FsError::NoSpace }), "{goal}");

@@ -143,7 +143,8 @@ fn outside_objects_behave_like_missing_ones() {
             assert_eq!(outcome, expected, "{} of {x}", rpc::name(outcome.0));
         }
         assert_eq!(rig.getattr(FULL, x), Ok(attr));
-        assert!(rig.refusals() - before >= missing.len() as u64 - 2);
+        // The requests of gateways are refused whatever they name, and are not counted.
+        assert!(rig.refusals() - before >= missing.len() as u64 - 4);
     }
     let recalls = rig.leader.pushed.iter().filter(|(_, frame)| frame.header.kind == pb::Recall::KIND);
     assert_eq!(recalls.count(), 0, "the holder of the write lease was disturbed");
