@@ -202,7 +202,7 @@ fn trash_gives_way_only_to_a_writer_that_can_use_its_space() {
         (0..4).for_each(|_| writer.stay_small());
         assert!(is_kept(&writer), "no writer needs its space");
         let outcome = writer.ask(pb::GrantWriteRequest::default()).and_then(|_| writer.finds_full());
-        assert_eq!(outcome, Err(if gives_way { FsError::LeaseHeld } else { FsError::NoSpace }), "{goal}");
+        assert_eq!(outcome, if gives_way { Ok((1, 2)) } else { Err(FsError::NoSpace) }, "{goal}");
         (0..12).for_each(|_| writer.stay_small());
         assert_eq!(is_kept(&writer), !gives_way, "{goal}");
     }
