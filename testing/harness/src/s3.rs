@@ -80,7 +80,7 @@ impl S3 {
         self.request("PUT", target, body).map(drop)
     }
 
-    pub(crate) fn put_in_parts(&self, target: &str, body: &[u8]) -> Result<()> {
+    pub(crate) fn put_multipart(&self, target: &str, body: &[u8]) -> Result<()> {
         let created = String::from_utf8(self.request("POST", &format!("{target}?uploads="), &[])?)?;
         let upload = format!("uploadId={}", elements(&created, "UploadId").next().context("no upload id")?);
         for (number, part) in (1..).zip(body.chunks(PART_BYTES)) {

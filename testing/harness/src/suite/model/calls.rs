@@ -302,8 +302,8 @@ impl<'a> Run<'a> {
             self.tree.unlink(name);
         } else {
             let kind = self.pick(&[Element::Inline, Element::Packed, Element::Large]);
-            let in_parts = self.has(Element::Large) && self.chance(40);
-            let extra = if in_parts { PART_BYTES as u64 } else { 0 };
+            let is_multipart = self.has(Element::Large) && self.chance(40);
+            let extra = if is_multipart { PART_BYTES as u64 } else { 0 };
             let (length, old) = (
                 (self.length_for(kind) + extra).min(WINDOW - 1),
                 self.tree.names.get(name).map(|id| &self.tree.objects[*id]),
@@ -314,7 +314,7 @@ impl<'a> Run<'a> {
                 (self.tree.create(name, Object { owner, mode, ..Object::default() }), self.bytes(length));
             self.note(format_args!("PUT {name} #{id} as {user}, {length} bytes"));
             let (gateway, target) = (&self.setup.gateways[client], format!("/{TOP}/{name}"));
-            if in_parts { gateway.put_in_parts(&target, &bytes) } else { gateway.put(&target, &bytes) }?;
+            if is_multipart { gateway.put_multipart(&target, &bytes) } else { gateway.put(&target, &bytes) }?;
             self.wrote(id, 0, bytes);
         }
         Ok(true)
