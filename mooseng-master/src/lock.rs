@@ -5,8 +5,10 @@
 
 mod arbiter;
 mod probes;
+mod standby;
 mod survey;
 
 pub(crate) use self::arbiter::{Arbiter, Ask, LockCounts, Signal, Verdict};
 pub(crate) use self::probes::Confirmation;
+pub(crate) use self::standby::Turn;
 pub(crate) use self::survey::{Reported, Survey};

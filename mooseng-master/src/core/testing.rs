@@ -74,6 +74,8 @@ pub(crate) struct Leader {
     pub(crate) pushed: Vec<(ConnId, frame::Frame)>,
     /// Connections that it has closed.
     pub(crate) cut: Vec<ConnId>,
+    /// The writes to its log, each of which is a sync.
+    pub(crate) appends: u64,
 }
 
 impl Leader {
@@ -88,7 +90,7 @@ impl Leader {
 
     /// Creates a leader from a core, which may have a recovered log.
     pub(crate) fn with(core: MasterCore) -> Self {
-        let mut leader = Self { core, now: NOW, ahead_s: 0, pushed: Vec::new(), cut: Vec::new() };
+        let mut leader = Self { core, now: NOW, ahead_s: 0, pushed: Vec::new(), cut: Vec::new(), appends: 0 };
         while leader.core.groups.root().must_serve_reads(leader.now.mono).is_err() {
             leader.pass(MasterCore::next_tick());
             assert!(leader.now.mono < Duration::from_secs(60), "it does not serve");
@@ -140,6 +142,7 @@ impl Leader {
             for effect in effects {
                 match effect {
                     Effect::Group(_, group::Effect::Persist(batch)) => {
+                        self.appends += u64::from(!batch.entries.is_empty());
                         self.core.persisted(CellId::ROOT, batch.number)
                     }
                     Effect::Group(_, group::Effect::Flush(store, batch)) => {

@@ -80,6 +80,11 @@ impl MasterCore {
         });
     }
 
+    /// Whether a lock request that has stood by waits for the next turn.
+    pub(crate) fn has_woken_standby(&self, now: Duration) -> bool {
+        self.groups.iter().any(|group| self.service.cells.has_woken_standby(group.cell(), now))
+    }
+
     /// Whether committed entries wait for the next turn.
     pub(crate) fn has_unapplied(&self) -> bool {
         self.groups.iter().any(Group::has_unapplied)

@@ -1,6 +1,4 @@
-//! The requests and replies that wait until other sessions have acknowledged a recall.
-
-use std::time::Duration;
+//! The requests and replies that wait until other sessions have acknowledged a recall, or have released a lock.
 
 use bytes::Bytes;
 use mooseng_protocol::frame::Header;
@@ -8,7 +6,6 @@ use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_types::SessionId;
 
-use super::LeaseTable;
 use super::tails::TailWait;
 use crate::conn::ConnId;
 
@@ -20,11 +17,17 @@ pub(crate) struct Waits {
     /// If set, no session except this one may still hold leases from an earlier leader.
     pub(super) inherited: Option<SessionId>,
     pub(super) tails: Vec<TailWait>,
+    /// The session whose lock request stands by.
+    pub(crate) standby: Option<SessionId>,
 }
 
 impl Waits {
+    pub(crate) fn for_standby(session: SessionId) -> Self {
+        Self { standby: Some(session), ..Self::default() }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.acks.is_empty() && self.inherited.is_none() && self.tails.is_empty()
+        self.acks.is_empty() && self.inherited.is_none() && self.tails.is_empty() && self.standby.is_none()
     }
 
     pub(super) fn add_ack(&mut self, session: SessionId, epoch: u64, number: u64) {
@@ -74,9 +77,14 @@ impl<T> WaitQueue<Waiter<T>> {
         self.0.iter().find(|it| (it.conn, it.header.request) == (conn, request)).map(|it| &it.waits)
     }
 
-    /// Removes and returns the waiters whose acknowledgements have arrived or are no longer needed.
-    pub(crate) fn take_ready(&mut self, leases: &LeaseTable, now: Duration) -> Vec<Waiter<T>> {
-        self.0.extract_if(.., |waiter| leases.is_satisfied(&waiter.waits, now)).collect()
+    /// Returns the sessions whose lock requests stand by here.
+    pub(crate) fn standbys(&self) -> impl Iterator<Item = SessionId> {
+        self.0.iter().filter_map(|waiter| waiter.waits.standby)
+    }
+
+    /// Removes and returns the waiters that need wait no longer.
+    pub(crate) fn take_ready(&mut self, is_over: impl Fn(&Waits) -> bool) -> Vec<Waiter<T>> {
+        self.0.extract_if(.., |waiter| is_over(&waiter.waits)).collect()
     }
 
     fn disconnected(&mut self, conn: ConnId) {

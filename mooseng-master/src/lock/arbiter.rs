@@ -7,9 +7,10 @@ use mooseng_meta::{FileLocks, MetaState};
 use mooseng_types::lock::{
     DELEGATIONS_MAX, Lock, LockOwner, LockTable, POLL, WAITERS_MAX, WaitQueue, Waiter, is_deadlock,
 };
-use mooseng_types::{FsError, InodeId, SessionId, TimeNs};
+use mooseng_types::{FsError, InodeId, RequestId, SessionId, TimeNs};
 
 use super::probes::Probes;
+use super::standby::{Standbys, Turn};
 
 /// How long a request is remembered that its client does not repeat.
 const EXPIRY: Duration = POLL.saturating_mul(3);
@@ -103,6 +104,7 @@ pub(crate) struct Arbiter {
     last_ticket: u64,
     next_sweep: Duration,
     pub(crate) probes: Probes,
+    pub(crate) standbys: Standbys,
     pub(crate) counts: LockCounts,
 }
 
@@ -213,6 +215,39 @@ impl Arbiter {
         Verdict::Deadlock
     }
 
+    /// Lets a waiter's request stand by, unless its client may need to release or set another lock on the file meanwhile.
+    pub(crate) fn stand_by(
+        &mut self,
+        state: &MetaState,
+        request: RequestId,
+        inode: InodeId,
+        ticket: u64,
+        now: Duration,
+    ) -> bool {
+        let waiters = self.waiters_of(inode).filter(|it| it.lock.owner.session == request.session).count();
+        waiters == 1
+            && !state.locks().holds(request.session, inode)
+            && self.standbys.enter(request, inode, ticket, now)
+    }
+
+    /// Gives their turn to the requests that stand by for an unlock which is about to be proposed. If the unlock is
+    /// refused, so are they.
+    pub(crate) fn hand_over(&mut self, state: &MetaState, inode: InodeId, unlocked: Lock, now: Duration) {
+        let (Some(contended), Some(file)) = (self.files.get_mut(&inode), state.locks().file(inode)) else {
+            return;
+        };
+        if !self.standbys.has_file(inode) || file.delegate.is_some() || state.has_unfenced_chunks(inode) {
+            return;
+        }
+        let mut held = file.table.clone();
+        held.unlock(unlocked.owner, unlocked.range);
+        for waiter in contended.queue.ready(&held, now) {
+            if self.standbys.wake(inode, &waiter, Turn::Given) {
+                contended.notified.insert((waiter.ticket, waiter.lock.owner));
+            }
+        }
+    }
+
     /// Removes a waiter.
     pub(crate) fn leave(&mut self, inode: InodeId, (ticket, owner): (u64, LockOwner)) {
         self.waiters.remove(&(owner, inode, ticket));
@@ -288,7 +323,10 @@ impl Arbiter {
         if contended.obstacles.is_empty() && !contended.is_fencing(state, inode, now) {
             let callers = std::mem::take(&mut contended.callers).into_keys();
             let ready = contended.queue.ready(&file.table, now).into_iter();
-            let new = ready.filter(|it| contended.notified.insert((it.ticket, it.lock.owner)));
+            let new = ready.filter(|it| {
+                contended.notified.insert((it.ticket, it.lock.owner))
+                    && !self.standbys.wake(inode, it, Turn::Due)
+            });
             signals.extend(new.map(|it| it.lock.owner.session).chain(callers).map(|it| (it, Signal::Ready)));
         }
         self.drop_if_idle(inode);
@@ -307,6 +345,7 @@ impl Arbiter {
             self.leave(inode, (ticket, owner));
         }
         self.probes.expire(now);
+        self.standbys.expire(now);
         self.users.retain(|_, user| now < user.at + SHARED_FOR);
         self.files.retain(|inode, file| {
             file.callers.retain(|_, until| now < *until);

@@ -82,6 +82,7 @@ impl Server {
         ready.total() > clients
             || self.listener.has_waiting()
             || self.core.has_unapplied()
+            || self.core.has_woken_standby(self.clock.monotonic())
             || self.core.has_spare_work(self.clock.monotonic())
             || ((clients > 0 || self.facade.has_waiting) && !self.holds_clients())
     }

@@ -78,9 +78,19 @@ impl Cells {
     pub(crate) fn take_ready(&mut self, now: Duration) -> Vec<WaitingRequest> {
         let mut ready = Vec::new();
         for cell in self.iter_mut() {
-            ready.extend(cell.waiters.requests.take_ready(&cell.leases, now));
+            ready.extend(cell.waiters.requests.take_ready(|waits| match waits.standby {
+                Some(session) => !cell.arbiter.standbys.is_awaiting(session, now),
+                None => cell.leases.is_satisfied(waits, now),
+            }));
         }
         ready
+    }
+
+    /// Whether an applied entry has woken a lock request, which then waits for the next turn.
+    pub(crate) fn has_woken_standby(&self, cell: CellId, now: Duration) -> bool {
+        self.led(cell).is_some_and(|cell| {
+            cell.waiters.requests.standbys().any(|session| !cell.arbiter.standbys.is_awaiting(session, now))
+        })
     }
 
     /// Whether the workers of a group's cell have work that should not wait for their next round.

@@ -1,5 +1,5 @@
-//! Handlers of lock requests. No reply waits for another client: a request that cannot proceed is *pending*, and its
-//! client repeats it when notified.
+//! Handlers of lock requests. A request that cannot proceed is *pending*, and its client repeats it when notified. Only a
+//! waiter's first reply waits for another client, and only for a moment.
 
 pub(super) mod admin;
 pub(super) mod notify;
@@ -21,11 +21,12 @@ use self::notify::LockHandler;
 use super::confine::{Screen, Screened};
 use super::dispatch::{Action, Context, at_most, request, respond};
 use super::metadata::call::Call;
-use super::metadata::changes::{ChangeRequest, inode, session};
+use super::metadata::changes::{ChangeRequest, inode, propose_change, session, session_of};
 use super::metadata::operation::{Change, Operation};
 use super::reply::mismatched;
 use crate::group::Group;
-use crate::lock::{Ask, Verdict};
+use crate::lease::Waits;
+use crate::lock::{Ask, Turn, Verdict};
 
 /// The data needed to reply to a `SetLockRequest`.
 #[derive(Clone, Copy, Debug)]
@@ -63,14 +64,12 @@ fn locks_of(locks: &[pb::Lock], session: SessionId) -> Result<Vec<Lock>, BadMess
     locks.iter().map(|lock| lock.to_lock(session)).collect()
 }
 
-impl Change for pb::SetLockRequest {
-    const SINCE: FormatVersion = FormatVersion::POSIX;
-
-    fn meta(&self) -> Option<pb::RequestMeta> {
-        self.meta
+impl Screened for pb::SetLockRequest {
+    fn session(&self) -> u64 {
+        session_of(self.meta).raw()
     }
 
-    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         self.delegate &= screen.view.check_writable().is_ok();
         match &self.lock {
             // A lock can be released wherever its file is now.
@@ -79,37 +78,49 @@ impl Change for pb::SetLockRequest {
             None => Ok(()),
         }
     }
+}
 
-    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
-        let (session, inode) = (request(self.meta.as_ref())?.id.session, inode(self.inode));
-        let state = state_for(call, session)?;
+impl Operation for pb::SetLockRequest {
+    const SINCE: FormatVersion = FormatVersion::POSIX;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let (id, inode, now) = (request(self.meta.as_ref())?.id, inode(self.inode), call.now.mono);
+        let (session, state) = (id.session, state_for(call, id.session)?);
         let lock = lock_of(self.lock.as_ref(), session)?;
         let mut locks = call.cells.state(state.cell()).locks(call.out);
         let arbiter = &mut *locks.arbiter;
+        let (stood_by, turn) = arbiter.standbys.resume(id, now).unzip();
         let ticket = match self.ticket {
             _ if self.unlock || !self.wait => 0,
-            0 => arbiter.ticket(call.now.wall),
+            0 => stood_by.unwrap_or_else(|| arbiter.ticket(call.now.wall)),
             ticket => ticket,
         };
         let verdict = match ticket {
             _ if self.unlock => Ok(Verdict::Free),
             _ if state.locks().is_revoked(session) => Ok(Verdict::Pending),
-            0 => arbiter.decide(state, inode, lock, Ask::Try, call.now.mono),
-            _ => arbiter.decide(state, inode, lock, Ask::Wait(ticket), call.now.mono),
+            0 => arbiter.decide(state, inode, lock, Ask::Try, now),
+            _ if turn == Some(Turn::Given) => Ok(Verdict::Free),
+            _ => arbiter.decide(state, inode, lock, Ask::Wait(ticket), now),
         };
         let command = match verdict {
             Ok(Verdict::Free)
-                if self.delegate
-                    && !self.unlock
-                    && arbiter.may_delegate(state, inode, session, call.now.mono) =>
+                if self.delegate && !self.unlock && arbiter.may_delegate(state, inode, session, now) =>
             {
                 LockCommand::Delegate { inode, session }
             }
             Ok(Verdict::Free | Verdict::Delegated) => LockCommand::Set { inode, lock, unlock: self.unlock },
             _ => LockCommand::Deny,
         };
+        if self.unlock {
+            arbiter.hand_over(state, inode, lock, now);
+        }
         if verdict == Ok(Verdict::Pending) {
-            locks.poll_lock(state, inode, call.now.mono);
+            let may_stand_by = ticket != 0 && turn.is_none() && !state.locks().is_revoked(session);
+            let stands_by = may_stand_by && arbiter.stand_by(state, id, inode, ticket, now);
+            locks.poll_lock(state, inode, now);
+            if stands_by {
+                return Ok(Action::Await(state.cell(), Waits::for_standby(session)));
+            }
         }
         let mut attempt = LockAttempt { inode, owner: lock.owner, ticket, verdict };
         if self.probe
@@ -118,7 +129,7 @@ impl Change for pb::SetLockRequest {
         {
             (attempt.ticket, attempt.verdict) = (ticket, Ok(Verdict::Pending));
         }
-        Ok(ChangeRequest::new(self.meta, command, Context::Lock(attempt)))
+        propose_change(call, ChangeRequest::new(self.meta, command, Context::Lock(attempt)))
     }
 }
 

@@ -101,7 +101,7 @@ impl Invalidator<'_> {
     pub(crate) fn poll_invalidations(&mut self, now: Duration) {
         self.send_invalidations(now);
 
-        for waiter in self.waiters.replies.take_ready(self.leases, now) {
+        for waiter in self.waiters.replies.take_ready(|waits| self.leases.is_satisfied(waits, now)) {
             self.out.reply(waiter.conn, waiter.header, waiter.payload.as_deref());
         }
     }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb::LockOutcome::{Conflict, Deadlock, Delegated, Free, Granted, Pending};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_types::FormatVersions;
 
+use crate::conn::ConnId;
 use crate::core::testing::{Leader, number};
 use crate::service::tests::leases::meta;
 
@@ -76,6 +78,12 @@ impl Fixture {
         reply.ticket
     }
 
+    /// Asks to wait for byte 0. Returns the replies that come before any time has passed.
+    fn stand_by(&mut self, session: u64) -> Vec<(u64, pb::LockOutcome)> {
+        let request = pb::SetLockRequest { wait: true, ..self.request(session, 0) };
+        outcomes(&self.leader.send(session, 1, &request))
+    }
+
     fn ask(&mut self, session: u64, action: pb::LockQuery, ticket: u64) -> pb::LockOutcome {
         let request = pb::QueryLockRequest {
             session,
@@ -134,6 +142,60 @@ fn waiters_are_served_in_order_also_by_the_next_leader() {
     assert_eq!(it.set(3, 0, |it| (it.wait, it.ticket) = (true, first)).outcome(), Granted);
     it.unlock(3, 0);
     assert_eq!(it.notified(|notice| !notice.ready.is_empty()), [2]);
+}
+
+/// Returns the connections and the outcomes of replies to lock requests.
+fn outcomes(replies: &[(ConnId, Frame)]) -> Vec<(u64, pb::LockOutcome)> {
+    let outcome = |frame| Leader::read::<pb::SetLockRequest>(frame).unwrap().outcome();
+    replies.iter().map(|(conn, frame)| (number(*conn), outcome(frame))).collect()
+}
+
+#[test]
+fn unlock_and_the_next_lock_share_a_commit_and_no_refusal_is_logged() {
+    let mut it = Fixture::new();
+    it.lock(1, 0);
+    let before = it.leader.core.state().applied_index();
+    for session in [3, 2] {
+        assert_eq!(it.stand_by(session), []);
+    }
+    for (holder, next) in [(1, 3), (3, 2)] {
+        let (unlock, appends) =
+            (pb::SetLockRequest { unlock: true, ..it.request(holder, 0) }, it.leader.appends);
+        assert_eq!(outcomes(&it.leader.send(holder, 1, &unlock)), [(holder, Granted), (next, Granted)]);
+        assert_eq!(it.leader.appends - appends, 1);
+    }
+    assert_eq!(it.leader.core.state().applied_index() - before, 4);
+    assert_eq!(it.notified(|notice| !notice.ready.is_empty()), []);
+}
+
+#[test]
+fn request_that_stands_by_overtakes_no_earlier_waiter() {
+    let mut it = Fixture::new();
+    it.lock(1, 0);
+    let ticket = it.enqueue(2, 0);
+    assert_eq!(it.stand_by(3), []);
+    it.unlock(1, 0);
+    assert_eq!(it.notified(|notice| !notice.ready.is_empty()), [2]);
+    assert_eq!(it.set(2, 0, |it| (it.wait, it.ticket) = (true, ticket)).outcome(), Granted);
+    assert_eq!(outcomes(&it.leader.pass(SECOND / 10)), [(3, Pending)]);
+}
+
+#[test]
+fn request_that_stands_by_is_woken_when_the_holder_leaves() {
+    let mut it = Fixture::new();
+    it.lock(1, 0);
+    assert_eq!(it.stand_by(2), []);
+    let request = pb::BreakLocksRequest { inode: it.inode, session: 1 };
+    let replies = it.leader.send(9, 1, &request);
+    let waiter: Vec<_> = replies.into_iter().filter(|(conn, _)| number(*conn) == 2).collect();
+    assert_eq!(outcomes(&waiter), [(2, Granted)]);
+}
+
+#[test]
+fn session_that_may_have_to_unlock_does_not_stand_by() {
+    let mut it = Fixture::new();
+    assert_eq!([it.lock(1, 0), it.lock(2, 1)], [Granted; 2]);
+    assert_eq!(it.stand_by(2), [(2, Pending)]);
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl ChangeRequest {
 }
 
 /// Returns the proposal for a numbered request, if its sender may make it now.
-pub(super) fn propose_change(
+pub(in crate::service) fn propose_change(
     call: &mut Call<'_>,
     ChangeRequest { meta, command, context, remover }: ChangeRequest,
 ) -> Result<Action, CallError> {
