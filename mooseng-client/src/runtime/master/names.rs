@@ -8,14 +8,14 @@ use mooseng_protocol::{convert, pb, schema};
 use mooseng_types::{Attributes, FileKind, FileName, InodeId, SetAttr};
 
 use super::MasterClient;
-use crate::Result;
 use crate::cache::{AttrReply, PostOpAttrs};
 use crate::runtime::messages;
 use crate::runtime::messages::names::{
     attr_reply, create, delegates_directory, post_op, rename, rmdir, unlink,
 };
 use crate::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
-use crate::writeback::Needs;
+use crate::writeback::{Needs, OpQueue};
+use crate::{ClientError, Result};
 
 fn bytes(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
@@ -173,14 +173,12 @@ impl MasterClient {
     ) -> Result<DirPage<Attributes>> {
         let inode = inode.raw();
         let contents_max = self.contents.lock().wanted();
-        let mut reply = self.query("readdir", |session| pb::ReaddirRequest {
-            inode,
-            cookie,
-            entries_max,
-            plus,
-            session,
-            contents_max,
-        })?;
+        let request =
+            |session| pb::ReaddirRequest { inode, cookie, entries_max, plus, session, contents_max };
+        let mut reply = match self.list_ahead_of_ops(InodeId::from_raw(inode), request)? {
+            Some(reply) => reply,
+            None => self.query("readdir", request)?,
+        };
         self.keep_contents(std::mem::take(&mut reply.contents))?;
         if reply.reads_groups {
             let neighbours = &mut self.contents.lock().neighbours;
@@ -195,6 +193,26 @@ impl MasterClient {
             }
         }
         Ok(dir_page(reply)?)
+    }
+
+    /// Lists a directory without flushing the delegated operations, so that a program that changes a tree does not wait
+    /// for a commit in each directory. Returns `None` if they could change the answer.
+    fn list_ahead_of_ops(
+        &self,
+        directory: InodeId,
+        request: impl Fn(u64) -> pb::ReaddirRequest,
+    ) -> Result<Option<pb::ReaddirReply>> {
+        let outdated = self.op_queue.read(OpQueue::concerned);
+        if outdated.is_empty() || outdated.contains(&directory) {
+            return Ok(None);
+        }
+        let is_outdated = |entry: &pb::DirEntry| outdated.contains(&InodeId::from_raw(entry.inode));
+        match self.query_now("readdir", request) {
+            Ok(reply) => Ok((!reply.entries.iter().any(is_outdated)).then_some(reply)),
+            // In an export, the masters check the ancestors' permissions, which an operation may grant.
+            Err(ClientError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     pub(crate) fn readlink(&self, inode: InodeId) -> Result<Bytes> {

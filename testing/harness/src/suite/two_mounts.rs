@@ -17,6 +17,7 @@ mod length;
 mod listings;
 mod model;
 mod open_files;
+mod own_listings;
 mod races;
 mod removed;
 mod reopened;
@@ -86,6 +87,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),
         ("long listings", &|| listings::long(points)),
+        ("own listings", &|| own_listings::run(&cluster, seed)),
         ("reopened", &|| with_cache_timeouts(&cluster, rounds(context))),
         ("no kernel leases", &|| without_kernel_leases(&cluster)),
         ("capabilities", &|| open_files::capabilities(points)),
