@@ -192,7 +192,7 @@ fn serve(
         point: config.mount_point.clone(),
         device: mooseng_env::mount_table::at(&config.mount_point).map(|it| it.device),
     };
-    place.device.iter().for_each(|device| point::raise_read_ahead(device));
+    place.device.iter().for_each(|device| point::raise_read_ahead(device, kernel_version(&kernel_release())));
     let bequest = ledger.client_id().zip(server.router.offer.get()).map(|(client_id, offer)| {
         let protocol = offer.accepted(&options, mounted.kernel_checks)?;
         protocol.attach(&mut session, device.as_fd())?;
@@ -277,17 +277,25 @@ fn mount(server: &Server, source: &Source) -> anyhow::Result<Session<Adapter>> {
     let (config, mut options) = (server.namespace.config(), server.session_config());
     let is_read_only = config.read_only || server.namespace.export().is_some_and(|export| export.read_only);
     options.mount_options = mount_options(config, is_read_only, server.router.kernel_checks);
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    options.mount_options.extend(name_options(source.name(&config.masters), &release));
+    options.mount_options.extend(name_options(source.name(&config.masters), &kernel_release()));
     let wants_allow_other = config.allow_other && !rustix::process::geteuid().is_root();
     Session::new(Adapter::new(Arc::clone(&server.router)), &config.mount_point, &options)
         .map_err(|error| point::explain(&config.mount_point, &error, wants_allow_other))
 }
 
+fn kernel_release() -> String {
+    rustix::system::uname().release().to_string_lossy().into_owned()
+}
+
+/// Returns the first two numbers of a kernel's release.
+fn kernel_version(release: &str) -> (u32, u32) {
+    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+}
+
 /// Returns the options that set the source and the type in the mount table.
 fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
-    let mut numbers = kernel_release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < SUBTYPE_SINCE {
+    if kernel_version(kernel_release) < SUBTYPE_SINCE {
         // The type may be just `fuse`, so the source has to identify the file system.
         return vec![MountOption::FSName("mooseng".into()), MountOption::Subtype("mooseng".into())];
     }

@@ -9,8 +9,10 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
-/// The kernel's read-ahead in KiB; its default for FUSE is an eighth of our largest request.
-const READ_AHEAD_KB: &str = "2048";
+/// The first kernel that is known to pass on a long `read` as one request. Earlier ones split it at their read-ahead.
+const LONG_READS_SINCE: (u32, u32) = (7, 3);
+/// The read-ahead of those earlier kernels in KiB, instead of 128. Each page fault of a mapping fetches as much.
+const READ_AHEAD_KB: &str = "512";
 
 /// Checks that `path` can be mounted on, and returns its canonical form. As root, removes a dead mount first.
 pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
@@ -78,8 +80,11 @@ pub(super) fn explain(path: &Path, error: &io::Error, wants_allow_other: bool) -
     anyhow!("mount at {publish}: {error}{advice}")
 }
 
-/// Raises the kernel's read-ahead. This needs root and is optional.
-pub(super) fn raise_read_ahead(device: &str) {
+/// Raises the read-ahead of a kernel that splits long reads. This needs root and is optional.
+pub(super) fn raise_read_ahead(device: &str, kernel: (u32, u32)) {
+    if kernel >= LONG_READS_SINCE {
+        return;
+    }
     let knob = format!("/sys/class/bdi/{device}/read_ahead_kb");
     if let Err(error) = fs::write(knob, READ_AHEAD_KB) {
         tracing::debug!(%error, "failed to raise the kernel's read-ahead; keeping the default");

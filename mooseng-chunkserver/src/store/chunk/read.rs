@@ -19,6 +19,8 @@ use mooseng_env::{Buffer, BufferPool};
 
 /// Reads of at least this length are sent zero-copy, in whole blocks.
 const ZERO_COPY_MIN: u64 = BLOCK_SIZE;
+/// That is not done if the rest of those blocks would add more than one byte for this many requested ones.
+const REQUESTED_PER_SURPLUS: u64 = 3;
 /// A copy written within this time is read through memory: a slow receiver of a zero-copy read would make its writer
 /// wait.
 const HOT_PERIOD: Duration = Duration::from_secs(1);
@@ -172,7 +174,8 @@ impl Chunk {
         if from >= to {
             return Ok(plan.result(from, vec![], ReadBytes::Nothing));
         }
-        let exact = request.length < ZERO_COPY_MIN;
+        let surplus = (plan.aligned.1 - plan.aligned.0) - (to - from);
+        let exact = request.length < ZERO_COPY_MIN || surplus * REQUESTED_PER_SURPLUS > to - from;
         // These calls consume the plan and its permit; otherwise error handling would wait for that permit.
         let result = if exact || request.verify || plan.hot || plan.file.fd().is_none() {
             plan.read_and_verify(buffers, exact)

@@ -19,6 +19,8 @@ fn idle_copy_is_read_zero_copy() {
     let (start, got) = verified(id(9), result);
     assert_eq!(start, 0);
     assert!(got == bytes[..3 * BLOCK_SIZE as usize]);
+    let unaligned = chunk.read(Duration::from_secs(102), &request(1, 4096, 131_072), &buffers).unwrap();
+    assert!(verified(id(9), unaligned) == (4096, bytes[4096..][..131_072].to_vec()), "it wastes a block");
     chunk.clean_if_idle(Duration::from_secs(200), Duration::ZERO).unwrap();
     drop((chunk, store));
     let (store, _) = open(&disk, dir.path());

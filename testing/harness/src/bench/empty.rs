@@ -2,7 +2,6 @@
 //! faster, so it shows the share of FUSE itself in a figure.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -16,8 +15,6 @@ use crate::{mounts, shell, wait};
 
 const START_LIMIT: Duration = Duration::from_secs(20);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
-/// The kernel read-ahead of a MooseNG mount, in KiB.
-const READ_AHEAD_KB: &str = "2048";
 
 pub(crate) struct Empty {
     mount: PathBuf,
@@ -39,16 +36,7 @@ pub(crate) fn start(root: &Path, base: &Path) -> Result<Empty> {
         }
         Ok(mounts::is_mounted(&empty.mount))
     })?;
-    read_ahead(&empty.mount)?;
     Ok(empty)
-}
-
-/// Sets the read-ahead. This needs root, and the other figures do not depend on it.
-fn read_ahead(mount: &Path) -> Result<()> {
-    let device = fs::metadata(mount).context("stat the empty file system")?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    fs::write(format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"), READ_AHEAD_KB).ok();
-    Ok(())
 }
 
 impl Target for Empty {
@@ -65,7 +53,7 @@ impl Target for Empty {
     }
 
     fn pids(&self) -> Pids {
-        Pids { servers: Vec::new(), clients: vec![self.server.id()] }
+        Pids { clients: vec![self.server.id()], ..Pids::default() }
     }
 
     /// Does nothing, since a remount would lose the files. The caller drops the kernel's caches, and there are no
