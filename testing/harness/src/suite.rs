@@ -277,7 +277,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite(
         "soak",
         Exclusive,
-        |context| minutes(if context.full || context.rounds.is_some() { 60 } else { 8 }),
+        |context| minutes(if context.full || context.rounds.is_some() { 120 } else { 8 }),
         soak::run,
     ),
     suite("power_cuts", Exclusive, |context| minutes(5 + 4 * power_cuts::rounds(context)), power_cuts::run),

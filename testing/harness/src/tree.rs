@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
@@ -53,6 +53,19 @@ pub(crate) fn add_unpacked(top: &Path, count: usize, seed: u64) -> Result<()> {
         file.sync_all()?;
     }
     Ok(())
+}
+
+/// Returns the disk space used below a directory.
+pub(crate) fn disk_bytes(directory: &Path) -> io::Result<u64> {
+    let bytes = |entry: io::Result<fs::DirEntry>| {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            return disk_bytes(&entry.path());
+        }
+        // A server may remove a file meanwhile.
+        Ok(entry.metadata().map_or(0, |file| file.blocks() * 512))
+    };
+    fs::read_dir(directory)?.map(bytes).sum()
 }
 
 /// Returns the digest of the tree below `top`.

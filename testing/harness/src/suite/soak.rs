@@ -1,7 +1,8 @@
-//! Repeats one workload and checks for leaks: no process may end with more memory, descriptors or threads than after
-//! the first rounds, or be busy when idle. Then all processes share a small memory limit with a heavy writer.
+//! Repeats one workload and checks for leaks: no process may end with more memory, descriptors, threads or disk space
+//! than in the first rounds, or be busy when idle. Then all processes share a small memory limit with a heavy writer.
 
 mod burst;
+mod round;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,13 +23,18 @@ const WARM_UP: u32 = 24;
 /// Warm-up rounds for open descriptors. Chunkservers close files a while after their last use, so later rounds show
 /// more than is kept.
 const WARM_UP_OPEN: u32 = 4;
-const FILES: usize = 60;
+/// The rounds between two reports.
+const REPORT_EVERY: u32 = 100;
 /// Allowed memory growth after warm-up, on top of 25%; allocators do not return everything.
 const GROWTH_MIB: f64 = 24.0;
 /// Allowed growth in threads; the threads of pools come and go.
 const GROWTH_THREADS: usize = 12;
 /// Allowed growth in descriptors; idle connections stay open for a while.
 const GROWTH_DESCRIPTORS: usize = 48;
+/// Allowed growth of a master's directory: the log that it keeps, and a segment that is partly purged.
+const GROWTH_MASTER_MIB: u64 = 48;
+/// What a chunkserver's directory may hold without files: the active container, and the catalogue.
+const GROWTH_CHUNKSERVER_MIB: u64 = 24;
 const QUIET: Duration = Duration::from_secs(4);
 /// The fraction of one CPU that an idle process may use.
 const IDLE_PART_MAX: f64 = 0.15;
@@ -45,12 +51,15 @@ struct ResourceUsage {
     memory_mib: f64,
     descriptors: usize,
     threads: usize,
+    disk_mib: u64,
 }
 
 impl ResourceUsage {
     /// Whether usage is within the allowed growth over `before`.
-    fn is_like(&self, before: &Self) -> bool {
+    fn is_like(&self, before: &Self, name: &str) -> bool {
+        let growth_mib = if name.starts_with("master") { GROWTH_MASTER_MIB } else { GROWTH_CHUNKSERVER_MIB };
         self.memory_mib <= before.memory_mib * 1.25 + GROWTH_MIB
+            && self.disk_mib <= before.disk_mib + growth_mib
             && self.descriptors <= before.descriptors + GROWTH_DESCRIPTORS
             && self.threads <= before.threads + GROWTH_THREADS
     }
@@ -58,15 +67,20 @@ impl ResourceUsage {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let cluster = context.cluster()?;
+    round::prepare(&cluster)?;
     let rounds = context.rounds.unwrap_or(context.scale(12, 80));
     let (mut before, started) = (BTreeMap::new(), Instant::now());
     for round in 0..WARM_UP + rounds {
-        work(cluster.mount_point(), round)?;
+        round::run(&cluster, round).with_context(|| format!("round {round}"))?;
+        if round % REPORT_EVERY == 0 {
+            report(&format!("round {round}, {} s", started.elapsed().as_secs()), &all(&cluster)?);
+        }
         if round < WARM_UP {
             for (name, usage) in all(&cluster)? {
                 let most: &mut ResourceUsage = before.entry(name).or_default();
                 most.memory_mib = most.memory_mib.max(usage.memory_mib);
                 most.threads = most.threads.max(usage.threads);
+                most.disk_mib = most.disk_mib.max(usage.disk_mib);
                 if round < WARM_UP_OPEN {
                     most.descriptors = most.descriptors.max(usage.descriptors);
                 }
@@ -74,20 +88,15 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         }
     }
     let seconds = started.elapsed().as_secs();
-    println!("soak: {rounds} rounds with {FILES} files each after {WARM_UP} to warm up, {seconds} s");
+    println!("soak: {rounds} rounds after {WARM_UP} to warm up, {seconds} s");
     // The last deletions are still in progress.
     let mut now = BTreeMap::new();
     let grown = wait::until(IDLE_LIMIT, "resource usage to return to its baseline", || {
         now = all(&cluster)?;
-        Ok(now.iter().all(|(name, usage)| before.get(name).is_some_and(|before| usage.is_like(before))))
+        Ok(now.iter().all(|(name, usage)| before.get(name).is_some_and(|before| usage.is_like(before, name))))
     });
     grown.with_context(|| format!("before: {before:?}\nnow: {now:?}"))?;
-    for (name, usage) in now {
-        println!(
-            "soak: {name}: {:.0} MiB, {} descriptors, {} threads",
-            usage.memory_mib, usage.descriptors, usage.threads
-        );
-    }
+    report("the end", &now);
     burst::run(&cluster)?;
     is_idle(&cluster)?;
     match Group::new(SHARED_MIB)? {
@@ -97,15 +106,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Makes files, reads, renames and deletes them.
-fn work(mount: &Path, round: u32) -> Result<()> {
-    let (dir, renamed) = (mount.join(format!("round-{round}")), mount.join("renamed"));
-    fs::create_dir(&dir)?;
-    tree::generate(&dir, FILES, round.into())?;
-    let made = tree::digest(&dir)?;
-    fs::rename(&dir, &renamed)?;
-    tree::expect_equal("renamed files", &made, &tree::digest(&renamed)?)?;
-    Ok(fs::remove_dir_all(&renamed)?)
+fn report(when: &str, usages: &BTreeMap<String, ResourceUsage>) {
+    for (name, ResourceUsage { memory_mib, descriptors, threads, disk_mib }) in usages {
+        println!(
+            "soak: {when}: {name}: {memory_mib:.0} MiB, {descriptors} descriptors, {threads} threads, {disk_mib} MiB on disk"
+        );
+    }
 }
 
 fn all(cluster: &Cluster) -> Result<BTreeMap<String, ResourceUsage>> {
@@ -116,7 +122,8 @@ fn all(cluster: &Cluster) -> Result<BTreeMap<String, ResourceUsage>> {
     let usage = |(name, pid): (String, u32)| {
         let memory_mib = each_mib(&[pid], Memory::Now).first().map_or(0.0, |(_, mib)| *mib);
         let (descriptors, threads) = (count(pid, "fd")?, count(pid, "task")?);
-        Ok((name, ResourceUsage { memory_mib, descriptors, threads }))
+        let disk_mib = tree::disk_bytes(&cluster.data().join(&name))? >> 20;
+        Ok((name, ResourceUsage { memory_mib, descriptors, threads, disk_mib }))
     };
     cluster.serving_pids().into_iter().map(usage).collect()
 }

@@ -1,7 +1,5 @@
 //! Measures EC4+2 on real servers: bytes stored per file byte, and bytes read to rebuild two lost shards.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,7 +9,7 @@ use super::{Coded, LIMIT, name};
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
 use crate::suite::erasure_coding::read_direct;
-use crate::{shell, wait};
+use crate::{shell, tree, wait};
 
 const SERVERS: u32 = 8;
 /// One chunk.
@@ -22,7 +20,7 @@ pub(super) fn costs(options: Options, random: &mut Random) -> Result<()> {
     let options = Options { chunkservers: SERVERS, ..options };
     let mut coded = Coded::start(&options, (4, 2), random.bytes(LENGTH as usize))?;
     let (cluster, file) = (&coded.cluster, options.mount.join("0"));
-    let stored = |index| file_bytes(&options.data.join(name(index)).join("disk"));
+    let stored = |index| tree::disk_bytes(&options.data.join(name(index)).join("disk"));
     let stored: Vec<u64> = (0..SERVERS).map(stored).collect::<io::Result<_>>()?;
     let ratio = stored.iter().sum::<u64>() as f64 / LENGTH as f64;
     println!("shard_loss: 4+2 stores {ratio:.4} bytes for each byte");
@@ -40,19 +38,6 @@ pub(super) fn costs(options: Options, random: &mut Random) -> Result<()> {
     ensure!(read_direct(&file)? == coded.content, "the rebuilt shards decode to wrong data");
     coded.cluster.kill_all();
     Ok(fs::remove_dir_all(&options.data)?)
-}
-
-/// Returns the disk space used below a directory.
-fn file_bytes(directory: &Path) -> io::Result<u64> {
-    let bytes = |entry: io::Result<fs::DirEntry>| {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            return file_bytes(&entry.path());
-        }
-        // A server may remove a file meanwhile.
-        Ok(entry.metadata().map_or(0, |file| file.blocks() * 512))
-    };
-    fs::read_dir(directory)?.map(bytes).sum()
 }
 
 /// Returns the bytes that all chunkservers have sent for reads.
