@@ -8,6 +8,7 @@ mod args;
 mod cells;
 pub(crate) mod counts;
 mod csi;
+mod disk;
 mod empty;
 mod everyday;
 mod failover;
@@ -204,7 +205,9 @@ fn compare<T>(
     }
     let mut report =
         Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
+    disk::print_sync_rate(scratch)?;
     let measured = measure(&mut targets, &mut report);
+    disk::print_sync_rate(scratch)?;
     for target in &targets {
         let pids = target.pids();
         report.memory(target.name(), usage::rss_mib(&pids.servers), usage::rss_mib(&pids.clients));

@@ -80,10 +80,14 @@ const LIMITS: [Limit; 24] = [
 const CHANGES_OF_NAMES: [&str; 6] = ["mkdir", "rmdir", "create", "rename", "unlink", "4 KiB file"];
 
 /// Returns the requests per operation that no file system can avoid on an older kernel. Linux 6.18 invalidates all of a
-/// changed directory's attributes, and fetches them for the next permission check. Linux 7.3 does not.
+/// changed directory's attributes, and fetches them for the next permission check. It also splits a read of 1 MiB.
+/// Linux 7.3 does neither.
 fn forced_requests(name: &str, costs: &Costs) -> f64 {
-    if shell::kernel_is_at_least([7, 3]) || !CHANGES_OF_NAMES.contains(&name) {
+    if shell::kernel_is_at_least([7, 3]) {
         return 0.0;
+    }
+    if !CHANGES_OF_NAMES.contains(&name) {
+        return if name.starts_with("read 1 MiB") { 1.0 } else { 0.0 };
     }
     costs.fuse.as_ref().and_then(|fuse| fuse.get("GETATTR")).map_or(0.0, |count| count.min(1.0))
 }

@@ -75,7 +75,7 @@ fn idle(binary: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> Resu
         let cluster = start(binary, scratch, args.port_base + LOADED.len() as u16 * PORTS, cells)?;
         wait::sleep(SETTLE)?;
         let masters = masters_of(&cluster);
-        let pids = Pids { servers: masters.clone(), clients: Vec::new() };
+        let pids = Pids { servers: masters.clone(), ..Pids::default() };
         let (before, started) = (Snapshot::take(&pids), Instant::now());
         let writes = match counts {
             Counts::Perf => {

@@ -281,7 +281,7 @@ impl Target for MooseFs {
     }
 
     fn pids(&self) -> Pids {
-        Pids { servers: self.servers(), clients: self.clients() }
+        Pids { servers: self.servers(), clients: self.clients(), ..Pids::default() }
     }
 
     fn remount(&mut self) -> Result<()> {

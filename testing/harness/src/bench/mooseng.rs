@@ -104,8 +104,10 @@ impl Target for MooseNg {
     fn pids(&self) -> Pids {
         let (clients, servers): (Vec<_>, Vec<_>) =
             self.cluster.serving_pids().into_iter().partition(|(name, _)| name.starts_with("mount"));
+        let chunkservers =
+            servers.iter().filter(|(name, _)| name.starts_with("chunkserver")).cloned().collect();
         let numbers = |pids: Vec<(String, u32)>| pids.into_iter().map(|(_, pid)| pid).collect();
-        Pids { servers: numbers(servers), clients: numbers(clients) }
+        Pids { servers: numbers(servers), clients: numbers(clients), chunkservers: numbers(chunkservers) }
     }
 
     fn remount(&mut self) -> Result<()> {

@@ -1,5 +1,5 @@
-//! `bench --suite rebuild`: kills one of six chunkservers permanently, and measures re-replication speed against disk
-//! speed and the impact on clients. A peer is measured the same way, in sequence.
+//! `bench --suite rebuild`: kills one of seven chunkservers permanently, and measures re-replication speed against disk
+//! speed and the impact on clients. A peer is measured the same way.
 //!
 //! All servers share one disk, which reads and writes each new copy, as it does for the baseline file copy. Clients run
 //! a light load and pause after each operation, since the suite does not measure peak throughput.
@@ -15,10 +15,13 @@ use anyhow::{Context as _, Result, bail};
 use self::copies::Copies;
 use self::system::{SERVERS, System};
 use super::load::{KINDS, Load, percentile};
+use super::mooseng::CODED;
 use super::{BenchArgs, Peer, moosefs, stream};
 use crate::cluster::{Cluster, Options};
-use crate::wait;
+use crate::{shell, wait};
 
+/// The directory of the files to rebuild.
+const STORED: &str = "stored";
 /// One file for each chunk.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Enough files that every server stores some.
@@ -55,33 +58,61 @@ struct RebuildResult {
     times: Vec<[Vec<Duration>; 2]>,
 }
 
+/// Measures the sides in alternating rounds, each time on a new cluster.
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
-    if !matches!(args.peer.as_slice(), [] | [Peer::Moosefs | Peer::MoosefsDurable]) {
-        bail!("this suite supports only one peer, which must be MooseFS");
+    if !args.peer.iter().all(|peer| matches!(peer, Peer::Moosefs | Peer::MoosefsDurable | Peer::Coded)) {
+        bail!("this suite supports only the peers moosefs, moosefs-durable and coded");
     }
-    if !args.peer_only {
-        let binary = match &args.against {
-            Some(binary) => binary.clone(),
-            None => args.binary(root)?,
-        };
-        let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
-        let chunkservers = u32::from(SERVERS);
-        let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers };
-        let mut cluster = Cluster::start(&options)?;
-        let measured = measure(&mut cluster, args, scratch);
-        report("mooseng", &measured.with_context(|| cluster.log_tails())?);
-    }
-    for peer in &args.peer {
-        let mut peer = moosefs::start(&scratch.join("moosefs"), SERVERS, peer.syncs())?;
-        report("moosefs", &measure(&mut peer, args, scratch)?);
+    let own = (!args.peer_only).then_some(None);
+    let mut sides: Vec<Option<&Peer>> = own.into_iter().chain(args.peer.iter().map(Some)).collect();
+    for round in 1..=args.runs {
+        for side in &sides {
+            let name = side.map_or("mooseng", |peer| peer.name());
+            println!("round {round} on {name}");
+            let scratch = tempfile::tempdir_in(scratch)?;
+            let scratch = scratch.path();
+            let measured = match side {
+                None => measure_build(root, args, scratch, args.class.as_deref())?,
+                Some(Peer::Coded) => measure_build(root, args, scratch, Some(CODED))?,
+                Some(peer) => {
+                    measure(&mut moosefs::start(&scratch.join(name), SERVERS, peer.syncs())?, args, scratch)?
+                }
+            };
+            report(name, &measured);
+        }
+        sides.reverse();
     }
     Ok(())
+}
+
+/// Measures a MooseNG cluster whose stored files have this class. The clients' files keep two copies.
+fn measure_build(
+    root: &Path,
+    args: &BenchArgs,
+    scratch: &Path,
+    class: Option<&str>,
+) -> Result<RebuildResult> {
+    let binary = match &args.against {
+        Some(binary) => binary.clone(),
+        None => args.binary(root)?,
+    };
+    let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
+    let chunkservers = u32::from(SERVERS);
+    let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers };
+    let mut cluster = Cluster::start(&options)?;
+    if let Some(class) = class {
+        let stored = cluster.mount_point().join(STORED);
+        std::fs::create_dir(&stored)?;
+        shell::stdout(cluster.mooseng(&["file", "class", "--set", class]).arg(stored))?;
+    }
+    let measured = measure(&mut cluster, args, scratch);
+    measured.with_context(|| cluster.log_tails())
 }
 
 fn measure(side: &mut dyn System, args: &BenchArgs, scratch: &Path) -> Result<RebuildResult> {
     println!("{}", side.describe());
     let stored = if args.tiny { TINY_BYTES } else { args.stored << 20 };
-    fill(&side.mount().join("stored"), stored)?;
+    fill(&side.mount().join(STORED), stored)?;
     wait::until(BEGIN_LIMIT, "all chunks to meet their goal", || Ok(side.undergoal()? == Some(0)))?;
     let loads: Vec<Load> = KINDS
         .iter()
@@ -113,7 +144,7 @@ fn measure(side: &mut dyn System, args: &BenchArgs, scratch: &Path) -> Result<Re
 
 /// Writes and syncs files of one chunk each.
 fn fill(directory: &Path, stored: u64) -> Result<()> {
-    std::fs::create_dir(directory).with_context(|| format!("create {}", directory.display()))?;
+    std::fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
     let length = (stored / FILES_MIN).clamp(1 << 20, FILE_BYTES_MAX);
     for number in 0..stored.div_ceil(length) {
         stream::write(&directory.join(number.to_string()), length)?;

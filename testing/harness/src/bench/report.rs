@@ -106,6 +106,7 @@ impl Report {
         for figure in &self.order {
             println!("{}", self.line(figure));
         }
+        self.print_chunkserver_time();
         for (name, (servers, clients)) in &self.memory {
             println!("{name}: resident memory at the end: servers {servers:.0} MiB, client {clients:.0} MiB");
         }
@@ -114,6 +115,16 @@ impl Report {
                 let each: Vec<String> =
                     figures.iter().map(|(part, mib)| format!("{part} {mib:.0}")).collect();
                 println!("{name}: {what} memory of each process, MiB: {}", each.join(", "));
+            }
+        }
+    }
+
+    /// Each operation of a bulk figure moves 1 MiB.
+    fn print_chunkserver_time(&self) {
+        for ((figure, name), series) in self.samples.iter().filter(|((figure, _), _)| is_bandwidth(figure)) {
+            let seconds = series.us_per_operation(|used| used.chunkserver_s) * 1024.0 / 1e6;
+            if seconds > 0.0 {
+                println!("{name}: {figure} takes {seconds:.2} s of the chunkservers' processor time per GiB");
             }
         }
     }

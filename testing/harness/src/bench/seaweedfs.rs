@@ -113,6 +113,7 @@ impl Target for SeaweedFs {
         Pids {
             servers: self.servers.iter().map(Child::id).collect(),
             clients: self.client.iter().map(Child::id).collect(),
+            ..Pids::default()
         }
     }
 

@@ -84,17 +84,9 @@ fn changes(runner: &mut Runner<'_>, views: &[PathBuf]) -> Result<()> {
     })?;
     ensure!(fs::read_dir(views[0].join("spool"))?.count() as u64 == created, "files are missing");
 
-    let open = |rank: usize, name| File::options().read(true).write(true).open(views[rank].join(name));
-    let locks = (0..MOUNTS).map(|rank| open(rank, "lock")).collect::<Result<Vec<_>, _>>()?;
-    let counted = phase("count_locked_4", MOUNTS, &|rank, _| {
-        locks[rank].lock()?;
-        let raised = open(rank, "counter").and_then(|counter| {
-            let mut value = [0; 8];
-            counter.read_exact_at(&mut value, 0)?;
-            counter.write_all_at(&(u64::from_le_bytes(value) + 1).to_le_bytes(), 0)
-        });
-        Ok(raised.and(locks[rank].unlock())?)
-    })?;
+    let locks = views.iter().map(|view| File::open(view.join("lock"))).collect::<Result<Vec<_>, _>>()?;
+    let counted =
+        phase("count_locked_4", MOUNTS, &|rank, _| increment(&locks[rank], &views[rank].join("counter")))?;
     ensure!(fs::read(views[0].join("counter"))? == counted.to_le_bytes(), "increments are lost");
 
     let log = File::options().append(true).create(true).open(views[0].join("log"))?;
@@ -103,6 +95,17 @@ fn changes(runner: &mut Runner<'_>, views: &[PathBuf]) -> Result<()> {
     })?;
     ensure!(fs::read(views[1].join("log"))? == CONTENT[..4096].repeat(records as usize), "records are lost");
     Ok(())
+}
+
+/// Adds one to the number in a file, under `flock` of another.
+pub(super) fn increment(lock: &File, counter: &Path) -> Result<()> {
+    lock.lock()?;
+    let raised = File::options().read(true).write(true).open(counter).and_then(|counter| {
+        let mut value = [0; 8];
+        counter.read_exact_at(&mut value, 0)?;
+        counter.write_all_at(&(u64::from_le_bytes(value) + 1).to_le_bytes(), 0)
+    });
+    Ok(raised.and(lock.unlock())?)
 }
 
 /// Times threads, each of which returns its number of operations.

@@ -18,7 +18,8 @@ const RANDOM_BYTES: usize = 4096;
 const RANDOM_TIME: Duration = Duration::from_secs(5);
 const RANDOM_THREADS: [u64; 2] = [4, 16];
 
-/// 1 GiB written and fsynced, then read cold; where it is erasure coded, another one is read without some servers.
+/// 1 GiB written and fsynced, then read from the servers' disks and from their memory. Where it is erasure coded, another
+/// one is read without some servers.
 pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
     let path = runner.directory("seq")?.join("big");
     let bytes = size(runner);
@@ -27,6 +28,8 @@ pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
     runner.cold()?;
     runner.touch();
     runner.measure("seq_read_cold_1g", || read(&path, bytes))?;
+    runner.target.remount()?;
+    runner.measure("seq_read_from_memory_1g", || read(&path, bytes))?;
     if runner.target.is_coded() {
         // Use another file, since data read twice within a minute takes a different path.
         write(&path, bytes)?;

@@ -9,6 +9,8 @@ use anyhow::{Context as _, Result};
 pub(crate) struct Pids {
     pub(crate) servers: Vec<u32>,
     pub(crate) clients: Vec<u32>,
+    /// Those of `servers` that are MooseNG's chunkservers.
+    pub(crate) chunkservers: Vec<u32>,
 }
 
 /// One side of a comparison.

@@ -19,6 +19,8 @@ const NOISE_SECONDS_MIN: f64 = 0.05;
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct CpuUsage {
     pub(crate) server_s: f64,
+    /// The part of `server_s` that MooseNG's chunkservers have used.
+    pub(crate) chunkserver_s: f64,
     pub(crate) client_s: f64,
     /// CPU seconds of processes other than xtask and the target.
     pub(crate) foreign_s: f64,
@@ -54,7 +56,9 @@ impl Snapshot {
         let foreign_s =
             now.keys().filter(|pid| !known(**pid)).map(|pid| since(*pid)).fold(0.0, |sum, part| sum + part);
         let noisy = foreign_s > NOISE_FRACTION_MAX * wall.as_secs_f64() + NOISE_SECONDS_MIN;
-        CpuUsage { server_s: sum(&pids.servers), client_s: sum(&pids.clients), foreign_s, noisy }
+        let [server_s, chunkserver_s, client_s] =
+            [&pids.servers, &pids.chunkservers, &pids.clients].map(|it| sum(it));
+        CpuUsage { server_s, chunkserver_s, client_s, foreign_s, noisy }
     }
 }
 

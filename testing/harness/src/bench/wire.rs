@@ -126,7 +126,7 @@ pub(super) fn load(
         .arg(callers.to_string())
         .arg(layout);
     command.arg(SECONDS.to_string()).arg(OPERATIONS_MAX.to_string());
-    let pids = Pids { servers: masters, clients: Vec::new() };
+    let pids = Pids { servers: masters, ..Pids::default() };
     let (flushes, before, start) = (disk_flushes(), Snapshot::take(&pids), Instant::now());
     let done = shell::finish(&mut command, RUN_LIMIT)?;
     if !done.status.success() {

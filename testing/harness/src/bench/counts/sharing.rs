@@ -1,9 +1,12 @@
-//! Limits the round trips and the fetched bytes of a mount that reads what another has written, and of an appender.
+//! Limits the round trips and the fetched bytes of a mount that reads what another has written, and of an appender. Also
+//! limits the log records of two mounts that take turns under a lock, and the batches of `rm -r`.
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::process::Command;
+use std::thread;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,17 +14,29 @@ use rustix::fs::{Advice, fadvise};
 
 use super::Table;
 use super::small_files::round_trips;
+use crate::bench::sharing::increment;
 use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
 use crate::random::Random;
+use crate::shell;
+use crate::status::Status;
 
 const FILES: u64 = 509;
 const FILE_BYTES: usize = 9000;
 const RECORDS: u64 = 300;
 const HAND_OVERS: u64 = 60;
+const INCREMENTS: u64 = 200;
 const MIB: usize = 1 << 20;
 const LARGE: usize = 24 * MIB;
 const PAGE: usize = 4096;
+const DIRECTORIES: u64 = 200;
+const SLICE: usize = 110 << 10;
+const SLICE_OFFSETS: [usize; 5] = [170 * SLICE, 51 * SLICE, 203 * SLICE, 12 * SLICE, 99 * SLICE];
+/// Reads slices of a mapped file. The arguments are its path, their length and their offsets.
+const READ_SLICES: &str = "import mmap, sys
+with open(sys.argv[1]) as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as view:
+    for at in sys.argv[3:]:
+        view[int(at):int(at) + int(sys.argv[2])]";
 
 /// What the cluster's mount has done.
 struct Used {
@@ -42,6 +57,8 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
     let (mut meter, here) = (Meter { table, cluster }, cluster.mount_point());
     small_reads(&mut meter, here, other.point())?;
     hand_overs(&mut meter, &here.join("queue"), &other.point().join("queue"))?;
+    locked_counts(&mut meter, [here, other.point()])?;
+    removal(&mut meter, &here.join("removed"))?;
     large_reads(&mut meter, &here.join("shared"), &other.point().join("shared"))?;
     reopens(&mut meter, here, other.point())?;
     appends(&mut meter, &here.join("appended"), &other.point().join("appended"))
@@ -76,9 +93,7 @@ fn hand_overs(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()
         fs::write(&temporary, &content).and_then(|()| fs::rename(&temporary, here.join(&name)))?;
         expect(&File::open(there.join(name))?, 0, &content)
     };
-    let recalls = || {
-        anyhow::Ok(meter.cluster.scrape("mount")?.requests().get("AcknowledgeForget").copied().unwrap_or(0))
-    };
+    let recalls = || meter.requests("AcknowledgeForget");
     let (before, start) = (recalls()?, Instant::now());
     (0..HAND_OVERS).try_for_each(hand_over)?;
     let recalled = recalls()? - before;
@@ -89,6 +104,43 @@ fn hand_overs(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()
     Ok(())
 }
 
+/// An increment costs a lock, a write and an unlock. A waiter costs no refusal.
+fn locked_counts(meter: &mut Meter<'_, '_>, mounts: [&Path; 2]) -> Result<()> {
+    ["lock", "counter"].iter().try_for_each(|name| fs::write(mounts[0].join(name), [0; 8]))?;
+    let count = |top: &Path| {
+        let lock = File::open(top.join("lock"))?;
+        (0..INCREMENTS / 2).try_for_each(|_| increment(&lock, &top.join("counter")))
+    };
+    let records = || Status::query(meter.cluster.mooseng(&[])).map(|status| status.applied());
+    let (start, before) = (Instant::now(), records()?);
+    thread::scope(|scope| {
+        let other = scope.spawn(|| count(mounts[1]));
+        count(mounts[0]).and(other.join().unwrap_or_else(|error| std::panic::resume_unwind(error)))
+    })?;
+    let found = (records()? - before) as f64 / INCREMENTS as f64;
+    ensure!(fs::read(mounts[0].join("counter"))? == INCREMENTS.to_le_bytes(), "increments are lost");
+    // A request that has waited for 50 ms is refused after all, and timers send access times.
+    let most = 3.1 + 25.0 * start.elapsed().as_secs_f64() / INCREMENTS as f64;
+    meter.limit("count under flock", "log records", found, most);
+    Ok(())
+}
+
+/// The listings of `rm -r` do not wait for its removals in other directories.
+fn removal(meter: &mut Meter<'_, '_>, top: &Path) -> Result<()> {
+    for directory in (0..DIRECTORIES).map(|number| top.join(number.to_string())) {
+        fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join("file"), "text"))?;
+    }
+    shell::stdout(meter.cluster.mooseng(&["sync"]).arg(top))?;
+    let (before, start) = (meter.requests("Batch")?, Instant::now());
+    shell::stdout(Command::new("rm").arg("-r").arg(top))?;
+    let batches = meter.requests("Batch")? - before;
+    ensure!(batches > 0, "the removals were not batched");
+    // A batch is due every 20 ms.
+    let most = 0.05 + 50.0 * start.elapsed().as_secs_f64() / DIRECTORIES as f64;
+    meter.limit("rm -r", "batches per directory", batches as f64 / DIRECTORIES as f64, most);
+    Ok(())
+}
+
 fn large_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
     let mut content = Random::seeded(3).bytes(LARGE);
     let writer = File::create(there)?;
@@ -96,6 +148,15 @@ fn large_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<(
     let reader = File::open(here)?;
     let stride = || (MIB..LARGE).step_by(MIB).try_for_each(|at| expect(&reader, at, &content[at..][..PAGE]));
     meter.fetches("4 KiB of each MiB", LARGE / MIB * PAGE, 2.0, stride)?;
+    fadvise(&reader, 0, None, Advice::DontNeed)?;
+    // The kernel reads about three windows for each slice, and earlier kernels get a larger one.
+    let most = if shell::kernel_is_at_least([7, 3]) { 4.0 } else { 6.0 };
+    let slices = || {
+        let mut python = Command::new("python3");
+        python.args(["-c", READ_SLICES]).arg(here).arg(SLICE.to_string());
+        shell::stdout(python.args(SLICE_OFFSETS.map(|at| at.to_string()))).map(drop)
+    };
+    meter.fetches("mapped slices", SLICE_OFFSETS.len() * SLICE, most, slices)?;
     fadvise(&reader, 0, None, Advice::DontNeed)?;
     meter.fetches("stream", LARGE, 1.1, || expect(&reader, 0, &content))?;
     meter.fetches("after commits", LARGE, 0.1, || {
@@ -155,6 +216,11 @@ fn appends(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
 }
 
 impl Meter<'_, '_> {
+    /// Returns how many requests of a kind the mount has sent.
+    fn requests(&self, kind: &str) -> Result<u64> {
+        Ok(self.cluster.scrape("mount")?.requests().get(kind).copied().unwrap_or(0))
+    }
+
     fn during(&self, name: &str, work: impl FnOnce() -> Result<()>) -> Result<Used> {
         const FETCHED: &str = "mooseng_mount_read_bytes_total";
         let (before, start) = (self.cluster.scrape("mount")?, Instant::now());

@@ -9,9 +9,10 @@ use crate::bench::target::Target as _;
 use crate::chunks::Chunks;
 use crate::cluster::Cluster;
 
-pub(super) const SERVERS: u16 = 6;
+/// One more than the shards of `EC4+2`.
+pub(super) const SERVERS: u16 = 7;
 
-/// A cluster with chunkservers numbered from 1 and two copies of everything.
+/// A cluster with chunkservers numbered from 1.
 pub(super) trait System {
     /// Describes the system and its durability.
     fn describe(&self) -> String;
@@ -26,7 +27,7 @@ pub(super) trait System {
 
 impl System for Cluster {
     fn describe(&self) -> String {
-        format!("mooseng: 3 masters, {SERVERS} chunkservers, 2 copies; a copy counts when it is on its disk")
+        format!("mooseng: 3 masters, {SERVERS} chunkservers; a copy or shard counts when it is on its disk")
     }
 
     fn mount(&self) -> &Path {
