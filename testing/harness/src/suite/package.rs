@@ -5,7 +5,7 @@ mod mounts;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use super::machines::{INSTALL, Init, Machine, Machines};
 use super::{Context, Outcome};
@@ -101,7 +101,7 @@ fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
     machine.expect("ps -u mooseng -ww -o args= | sort", &expected)
 }
 
-/// Verifies every crate's package, and runs the manual's `cargo install` line.
+/// Verifies every crate's package. Then installs the program as the manual says, from a git URL and from the packages.
 fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     // Cargo caches the packed crates by version and target directory, so a reused one would verify against old sources.
     let target = scratch.join("target").display().to_string();
@@ -109,8 +109,35 @@ fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     let page = std::fs::read_to_string(root.join("docs/packages.md"))?;
     let arguments = page.lines().find_map(|line| line.strip_prefix("cargo install "));
     let arguments = arguments.context("docs/packages.md has no `cargo install` line")?;
-    let mut install = cargo::command(root, &["install", "--debug"]);
-    install.args(arguments.split_whitespace()).arg("--root").arg(scratch);
-    shell::visible(install.arg("--target-dir").arg(target), cargo::BUILD_LIMIT)?;
-    shell::stdout(Command::new(scratch.join("bin/mooseng")).args(["daemon", "master", "--version"])).map(drop)
+    let from_git =
+        ["--git", &format!("file://{}", root.display()), "mooseng-cli", "--locked"].map(str::to_owned);
+    let sources = [
+        ("checkout", arguments.split_whitespace().map(str::to_owned).collect()),
+        ("git", from_git.to_vec()),
+        ("packages", from_packages(&Path::new(&target).join("package"))?),
+    ];
+    for (name, source) in sources {
+        println!("package: cargo install from the {name}");
+        let (mut install, prefix) = (cargo::command(root, &["install", "--debug"]), scratch.join(name));
+        install.args(source).arg("--root").arg(&prefix);
+        shell::visible(install.arg("--target-dir").arg(&target), cargo::BUILD_LIMIT)?;
+        shell::stdout(Command::new(prefix.join("bin/mooseng")).args(["daemon", "master", "--version"]))?;
+    }
+    Ok(())
+}
+
+/// Returns the arguments that install from the unpacked crates in a directory, as if a registry had them.
+fn from_packages(directory: &Path) -> Result<Vec<String>> {
+    let mut arguments = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let (file_name, path) = (entry.file_name().display().to_string(), entry.path().display().to_string());
+        match file_name.strip_suffix(concat!("-", env!("CARGO_PKG_VERSION"))) {
+            Some("mooseng-cli") => arguments.extend(["--path".to_owned(), path]),
+            Some(name) => arguments.push(format!("--config=patch.crates-io.{name}.path={path:?}")),
+            None => {}
+        }
+    }
+    ensure!(arguments.iter().any(|it| it == "--path"), "{} lacks mooseng-cli", directory.display());
+    Ok(arguments)
 }
