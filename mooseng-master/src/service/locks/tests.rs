@@ -165,7 +165,7 @@ fn unlock_and_the_next_lock_share_a_commit_and_no_refusal_is_logged() {
         assert_eq!(it.leader.appends - appends, 1);
     }
     assert_eq!(it.leader.core.state().applied_index() - before, 4);
-    assert_eq!(it.notified(|notice| !notice.ready.is_empty()), []);
+    assert!(it.notified(|notice| !notice.ready.is_empty()).is_empty());
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn unfinished_creation_is_repeatable_and_removable() {
 fn master_is_a_candidate_before_its_region_is_recorded() {
     let config = GroupConfig { region: "east".into(), ..config(1) };
     let (core, pushed, cut) = (core(config, Recovered::default()), Vec::new(), Vec::new());
-    let mut leader = Leader { core, now: NOW, ahead_s: 0, pushed, cut };
+    let mut leader = Leader { core, now: NOW, ahead_s: 0, pushed, cut, appends: 0 };
     while leader.core.groups.root().members().members.is_empty() {
         leader.pass(Duration::from_nanos(1));
     }
