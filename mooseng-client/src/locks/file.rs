@@ -69,6 +69,7 @@ pub(super) struct Call {
 pub(super) struct Running {
     pub(super) action: Action,
     pub(super) call: Option<u64>,
+    pub(super) started: Duration,
     /// The file was revoked meanwhile, so the result means nothing.
     pub(super) is_void: bool,
 }

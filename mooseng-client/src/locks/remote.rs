@@ -12,6 +12,8 @@ use crate::{ClientError, Result};
 
 /// The pause before a failed release is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A request keeps its session alive, so a grant that arrives within this time cannot have been revoked for a lapse.
+const GRANT_TRUSTED_FOR: Duration = Duration::from_millis(500);
 
 impl FileLocks {
     /// Starts the most urgent job. What other clients wait for comes first.
@@ -36,7 +38,7 @@ impl FileLocks {
             return;
         };
         totals.effects.push(Effect::Run(Job { inode: self.inode, action: action.clone() }));
-        self.running = Some(Running { action, call, is_void: false });
+        self.running = Some(Running { action, call, started: now.time, is_void: false });
     }
 
     fn next_call(&self, now: Conditions) -> Option<usize> {
@@ -72,7 +74,8 @@ impl FileLocks {
 
     /// Applies the result of the job in progress.
     pub(super) fn done(&mut self, result: Result<Outcome>, now: Conditions, totals: &mut Totals) {
-        let Some(Running { action, call, is_void: false }) = self.running.take() else { return };
+        let Some(Running { action, call, started, is_void: false }) = self.running.take() else { return };
+        let may_be_revoked = !now.is_confirmed && now.time >= started + GRANT_TRUSTED_FOR;
         match (action, result) {
             // The masters have not executed it, and the next job repeats it.
             (_, Err(ClientError::Refused(FsError::LocksRevoked))) => {}
@@ -91,6 +94,9 @@ impl FileLocks {
             (Action::Return(_) | Action::Release { .. }, result) => {
                 self.release_failed(result.err(), now, totals)
             }
+            (Action::Acquire { lock, downgrades: false, .. }, Ok(Outcome::Granted)) if may_be_revoked => {
+                self.start_again(call, lock)
+            }
             (Action::Acquire { lock, .. }, Err(error)) => {
                 // The request may have been executed.
                 self.stored.set(Lock { mode: LockMode::Exclusive, ..lock });
@@ -103,6 +109,16 @@ impl FileLocks {
             (Action::Acquire { lock, .. } | Action::Query(_, lock, _), Ok(outcome)) => {
                 self.answered(call, lock, outcome, now, totals);
             }
+        }
+    }
+
+    /// Gives up a grant that the client has learnt of too late, for example because it was frozen. Another client may have
+    /// the lock by now. The call asks for it again.
+    fn start_again(&mut self, id: Option<u64>, lock: Lock) {
+        self.stored.set(lock);
+        self.surplus.insert(lock.owner);
+        for call in self.calls.iter_mut().filter(|call| Some(call.id) == id) {
+            (call.stage, call.ticket) = (Stage::New, 0);
         }
     }
 

@@ -99,6 +99,19 @@ fn only_the_first_lock_of_an_unshared_file_makes_a_request() {
 }
 
 #[test]
+fn grant_that_may_have_been_revoked_is_requested_again() {
+    let mut client = Client::new();
+    let call = client.call(FILE, Wait, whole(1));
+    client.now.is_confirmed = false;
+    client.pass(20 * SECOND);
+    client.answer(FILE, Ok(Outcome::Granted));
+    assert_eq!(client.result(call), None);
+    assert!(matches!(client.answer(FILE, Ok(Outcome::Granted)), Action::Release { unlock: true, .. }));
+    assert!(matches!(client.answer(FILE, Ok(Outcome::Granted)), Action::Acquire { ticket: 0, .. }));
+    assert_eq!((client.result(call), client.jobs.len()), (Some(0), 0));
+}
+
+#[test]
 fn probed_call_keeps_its_ticket_and_takes_a_lock_that_was_closed() {
     let mut client = Client::new();
     let call = client.call(FILE, Try, whole(1));
