@@ -211,7 +211,11 @@ impl FuseFs {
             // The cache endangers only other mounts' records, and an older kernel maps no other handle.
             OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
         };
-        if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
+        // The kernel would continue a short `O_DIRECT` read in the cache, which has zeros behind a truncated end.
+        let reads_directly = flags.0 & libc::O_DIRECT != 0
+            && flags.acc_mode() != OpenAccMode::O_WRONLY
+            && self.features.direct_maps;
+        if bypasses || reads_directly || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
             FopenFlags::empty()
