@@ -1,4 +1,4 @@
-//! The waiters whose requests the leader holds back for a moment, instead of refusing them.
+//! The waiters whose requests the leader delays for a moment, instead of refusing them.
 //!
 //! If the holder unlocks meanwhile, the waiter's request follows the unlock into the log, and both share one commit. For
 //! the client and for the state, a request that stands by is only a request that the network has delayed.
