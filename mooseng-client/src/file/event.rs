@@ -156,6 +156,7 @@ impl File {
         let arrival = self.lease_of(key.index).granted(granted);
         if let Some(attr) = attr {
             self.take_attr(attr, at.request_stamp(), at.reply_stamp(), false);
+            self.end_holes_at(attr.size);
         }
         if let GrantEffect::Reset { lost } = arrival {
             if lost {

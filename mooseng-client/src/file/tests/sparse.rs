@@ -82,6 +82,21 @@ fn punch_is_synced_before_its_commit_and_keeps_the_size() {
 }
 
 #[test]
+fn punch_does_not_extend_a_file_that_another_client_has_truncated() {
+    for size in [0, 2000, MIB + 5] {
+        let (mut cluster, mut a, mut data) = written();
+        release(&mut cluster, 1, &mut a).unwrap();
+        let mut b = file();
+        cluster.open(&mut b);
+        resize(&mut cluster, 2, &mut b, size as u64);
+        cluster.run(1, &mut a, punch(1001..3 * MIB as u64)).unwrap();
+        assert_eq!((cluster.size, a.size()), (size as u64, size as u64));
+        data[1001..].fill(0);
+        assert!(cluster.read(1, &mut a, 0, 4 * MIB as u64).unwrap() == data[..size]);
+    }
+}
+
+#[test]
 fn punch_that_every_copy_lost_is_an_error_and_no_hole() {
     let (mut cluster, mut a, _) = written();
     let (mut cursor, mut is_cut) = (a.error_cursor(), false);

@@ -9,6 +9,7 @@
 
 mod copies;
 mod growing;
+mod holes;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,21 +162,6 @@ impl WriteBuffer {
             rest = tail;
         }
         full
-    }
-
-    /// Buffers a hole within one piece, unless it overlaps an extent. Like an extent that must be resent, it merges
-    /// with no other and precedes all later writes.
-    pub(crate) fn punch(&mut self, offset: u64, zeros: Bytes) -> bool {
-        let is_free =
-            self.overlay(offset, zeros.len() as u64).is_empty() && !self.is_in_flight(offset, zeros.len());
-        if is_free {
-            self.writes += 1;
-            self.bytes += zeros.len();
-            let hole =
-                InFlight { data: zeros, since: self.writes, appended: false, sending: false, is_hole: true };
-            self.in_flight.insert(offset, hole);
-        }
-        is_free
     }
 
     /// Returns the ranges of all extents but holes, in no order.

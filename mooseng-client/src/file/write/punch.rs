@@ -129,6 +129,15 @@ impl Operation for Punch {
 }
 
 impl File {
+    /// Shortens the buffered holes to the size that a grant has reported. Another client may have truncated the file
+    /// until then, but not under the lease.
+    pub(crate) fn end_holes_at(&mut self, granted_size: u64) {
+        let size = granted_size.max(self.content.attr().map_or(0, |attr| attr.size)).max(self.acked_end);
+        if self.buffer.end_holes_at(size) {
+            self.hide_dropped();
+        }
+    }
+
     /// Applies the masters' reply to the request that followed [`PauseWrites`], which gave the file another's chunks.
     pub(crate) fn apply_share(
         &mut self,
