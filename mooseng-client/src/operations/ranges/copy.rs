@@ -249,7 +249,8 @@ impl Transfer<'_> {
         let spans = spans
             .filter(|_| self.target.check_fence().is_ok() && !snapshot::is_in_range(self.source.inode.id));
         let outcome = spans.map(|spans| interrupt::masked(|| ranges.chunks.copy(&job.write, &spans)));
-        segment.has_failed.fetch_or(outcome.is_some_and(|it| it != CopyOutcome::Copied), Ordering::Relaxed);
+        let has_failed = matches!(outcome, Some(CopyOutcome::Untouched | CopyOutcome::Unknown));
+        segment.has_failed.fetch_or(has_failed, Ordering::Relaxed);
         let mut core = inode.lock();
         let unfinished = match outcome {
             None | Some(CopyOutcome::Untouched) => {
@@ -257,7 +258,7 @@ impl Transfer<'_> {
                 return Ok(false);
             }
             Some(CopyOutcome::Copied) => core.file.copied(job, ranges.clock.wall(), ranges.clock.monotonic()),
-            Some(CopyOutcome::Unknown) => Some(job),
+            Some(CopyOutcome::Unknown | CopyOutcome::Voided) => Some(job),
         };
         self.written(core);
         unfinished.map_or(Ok(()), |job| self.redo(job))?;

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_types::ChunkCause;
 
 use super::ChunkClient;
-use crate::chunk::Placement;
+use crate::chunk::{Fault, Placement};
 use crate::file::WriteJob;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::write::copy::CopySpan;
@@ -25,6 +26,8 @@ pub(crate) enum CopyOutcome {
     Untouched,
     /// Any of the writes may have happened, or may still happen.
     Unknown,
+    /// As `Unknown`, but no server has failed: a snapshot or a clone has voided the write token.
+    Voided,
 }
 
 impl ChunkClient {
@@ -73,6 +76,7 @@ impl ChunkClient {
             }
             // An earlier release does not know the request.
             Err(CallError::Forbidden { .. }) => CopyOutcome::Untouched,
+            Err(error) if Fault::of(&error).cause == ChunkCause::TokenExpired => CopyOutcome::Voided,
             Err(error) => {
                 tracing::warn!(address, %error, "a server-side copy failed; the client copies");
                 CopyOutcome::Unknown

@@ -5,9 +5,10 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use parking_lot::Mutex;
 use rustix::process::{Signal, Uid};
 
 use super::{Context, Outcome, erasure_coding, prometheus};
@@ -20,6 +21,23 @@ const LIMIT: Duration = Duration::from_secs(120);
 const MIB: usize = 1 << 20;
 const CHUNK: usize = 64 * MIB;
 const CLASSES: [&str; 2] = ["plain", "coded"];
+/// The leader voids all write tokens within this time after a copy has shared chunks.
+const VOIDING: Duration = Duration::from_secs(6);
+/// The mount reads and writes the eight pieces that were in flight when their token was voided.
+const VOIDED_BYTES: usize = 2 * 8 * MIB;
+
+/// How the data of a copy bypasses the mount.
+#[derive(Clone, Copy)]
+enum Way {
+    Shared,
+    OnServers,
+}
+
+impl Way {
+    fn of_whole_file(from: &str, class: &str) -> Self {
+        if from == class { Self::Shared } else { Self::OnServers }
+    }
+}
 
 struct Test {
     cluster: Cluster,
@@ -28,6 +46,8 @@ struct Test {
     endpoints: prometheus::Targets,
     /// The content of the file `source` in each class's directory.
     content: Vec<u8>,
+    /// The time after which no voiding of tokens is due.
+    voided_by: Mutex<Instant>,
 }
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -42,7 +62,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let other = ExtraMount::start(&cluster, "other", "")?;
     let content = Random::seeded(seed).bytes(context.scale(12, 150) * MIB + 12_345);
     let (_, endpoints) = prometheus::read_targets(&cluster.data().join("prometheus-targets.json"))?;
-    let mut test = Test { cluster, other, endpoints, content };
+    let mut test = Test { cluster, other, endpoints, content, voided_by: Mutex::new(Instant::now()) };
     test.all().with_context(|| test.cluster.log_tails())?;
     Ok(Outcome::Passed)
 }
@@ -78,6 +98,7 @@ impl Test {
         for class in CLASSES {
             fs::write(self.path(&format!("{class}/source")), &self.content)?;
         }
+        self.voided_token()?;
         self.open_target()?;
         for class in CLASSES {
             self.whole_files(class).with_context(|| format!("whole files into {class}"))?;
@@ -111,9 +132,15 @@ impl Test {
     }
 
     /// Runs `work`, during which the mount may move less than `limit` bytes.
-    fn bypassing<T>(&self, limit: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    fn bypassing<T>(&self, way: Way, limit: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let before = self.moved()?;
-        let result = work()?;
+        let result = match way {
+            Way::Shared => work().inspect(|_| *self.voided_by.lock() = Instant::now() + VOIDING)?,
+            Way::OnServers => {
+                wait::sleep(self.voided_by.lock().saturating_duration_since(Instant::now()))?;
+                work()?
+            }
+        };
         let moved = self.moved()? - before;
         ensure!(moved < limit, "{moved} bytes passed through the mount, expected fewer than {limit}");
         Ok(result)
@@ -131,7 +158,8 @@ impl Test {
     fn whole_files(&self, class: &str) -> Result<()> {
         for from in CLASSES {
             let name = format!("{class}/from-{from}");
-            self.bypassing(MIB, || Ok(fs::copy(self.path(&format!("{from}/source")), self.path(&name))?))?;
+            let work = || Ok(fs::copy(self.path(&format!("{from}/source")), self.path(&name))?);
+            self.bypassing(Way::of_whole_file(from, class), MIB, work)?;
             self.expect(&name, &self.content)?;
             // The servers report new shards a moment later. Nothing is encoded in the background.
             wait::until(LIMIT, &format!("{name} to be stored as its class says"), || {
@@ -142,11 +170,23 @@ impl Test {
         Ok(())
     }
 
+    /// The cluster's first clone voids the token of a copy in progress at once. The servers then continue the copy.
+    fn voided_token(&self) -> Result<()> {
+        let (source, target) = (File::open(self.path("plain/source"))?, create(&self.path("coded/voided"))?);
+        self.bypassing(Way::OnServers, VOIDED_BYTES + MIB, || {
+            copy((&source, 0), (&target, 0), MIB)?;
+            fs::copy(self.path("plain/source"), self.path("plain/clone"))?;
+            copy((&source, MIB), (&target, MIB), self.content.len())
+        })?;
+        drop(target);
+        self.expect("coded/voided", &self.content)
+    }
+
     /// A file that was empty, and so counted as inline, has its shared chunks before it is opened again.
     fn open_target(&self) -> Result<()> {
         let (source, target) = (File::open(self.path("plain/source"))?, create(&self.path("plain/open"))?);
         let (mut expected, mut seen) = (self.content.clone(), vec![0; MIB]);
-        self.bypassing(1, || copy((&source, 0), (&target, 0), expected.len()))?;
+        self.bypassing(Way::Shared, 1, || copy((&source, 0), (&target, 0), expected.len()))?;
         target.read_exact_at(&mut seen, 0)?;
         ensure!(expected.starts_with(&seen), "the open destination of a copy has wrong content");
         expected[..3].copy_from_slice(b"new");
@@ -166,7 +206,7 @@ impl Test {
         [&reader, &target].into_iter().try_for_each(|file| file.read_exact_at(&mut seen, 0))?;
         seen.truncate(8 * MIB);
         let before = target.metadata()?.modified()?;
-        self.bypassing(MIB, || copy((&source, 777), (&target, MIB - 5), 4 * MIB + 10))?;
+        self.bypassing(Way::OnServers, MIB, || copy((&source, 777), (&target, MIB - 5), 4 * MIB + 10))?;
         expected[MIB - 5..][..4 * MIB + 10].copy_from_slice(&self.content[777..][..4 * MIB + 10]);
         ensure!(target.metadata()?.modified()? > before, "the modification time is unchanged");
         // Within the file, from a range with dirty, uncommitted and old data, onto one with dirty data.
@@ -212,7 +252,8 @@ impl Test {
             let name = format!("{class}/{name}-{from}");
             fs::write(self.path(&name), &self.content[..old])?;
             let target = File::options().write(true).open(self.path(&name))?;
-            self.bypassing(MIB, || copy((&source, 0), (&target, 0), expected.len()))?;
+            let work = || copy((&source, 0), (&target, 0), expected.len());
+            self.bypassing(Way::of_whole_file(from, class), MIB, work)?;
             drop(target);
             self.expect(&name, &expected)?;
             let allocated = fs::metadata(self.other.point().join(&name))?.blocks() * 512;
