@@ -134,6 +134,8 @@ pub struct File {
     /// The highest end offset that chunkservers have acknowledged since the last commit.
     acked_end: u64,
     buffer: WriteBuffer,
+    /// The dirty data that a truncation in progress has discarded. Reads see it until the length has changed.
+    cut_off: Vec<Piece>,
     leases: BTreeMap<ChunkIndex, WriteLease>,
     lease_count: u64,
     /// Failure history of released leases, so that a prompt new request inherits the time already waited.
@@ -190,6 +192,7 @@ impl File {
             mtime: None,
             acked_end: 0,
             buffer: WriteBuffer::default(),
+            cut_off: Vec::new(),
             leases: BTreeMap::new(),
             lease_count: 0,
             past_failures: BTreeMap::new(),
@@ -260,7 +263,7 @@ impl File {
     /// Returns the key and the length of the part that may be cached. Appends change neither that part nor its key.
     pub(crate) fn cacheable(&self) -> (u64, u64) {
         let (key, unchanged) = self.content.prefix();
-        (key, if self.is_clean() { self.size } else { unchanged.min(self.size) })
+        (key, if self.is_clean() && self.cut_off.is_empty() { self.size } else { unchanged.min(self.size) })
     }
 
     /// Whether all local changes are committed.
@@ -378,6 +381,7 @@ impl File {
         } else {
             self.content.touch();
         }
+        self.cut_off.clear();
         let full = self.buffer.write(offset, data, appended);
         self.size = self.size.max(offset + data.len() as u64);
         self.mtime = Some(mtime);

@@ -12,6 +12,7 @@ pub(crate) mod control;
 mod convert;
 mod copy;
 mod dir;
+mod direct_io;
 mod dispatch;
 mod entry;
 mod export;
@@ -85,6 +86,7 @@ struct FuseFs {
     lock_users: Arc<LockUsers>,
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
+    followers: direct_io::Followers,
     settling: settling::Settling,
     /// Until when the write-back of mappings does not ask for lengths, because no master has replied.
     skips_revalidation_until: Mutex<std::time::Duration>,
@@ -128,6 +130,7 @@ impl FuseFs {
             lock_users: LockUsers::new(Arc::clone(&client.locks), router.namespace.ledger().clone()),
             killable: killable::Killable::default(),
             bypass: Mutex::default(),
+            followers: direct_io::Followers::default(),
             settling: Default::default(),
             skips_revalidation_until: Mutex::default(),
             page_writers: sparse::PageWriters::default(),

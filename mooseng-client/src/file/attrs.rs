@@ -48,7 +48,8 @@ impl File {
         self.size = match self.is_clean() {
             true => attr.size,
             false => attr.size.max(self.buffer.end()).max(self.acked_end),
-        };
+        }
+        .max(self.cut_off_end());
         true
     }
 

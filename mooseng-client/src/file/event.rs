@@ -468,6 +468,7 @@ impl File {
     ) -> Result<(), ClientError> {
         (self.changing, self.resizing) = (false, false);
         let attr = result?;
+        self.cut_off.clear();
         self.content.invalidate_locations();
         self.content.touch();
         self.acked_end = 0;

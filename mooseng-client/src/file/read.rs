@@ -139,8 +139,13 @@ pub enum ReadStep {
 impl File {
     /// Plans a read of up to `length` bytes at `offset`; it is shorter only at the end of the file.
     pub fn read(&mut self, offset: u64, length: u64, now: Duration) -> ReadStep {
+        if self.resizing && self.deferred_reply.is_some() {
+            // The locations may have the new length already, and the read would give zeros up to the old one.
+            return ReadStep::Wait(None);
+        }
         let length = length.min(self.size.saturating_sub(offset));
-        let over = self.buffer.overlay(offset, length);
+        let mut over = self.buffer.overlay(offset, length);
+        over.extend(self.cut_off_in(offset..offset + length));
         let mut plan = Plan { offset, length, base: Vec::new(), over };
         if length == 0 || buffer::covers(&plan.over, offset, length) {
             return ReadStep::Ready(plan);

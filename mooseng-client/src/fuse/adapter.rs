@@ -185,8 +185,13 @@ impl Filesystem for Adapter {
         let is_write_back = self.0.features().writes_back && sets_only_mtime;
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
-            if let Some(Err(error)) = fh.filter(|_| size.is_some()).map(|fh| fs.files.get(fh)) {
-                return call.fail(error);
+            let truncated = match fh.filter(|_| size.is_some()).map(|fh| fs.files.get(fh)).transpose() {
+                Ok(file) => file,
+                Err(error) => return call.fail(error),
+            };
+            if let Some(kept) = truncated.and_then(|file| fs.skip_rollback(&file, ids.thread, &change)) {
+                return call
+                    .finish(kept, |reply, attr| fs.reply_changed_attr(reply, ids.thread, attr, &change));
             }
             let inode = fs.id(ino);
             if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {

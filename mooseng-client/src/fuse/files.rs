@@ -146,6 +146,7 @@ impl FuseFs {
         set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
         let (handle, inode) = (self.succession.new_handle(), file.inode());
         self.files.insert(handle, file);
+        self.followers.open(handle, flags, how);
         let (number, flags, is_fenced, has_error) = (handle.0, flags.0, false, false);
         self.succession.record_handle(Handle {
             inode,
@@ -178,6 +179,7 @@ impl FuseFs {
             self.bypass.lock().open(handle.inode, bypasses && access == OpenAccMode::O_WRONLY);
         }
         self.files.insert(FileHandle(handle.number), file);
+        self.followers.open(FileHandle(handle.number), OpenFlags(handle.flags), how);
         self.succession.record_handle(handle);
     }
 
@@ -211,11 +213,7 @@ impl FuseFs {
             // The cache endangers only other mounts' records, and an older kernel maps no other handle.
             OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
         };
-        // The kernel would continue a short `O_DIRECT` read in the cache, which has zeros behind a truncated end.
-        let reads_directly = flags.0 & libc::O_DIRECT != 0
-            && flags.acc_mode() != OpenAccMode::O_WRONLY
-            && self.features.direct_maps;
-        if bypasses || reads_directly || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
+        if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
             FopenFlags::empty()
@@ -266,6 +264,10 @@ impl FuseFs {
         if is_write_back && let Err(error) = &written {
             self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
         }
+        // Only writes that bypass the page cache name a lock owner.
+        if written.is_err() && write.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
+            self.expect_rollback(write.handle, write.ids.thread);
+        }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         let answer = |reply: ReplyWrite, ()| match is_write_back {
             true => reply.written(length),
@@ -301,6 +303,7 @@ impl FuseFs {
 
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         self.succession.forget_handle(handle);
+        self.followers.close(handle);
         if let Some(file) = self.files.remove(handle) {
             self.bypass.lock().close(file.inode());
             self.remove_page_writer(file.inode(), flags.acc_mode());

@@ -155,6 +155,7 @@ impl Router {
                     fs.client.locks.interrupt(id);
                 }
                 self.expire_mirror(&fs);
+                fs.follow_lengths();
             }
         });
     }

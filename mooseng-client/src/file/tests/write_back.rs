@@ -159,6 +159,26 @@ fn release_all(cluster: &mut Cluster, file: &mut File) {
 }
 
 #[test]
+fn read_during_a_truncation_sees_the_old_or_the_new_content() {
+    let (mut cluster, data) = (Cluster::new(2), pattern(200_000, 1));
+    let mut file = opened(&mut cluster);
+    write(&mut cluster, &mut file, 0, &data[..100_000]);
+    fsync(&mut cluster, 1, &mut file).unwrap();
+    write(&mut cluster, &mut file, 100_000, &data[100_000..]);
+    let change = SetAttr { size: Some(120_000), ..SetAttr::default() };
+    let mut truncate = Truncate::new(&mut file, change, cluster.now);
+    loop {
+        let read = cluster.read(1, &mut file, 0, 300_000).unwrap();
+        match truncate.next(&mut file, cluster.now) {
+            Step::Done(result) => break assert!(result.is_ok() && read == data[..120_000]),
+            Step::Wait(until) => cluster.now = until.unwrap().max(cluster.now),
+            Step::Do(action) => cluster.step(1, &mut file, action).unwrap(),
+        }
+        assert!(read == data, "{} bytes", read.len());
+    }
+}
+
+#[test]
 fn abandoned_truncate_restores_dirty_data() {
     let (mut cluster, data) = (Cluster::new(2), pattern(10_000, 1));
     let mut file = opened(&mut cluster);

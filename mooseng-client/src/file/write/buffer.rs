@@ -92,7 +92,7 @@ impl Piece {
         Self { offset, data, epoch: u64::MAX, is_hole: false }
     }
 
-    fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.offset + self.data.len() as u64
     }
 }

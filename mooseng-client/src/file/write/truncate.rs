@@ -1,6 +1,7 @@
 //! Truncation: drops dirty data beyond the new length, flushes the rest, releases the leases and then sends the change
 //! to the masters. Pure.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_types::{SetAttr, TimeNs};
@@ -37,6 +38,7 @@ impl Truncate {
             file.buffer.dirty_end().checked_sub(size).map(|length| file.buffer.overlay(size, length));
         let cut_off = (behind.unwrap_or_default(), file.buffer.last_write());
         file.buffer.discard_from(size);
+        file.cut_off.extend(cut_off.0.iter().cloned());
         let stage = Stage::Flushing(Flush::new(file, false, now));
         Self {
             change,
@@ -94,6 +96,7 @@ impl Operation for Truncate {
         if let Stage::Releasing(release) = &mut self.stage {
             release.abandon(file);
         }
+        file.cut_off.clear();
         let (pieces, last_write) = std::mem::take(&mut self.cut_off);
         if file.buffer.last_write() != last_write && !pieces.is_empty() {
             // Restoring the data would overwrite what another thread has written since.
@@ -103,5 +106,21 @@ impl Operation for Truncate {
             file.write(piece.offset, &piece.data, self.mtime);
             file.mark_dirty(piece.offset, piece.data.len() as u64, Duration::ZERO);
         }
+    }
+}
+
+impl File {
+    /// Returns the end of the data that a truncation in progress has discarded, or 0.
+    pub(crate) fn cut_off_end(&self) -> u64 {
+        self.cut_off.iter().map(Piece::end).max().unwrap_or(0)
+    }
+
+    /// Returns the parts of that data within a range.
+    pub(crate) fn cut_off_in(&self, range: Range<u64>) -> impl Iterator<Item = Piece> {
+        self.cut_off.iter().filter_map(move |piece| {
+            let (from, to) = (range.start.max(piece.offset), range.end.min(piece.end()));
+            let inside = || (from - piece.offset) as usize..(to - piece.offset) as usize;
+            (from < to).then(|| Piece::loose(from, piece.data.slice(inside())))
+        })
     }
 }

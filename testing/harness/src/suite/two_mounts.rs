@@ -7,6 +7,7 @@
 mod access;
 mod concurrent;
 mod content;
+mod direct_io;
 mod driver;
 mod exclusive;
 mod first_write;
@@ -70,6 +71,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("blocks", &|| concurrent::blocks(points, rounds(context))),
         ("appends", &|| concurrent::appends(points, rounds(context))),
         ("followed", &|| followed::followed(points, rounds(context))),
+        ("direct", &|| direct_io::after_growth(&cluster, points)),
         ("mapped", &|| concurrent::mapped(points, rounds(context))),
         ("open files", &|| open_files::polled(&cluster, points)),
         ("frozen reader", &|| open_files::frozen(&a, &b)),

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -61,7 +61,6 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
     removal(&mut meter, &here.join("removed"))?;
     large_reads(&mut meter, &here.join("shared"), &other.point().join("shared"))?;
     reopens(&mut meter, here, other.point())?;
-    direct_read(&mut meter, &here.join("direct"), &other.point().join("direct"))?;
     appends(&mut meter, &here.join("appended"), &other.point().join("appended"))
 }
 
@@ -191,25 +190,6 @@ fn reopens(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-/// A short read with `O_DIRECT` must not continue in the page cache, which may have zeros behind a truncated end.
-fn direct_read(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
-    const LEFT: usize = 5000;
-    // An earlier kernel could not map a descriptor that bypasses the cache.
-    if !shell::kernel_is_at_least([6, 6]) {
-        return Ok(());
-    }
-    let content = Random::seeded(7).bytes(16 * PAGE);
-    fs::write(there, &content)?;
-    let reader = File::options().read(true).custom_flags(libc::O_DIRECT).open(here)?;
-    expect(&reader, 0, &content)?;
-    File::options().write(true).open(there)?.set_len(LEFT as u64)?;
-    meter.fetches("direct, truncated", LEFT, 1.0, || {
-        let count = reader.read_at(&mut vec![0; 4 * PAGE], 0)?;
-        ensure!(count == LEFT, "the read returned {count} bytes");
-        Ok(())
-    })
 }
 
 fn expect(file: &File, offset: usize, content: &[u8]) -> Result<()> {

@@ -1,0 +1,101 @@
+//! Corrects the kernel where its direct I/O relies on a length that another mount has outdated (docs/design/reading.md).
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fuser::{FileHandle, FopenFlags, OpenAccMode, OpenFlags};
+use mooseng_types::{Attributes, SetAttr};
+use parking_lot::Mutex;
+
+use super::invalidate::Reception;
+use super::{FuseFs, caller};
+use crate::{OpenFile, Result, interrupt};
+
+/// How often the lengths of the followed files are raised.
+const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+/// After this long without a reply from the masters, the cached length serves.
+const LENGTH_WAIT: Duration = Duration::from_secs(1);
+
+/// The readable handles that bypass the page cache. The kernel ends their asynchronous reads at its own length, and never
+/// refreshes it for them.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    handles: Mutex<HashSet<FileHandle>>,
+    due: Mutex<Duration>,
+    is_running: AtomicBool,
+}
+
+impl Followers {
+    pub(super) fn open(&self, handle: FileHandle, flags: OpenFlags, how: FopenFlags) {
+        if how.contains(FopenFlags::FOPEN_DIRECT_IO) && flags.acc_mode() != OpenAccMode::O_WRONLY {
+            self.handles.lock().insert(handle);
+        }
+    }
+
+    pub(super) fn close(&self, handle: FileHandle) {
+        self.handles.lock().remove(&handle);
+    }
+
+    /// Returns the handles if a round is due. The caller must then end it.
+    fn begin_round(&self, now: Duration) -> Option<Vec<FileHandle>> {
+        let (handles, mut due) = (self.handles.lock(), self.due.lock());
+        if handles.is_empty() || now < *due || self.is_running.swap(true, Ordering::AcqRel) {
+            return None;
+        }
+        *due = now + FOLLOW_EVERY;
+        Some(handles.iter().copied().collect())
+    }
+
+    fn end_round(&self) {
+        self.is_running.store(false, Ordering::Release);
+    }
+}
+
+impl FuseFs {
+    /// Starts raising the lengths of the followed files, if that is due. An unchanged file costs no request.
+    pub(super) fn follow_lengths(self: &Arc<Self>) {
+        if self.features.writes_back {
+            return;
+        }
+        let Some(handles) = self.followers.begin_round(self.now()) else { return };
+        let fs = Arc::clone(self);
+        let round = move || {
+            let files = handles.into_iter().filter_map(|handle| fs.files.get(handle).ok());
+            for attr in files.filter_map(|file| fs.recent_attr(&file).ok()) {
+                fs.prepare_length(&attr, Reception::NeedsLength);
+            }
+            fs.followers.end_round();
+        };
+        if self.client.masters.failure().threads().spawn("lengths", round).is_err() {
+            self.followers.end_round();
+        }
+    }
+
+    fn recent_attr(&self, file: &OpenFile) -> Result<Attributes> {
+        interrupt::within(LENGTH_WAIT, || self.client.attrs.file_attr(file))
+    }
+
+    /// Prepares for the reply to a direct write that has failed. The kernel may then truncate the file to its own length.
+    pub(super) fn expect_rollback(&self, handle: FileHandle, thread: u32) {
+        let Ok(attr) = self.files.get(handle).and_then(|file| self.recent_attr(&file)) else { return };
+        self.kernel.note_failed_write(&attr, thread, self.now());
+        self.prepare_length(&attr, Reception::NeedsLength);
+    }
+
+    /// Returns the file's attributes if a change through this handle is such a rollback, which must not take effect.
+    pub(super) fn skip_rollback(
+        &self,
+        file: &OpenFile,
+        thread: u32,
+        change: &SetAttr,
+    ) -> Option<Result<Attributes>> {
+        let size = change.size.filter(|_| !self.features.writes_back)?;
+        let is_expected = self.features.raises_length
+            && self.kernel.may_roll_back(file.inode(), thread, size, self.now())
+            && size <= file.inode.lock().file.size();
+        // A killed writer gets its error before the write has ended here, and never sees the result of a truncation.
+        (is_expected || caller::is_killed(thread)).then(|| self.recent_attr(file))
+    }
+}
