@@ -3,7 +3,7 @@
 //! A block that no call has touched, or that one call has punched or truncated away entirely, must be a hole. A byte
 //! other than zero must be data. Between those bounds a file system may choose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::ops::{Range, RangeInclusive};
 
@@ -39,6 +39,8 @@ pub(super) struct SparseFile {
     size: u64,
     /// The blocks that may be allocated, by index.
     blocks: BTreeMap<u64, Vec<u8>>,
+    /// The blocks that `fallocate` has allocated beyond the end of the file. ext4 ignores a punch there.
+    preallocated: BTreeSet<u64>,
 }
 
 impl SparseFile {
@@ -71,6 +73,7 @@ impl SparseFile {
     pub(super) fn truncate(&mut self, size: u64) {
         if size < self.size {
             self.blocks.retain(|index, _| index * BLOCK_SIZE < size);
+            self.preallocated.retain(|index| (index + 1) * BLOCK_SIZE <= size);
             self.punch(size..size.next_multiple_of(BLOCK_SIZE));
         }
         self.size = size;
@@ -87,6 +90,7 @@ impl SparseFile {
         if !mode.contains(FallocateFlags::PUNCH_HOLE) {
             for (index, _) in pieces(range) {
                 self.allocate(index);
+                self.preallocated.extend(((index + 1) * BLOCK_SIZE > self.size).then_some(index));
             }
         }
     }
@@ -97,7 +101,8 @@ impl SparseFile {
 
     fn punch(&mut self, range: Range<u64>) {
         for (index, within) in pieces(range) {
-            if within.len() == BLOCK_BYTES {
+            let is_ignored = self.preallocated.contains(&index) && (index + 1) * BLOCK_SIZE > self.size;
+            if within.len() == BLOCK_BYTES && !is_ignored {
                 self.blocks.remove(&index);
             } else if let Some(block) = self.blocks.get_mut(&index) {
                 block[within].fill(0);
