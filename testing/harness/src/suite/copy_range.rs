@@ -23,8 +23,8 @@ const CHUNK: usize = 64 * MIB;
 const CLASSES: [&str; 2] = ["plain", "coded"];
 /// The leader voids all write tokens within this time after a copy has shared chunks.
 const VOIDING: Duration = Duration::from_secs(6);
-/// The mount reads and writes the eight pieces that were in flight when their token was voided.
-const VOIDED_BYTES: usize = 2 * 8 * MIB;
+/// The mount reads the eight pieces that were in flight when their token was voided, and writes them with parity.
+const VOIDED_BYTES: usize = (8 + 12) * MIB;
 
 /// How the data of a copy bypasses the mount.
 #[derive(Clone, Copy)]
