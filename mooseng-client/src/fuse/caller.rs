@@ -14,6 +14,18 @@ const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTI
 /// that thread needs up to this many pauses to run again.
 const BLOCK_PAUSES_MAX: u32 = 200;
 const BLOCK_PAUSE: Duration = Duration::from_millis(1);
+/// The system calls that can write to a file, and never truncate one.
+const WRITE_CALLS: [libc::c_long; 9] = [
+    libc::SYS_write,
+    libc::SYS_writev,
+    libc::SYS_pwrite64,
+    libc::SYS_pwritev,
+    libc::SYS_pwritev2,
+    libc::SYS_io_submit,
+    libc::SYS_splice,
+    libc::SYS_sendfile,
+    libc::SYS_copy_file_range,
+];
 
 /// The ids that come with a request.
 pub(super) type Ids = crate::posix::Ids<'static>;
@@ -71,10 +83,36 @@ pub(super) fn is_outside_unmount(thread: u32) -> bool {
 /// Whether a thread that waits for a reply is in a `stat` of a path, rather than of a descriptor. Returns `None` for
 /// other calls, and if `/proc` does not tell.
 pub(super) fn stats_path(thread: u32, clock: &dyn Clock) -> Option<bool> {
+    is_stat_of_path(&blocked_call(thread, clock)?)
+}
+
+/// Whether a thread that waits for a reply is in a direct write. Returns `None` if `/proc` does not tell.
+pub(super) fn is_writing(thread: u32, clock: &dyn Clock) -> Option<bool> {
+    // Only root may read a stack. It also tells for io_uring's threads, and for one that has not gone to sleep yet.
+    let by_stack = || is_write_stack(&read(thread, "stack"));
+    by_stack().or_else(|| {
+        let syscall = blocked_call(thread, clock);
+        by_stack().or_else(|| is_write_call(&syscall?))
+    })
+}
+
+fn is_write_stack(stack: &str) -> Option<bool> {
+    let is_writing = stack.contains("fuse_direct_IO");
+    (is_writing || stack.contains("fuse_setattr")).then_some(is_writing)
+}
+
+fn is_write_call(syscall: &str) -> Option<bool> {
+    // A thread of io_uring has no program counter, and shows the call in which it was started.
+    let number = syscall.split(' ').next()?.parse().ok().filter(|_| !syscall.trim_end().ends_with(" 0x0"))?;
+    Some(WRITE_CALLS.contains(&number))
+}
+
+/// Returns a thread's system call, once the thread sleeps.
+fn blocked_call(thread: u32, clock: &dyn Clock) -> Option<String> {
     for _ in 0..BLOCK_PAUSES_MAX {
         let syscall = read(thread, "syscall");
         if !syscall.starts_with("running") {
-            return is_stat_of_path(&syscall);
+            return Some(syscall);
         }
         waits::begin();
         clock.sleep(BLOCK_PAUSE);
@@ -124,6 +162,19 @@ pub(super) fn command_line(thread: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn write_is_told_from_a_truncation() {
+        let call =
+            |number: libc::c_long, counter: &str| is_write_call(&format!("{number} 0x3 0x7ffc {counter}\n"));
+        assert_eq!(
+            [libc::SYS_io_submit, libc::SYS_ftruncate].map(|it| call(it, "0x7f10")),
+            [Some(true), Some(false)]
+        );
+        assert_eq!((call(libc::SYS_write, "0x0"), is_write_call("")), (None, None));
+        let stacks = ["fuse_do_setattr\nfuse_direct_IO", "fuse_do_setattr\nfuse_setattr\nnotify_change", ""];
+        assert_eq!(stacks.map(is_write_stack), [Some(true), Some(false), None]);
+    }
 
     #[test]
     fn only_a_signal_with_an_effect_counts() {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fuser::{FileHandle, FopenFlags, OpenAccMode, OpenFlags};
-use mooseng_types::{Attributes, SetAttr};
+use mooseng_types::Attributes;
 use parking_lot::Mutex;
 
 use super::invalidate::Reception;
@@ -77,25 +77,22 @@ impl FuseFs {
         interrupt::within(LENGTH_WAIT, || self.client.attrs.file_attr(file))
     }
 
-    /// Prepares for the reply to a direct write that has failed. The kernel may then truncate the file to its own length.
+    /// Prepares for the reply to a direct write that has failed. The kernel may then truncate the file to its own length,
+    /// which must be current if that rollback cannot be recognised.
     pub(super) fn expect_rollback(&self, handle: FileHandle, thread: u32) {
-        let Ok(attr) = self.files.get(handle).and_then(|file| self.recent_attr(&file)) else { return };
-        self.kernel.note_failed_write(&attr, thread, self.now());
-        self.prepare_length(&attr, Reception::NeedsLength);
+        if self.features.writes_back || caller::is_writing(thread, &*self.client.clock).is_some() {
+            return;
+        }
+        if let Ok(attr) = self.files.get(handle).and_then(|file| self.recent_attr(&file)) {
+            // The write was recorded as extending the kernel's length.
+            self.kernel.adopt(&attr, self.now());
+            self.prepare_length(&attr, Reception::NeedsLength);
+        }
     }
 
-    /// Returns the file's attributes if a change through this handle is such a rollback, which must not take effect.
-    pub(super) fn skip_rollback(
-        &self,
-        file: &OpenFile,
-        thread: u32,
-        change: &SetAttr,
-    ) -> Option<Result<Attributes>> {
-        let size = change.size.filter(|_| !self.features.writes_back)?;
-        let is_expected = self.features.raises_length
-            && self.kernel.may_roll_back(file.inode(), thread, size, self.now())
-            && size <= file.inode.lock().file.size();
-        // A killed writer gets its error before the write has ended here, and never sees the result of a truncation.
-        (is_expected || caller::is_killed(thread)).then(|| self.recent_attr(file))
+    /// Returns the file's attributes if a truncation through this handle is such a rollback, which must not take effect.
+    pub(super) fn skip_rollback(&self, file: &OpenFile, thread: u32) -> Option<Result<Attributes>> {
+        let is_rollback = !self.features.writes_back && caller::is_writing(thread, &*self.client.clock)?;
+        is_rollback.then(|| self.recent_attr(file))
     }
 }

@@ -12,7 +12,6 @@ mod lowering;
 pub(crate) mod notify;
 pub(crate) mod pages;
 pub(super) mod probe;
-mod rollback;
 mod turns;
 
 use std::collections::HashMap;
@@ -27,7 +26,6 @@ use parking_lot::Mutex;
 
 pub(super) use self::lowering::Sequel;
 use self::notify::InvalidationScope;
-use self::rollback::FailedWrite;
 use self::turns::{Disturbance, Turns};
 use super::Root;
 use crate::file::Pages;
@@ -86,7 +84,6 @@ struct SentAttr {
     /// Whether a write or a refused read may have left a page without content since then.
     has_unfilled_pages: bool,
     turns: Turns,
-    failed_write: Option<FailedWrite>,
     /// The mode and the owners.
     access: Access,
     /// Set if another client has changed them, so that the kernel may have missed that.
@@ -193,7 +190,6 @@ impl Kernel {
             has_pages: last.is_none_or(|sent| sent.has_pages),
             has_unfilled_pages: last.is_some_and(|sent| sent.has_unfilled_pages),
             turns: last.map(|sent| sent.turns).unwrap_or_default(),
-            failed_write: last.and_then(|sent| sent.failed_write),
             access: access_of(attr),
             access_change: last.and_then(|sent| sent.access_change_with(attr)).and_then(
                 |it| match reception {

@@ -29,7 +29,7 @@ def submit(operation, fd, length, offset):
 
 def pwrite(fd, length, offset):
     try:
-        return os.pwrite(fd, bytes(length), offset)
+        return os.pwrite(fd, mmap.mmap(-1, length), offset)
     except OSError as error:
         return -error.errno
 
@@ -65,8 +65,12 @@ def write_beyond_the_quota(here, there):
             fd = open_outdated(here, there, flags)
             assert write(fd, MIB, MIB) == -errno.EDQUOT
             assert os.stat(there).st_size == MIB, f"a refused write with flags {flags:o} has truncated the file"
-            os.ftruncate(fd, 8192)
-            assert os.stat(there).st_size == 8192, "the program's own truncation is lost"
+            os.truncate(there, 100)
+            assert write(fd, MIB, MIB) == -errno.EDQUOT
+            assert os.stat(there).st_size == 100, f"a refused write with flags {flags:o} has extended the file"
+            append(there, 8192)
+            os.ftruncate(fd, 100)
+            assert os.stat(there).st_size == 100, "the program's own truncation is lost"
             os.close(fd)
             os.truncate(there, 0)
 
