@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_is_told_from_a_truncation() {
+    fn stack_or_call_distinguishes_a_write_from_a_truncation() {
         let call =
             |number: libc::c_long, counter: &str| is_write_call(&format!("{number} 0x3 0x7ffc {counter}\n"));
         assert_eq!(
