@@ -114,6 +114,7 @@ fn replace(
     existing: Option<Dentry>,
 ) -> Result<Reply, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
+    t.need(moved.inode)?.check_movable()?;
     let replaced = match existing {
         None => None,
         Some(existing) => {
@@ -127,7 +128,6 @@ fn replace(
             }
         }
     };
-    t.need(moved.inode)?.check_movable()?;
 
     let replaced_entries = i64::from(replaced.is_some());
     let replaced_dirs = i32::from(replaced.is_some() && is_dir(moved));

@@ -154,12 +154,15 @@ fn restricted_directory_keeps_its_entries() {
         let mut world = world();
         let dir = world.make(ROOT, "d", FileKind::Directory);
         world.make(dir, "sub", FileKind::Directory);
+        let full = world.make(ROOT, "full", FileKind::Directory);
+        world.make(full, "f", FileKind::File);
         let [_, other] = [dir, ROOT].map(|parent| world.make(parent, "f", FileKind::File));
         world.attr(AttrCommand::SetFlags { inode: dir, flags });
         for change in [
             World::unlink(dir, "f"),
             World::rmdir(dir, "sub"),
             World::rmdir(ROOT, "d"),
+            rename((ROOT, "d"), (ROOT, "full"), RenameMode::Replace),
             rename((dir, "f"), (dir, "g"), RenameMode::Replace),
             rename((ROOT, "f"), (dir, "f"), RenameMode::Replace),
         ] {
