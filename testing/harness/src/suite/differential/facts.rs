@@ -116,6 +116,10 @@ impl Facts {
         }
     }
 
+    pub(super) fn has_failed_with(&self, errno: Errno) -> bool {
+        self.values.get(&(String::new(), Field::Result)) == Some(&Value::Error(errno))
+    }
+
     /// Returns how `found` differs from these facts, the call's result first.
     pub(super) fn compare(&self, found: &Facts) -> Vec<Difference> {
         let keys: BTreeSet<&Key> = self.values.keys().chain(found.values.keys()).collect();

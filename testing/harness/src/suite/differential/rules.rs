@@ -17,6 +17,8 @@ pub(super) struct Case<'a> {
     pub(super) flags: IFlags,
     /// Whether reads update access times.
     pub(super) is_relatime: bool,
+    /// Whether a rename with `RENAME_WHITEOUT` has failed with `ENOTEMPTY`.
+    pub(super) has_undone_whiteout: bool,
 }
 
 /// What an allowed difference means for the rest of a program.
@@ -52,6 +54,7 @@ pub(super) const RULES: &[Rule] = &[
     harmless("dirty-allocation", |case| case.is_bounded(Field::DirtySectors)),
     harmless("hole-granularity", |case| case.is_bounded(Field::Offset)),
     harmless("extra-ctime", |case| case.is(Field::Ctime, "unchanged", "changed")),
+    Rule { name: "undone-whiteout", effect: Effect::Diverging, allows: undone_whiteout },
     harmless("cached-atime", |case| {
         case.is_relatime && case.difference.field == Field::Atime && case.difference.has_cached_reads
     }),
@@ -94,6 +97,11 @@ impl Case<'_> {
 
 fn allocation(case: &Case<'_>) -> bool {
     case.is_number(Field::OtherSectors) || case.is_bounded(Field::Sectors)
+}
+
+/// ext4 rewrites the old entry when such a rename fails, which sets its directory's times.
+fn undone_whiteout(case: &Case<'_>) -> bool {
+    case.has_undone_whiteout && matches!(case.difference.field, Field::Ctime | Field::Mtime)
 }
 
 /// The kernel makes its own checks first, and does not know the flags.

@@ -103,6 +103,7 @@ fn rules_allow_no_more_than_they_state() {
             difference: &difference,
             flags: IFlags::empty(),
             is_relatime: false,
+            has_undone_whiteout: false,
         };
         rules::find(&case).map(|rule| rule.name)
     };

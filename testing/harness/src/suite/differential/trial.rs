@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use parking_lot::Mutex;
-use rustix::fs::IFlags;
+use rustix::fs::{IFlags, RenameFlags};
+use rustix::io::Errno;
 
 use super::facts::{Difference, Field};
 use super::observe::{Memory, PROTECTION_FLAGS};
@@ -71,6 +72,7 @@ pub(super) struct Trial {
     effective: Vec<Step>,
     /// Whether an allowed difference has left the directories unequal, which ends the comparison.
     has_diverged: bool,
+    has_undone_whiteout: bool,
 }
 
 impl Trial {
@@ -86,6 +88,7 @@ impl Trial {
             history: Vec::new(),
             effective: Vec::new(),
             has_diverged: false,
+            has_undone_whiteout: false,
         })
     }
 
@@ -158,6 +161,10 @@ impl Trial {
             let expected = local.execute(step)?;
             *coverage.successes.entry(step.call.name()).or_default() +=
                 u64::from(expected.returned().is_some());
+            if let Call::Path(_, PathCall::Rename { flags, .. }) = step.call {
+                self.has_undone_whiteout |=
+                    flags.contains(RenameFlags::WHITEOUT) && expected.has_failed_with(Errno::NOTEMPTY);
+            }
             let mut verdict = Ok(None);
             wait::quietly(comparison.patience, || {
                 verdict = tested.execute(step).and_then(|found| {
@@ -201,6 +208,7 @@ impl Trial {
                 difference: &difference,
                 flags,
                 is_relatime: comparison.is_relatime,
+                has_undone_whiteout: self.has_undone_whiteout,
             };
             let rule = rules::find(&case).filter(|rule| comparison.library.is_none() || !rule.needs_kernel());
             let Some(rule) = rule else { return Ok(Some((difference, None))) };
