@@ -189,7 +189,7 @@ impl Filesystem for Adapter {
                 Ok(file) => file,
                 Err(error) => return call.fail(error),
             };
-            if let Some(kept) = truncated.and_then(|file| fs.skip_rollback(&file, ids.thread)) {
+            if let Some(kept) = truncated.and_then(|file| fs.skip_rollback(&file, ids.thread, size?)) {
                 return call
                     .finish(kept, |reply, attr| fs.reply_changed_attr(reply, ids.thread, attr, &change));
             }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::invalidate::Reception;
 use super::{FuseFs, caller};
-use crate::{OpenFile, Result, interrupt};
+use crate::{ClientError, OpenFile, Result, interrupt};
 
 /// How often the lengths of the followed files are raised.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
@@ -77,22 +77,31 @@ impl FuseFs {
         interrupt::within(LENGTH_WAIT, || self.client.attrs.file_attr(file))
     }
 
-    /// Prepares for the reply to a direct write that has failed. The kernel may then truncate the file to its own length,
-    /// which must be current if that rollback cannot be recognised.
-    pub(super) fn expect_rollback(&self, handle: FileHandle, thread: u32) {
-        if self.features.writes_back || caller::is_writing(thread, &*self.client.clock).is_some() {
-            return;
-        }
-        if let Ok(attr) = self.files.get(handle).and_then(|file| self.recent_attr(&file)) {
-            // The write was recorded as extending the kernel's length.
-            self.kernel.adopt(&attr, self.now());
-            self.prepare_length(&attr, Reception::NeedsLength);
+    /// Notes that a direct write has failed, after which the kernel may truncate the file to its own length.
+    pub(super) fn expect_rollback(&self, handle: FileHandle) {
+        if let Ok(file) = self.files.get(handle) {
+            file.expects_rollback.store(true, Ordering::Release);
         }
     }
 
-    /// Returns the file's attributes if a truncation through this handle is such a rollback, which must not take effect.
-    pub(super) fn skip_rollback(&self, file: &OpenFile, thread: u32) -> Option<Result<Attributes>> {
-        let is_rollback = !self.features.writes_back && caller::is_writing(thread, &*self.client.clock)?;
-        is_rollback.then(|| self.recent_attr(file))
+    /// Returns the answer to a truncation through this handle if it may be such a rollback, which must not take effect.
+    pub(super) fn skip_rollback(
+        &self,
+        file: &OpenFile,
+        thread: u32,
+        size: u64,
+    ) -> Option<Result<Attributes>> {
+        if self.features.writes_back {
+            return None;
+        }
+        let is_expected = file.expects_rollback.swap(false, Ordering::AcqRel);
+        match caller::is_writing(thread, &*self.client.clock) {
+            Some(true) => Some(self.recent_attr(file)),
+            // The kernel ignores the error of its rollback, and a program's next attempt takes effect.
+            None if is_expected => Some(
+                self.recent_attr(file).ok().filter(|attr| attr.size == size).ok_or(ClientError::Interrupted),
+            ),
+            Some(false) | None => None,
+        }
     }
 }

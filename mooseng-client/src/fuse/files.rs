@@ -266,7 +266,7 @@ impl FuseFs {
         }
         // Only writes that bypass the page cache name a lock owner.
         if written.is_err() && write.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
-            self.expect_rollback(write.handle, write.ids.thread);
+            self.expect_rollback(write.handle);
         }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         let answer = |reply: ReplyWrite, ()| match is_write_back {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
+use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use crate::cluster::Cluster;
 use crate::{mounts, shell, wait};
@@ -72,6 +73,24 @@ impl ExtraMount {
     ) -> Result<ExtraMount> {
         let source = format!("--source=:/{subdirectory}");
         ExtraMount::launch(cluster, "mount", name, settings, |command| command.arg(source))
+    }
+
+    /// Like `start`, for a mount to which every caller has pid 0. Notes a skipped check if that is not permitted.
+    #[expect(unsafe_code, reason = "unshare(2) has no safe wrapper")]
+    pub(crate) fn start_in_pid_namespace(
+        cluster: &Cluster,
+        name: &str,
+        settings: &str,
+    ) -> Result<Option<ExtraMount>> {
+        // SAFETY: the flag affects only the processes that this thread starts.
+        let start = || match unsafe { unshare_unsafe(UnshareFlags::NEWPID) } {
+            Ok(()) => ExtraMount::start(cluster, name, settings).map(Some),
+            Err(error) => {
+                crate::skip::note(format!("callers with pid 0 need a pid namespace: {error}"));
+                Ok(None)
+            }
+        };
+        std::thread::scope(|scope| scope.spawn(start).join()).ok().context("starting a mount panicked")?
     }
 
     fn launch(

@@ -131,12 +131,6 @@ pub(super) fn enter_own_network() -> io::Result<()> {
     check(unsafe { libc::unshare(libc::CLONE_NEWNET) })
 }
 
-/// Makes the next process that this thread starts the first of a new pid namespace. Needs root.
-pub(super) fn unshare_pids() -> io::Result<()> {
-    // SAFETY: the call touches no memory.
-    check(unsafe { libc::unshare(libc::CLONE_NEWPID) })
-}
-
 fn is_whole(count: isize, length: usize) -> io::Result<()> {
     if count == length.cast_signed() { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EFAULT)) }
 }

@@ -21,7 +21,7 @@ use super::{HANG, Outage};
 use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
 use crate::random::Random;
-use crate::suite::syscall::{Mapping, spawn_with_own_descriptors, unshare_pids};
+use crate::suite::syscall::{Mapping, spawn_with_own_descriptors};
 use crate::{shell, wait};
 
 const READERS: usize = 200;
@@ -138,7 +138,7 @@ fn with_a_chunkserver_stopped(cluster: &Cluster) -> Result<()> {
     fs::write(&expected, &content)?;
     let mount = ExtraMount::start(cluster, "interrupts", "local_reads = false")?;
     let intr = ExtraMount::start(cluster, "interrupts-intr", "local_reads = false\nintr = true")?;
-    let apart = in_own_pid_namespace(cluster)?;
+    let apart = ExtraMount::start_in_pid_namespace(cluster, "interrupts-apart", "local_reads = false")?;
     let top = mount.point().join("interrupts");
     let dead = |number: usize| top.join("dead").join(number.to_string());
     let outage = Outage::begin(cluster, &server);
@@ -199,18 +199,6 @@ fn with_a_chunkserver_stopped(cluster: &Cluster) -> Result<()> {
     }
     println!("signals: {READERS} waiting readers block no other file, and complete after the outage");
     [mount, intr].into_iter().chain(apart).try_for_each(ExtraMount::stop)
-}
-
-/// Starts a mount to which every caller has pid 0.
-fn in_own_pid_namespace(cluster: &Cluster) -> Result<Option<ExtraMount>> {
-    let start = || match unshare_pids() {
-        Ok(()) => ExtraMount::start(cluster, "interrupts-apart", "local_reads = false").map(Some),
-        Err(error) => {
-            crate::skip::note(format!("signals: callers with pid 0 need a pid namespace: {error}"));
-            Ok(None)
-        }
-    };
-    std::thread::scope(|scope| scope.spawn(start).join()).ok().context("starting a mount panicked")?
 }
 
 /// The kernel sends no interrupt for the second signal.

@@ -1,13 +1,14 @@
 //! Direct I/O on a file that another mount has extended.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::cluster::Cluster;
+use crate::extra_mount::ExtraMount;
 use crate::shell;
 
 /// Asynchronous reads find the new data, and a write that a quota refuses leaves that data alone.
@@ -16,7 +17,14 @@ pub(super) fn after_growth(cluster: &Cluster, points: [&Path; 2]) -> Result<()> 
         crate::skip::note("asynchronous I/O needs python3");
         return Ok(());
     }
-    let directories = points.map(|point| point.join("direct"));
+    run_script(cluster, points.map(|point| point.join("direct")))?;
+    let Some(apart) = ExtraMount::start_in_pid_namespace(cluster, "direct-apart", "")? else { return Ok(()) };
+    run_script(cluster, [points[0], apart.point()].map(|point| point.join("direct-apart")))
+        .context("on a mount that cannot inspect its callers")?;
+    apart.stop()
+}
+
+fn run_script(cluster: &Cluster, directories: [PathBuf; 2]) -> Result<()> {
     fs::create_dir(&directories[0])?;
     shell::stdout(cluster.mooseng(&["quota", "set", "--bytes", "1MiB"]).arg(&directories[0]))?;
     let mut python = Command::new("python3");
