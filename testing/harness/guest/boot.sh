@@ -14,3 +14,4 @@ ln -s /proc/self/fd /dev/fd
 ln -s fd/0 /dev/stdin; ln -s fd/1 /dev/stdout; ln -s fd/2 /dev/stderr
 hostname gateway1
 ip link set lo up
+echo 1 >/sys/devices/system/cpu/cpu1/online

@@ -22,7 +22,7 @@ const SUITES: [(&str, &[&str]); 4] = [
 ];
 /// The steps of `two_mounts` that depend on the kernel, and not on its speed.
 const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reader,removed,access,length,dirty page,\
-                         new end,listings,capabilities";
+                         new end,listings,capabilities,direct";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if emulation::is_inside() {

@@ -12,9 +12,10 @@ use crate::emulation::MARK;
 use crate::shell;
 use crate::suite::Context;
 
-/// Spares the emulator work that changes no behaviour.
+/// Spares the emulator work that changes no behaviour. `boot.sh` starts the second processor, because the emulator can hang
+/// when a booting kernel patches code that another processor runs.
 const KERNEL_OPTIONS: &str = "console=ttyS0 loglevel=0 panic=-1 mitigations=off no_timer_check tsc=reliable \
-                              cryptomgr.notests init_on_alloc=0 norandmaps transparent_hugepage=never";
+                              cryptomgr.notests init_on_alloc=0 norandmaps transparent_hugepage=never maxcpus=1";
 const MACHINE: &str = "-accel tcg,thread=multi -cpu Nehalem -smp 2 -m 4096 -nodefaults -nic none -display none \
                        -serial stdio -no-reboot";
 /// `unpack-kernel.sh` writes this last. A change of that script needs another name.
