@@ -71,7 +71,7 @@ impl Adapter {
         objects: [INodeNo; 2],
     ) -> calls::Request {
         let objects = objects.map(|node| self.0.current_root().inode(node));
-        let (thread, uid) = (req.pid(), req.uid());
+        let (thread, uid) = (super::caller::thread(req), req.uid());
         calls::Request { id: req.request_id().0, thread, uid, operation, kind, objects, is_direct: false }
     }
 
@@ -146,7 +146,7 @@ impl Filesystem for Adapter {
             // The kernel then answers from its cached attributes, and never asks again.
             return self.reject(reply, Errno::ENOSYS);
         }
-        let thread = req.pid();
+        let thread = super::caller::thread(req);
         self.0.query(
             self.on(req, Plain("statx"), Kind::Query, ino),
             reply,
@@ -189,7 +189,7 @@ impl Filesystem for Adapter {
                 Ok(file) => file,
                 Err(error) => return call.fail(error),
             };
-            if let Some(kept) = truncated.and_then(|file| fs.skip_rollback(&file, ids.thread, size?)) {
+            if let Some(kept) = truncated.and_then(|file| fs.skip_rollback(fh?, &file, ids.thread)) {
                 return call
                     .finish(kept, |reply, attr| fs.reply_changed_attr(reply, ids.thread, attr, &change));
             }
@@ -213,7 +213,7 @@ impl Filesystem for Adapter {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        let thread = req.pid();
+        let thread = super::caller::thread(req);
         self.0.serve(self.on(req, Plain("readlink"), Kind::Query, ino), reply, [], move |fs, call, []| {
             fs.client.access_times.record_read(fs.id(ino));
             let target = fs.stale_if_gone(thread, fs.client.readlink(fs.id(ino)));
@@ -451,7 +451,7 @@ impl Filesystem for Adapter {
             None if u64::from(size) <= page_size() => Kind::ReadPage(range),
             None => Kind::ReadPages(range),
         };
-        let thread = req.pid();
+        let thread = super::caller::thread(req);
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
         self.0.serve(
             calls::Request { is_direct, ..self.on(req, OnRange("read", offset, size.into()), kind, ino) },
@@ -497,6 +497,9 @@ impl Filesystem for Adapter {
             if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Kind::WriteBack } else { Kind::Change };
         let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
         let write = Write { handle: fh, offset, write_flags, flags, ids: self.0.ids(req) };
+        if write.is_direct() {
+            self.0.succession.direct_writes.begin(fh);
+        }
         let request = calls::Request {
             is_direct,
             ..self.on(req, OnRange("write", offset, data.len() as u64), kind, ino)

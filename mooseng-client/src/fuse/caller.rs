@@ -1,8 +1,9 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`). Only rare requests need them.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use mooseng_env::procfs::{flags, mask, read, status};
+use mooseng_env::procfs::{field, flags, mask, own_status, read, status};
 use mooseng_env::{Clock, waits};
 
 /// The task flags `PF_EXITING` and `PF_SIGNALED`.
@@ -29,6 +30,17 @@ const WRITE_CALLS: [libc::c_long; 9] = [
 
 /// The ids that come with a request.
 pub(super) type Ids = crate::posix::Ids<'static>;
+
+/// Returns the thread that has sent a request, or 0 if `/proc` does not show it under its number.
+pub(super) fn thread(request: &fuser::Request) -> u32 {
+    static IS_FOREIGN: LazyLock<bool> = LazyLock::new(|| is_from_outer_namespace(&own_status()));
+    if *IS_FOREIGN { 0 } else { request.pid() }
+}
+
+/// `NSpid` lists a process's numbers from the namespace of `/proc` down to its own.
+fn is_from_outer_namespace(status: &str) -> bool {
+    field(status, "NSpid:").is_some_and(|numbers| numbers.split_whitespace().count() > 1)
+}
 
 /// Whether a signal is ending the thread, or will when its call returns. False if `/proc` does not tell.
 pub(super) fn is_killed(thread: u32) -> bool {
@@ -104,7 +116,9 @@ fn is_write_stack(stack: &str) -> Option<bool> {
 fn is_write_call(syscall: &str) -> Option<bool> {
     // A thread of io_uring has no program counter, and shows the call in which it was started.
     let number = syscall.split(' ').next()?.parse().ok().filter(|_| !syscall.trim_end().ends_with(" 0x0"))?;
-    Some(WRITE_CALLS.contains(&number))
+    // `io_uring_enter` may do either, and a 32-bit program has other numbers.
+    let is_writing = WRITE_CALLS.contains(&number);
+    (is_writing || number == libc::SYS_ftruncate).then_some(is_writing)
 }
 
 /// Returns a thread's system call, once the thread sleeps.
@@ -172,8 +186,17 @@ mod tests {
             [Some(true), Some(false)]
         );
         assert_eq!((call(libc::SYS_write, "0x0"), is_write_call("")), (None, None));
+        assert_eq!(call(libc::SYS_io_uring_enter, "0x7f10"), None);
         let stacks = ["fuse_do_setattr\nfuse_direct_IO", "fuse_do_setattr\nfuse_setattr\nnotify_change", ""];
         assert_eq!(stacks.map(is_write_stack), [Some(true), Some(false), None]);
+    }
+
+    #[test]
+    fn proc_of_an_outer_pid_namespace_is_recognised() {
+        assert_eq!(
+            ["NSpid:\t4711\t1", "NSpid:\t4711", ""].map(is_from_outer_namespace),
+            [true, false, false]
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Corrects the kernel where its direct I/O relies on a length that another mount has outdated (docs/design/reading.md).
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -53,6 +53,30 @@ impl Followers {
     }
 }
 
+/// Counts each handle's direct writes that have arrived and not succeeded. Many places can fail a request, and only one
+/// confirms it.
+#[derive(Debug, Default)]
+pub(super) struct DirectWrites(Mutex<HashMap<FileHandle, u64>>);
+
+impl DirectWrites {
+    pub(super) fn begin(&self, handle: FileHandle) {
+        *self.0.lock().entry(handle).or_default() += 1;
+    }
+
+    pub(super) fn confirm(&self, handle: FileHandle) {
+        self.0.lock().entry(handle).and_modify(|count| *count = count.saturating_sub(1));
+    }
+
+    pub(super) fn are_confirmed(&self, handle: FileHandle) -> bool {
+        self.0.lock().get(&handle).is_none_or(|count| *count == 0)
+    }
+
+    /// Forgets a handle's writes, and returns whether one of them may have failed.
+    pub(super) fn take_unconfirmed(&self, handle: FileHandle) -> bool {
+        self.0.lock().remove(&handle).is_some_and(|count| count > 0)
+    }
+}
+
 impl FuseFs {
     /// Starts raising the lengths of the followed files, if that is due. An unchanged file costs no request.
     pub(super) fn follow_lengths(self: &Arc<Self>) {
@@ -77,30 +101,25 @@ impl FuseFs {
         interrupt::within(LENGTH_WAIT, || self.client.attrs.file_attr(file))
     }
 
-    /// Notes that a direct write has failed, after which the kernel may truncate the file to its own length.
-    pub(super) fn expect_rollback(&self, handle: FileHandle) {
-        if let Ok(file) = self.files.get(handle) {
-            file.expects_rollback.store(true, Ordering::Release);
-        }
-    }
-
-    /// Returns the answer to a truncation through this handle if it may be such a rollback, which must not take effect.
+    /// Returns the answer to a truncation through this handle if it may be the kernel's rollback of a failed write, which
+    /// must not take effect.
     pub(super) fn skip_rollback(
         &self,
+        handle: FileHandle,
         file: &OpenFile,
         thread: u32,
-        size: u64,
     ) -> Option<Result<Attributes>> {
         if self.features.writes_back {
             return None;
         }
-        let is_expected = file.expects_rollback.swap(false, Ordering::AcqRel);
+        let is_expected = self.succession.direct_writes.take_unconfirmed(handle);
         match caller::is_writing(thread, &*self.client.clock) {
             Some(true) => Some(self.recent_attr(file)),
             // The kernel ignores the error of its rollback, and a program's next attempt takes effect.
-            None if is_expected => Some(
-                self.recent_attr(file).ok().filter(|attr| attr.size == size).ok_or(ClientError::Interrupted),
-            ),
+            None if is_expected => {
+                self.kernel.doubt_length(file.inode());
+                Some(Err(ClientError::Interrupted))
+            }
             Some(false) | None => None,
         }
     }

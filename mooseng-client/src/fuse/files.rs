@@ -32,6 +32,13 @@ pub(super) struct Write {
     pub(super) ids: Ids,
 }
 
+impl Write {
+    /// Whether the write bypasses the page cache. Only such a write names a lock owner.
+    pub(super) fn is_direct(&self) -> bool {
+        self.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER)
+    }
+}
+
 impl FuseFs {
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
         if let Some(path) = self.stale_retries.again(thread, self.id(ino), self.now()) {
@@ -156,6 +163,7 @@ impl FuseFs {
             how: how.bits(),
             is_fenced,
             has_error,
+            is_settled: false,
         });
         (handle, how)
     }
@@ -180,7 +188,10 @@ impl FuseFs {
         }
         self.files.insert(FileHandle(handle.number), file);
         self.followers.open(FileHandle(handle.number), OpenFlags(handle.flags), how);
-        self.succession.record_handle(handle);
+        if !handle.is_settled {
+            self.succession.direct_writes.begin(FileHandle(handle.number));
+        }
+        self.succession.record_handle(Handle { is_settled: false, ..handle });
     }
 
     fn may_bypass(&self) -> bool {
@@ -264,14 +275,18 @@ impl FuseFs {
         if is_write_back && let Err(error) = &written {
             self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
         }
-        // Only writes that bypass the page cache name a lock owner.
-        if written.is_err() && write.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
-            self.expect_rollback(write.handle);
+        if !is_write_back && written.is_err() {
+            self.kernel.doubt_length(inode);
         }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         let answer = |reply: ReplyWrite, ()| match is_write_back {
             true => reply.written(length),
-            false => self.kernel.answer_write(inode, write.ids.thread, || reply.written(length)),
+            false => {
+                if write.is_direct() {
+                    self.succession.direct_writes.confirm(write.handle);
+                }
+                self.kernel.answer_write(inode, write.ids.thread, || reply.written(length));
+            }
         };
         if let Some(Ok(())) = call.deliver(written, answer)
             && appends

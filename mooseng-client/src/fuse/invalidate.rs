@@ -248,6 +248,13 @@ impl Kernel {
         })
     }
 
+    /// Withdraws that record after a failed write, for which the kernel does not extend the file.
+    pub(super) fn doubt_length(&self, inode: InodeId) {
+        if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
+            sent.shortest = 0;
+        }
+    }
+
     /// Begins the record of an open file, after it was evicted or has ended with an earlier process.
     pub(super) fn adopt(&self, attr: &Attributes, now: Duration) {
         self.record_attr(attr, now);

@@ -100,7 +100,7 @@ impl LockRequest {
     ) -> Self {
         Self {
             id: request.request_id().0,
-            thread: request.pid(),
+            thread: super::caller::thread(request),
             handle,
             owner: owner(id, false),
             range,

@@ -10,7 +10,7 @@ impl Router {
     /// Returns the ids as which a request's caller acts. If the kernel checks nothing, all callers stay squashed
     /// whatever the export becomes.
     pub(super) fn ids(&self, request: &fuser::Request) -> Ids {
-        let ids = Ids::new(request.pid(), request.uid(), request.gid());
+        let ids = Ids::new(super::caller::thread(request), request.uid(), request.gid());
         self.namespace.export().map_or(ids, |export| ids.squashed(&export, !self.kernel_checks))
     }
 }

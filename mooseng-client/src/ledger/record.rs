@@ -53,6 +53,8 @@ pub(crate) struct Handle {
     pub(crate) is_fenced: bool,
     /// The next sync fails.
     pub(crate) has_error: bool,
+    /// The kernel has no failed write to roll back. Only a process that hands over knows that.
+    pub(crate) is_settled: bool,
 }
 
 /// A handle through which an owner has asked for a lock.
@@ -128,9 +130,10 @@ impl Record {
         match *self {
             Self::Session(cell, session) => [1, cell.root().raw(), session.raw(), 0, 0, 0, 0, 0],
             Self::Begun(request) => [2, 0, request, 0, 0, 0, 0, 0],
-            Self::Handle(Handle { inode, number, request, flags, how, is_fenced, has_error }) => {
+            Self::Handle(Handle { inode, number, request, flags, how, is_fenced, has_error, is_settled }) => {
+                let how = u64::from(is_settled) << 32 | u64::from(how);
                 let flags = flags.cast_unsigned().into();
-                [3, inode.raw(), number, request, flags, how.into(), is_fenced.into(), has_error.into()]
+                [3, inode.raw(), number, request, flags, how, is_fenced.into(), has_error.into()]
             }
             Self::AtRisk([a, b, c, d], risks) => [4, a.raw(), b.raw(), c.raw(), d.raw(), risks.0, 0, 0],
             Self::Locked { inode, is_local, generation } => [
@@ -171,7 +174,17 @@ impl Record {
             2 => Self::Begun(a),
             3 => {
                 let (flags, how, is_fenced, has_error) = (c as i32, d as u32, e != 0, f != 0);
-                Self::Handle(Handle { inode, number: a, request: b, flags, how, is_fenced, has_error })
+                let is_settled = d >> 32 != 0;
+                Self::Handle(Handle {
+                    inode,
+                    number: a,
+                    request: b,
+                    flags,
+                    how,
+                    is_fenced,
+                    has_error,
+                    is_settled,
+                })
             }
             4 => Self::AtRisk([object, a, b, c].map(InodeId::from_raw), Risks(d)),
             5 => Self::Locked { inode, is_local: a != 0, generation: (b != 0).then_some(c) },

@@ -19,7 +19,16 @@ fn records_keep_their_encoding() {
     let inode = InodeId::from_raw(70);
     let owner = LockOwner { session: SessionId::from_raw(0), kind: LockKind::Flock, id: 11 };
     let lock = Lock { owner, mode: LockMode::Exclusive, range: LockRange::new(2, 3).unwrap(), pid: 4 };
-    let handle = Handle { inode, number: 2, request: 3, flags: 4, how: 5, is_fenced: true, has_error: false };
+    let handle = Handle {
+        inode,
+        number: 2,
+        request: 3,
+        flags: 4,
+        how: 5,
+        is_fenced: true,
+        has_error: false,
+        is_settled: true,
+    };
     let used = LockUse { inode, owner, handle: 2, closes_silently: false, watched: Some(([3, 4], true)) };
     let program = Program { process: Some(5), uid: None };
     for (record, words) in [

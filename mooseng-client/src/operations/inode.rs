@@ -276,8 +276,6 @@ pub struct OpenFile {
     pub(crate) lacks_cache: AtomicBool,
     /// Copies share its chunks however small it is.
     pub(crate) prefers_sharing: AtomicBool,
-    /// A direct write has failed since the last truncation through this handle.
-    pub(crate) expects_rollback: AtomicBool,
 }
 
 // After a panic in the client, every call with the handle fails.
@@ -310,7 +308,6 @@ impl OpenFile {
             is_lost: AtomicBool::new(false),
             lacks_cache: AtomicBool::new(false),
             prefers_sharing: AtomicBool::new(false),
-            expects_rollback: AtomicBool::new(false),
         })
     }
 

@@ -1,4 +1,7 @@
-"""Uses asynchronous and direct I/O on the second directory, while the first one extends the same files."""
+"""Uses asynchronous and direct I/O on the second directory, while the first one extends the same files.
+
+A third argument is the pid of the second mount's supervisor, which is then upgraded.
+"""
 
 import ctypes
 import errno
@@ -6,9 +9,12 @@ import fcntl
 import mmap
 import os
 import platform
+import signal
 import struct
 import sys
+import threading
 import time
+from pathlib import Path
 
 MIB = 1 << 20
 READ, WRITE = 0, 1
@@ -51,12 +57,60 @@ def open_outdated(here, there, flags):
 
 def read_behind_the_old_end(here, there):
     for flags, seconds in (os.O_RDONLY | os.O_DIRECT, 0), (os.O_RDWR | os.O_APPEND, 30):
-        fd, until = open_outdated(here, there, flags), time.monotonic() + seconds
-        while submit(READ, fd, 8192, 8192) != 8192:
-            assert time.monotonic() < until, f"a read with flags {flags:o} ends at the old length"
-            time.sleep(0.1)
+        fd = open_outdated(here, there, flags)
+        await_second_block(fd, seconds, f"a read with flags {flags:o}")
         os.close(fd)
         os.truncate(there, 0)
+
+
+def await_second_block(fd, seconds, what):
+    until = time.monotonic() + seconds
+    while submit(READ, fd, 8192, 8192) != 8192:
+        assert time.monotonic() < until, f"{what} ends at the old length"
+        time.sleep(0.1)
+
+
+def read_after_a_refused_write(here, there):
+    append(there, 8192)
+    fd = os.open(here, os.O_RDWR | os.O_APPEND)
+    assert pwrite(fd, MIB, 8192) == -errno.EDQUOT
+    append(there, 8192)
+    await_second_block(fd, 30, "a read after a refused write")
+    os.close(fd)
+    os.truncate(there, 0)
+
+
+def upgrade(supervisor):
+    def workers():
+        lists = Path(f"/proc/{supervisor}/task").glob("*/children")
+        return {pid for path in lists for pid in path.read_text().split()}
+
+    old, until = workers(), time.monotonic() + 120
+    os.kill(supervisor, signal.SIGUSR2)
+    while old & workers():
+        assert time.monotonic() < until, "the mount has not been upgraded"
+        time.sleep(0.05)
+
+
+def write_during_upgrades(here, there, supervisor):
+    fd, stop = open_outdated(here, there, os.O_RDWR), threading.Event()
+
+    def write():
+        while not stop.is_set():
+            pwrite(fd, 4096, 4 * MIB)
+
+    writer = threading.Thread(target=write, daemon=True)
+    writer.start()
+    try:
+        for length in range(100, 500, 100):
+            os.truncate(there, length)
+            upgrade(supervisor)
+            os.statvfs(here)
+            time.sleep(0.2)
+            assert os.stat(there).st_size == length, "a rollback has taken effect during an upgrade"
+    finally:
+        stop.set()
+        writer.join()
 
 
 def write_beyond_the_quota(here, there):
@@ -77,6 +131,9 @@ def write_beyond_the_quota(here, there):
 
 if __name__ == "__main__":
     assert LIBC.syscall(SETUP, 8, ctypes.byref(CONTEXT)) == 0
-    paths = [f"{directory}/file" for directory in reversed(sys.argv[1:])]
+    paths = [f"{directory}/file" for directory in reversed(sys.argv[1:3])]
     read_behind_the_old_end(*paths)
+    read_after_a_refused_write(*paths)
     write_beyond_the_quota(*paths)
+    if len(sys.argv) > 3:
+        write_during_upgrades(*paths, int(sys.argv[3]))

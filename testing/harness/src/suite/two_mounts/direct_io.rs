@@ -17,17 +17,24 @@ pub(super) fn after_growth(cluster: &Cluster, points: [&Path; 2]) -> Result<()> 
         crate::skip::note("asynchronous I/O needs python3");
         return Ok(());
     }
-    run_script(cluster, points.map(|point| point.join("direct")))?;
+    run_script(cluster, points.map(|point| point.join("direct")), None)?;
     let Some(apart) = ExtraMount::start_in_pid_namespace(cluster, "direct-apart", "")? else { return Ok(()) };
-    run_script(cluster, [points[0], apart.point()].map(|point| point.join("direct-apart")))
-        .context("on a mount that cannot inspect its callers")?;
+    run_script(
+        cluster,
+        [points[0], apart.point()].map(|point| point.join("direct-apart")),
+        Some(apart.pid()),
+    )
+    .context("on a mount that cannot inspect its callers")?;
     apart.stop()
 }
 
-fn run_script(cluster: &Cluster, directories: [PathBuf; 2]) -> Result<()> {
+fn run_script(cluster: &Cluster, directories: [PathBuf; 2], upgraded: Option<u32>) -> Result<()> {
     fs::create_dir(&directories[0])?;
     shell::stdout(cluster.mooseng(&["quota", "set", "--bytes", "1MiB"]).arg(&directories[0]))?;
     let mut python = Command::new("python3");
-    python.args(["-c", include_str!("direct_io.py")]).args(directories);
+    python
+        .args(["-c", include_str!("direct_io.py")])
+        .args(directories)
+        .args(upgraded.map(|pid| pid.to_string()));
     shell::stdout_within(&mut python, Duration::from_secs(240)).map(drop)
 }
