@@ -4,6 +4,7 @@ use mooseng_types::{FormatVersion, FsError, InodeId, TimeNs};
 
 use super::{AttrCommand, Command, ContentCommand, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
+use crate::inode::InodeRow;
 use crate::reply::Reply;
 use crate::tables::Tables;
 
@@ -62,11 +63,18 @@ impl DeferredChange {
     /// Applies the change. Returns `ESTALE` if another client has changed the content since.
     pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         let file = file_of(&self.change).ok_or(FsError::Invalid)?;
-        let content = t.need_file(file)?.content;
+        let InodeRow { content, ctime, .. } = t.need_file(file)?;
         if self.content.is_some_and(|expected| expected != content) {
             return Err(FsError::Stale);
         }
-        self.change.run(t, self.timestamp)
+        let reply = self.change.run(t, self.timestamp)?;
+        if ctime <= self.timestamp || t.format_version < FormatVersion::INTEGRITY {
+            return Ok(reply);
+        }
+        // A later change, such as a rename, has overtaken this one.
+        let row = InodeRow { ctime, ..t.need(file)? };
+        t.put_inode(file, &row);
+        Ok(if matches!(reply, Reply::Attr(_)) { Reply::Attr(row.attr(file)) } else { reply })
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

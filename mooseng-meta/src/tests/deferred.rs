@@ -35,6 +35,17 @@ fn deferred_change_keeps_client_timestamps() {
 }
 
 #[test]
+fn deferred_change_does_not_set_ctime_back() {
+    let (mut world, file) = world();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::INTEGRITY });
+    world.attr(deferred(write(file, b"a"), None));
+    let (known, earlier) = (world.state.attributes(file).unwrap().ctime, TimeNs::from_raw(1));
+    let attr = world.attr(DeferredChange::new(write(file, b"b"), earlier, None).unwrap());
+    assert_eq!((attr.mtime, attr.ctime), (earlier, known));
+    assert_eq!(world.state.attributes(file).unwrap().ctime, known);
+}
+
+#[test]
 fn deferred_change_does_not_overwrite_newer_content() {
     let (mut world, file) = world();
     world.attr(write(file, b"newer"));
