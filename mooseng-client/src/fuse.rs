@@ -31,6 +31,7 @@ mod pinned;
 mod recheck;
 mod reply;
 mod roles;
+mod rollback;
 mod root;
 mod router;
 mod settling;

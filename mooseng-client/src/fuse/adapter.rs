@@ -185,15 +185,13 @@ impl Filesystem for Adapter {
         let is_write_back = self.0.features().writes_back && sets_only_mtime;
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
-            let truncated = match fh.filter(|_| size.is_some()).map(|fh| fs.files.get(fh)).transpose() {
-                Ok(file) => file,
-                Err(error) => return call.fail(error),
-            };
-            if let Some(kept) = truncated.and_then(|file| fs.skip_rollback(fh?, &file, ids.thread)) {
-                return call
-                    .finish(kept, |reply, attr| fs.reply_changed_attr(reply, ids.thread, attr, &change));
-            }
             let inode = fs.id(ino);
+            if let Some(handle) = fh.filter(|_| size.is_some())
+                && let Err(error) =
+                    fs.files.get(handle).and_then(|_| fs.refuse_rollback(inode, handle, ids.thread))
+            {
+                return call.fail(error);
+            }
             if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {
                 return call.fail(error);
             }
@@ -497,9 +495,7 @@ impl Filesystem for Adapter {
             if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Kind::WriteBack } else { Kind::Change };
         let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
         let write = Write { handle: fh, offset, write_flags, flags, ids: self.0.ids(req) };
-        if write.is_direct() {
-            self.0.succession.direct_writes.begin(fh);
-        }
+        let reply = self.0.succession.failed_writes.watch(reply, fh, write_flags);
         let request = calls::Request {
             is_direct,
             ..self.on(req, OnRange("write", offset, data.len() as u64), kind, ino)

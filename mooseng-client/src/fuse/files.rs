@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fuser::{
-    FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, ReplyWrite, WriteFlags,
-};
+use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, WriteFlags};
 use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
+use super::rollback::WriteReply;
 use super::stale::RetryPath;
 use crate::file::{Pages, Syscall};
 use crate::ledger::Handle;
@@ -30,13 +29,6 @@ pub(super) struct Write {
     pub(super) write_flags: WriteFlags,
     pub(super) flags: OpenFlags,
     pub(super) ids: Ids,
-}
-
-impl Write {
-    /// Whether the write bypasses the page cache. Only such a write names a lock owner.
-    pub(super) fn is_direct(&self) -> bool {
-        self.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER)
-    }
 }
 
 impl FuseFs {
@@ -163,7 +155,7 @@ impl FuseFs {
             how: how.bits(),
             is_fenced,
             has_error,
-            is_settled: false,
+            expects_rollback: true,
         });
         (handle, how)
     }
@@ -188,10 +180,10 @@ impl FuseFs {
         }
         self.files.insert(FileHandle(handle.number), file);
         self.followers.open(FileHandle(handle.number), OpenFlags(handle.flags), how);
-        if !handle.is_settled {
-            self.succession.direct_writes.begin(FileHandle(handle.number));
+        if handle.expects_rollback {
+            self.succession.failed_writes.note(FileHandle(handle.number));
         }
-        self.succession.record_handle(Handle { is_settled: false, ..handle });
+        self.succession.record_handle(Handle { expects_rollback: true, ..handle });
     }
 
     fn may_bypass(&self) -> bool {
@@ -231,7 +223,7 @@ impl FuseFs {
         }
     }
 
-    pub(super) fn write(&self, call: &Call<'_, ReplyWrite>, inode: InodeId, write: Write, data: &[u8]) {
+    pub(super) fn write(&self, call: &Call<'_, WriteReply>, inode: InodeId, write: Write, data: &[u8]) {
         self.kernel.record_written_pages(inode);
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
@@ -279,14 +271,9 @@ impl FuseFs {
             self.kernel.doubt_length(inode);
         }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        let answer = |reply: ReplyWrite, ()| match is_write_back {
+        let answer = |reply: WriteReply, ()| match is_write_back {
             true => reply.written(length),
-            false => {
-                if write.is_direct() {
-                    self.succession.direct_writes.confirm(write.handle);
-                }
-                self.kernel.answer_write(inode, write.ids.thread, || reply.written(length));
-            }
+            false => self.kernel.answer_write(inode, write.ids.thread, || reply.written(length)),
         };
         if let Some(Ok(())) = call.deliver(written, answer)
             && appends

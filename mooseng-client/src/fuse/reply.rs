@@ -67,6 +67,7 @@ replies!(
     Sent(Sent),
     Statfs(ReplyStatfs),
     Statx(fuser::ReplyStatx),
-    Write(ReplyWrite),
+    Write(super::rollback::WriteReply),
+    Copy(ReplyWrite),
     Xattr(ReplyXattr),
 );

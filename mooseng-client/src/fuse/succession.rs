@@ -30,7 +30,7 @@ pub(crate) use self::stand_in::StandIn;
 use self::upgrades::Upgrades;
 use super::Router;
 use super::calls::{Kind, Request};
-use super::direct_io::DirectWrites;
+use super::rollback::FailedWrites;
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::ledger::{Handle, Ledger, Log, Record, Records, Slot, Topic};
 use crate::{ClientError, Loss, Result};
@@ -44,7 +44,7 @@ pub(crate) struct Succession {
     ledger: Ledger,
     pub(super) gate: Gate,
     pub(crate) upgrades: Upgrades,
-    pub(super) direct_writes: DirectWrites,
+    pub(super) failed_writes: Arc<FailedWrites>,
     next_handle: AtomicU64,
     renewed: Renewed,
     authors: Authors,
@@ -86,7 +86,7 @@ impl Succession {
             authors: Authors::new(&ledger.inherited(None)),
             renewed: Renewed::new(&ledger, is_exclusive),
             upgrades: Upgrades::default(),
-            direct_writes: DirectWrites::default(),
+            failed_writes: Arc::default(),
             next_handle: AtomicU64::new(ledger.first_number() + 1),
             handles: Mutex::default(),
             errors: Mutex::default(),
@@ -112,7 +112,7 @@ impl Succession {
 
     pub(super) fn forget_handle(&self, handle: FileHandle) {
         self.handles.lock().remove(&handle.0);
-        self.direct_writes.take_unconfirmed(handle);
+        self.failed_writes.take(handle);
     }
 
     /// Returns the handle that an earlier process opened for this request, without a reply.

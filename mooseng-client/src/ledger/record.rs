@@ -53,8 +53,8 @@ pub(crate) struct Handle {
     pub(crate) is_fenced: bool,
     /// The next sync fails.
     pub(crate) has_error: bool,
-    /// The kernel has no failed write to roll back. Only a process that hands over knows that.
-    pub(crate) is_settled: bool,
+    /// The kernel may roll back a failed write. Only a process that hands over can rule that out.
+    pub(crate) expects_rollback: bool,
 }
 
 /// A handle through which an owner has asked for a lock.
@@ -130,8 +130,17 @@ impl Record {
         match *self {
             Self::Session(cell, session) => [1, cell.root().raw(), session.raw(), 0, 0, 0, 0, 0],
             Self::Begun(request) => [2, 0, request, 0, 0, 0, 0, 0],
-            Self::Handle(Handle { inode, number, request, flags, how, is_fenced, has_error, is_settled }) => {
-                let how = u64::from(is_settled) << 32 | u64::from(how);
+            Self::Handle(Handle {
+                inode,
+                number,
+                request,
+                flags,
+                how,
+                is_fenced,
+                has_error,
+                expects_rollback,
+            }) => {
+                let how = u64::from(expects_rollback) << 32 | u64::from(how);
                 let flags = flags.cast_unsigned().into();
                 [3, inode.raw(), number, request, flags, how, is_fenced.into(), has_error.into()]
             }
@@ -174,7 +183,7 @@ impl Record {
             2 => Self::Begun(a),
             3 => {
                 let (flags, how, is_fenced, has_error) = (c as i32, d as u32, e != 0, f != 0);
-                let is_settled = d >> 32 != 0;
+                let expects_rollback = d >> 32 != 0;
                 Self::Handle(Handle {
                     inode,
                     number: a,
@@ -183,7 +192,7 @@ impl Record {
                     how,
                     is_fenced,
                     has_error,
-                    is_settled,
+                    expects_rollback,
                 })
             }
             4 => Self::AtRisk([object, a, b, c].map(InodeId::from_raw), Risks(d)),

@@ -27,7 +27,7 @@ fn records_keep_their_encoding() {
         how: 5,
         is_fenced: true,
         has_error: false,
-        is_settled: true,
+        expects_rollback: true,
     };
     let used = LockUse { inode, owner, handle: 2, closes_silently: false, watched: Some(([3, 4], true)) };
     let program = Program { process: Some(5), uid: None };

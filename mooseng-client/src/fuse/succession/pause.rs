@@ -96,7 +96,7 @@ impl Router {
             handle.is_fenced = file.check_fence().is_err();
             handle.has_error =
                 file.has_error() || self.unreported.peek(Scope::Handle(handle.number)).is_err();
-            handle.is_settled = self.succession.direct_writes.are_confirmed(FileHandle(handle.number));
+            handle.expects_rollback = self.succession.failed_writes.contains(FileHandle(handle.number));
             *slot = self.succession.ledger.keep(Record::Handle(*handle));
         }
     }

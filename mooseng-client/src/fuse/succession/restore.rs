@@ -41,7 +41,7 @@ impl Inheritance {
                     Some(known) => {
                         known.is_fenced |= handle.is_fenced;
                         known.has_error |= handle.has_error;
-                        known.is_settled &= handle.is_settled;
+                        known.expects_rollback |= handle.expects_rollback;
                         // The client has begun an open for each record.
                         fs.client.inodes.opens().end_local(handle.inode, false);
                     }

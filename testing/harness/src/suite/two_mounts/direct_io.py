@@ -3,6 +3,7 @@
 A third argument is the pid of the second mount's supervisor, which is then upgraded.
 """
 
+import contextlib
 import ctypes
 import errno
 import fcntl
@@ -23,12 +24,13 @@ LIBC = ctypes.CDLL(None)
 CONTEXT = ctypes.c_ulong()
 
 
-def submit(operation, fd, length, offset):
+def submit(operation, fd, length, offset, meanwhile=lambda: None):
     """Returns the result of one asynchronous call."""
     buffer, event, one = mmap.mmap(-1, length), ctypes.create_string_buffer(32), ctypes.c_long(1)
     address = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
     call = ctypes.create_string_buffer(struct.pack("=16xHhIQQq16x", operation, 0, fd, address, length, offset))
     assert LIBC.syscall(SUBMIT, CONTEXT, one, ctypes.byref(ctypes.c_void_p(ctypes.addressof(call)))) == 1
+    meanwhile()
     assert LIBC.syscall(EVENTS, CONTEXT, one, one, event, None) == 1
     return struct.unpack("=16xq8x", event.raw)[0]
 
@@ -80,39 +82,6 @@ def read_after_a_refused_write(here, there):
     os.truncate(there, 0)
 
 
-def upgrade(supervisor):
-    def workers():
-        lists = Path(f"/proc/{supervisor}/task").glob("*/children")
-        return {pid for path in lists for pid in path.read_text().split()}
-
-    old, until = workers(), time.monotonic() + 120
-    os.kill(supervisor, signal.SIGUSR2)
-    while old & workers():
-        assert time.monotonic() < until, "the mount has not been upgraded"
-        time.sleep(0.05)
-
-
-def write_during_upgrades(here, there, supervisor):
-    fd, stop = open_outdated(here, there, os.O_RDWR), threading.Event()
-
-    def write():
-        while not stop.is_set():
-            pwrite(fd, 4096, 4 * MIB)
-
-    writer = threading.Thread(target=write, daemon=True)
-    writer.start()
-    try:
-        for length in range(100, 500, 100):
-            os.truncate(there, length)
-            upgrade(supervisor)
-            os.statvfs(here)
-            time.sleep(0.2)
-            assert os.stat(there).st_size == length, "a rollback has taken effect during an upgrade"
-    finally:
-        stop.set()
-        writer.join()
-
-
 def write_beyond_the_quota(here, there):
     for flags in os.O_RDWR, os.O_WRONLY, os.O_WRONLY | os.O_APPEND:
         for write in pwrite, lambda *arguments: submit(WRITE, *arguments):
@@ -129,11 +98,78 @@ def write_beyond_the_quota(here, there):
             os.truncate(there, 0)
 
 
+def upgrade(supervisor):
+    def workers():
+        lists = Path(f"/proc/{supervisor}/task").glob("*/children")
+        return {pid for path in lists for pid in path.read_text().split()}
+
+    old, until = workers(), time.monotonic() + 120
+    os.kill(supervisor, signal.SIGUSR2)
+    while old & workers():
+        assert time.monotonic() < until, "the mount has not been upgraded"
+        time.sleep(0.05)
+
+
+@contextlib.contextmanager
+def refused_writes(fd):
+    stop = threading.Event()
+
+    def write():
+        while not stop.is_set():
+            pwrite(fd, 4096, 4 * MIB)
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        writer.join()
+        os.close(fd)
+
+
+def truncate_beside_a_successful_write(here, there):
+    fd = open_outdated(here, there, os.O_WRONLY | os.O_DSYNC)
+
+    def truncate():
+        assert LIBC.ftruncate(fd, ctypes.c_long(MIB)) == 0, "a truncation fails although no write has"
+
+    for _ in range(20):
+        assert submit(WRITE, fd, 4096, 0, truncate) == 4096
+    os.close(fd)
+    os.truncate(there, 0)
+
+
+def map_the_old_end(here, there):
+    for _ in range(12):
+        append(there, 5000)
+        with open(here, "r+b") as file, mmap.mmap(file.fileno(), 5000) as mapping:
+            mapping[4500] = ord("x")
+            with refused_writes(os.open(here, os.O_RDWR | os.O_DIRECT)):
+                append(there, 6000)
+                mapping[4500] = ord("x")
+            mapping.flush()
+        assert Path(there).read_bytes() == b"x" * 11000, "the padding of a mapped page has replaced an append"
+        os.truncate(there, 0)
+
+
+def write_during_upgrades(here, there, supervisor):
+    with refused_writes(open_outdated(here, there, os.O_RDWR)):
+        for length in range(100, 500, 100):
+            os.truncate(there, length)
+            upgrade(supervisor)
+            os.statvfs(here)
+            time.sleep(0.2)
+            assert os.stat(there).st_size == length, "a rollback has taken effect during an upgrade"
+
+
 if __name__ == "__main__":
     assert LIBC.syscall(SETUP, 8, ctypes.byref(CONTEXT)) == 0
     paths = [f"{directory}/file" for directory in reversed(sys.argv[1:3])]
     read_behind_the_old_end(*paths)
     read_after_a_refused_write(*paths)
     write_beyond_the_quota(*paths)
+    truncate_beside_a_successful_write(*paths)
+    map_the_old_end(*paths)
     if len(sys.argv) > 3:
         write_during_upgrades(*paths, int(sys.argv[3]))
