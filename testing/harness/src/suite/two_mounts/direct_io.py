@@ -141,16 +141,19 @@ def truncate_beside_a_successful_write(here, there):
 
 
 def map_the_old_end(here, there):
-    for _ in range(12):
-        append(there, 5000)
-        with open(here, "r+b") as file, mmap.mmap(file.fileno(), 5000) as mapping:
+    for number in range(30):
+        mine, theirs = f"{here}-{number}", f"{there}-{number}"
+        append(theirs, 5000)
+        fd = os.open(mine, os.O_RDWR | os.O_DIRECT)
+        with open(mine, "r+b") as file, mmap.mmap(file.fileno(), 5000) as mapping:
             mapping[4500] = ord("x")
-            with refused_writes(os.open(here, os.O_RDWR | os.O_DIRECT)):
-                append(there, 6000)
+            with refused_writes(fd):
+                append(theirs, 6000)
                 mapping[4500] = ord("x")
             mapping.flush()
-        assert Path(there).read_bytes() == b"x" * 11000, "the padding of a mapped page has replaced an append"
-        os.truncate(there, 0)
+            os.fsync(file.fileno())
+        assert Path(theirs).read_bytes() == b"x" * 11000, "the padding of a mapped page has replaced an append"
+        os.unlink(theirs)
 
 
 def write_during_upgrades(here, there, supervisor):
