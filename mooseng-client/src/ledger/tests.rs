@@ -27,7 +27,7 @@ fn records_keep_their_encoding() {
         how: 5,
         is_fenced: true,
         has_error: false,
-        expects_rollback: true,
+        expects_rollback: false,
     };
     let used = LockUse { inode, owner, handle: 2, closes_silently: false, watched: Some(([3, 4], true)) };
     let program = Program { process: Some(5), uid: None };
@@ -35,6 +35,7 @@ fn records_keep_their_encoding() {
         (Record::Session(CellId::ROOT, SessionId::from_raw(2)), [1, 1, 2, 0, 0, 0, 0, 0]),
         (Record::Begun(6), [2, 0, 6, 0, 0, 0, 0, 0]),
         (Record::Handle(handle), [3, 70, 2, 3, 4, 5, 1, 0]),
+        (Record::Handle(Handle { expects_rollback: true, ..handle }), [3, 70, 2, 3, 4, 1 << 32 | 5, 1, 0]),
         (Record::AtRisk([inode; 4], Risks::DIRTY | Risks::SYNC), [4, 70, 70, 70, 70, 17, 0, 0]),
         (Record::Locked { inode, is_local: false, generation: Some(3) }, [5, 70, 0, 1, 3, 0, 0, 0]),
         (Record::Lock(inode, lock), [6, 70, 11, 1, 2, 3, 1, 4]),
