@@ -10,6 +10,8 @@ use mooseng_types::{ChunkId, ReplicaId};
 pub(super) const DATA: &str = "data";
 /// The extension of a sidecar.
 pub(crate) const META: &str = "meta";
+/// The extension of a sidecar in `incoming/` whose copy is being deleted.
+pub(super) const DELETED: &str = "deleted";
 /// Hexadecimal digits of a chunk's number.
 const CHUNK_DIGITS: usize = 16;
 

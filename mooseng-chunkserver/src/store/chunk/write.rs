@@ -369,12 +369,7 @@ impl Chunk {
         if self.disk.is_short_of_space() && matches!(is_empty(), Ok(false)) {
             self.disk.note_freeing();
         }
-        // Remove the sidecar last: a crash in between leaves a sidecar without data, which is never taken for a copy.
-        let removed = self
-            .disk
-            .remove_if_exists(&self.disk.data_path(self.id()))
-            .and_then(|()| self.disk.remove_if_exists(&self.disk.meta_path(self.id())));
-        let removed = removed.map_err(self.io());
+        let removed = self.disk.delete_files(self.id()).map_err(self.io());
         self.disk.damaged().unmark(self.id());
         self.disk.events.record(self.id(), CopyEvent::Lost);
         self.handle_error(&mut state, removed)

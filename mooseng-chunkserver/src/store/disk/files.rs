@@ -8,7 +8,7 @@ use mooseng_types::ReplicaId;
 
 use super::anchor::out_of_files;
 use super::{ChunkDisk, INCOMING, is_full};
-use crate::store::name::{DATA, META, Stem};
+use crate::store::name::{DATA, DELETED, META, Stem};
 use crate::store::quarantine::CopyPaths;
 
 impl ChunkDisk {
@@ -81,6 +81,21 @@ impl ChunkDisk {
     /// Allocates a number for a fetch.
     pub(in crate::store) fn next_incoming(&self) -> u64 {
         self.incoming.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the path at which a sidecar marks the deletion of its copy.
+    pub(in crate::store) fn deletion_path(&self, replica: ReplicaId) -> PathBuf {
+        self.root.join(INCOMING).join(format!("{}.{DELETED}", Stem(replica)))
+    }
+
+    /// Removes both files of a copy. The sidecar moves away first and is removed last, so that startup can tell an
+    /// interrupted deletion from a lost file.
+    pub(in crate::store) fn delete_files(&self, replica: ReplicaId) -> io::Result<()> {
+        let (home, mark) = (self.meta_path(replica), self.deletion_path(replica));
+        // A full disk may have no room for the new name, and must still delete.
+        let sidecar = if self.disk.rename(&home, &mark).is_ok() { mark } else { home };
+        self.remove_if_exists(&self.data_path(replica))?;
+        self.remove_if_exists(&sidecar)
     }
 
     /// Removes a file that may not be there.

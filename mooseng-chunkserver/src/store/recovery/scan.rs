@@ -12,7 +12,7 @@ use mooseng_types::ReplicaId;
 use super::catalogue::Catalogue;
 use super::records::{packed_version, resolve_pairs};
 use crate::store::disk::ChunkDisk;
-use crate::store::name::{DATA, META, Stem};
+use crate::store::name::{DATA, DELETED, META, Stem};
 use crate::store::sidecar::{HEADER_SIZE, Header, HeaderFlags};
 
 /// Directories, and sidecars within each, per reader thread. Disks are faster with several requests in flight.
@@ -51,8 +51,12 @@ struct StagedFiles {
 pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCopy>> {
     let catalogue = Catalogue::read(disk);
     finish_publishing(disk)?;
-    let is_needed = |path: &PathBuf| catalogue.needs(disk, path) || disk.create_log.is_log_file(path);
-    for leftover in disk.list_incoming()?.iter().filter(|leftover| !is_needed(leftover)) {
+    let incoming = disk.list_incoming()?;
+    let deleted: Vec<ReplicaId> = incoming.iter().filter_map(|path| deleted_copy(path)).collect();
+    let is_needed = |path: &PathBuf| {
+        catalogue.needs(disk, path) || disk.create_log.is_log_file(path) || deleted_copy(path).is_some()
+    };
+    for leftover in incoming.iter().filter(|leftover| !is_needed(leftover)) {
         disk.disk.remove(leftover)?;
     }
     disk.sync_incoming()?;
@@ -76,8 +80,8 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
                     found.push(ScannedCopy { replica, flags, dirty: false, packed: false });
                 }
                 ((true, true), None) => unlisted.push(replica),
-                // An unpacking or a fetch was interrupted, and the record is still valid.
-                _ if packed_version(disk, replica).is_some() => {
+                // A deletion was interrupted, or an unpacking or a fetch whose record is still valid.
+                _ if deleted.contains(&replica) || packed_version(disk, replica).is_some() => {
                     remove_incomplete(disk, replica)?;
                     disk.disk.sync_dir(&disk.directory(replica))?;
                 }
@@ -94,9 +98,16 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
             }
         }
     }
+    deleted.iter().try_for_each(|replica| disk.disk.remove(&disk.deletion_path(*replica)))?;
     resolve_pairs(disk, &mut found)?;
     found.sort_unstable_by_key(|copy| copy.replica);
     Ok(found)
+}
+
+/// Returns the copy whose deletion a file in `incoming/` marks.
+fn deleted_copy(path: &Path) -> Option<ReplicaId> {
+    let (replica, extension) = Stem::split(path.file_name()?.to_str()?)?;
+    (extension == DELETED).then_some(replica)
 }
 
 /// Maps `read` over the items in order, using several threads for more than `each` items.
@@ -221,7 +232,7 @@ fn never_written(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<bool> {
 }
 
 fn remove_incomplete(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<()> {
-    tracing::info!(copy = %replica, disk = %disk.root().display(), "removing an incompletely created copy");
+    tracing::info!(copy = %replica, disk = %disk.root().display(), "removing an incomplete copy");
     disk.remove_if_exists(&disk.meta_path(replica))?;
     disk.remove_if_exists(&disk.data_path(replica))
 }

@@ -231,3 +231,29 @@ fn duplicate_of_a_disk_on_the_same_file_system_is_in_doubt() {
     assert!(copied.unwrap().success());
     assert!(open(&disk, &duplicate).0.list()[0].in_doubt);
 }
+
+#[test]
+fn interrupted_deletion_is_not_damage() {
+    for killed_at in 0.. {
+        let (memory, disk, store, _) = memory(u64::MAX);
+        let lease = token(id(1), 1, 1, true);
+        let chunk = store.find_or_place(id(1)).unwrap();
+        put(&chunk, &lease, 0, b"unwanted").unwrap();
+        chunk.sync(Duration::ZERO, &lease).unwrap();
+        memory.kill_after(killed_at);
+        let is_deleted = chunk.delete().is_ok();
+        drop((chunk, store));
+        memory.kill_after(i64::MAX);
+        let (store, _) = open(&disk, Path::new(ROOT));
+        let files_in = |directory| disk.list(&Path::new(ROOT).join(directory)).unwrap_or_default();
+        assert_eq!(files_in("damaged"), [] as [PathBuf; 0], "killed after {killed_at} changes");
+        match store.find(id(1)) {
+            Some(chunk) => assert!(!is_deleted && get(&chunk, 0, 99).unwrap() == b"unwanted"),
+            None => assert!(files_in("01").is_empty(), "killed after {killed_at} changes"),
+        }
+        assert!(!files_in("incoming").iter().any(|path| path.extension() == Some("deleted".as_ref())));
+        if is_deleted {
+            break;
+        }
+    }
+}
