@@ -1,4 +1,4 @@
-//! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`). Only rare requests need them.
+//! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`).
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -10,7 +10,7 @@ use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::rollback::WriteReply;
+use super::rollback::WatchedReply;
 use super::stale::RetryPath;
 use crate::file::{Pages, Syscall};
 use crate::ledger::Handle;
@@ -155,6 +155,7 @@ impl FuseFs {
             how: how.bits(),
             is_fenced,
             has_error,
+            // This record outlives a crash, after which nothing tells whether a write has failed.
             expects_rollback: true,
         });
         (handle, how)
@@ -223,7 +224,7 @@ impl FuseFs {
         }
     }
 
-    pub(super) fn write(&self, call: &Call<'_, WriteReply>, inode: InodeId, write: Write, data: &[u8]) {
+    pub(super) fn write(&self, call: &Call<'_, WatchedReply>, inode: InodeId, write: Write, data: &[u8]) {
         self.kernel.record_written_pages(inode);
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
@@ -271,7 +272,7 @@ impl FuseFs {
             self.kernel.doubt_length(inode);
         }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        let answer = |reply: WriteReply, ()| match is_write_back {
+        let answer = |reply: WatchedReply, ()| match is_write_back {
             true => reply.written(length),
             false => self.kernel.answer_write(inode, write.ids.thread, || reply.written(length)),
         };

@@ -248,7 +248,7 @@ impl Kernel {
         })
     }
 
-    /// Withdraws that record after a failed write, for which the kernel does not extend the file.
+    /// Forgets the lower bound of the kernel's length after a failed write, for which the kernel does not extend the file.
     pub(super) fn doubt_length(&self, inode: InodeId) {
         if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
             sent.shortest = 0;

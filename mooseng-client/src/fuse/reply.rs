@@ -67,7 +67,7 @@ replies!(
     Sent(Sent),
     Statfs(ReplyStatfs),
     Statx(fuser::ReplyStatx),
-    Write(super::rollback::WriteReply),
+    Write(super::rollback::WatchedReply),
     Copy(ReplyWrite),
     Xattr(ReplyXattr),
 );

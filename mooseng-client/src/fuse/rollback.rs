@@ -35,20 +35,20 @@ impl FailedWrites {
         reply: ReplyWrite,
         handle: FileHandle,
         flags: WriteFlags,
-    ) -> WriteReply {
+    ) -> WatchedReply {
         let is_direct = flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
-        WriteReply { reply, direct: is_direct.then(|| (Arc::clone(self), handle)) }
+        WatchedReply { reply, direct: is_direct.then(|| (Arc::clone(self), handle)) }
     }
 }
 
 /// The reply to a write. It notes a failure before the kernel learns of it, wherever the request fails.
 #[derive(Debug)]
-pub(super) struct WriteReply {
+pub(super) struct WatchedReply {
     reply: ReplyWrite,
     direct: Option<(Arc<FailedWrites>, FileHandle)>,
 }
 
-impl WriteReply {
+impl WatchedReply {
     pub(super) fn written(self, length: u32) {
         self.reply.written(length);
     }
