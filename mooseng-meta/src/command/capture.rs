@@ -91,6 +91,7 @@ impl Command {
                 NameCommand::Unlink { .. }
                 | NameCommand::Rmdir { .. }
                 | NameCommand::CreateUnnamed { .. }
+                | NameCommand::CreatePrepaid { .. }
                 | NameCommand::Resolve(_),
             )
             | Self::Attr(

@@ -92,7 +92,7 @@ fn check_name(t: &Tables, command: &NameCommand) -> Result<(), FsError> {
         // The name exists, so the command creates nothing.
         NameCommand::Create { .. } => Ok(()),
         // The file counts from its first name on.
-        NameCommand::CreateUnnamed { .. } => Ok(()),
+        NameCommand::CreateUnnamed { .. } | NameCommand::CreatePrepaid { .. } => Ok(()),
         // Only shared cells have conflicts, and they have no quotas.
         NameCommand::Resolve(_) => Ok(()),
         NameCommand::Unlink { .. } | NameCommand::Rmdir { .. } => Ok(()),

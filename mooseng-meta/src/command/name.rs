@@ -4,6 +4,7 @@ mod encoding;
 
 use bytes::Bytes;
 use mooseng_types::permission::{Actor, SET_GID};
+use mooseng_types::quota::PREPAID;
 use mooseng_types::{Accessor, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::{Command, Replacement};
@@ -88,8 +89,6 @@ pub enum NameCommand {
         gid: u32,
         /// Whether the file may get a name (no `O_EXCL`).
         is_linkable: bool,
-        /// Whether it is [prepaid](mooseng_types::quota::PREPAID). It must then be linkable.
-        is_prepaid: bool,
     },
     /// `renameat2(2)` with `RENAME_WHITEOUT`.
     Whiteout {
@@ -119,6 +118,19 @@ pub enum NameCommand {
     },
     /// Gives a name to an unnamed file, under a precondition.
     Replace(Box<Replacement>),
+    /// Like `CreateUnnamed`, for a linkable file that is [prepaid](mooseng_types::quota::PREPAID).
+    CreatePrepaid {
+        /// The directory whose group, default ACL and storage class apply.
+        parent: InodeId,
+        /// Permission bits, with the umask already applied.
+        mode: u16,
+        /// The bits that the umask has removed from `mode`.
+        umasked: u16,
+        /// Owner.
+        uid: u32,
+        /// Group, unless it is inherited from the directory.
+        gid: u32,
+    },
 }
 
 impl From<NameCommand> for Command {
@@ -138,6 +150,7 @@ impl NameCommand {
             | Self::Rmdir { .. }
             | Self::Rename { .. }
             | Self::CreateUnnamed { .. }
+            | Self::CreatePrepaid { .. }
             | Self::Resolve(_)
             | Self::Whiteout { .. } => Ok(()),
         }
@@ -146,7 +159,7 @@ impl NameCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
-            Self::CreateUnnamed { is_prepaid: true, .. } => FormatVersion::INTEGRITY,
+            Self::CreatePrepaid { .. } => FormatVersion::INTEGRITY,
             Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
             Self::Resolve(_) => FormatVersion::CELLS,
             Self::RemoveAs { .. } | Self::Replace(_) => FormatVersion::RESILIENCE,
@@ -163,7 +176,8 @@ impl NameCommand {
             Self::Create { parent, .. }
             | Self::Unlink { parent, .. }
             | Self::Rmdir { parent, .. }
-            | Self::CreateUnnamed { parent, .. } => {
+            | Self::CreateUnnamed { parent, .. }
+            | Self::CreatePrepaid { parent, .. } => {
                 with(*parent);
             }
             Self::Link { inode: one, new_parent: other, .. }
@@ -194,7 +208,11 @@ impl NameCommand {
                 with(*parent, name);
                 with(*new_parent, new_name);
             }
-            Self::Create { .. } | Self::Link { .. } | Self::CreateUnnamed { .. } | Self::Resolve(_) => {}
+            Self::Create { .. }
+            | Self::Link { .. }
+            | Self::CreateUnnamed { .. }
+            | Self::CreatePrepaid { .. }
+            | Self::Resolve(_) => {}
         }
     }
 
@@ -210,6 +228,7 @@ impl NameCommand {
             | Self::Rmdir { .. }
             | Self::Rename { .. }
             | Self::CreateUnnamed { .. }
+            | Self::CreatePrepaid { .. }
             | Self::Whiteout { .. } => 0,
         }
     }
@@ -258,11 +277,12 @@ impl NameCommand {
                 let new = rename::Place { dir, name: new_name };
                 rename::rename(t, stamp, old, new, *mode)
             }
-            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable, is_prepaid } => {
-                let (kind, mode, uid, gid) = (FileKind::File, *mode, *uid, *gid);
-                let rdev = if *is_prepaid { mooseng_types::quota::PREPAID } else { 0 };
-                let file = NewObject { kind, mode, uid, gid, rdev, target_bytes: 0 };
-                unnamed::create(t, stamp, *parent, &file, *umasked, *is_linkable)
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
+                unnamed::create(t, stamp, *parent, &regular_file(*mode, *uid, *gid), *umasked, *is_linkable)
+            }
+            Self::CreatePrepaid { parent, mode, umasked, uid, gid } => {
+                let file = NewObject { rdev: PREPAID, ..regular_file(*mode, *uid, *gid) };
+                unnamed::create(t, stamp, *parent, &file, *umasked, true)
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
                 let old = rename::Place { dir: *parent, name };
@@ -306,7 +326,9 @@ impl NameCommand {
                 view.check_directory(*parent)?;
                 view.confinement.actor().map_or(Ok(()), |actor| actor.check_kind(*kind, *rdev))?;
             }
-            Self::CreateUnnamed { parent, .. } => view.check_entries(*parent)?,
+            Self::CreateUnnamed { parent, .. } | Self::CreatePrepaid { parent, .. } => {
+                view.check_entries(*parent)?
+            }
             Self::Link { inode, new_parent, .. } => {
                 // A file whose remaining names are outside does not come back.
                 if view.need(*inode)?.nlink > 0 {
@@ -343,7 +365,8 @@ impl NameCommand {
             Self::Create { parent, uid, gid, kind: FileKind::Directory, .. }
             | Self::Whiteout { parent, uid, gid, .. } => (*parent, uid, gid, None),
             Self::Create { parent, uid, gid, mode, .. }
-            | Self::CreateUnnamed { parent, uid, gid, mode, .. } => (*parent, uid, gid, Some(mode)),
+            | Self::CreateUnnamed { parent, uid, gid, mode, .. }
+            | Self::CreatePrepaid { parent, uid, gid, mode, .. } => (*parent, uid, gid, Some(mode)),
             Self::Link { .. }
             | Self::Unlink { .. }
             | Self::Rmdir { .. }
@@ -369,7 +392,7 @@ impl NameCommand {
             Self::Create { parent, name, .. } | Self::Link { new_parent: parent, new_name: name, .. } => {
                 *parent != InodeId::LOST_AND_FOUND && t.dentry(*parent, name).is_none()
             }
-            Self::CreateUnnamed { .. } => true,
+            Self::CreateUnnamed { .. } | Self::CreatePrepaid { .. } => true,
             Self::Unlink { .. }
             | Self::Rmdir { .. }
             | Self::Rename { .. }
@@ -379,4 +402,8 @@ impl NameCommand {
             | Self::Resolve(_) => false,
         }
     }
+}
+
+fn regular_file(mode: u16, uid: u32, gid: u32) -> NewObject {
+    NewObject { kind: FileKind::File, mode, uid, gid, rdev: 0, target_bytes: 0 }
 }

@@ -43,6 +43,7 @@ impl Command {
                 | NameCommand::Rmdir { .. }
                 | NameCommand::Rename { .. }
                 | NameCommand::CreateUnnamed { .. }
+                | NameCommand::CreatePrepaid { .. }
                 | NameCommand::Whiteout { .. }
                 | NameCommand::Resolve(_)
                 | NameCommand::RemoveAs { .. }

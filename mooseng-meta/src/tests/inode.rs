@@ -19,15 +19,7 @@ fn assert_clean(world: &World) {
 }
 
 fn unnamed(is_linkable: bool) -> NameCommand {
-    NameCommand::CreateUnnamed {
-        parent: ROOT,
-        mode: 0o600,
-        umasked: 0o22,
-        uid: 1,
-        gid: 2,
-        is_linkable,
-        is_prepaid: false,
-    }
+    NameCommand::CreateUnnamed { parent: ROOT, mode: 0o600, umasked: 0o22, uid: 1, gid: 2, is_linkable }
 }
 
 fn link(inode: InodeId, new_parent: InodeId, name: &str) -> NameCommand {

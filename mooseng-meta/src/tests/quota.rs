@@ -189,20 +189,10 @@ fn prepaid_file_passes_a_full_quota_until_it_has_a_name() {
     let (mut world, parent, file) = limited(hard(9, 100));
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::INTEGRITY });
     world.attr(World::truncate(file, 100, None));
-    let [plain, prepaid] = [false, true].map(|is_prepaid| {
-        let (mode, is_linkable) = (0o600, true);
-        world
-            .attr(NameCommand::CreateUnnamed {
-                parent,
-                mode,
-                umasked: 0,
-                uid: 0,
-                gid: 0,
-                is_linkable,
-                is_prepaid,
-            })
-            .inode
-    });
+    let (mode, umasked, uid, gid) = (0o600, 0, 0, 0);
+    let plain =
+        world.attr(NameCommand::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable: true }).inode;
+    let prepaid = world.attr(NameCommand::CreatePrepaid { parent, mode, umasked, uid, gid }).inode;
     let link = |inode| NameCommand::Link {
         inode,
         new_parent: parent,

@@ -82,17 +82,13 @@ impl Change for schema::CreateUnnamedRequest {
             wants_entries: false,
             wants_locks: false,
         };
-        let command = NameCommand::CreateUnnamed {
-            parent,
-            mode: mode(self.mode)?,
-            umasked: mode(self.umasked)?,
-            uid: self.uid,
-            gid: self.gid,
-            is_linkable: self.linkable,
-            is_prepaid: self.prepaid
-                && self.linkable
-                && call.supports(parent.cell(), FormatVersion::INTEGRITY),
-        };
+        let (mode, umasked, uid, gid) = (mode(self.mode)?, mode(self.umasked)?, self.uid, self.gid);
+        let command =
+            if self.prepaid && self.linkable && call.supports(parent.cell(), FormatVersion::INTEGRITY) {
+                NameCommand::CreatePrepaid { parent, mode, umasked, uid, gid }
+            } else {
+                NameCommand::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable: self.linkable }
+            };
         Ok(ChangeRequest::new(self.meta, command, Context::Creation(creation)))
     }
 }

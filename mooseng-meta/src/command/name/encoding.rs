@@ -46,13 +46,20 @@ impl NameCommand {
                 w.name(new_name);
                 w.u8(mode.raw());
             }
-            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable, is_prepaid } => {
-                w.u8(if *is_prepaid { tag::CREATE_PREPAID } else { tag::CREATE_UNNAMED });
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
+                w.u8(tag::CREATE_UNNAMED);
                 w.inode(*parent);
-                for number in [u32::from(*mode), u32::from(*umasked), *uid, *gid] {
-                    w.var(number.into());
-                }
+                [u32::from(*mode), u32::from(*umasked), *uid, *gid]
+                    .into_iter()
+                    .for_each(|it| w.var(it.into()));
                 w.u8((*is_linkable).into());
+            }
+            Self::CreatePrepaid { parent, mode, umasked, uid, gid } => {
+                w.u8(tag::CREATE_PREPAID);
+                w.inode(*parent);
+                [u32::from(*mode), u32::from(*umasked), *uid, *gid]
+                    .into_iter()
+                    .for_each(|it| w.var(it.into()));
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
                 w.u8(tag::WHITEOUT);
@@ -101,14 +108,20 @@ impl NameCommand {
                 new_name: r.name()?,
                 mode: RenameMode::from_raw(r.u8()?).ok_or(CodecError::Value("rename mode"))?,
             },
-            tag::CREATE_UNNAMED | tag::CREATE_PREPAID => Self::CreateUnnamed {
+            tag::CREATE_UNNAMED => Self::CreateUnnamed {
                 parent: r.inode()?,
                 mode: r.narrow()?,
                 umasked: r.narrow()?,
                 uid: r.narrow()?,
                 gid: r.narrow()?,
                 is_linkable: r.bool()?,
-                is_prepaid: tag == tag::CREATE_PREPAID,
+            },
+            tag::CREATE_PREPAID => Self::CreatePrepaid {
+                parent: r.inode()?,
+                mode: r.narrow()?,
+                umasked: r.narrow()?,
+                uid: r.narrow()?,
+                gid: r.narrow()?,
             },
             tag::WHITEOUT => Self::Whiteout {
                 parent: r.inode()?,

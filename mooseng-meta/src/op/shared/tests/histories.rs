@@ -83,7 +83,6 @@ impl History {
             9 => {
                 let parent = directory;
                 NameCommand::CreateUnnamed {
-                    is_prepaid: false,
                     parent,
                     mode: 0o600,
                     umasked: 0,
