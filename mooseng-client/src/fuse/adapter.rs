@@ -31,6 +31,7 @@ use super::files::Write;
 use super::flags::Ioctl;
 use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
+use super::rollback::Truncation;
 use super::{FuseFs, Router, pinned};
 use crate::Result;
 use crate::posix::Scope;
@@ -186,20 +187,18 @@ impl Filesystem for Adapter {
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
             let inode = fs.id(ino);
-            if let Some(handle) = fh.filter(|_| size.is_some())
-                && let Err(error) =
-                    fs.files.get(handle).and_then(|_| fs.refuse_rollback(inode, handle, ids.thread))
-            {
-                return call.fail(error);
-            }
+            let screened = fh.zip(size).map(|(handle, size)| fs.screen_truncation(handle, size, ids.thread));
+            let truncation = match screened.transpose() {
+                Ok(truncation) => truncation,
+                Err(error) => return call.fail(error),
+            };
             if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {
                 return call.fail(error);
             }
-            let result = match is_write_back {
-                true => fs.write_back_time(inode, change),
-                false => {
-                    fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid)
-                }
+            let result = match truncation {
+                Some(Truncation::Skip(attr)) => Ok(attr),
+                _ if is_write_back => fs.write_back_time(inode, change),
+                _ => fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid),
             };
             let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
             if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {

@@ -33,6 +33,12 @@ impl Followers {
         }
     }
 
+    /// Follows any handle until it is closed, and makes a round due.
+    pub(super) fn add_now(&self, handle: FileHandle) {
+        self.handles.lock().insert(handle);
+        *self.due.lock() = Duration::ZERO;
+    }
+
     pub(super) fn close(&self, handle: FileHandle) {
         self.handles.lock().remove(&handle);
     }

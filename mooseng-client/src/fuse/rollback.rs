@@ -2,15 +2,17 @@
 //!
 //! The kernel truncates to its own length, which another mount may have outdated.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, ReplyWrite, WriteFlags};
-use mooseng_types::InodeId;
+use mooseng_types::Attributes;
+use mooseng_types::permission::{SET_GID, SET_UID};
 use parking_lot::Mutex;
 
 use super::{FuseFs, caller};
-use crate::{ClientError, Result};
+use crate::{ClientError, OpenFile, Result};
 
 /// The handles through which a direct write has failed since their last truncation.
 #[derive(Debug, Default)]
@@ -61,16 +63,55 @@ impl WatchedReply {
     }
 }
 
+/// How to serve a truncation that is not refused.
+#[derive(Debug)]
+pub(super) enum Truncation {
+    Apply,
+    /// The file has the length already. Setting it could remove an append that arrives meanwhile.
+    Skip(Attributes),
+}
+
 impl FuseFs {
     /// Fails with `EINTR` if a truncation through this handle may be a rollback. The kernel ignores that error, and a
-    /// program's next attempt takes effect.
-    pub(super) fn refuse_rollback(&self, inode: InodeId, handle: FileHandle, thread: u32) -> Result<()> {
+    /// program's later attempt takes effect.
+    pub(super) fn screen_truncation(
+        &self,
+        handle: FileHandle,
+        length: u64,
+        thread: u32,
+    ) -> Result<Truncation> {
+        let file = self.files.get(handle)?;
         let has_failed = self.succession.failed_writes.take(handle);
-        if self.features.writes_back || !caller::is_writing(thread, &*self.client.clock).unwrap_or(has_failed)
-        {
-            return Ok(());
+        if self.features.writes_back {
+            return Ok(Truncation::Apply);
         }
-        self.kernel.doubt_length(inode);
-        Err(ClientError::Interrupted)
+        match caller::is_writing(thread, &*self.client.clock) {
+            Some(false) => Ok(Truncation::Apply),
+            None if !has_failed => self.screen_by_length(handle, &file, length),
+            Some(true) | None => {
+                self.kernel.doubt_length(file.inode());
+                Err(ClientError::Interrupted)
+            }
+        }
+    }
+
+    /// Covers a write that fails without a request, as after a page fault. Its rollback names the kernel's length, so the
+    /// refusals end when that length has been raised.
+    fn screen_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
+        let is_direct = self.succession.flags_of(handle).is_some_and(|flags| flags & libc::O_DIRECT != 0);
+        if !is_direct || !self.kernel.may_be_raised_from(file.inode(), length) {
+            return Ok(Truncation::Apply);
+        }
+        let attr = self.client.attrs.file_attr(file)?;
+        match attr.size.cmp(&length) {
+            // A truncation must be able to remove the setuid and setgid bits.
+            Ordering::Equal if attr.mode & (SET_UID | SET_GID) == 0 => Ok(Truncation::Skip(attr)),
+            Ordering::Equal | Ordering::Less => Ok(Truncation::Apply),
+            Ordering::Greater => {
+                // This thread must not raise it: the kernel holds up write-back until the reply.
+                self.followers.add_now(handle);
+                Err(ClientError::Interrupted)
+            }
+        }
     }
 }

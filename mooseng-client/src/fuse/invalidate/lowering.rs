@@ -49,6 +49,12 @@ pub(in crate::fuse) enum Sequel {
 }
 
 impl Kernel {
+    /// Whether the kernel probably has this length, and lets the mount raise it.
+    pub(in crate::fuse) fn may_be_raised_from(&self, inode: InodeId, length: u64) -> bool {
+        super::probe::raises_length()
+            && self.shard(inode).lock().sent.get(&inode).is_none_or(|sent| sent.length() == length)
+    }
+
     /// Records that these attributes may have to lower the kernel's length, if so, and returns whether they do.
     pub(in crate::fuse) fn note_shrinking(&self, attr: &Attributes) -> bool {
         self.note_size(attr.inode, attr.size)

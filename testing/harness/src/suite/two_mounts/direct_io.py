@@ -13,6 +13,7 @@ import platform
 import signal
 import struct
 import sys
+import tempfile
 import threading
 import time
 from pathlib import Path
@@ -36,8 +37,12 @@ def submit(operation, fd, length, offset, meanwhile=lambda: None):
 
 
 def pwrite(fd, length, offset):
+    return pwrite_from(mmap.mmap(-1, length), fd, offset)
+
+
+def pwrite_from(buffer, fd, offset):
     try:
-        return os.pwrite(fd, mmap.mmap(-1, length), offset)
+        return os.pwrite(fd, buffer, offset)
     except OSError as error:
         return -error.errno
 
@@ -96,6 +101,28 @@ def write_beyond_the_quota(here, there):
             assert os.stat(there).st_size == 100, "the program's own truncation is lost"
             os.close(fd)
             os.truncate(there, 0)
+
+
+def write_from_a_truncated_mapping(here, there):
+    here, there = f"{here}-faults", f"{there}-faults"
+    append(there, 0)
+    with tempfile.TemporaryFile() as source:
+        source.truncate(8192)
+        with mmap.mmap(source.fileno(), 8192) as mapping:
+            source.truncate(0)
+            fd = os.open(here, os.O_RDWR | os.O_DIRECT)
+            for length in range(4096, 80000, 4096):
+                append(there, 4096)
+                for _ in range(3):
+                    assert pwrite_from(mapping, fd, MIB // 2) == -errno.EFAULT
+                assert os.stat(there).st_size == length, "a write that has faulted has truncated the file"
+    append(there, 4096)
+    os.ftruncate(fd, length)
+    assert os.stat(there).st_size == length, "the program's own truncation is lost"
+    for length in length, 100, 0:
+        assert LIBC.ftruncate(fd, ctypes.c_long(length)) == 0, "a truncation fails although the file has not grown"
+        assert os.stat(there).st_size == length
+    os.close(fd)
 
 
 def upgrade(supervisor):
@@ -173,6 +200,7 @@ if __name__ == "__main__":
     read_after_a_refused_write(*paths)
     write_beyond_the_quota(*paths)
     truncate_beside_a_successful_write(*paths)
+    write_from_a_truncated_mapping(*paths)
     map_the_old_end(*paths)
     if len(sys.argv) > 3:
         write_during_upgrades(*paths, int(sys.argv[3]))
