@@ -14,9 +14,7 @@ impl NameCommand {
                 w.inode(*parent);
                 w.name(name);
                 w.u8(kind.raw());
-                for number in [u32::from(*mode), *uid, *gid, *rdev] {
-                    w.var(number.into());
-                }
+                numbers(w, [(*mode).into(), *uid, *gid, *rdev]);
                 w.bytes(target);
                 if *umasked != 0 {
                     w.var((*umasked).into());
@@ -49,17 +47,13 @@ impl NameCommand {
             Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
                 w.u8(tag::CREATE_UNNAMED);
                 w.inode(*parent);
-                [u32::from(*mode), u32::from(*umasked), *uid, *gid]
-                    .into_iter()
-                    .for_each(|it| w.var(it.into()));
+                numbers(w, [(*mode).into(), (*umasked).into(), *uid, *gid]);
                 w.u8((*is_linkable).into());
             }
             Self::CreatePrepaid { parent, mode, umasked, uid, gid } => {
                 w.u8(tag::CREATE_PREPAID);
                 w.inode(*parent);
-                [u32::from(*mode), u32::from(*umasked), *uid, *gid]
-                    .into_iter()
-                    .for_each(|it| w.var(it.into()));
+                numbers(w, [(*mode).into(), (*umasked).into(), *uid, *gid]);
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
                 w.u8(tag::WHITEOUT);
@@ -171,4 +165,8 @@ impl RenameMode {
             _ => None,
         }
     }
+}
+
+fn numbers(w: &mut Writer, numbers: [u32; 4]) {
+    numbers.into_iter().for_each(|number| w.var(number.into()));
 }
