@@ -119,7 +119,8 @@ fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     for (name, source) in sources {
         println!("package: cargo install from the {name}");
         let (mut install, prefix) = (cargo::command(root, &["install", "--debug"]), scratch.join(name));
-        install.args(source).arg("--root").arg(&prefix);
+        // The packages have no profile. With the same one, the three installations share their dependencies.
+        install.args(source).arg("--root").arg(&prefix).env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
         shell::visible(install.arg("--target-dir").arg(&target), cargo::BUILD_LIMIT)?;
         shell::stdout(Command::new(prefix.join("bin/mooseng")).args(["daemon", "master", "--version"]))?;
     }
