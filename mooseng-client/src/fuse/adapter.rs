@@ -187,7 +187,7 @@ impl Filesystem for Adapter {
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
             let inode = fs.id(ino);
-            let screened = fh.zip(size).map(|(handle, size)| fs.screen_truncation(handle, size, ids.thread));
+            let screened = fh.map(|handle| fs.screen_truncation(handle, &change, ids.thread));
             let truncation = match screened.transpose() {
                 Ok(truncation) => truncation,
                 Err(error) => return call.fail(error),
@@ -196,7 +196,7 @@ impl Filesystem for Adapter {
                 return call.fail(error);
             }
             let result = match truncation {
-                Some(Truncation::Skip(attr)) => Ok(attr),
+                Some(Truncation::Skip(attr)) => fs.skip_truncation(ids, attr, kill_suid_gid),
                 _ if is_write_back => fs.write_back_time(inode, change),
                 _ => fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid),
             };

@@ -1,5 +1,6 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`).
 
+use std::fs;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTI
 /// that thread needs up to this many pauses to run again.
 const BLOCK_PAUSES_MAX: u32 = 200;
 const BLOCK_PAUSE: Duration = Duration::from_millis(1);
+/// The number of a process's descriptors that are searched, since a request waits meanwhile.
+const SEARCHED_MAX: usize = 4096;
 /// The system calls that can write to a file, and never truncate one.
 const WRITE_CALLS: [libc::c_long; 9] = [
     libc::SYS_write,
@@ -121,6 +124,35 @@ fn is_write_call(syscall: &str) -> Option<bool> {
     (is_writing || number == libc::SYS_ftruncate).then_some(is_writing)
 }
 
+/// Whether the thread has a descriptor with `O_DIRECT`, or one of io_uring. True if `/proc` does not tell.
+pub(super) fn may_write_directly(thread: u32) -> bool {
+    let mut searched = 0;
+    let is_direct = |(_, info): (u64, String)| {
+        searched += 1;
+        field(&info, "SqMask:").is_some()
+            || open_flags(&info).is_some_and(|flags| flags & libc::O_DIRECT != 0)
+    };
+    descriptors(thread).any(is_direct) || !(1..SEARCHED_MAX).contains(&searched)
+}
+
+/// Whether any program on this machine has set up Linux AIO. True if `/proc` does not tell.
+pub(super) fn may_submit_aio() -> bool {
+    !fs::read_to_string("/proc/sys/fs/aio-nr").is_ok_and(|events| events.trim() == "0")
+}
+
+/// Lists the number and the `fdinfo` of a thread's first descriptors.
+pub(super) fn descriptors(thread: u32) -> impl Iterator<Item = (u64, String)> {
+    let entries = fs::read_dir(format!("/proc/{thread}/fdinfo")).into_iter().flatten().flatten();
+    let describe = |entry: fs::DirEntry| {
+        Some((entry.file_name().to_str()?.parse().ok()?, fs::read_to_string(entry.path()).ok()?))
+    };
+    entries.filter_map(describe).take(SEARCHED_MAX)
+}
+
+pub(super) fn open_flags(fdinfo: &str) -> Option<i32> {
+    i32::from_str_radix(field(fdinfo, "flags:")?, 8).ok()
+}
+
 /// Returns a thread's system call, once the thread sleeps.
 fn blocked_call(thread: u32, clock: &dyn Clock) -> Option<String> {
     for _ in 0..BLOCK_PAUSES_MAX {
@@ -189,6 +221,21 @@ mod tests {
         assert_eq!(call(libc::SYS_io_uring_enter, "0x7f10"), None);
         let stacks = ["fuse_do_setattr\nfuse_direct_IO", "fuse_do_setattr\nfuse_setattr\nnotify_change", ""];
         assert_eq!(stacks.map(is_write_stack), [Some(true), Some(false), None]);
+    }
+
+    #[test]
+    fn descriptor_with_o_direct_is_found() {
+        let of_child = |flags| {
+            let (_input, output) = std::io::pipe().unwrap();
+            rustix::fs::fcntl_setfl(&output, flags).unwrap();
+            let mut child = std::process::Command::new("sleep").arg("100").stdout(output).spawn().unwrap();
+            let may_write = may_write_directly(child.id());
+            child.kill().unwrap();
+            child.wait().unwrap();
+            may_write
+        };
+        assert_eq!([rustix::fs::OFlags::DIRECT, rustix::fs::OFlags::empty()].map(of_child), [true, false]);
+        assert!(may_write_directly(0));
     }
 
     #[test]

@@ -5,13 +5,15 @@
 use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use fuser::{Errno, FileHandle, ReplyWrite, WriteFlags};
-use mooseng_types::Attributes;
 use mooseng_types::permission::{SET_GID, SET_UID};
+use mooseng_types::{Attributes, SetAttr};
 use parking_lot::Mutex;
 
-use super::{FuseFs, caller};
+use super::FuseFs;
+use super::caller::{self, Ids};
 use crate::{ClientError, OpenFile, Result};
 
 /// The handles through which a direct write has failed since their last truncation.
@@ -72,22 +74,27 @@ pub(super) enum Truncation {
 }
 
 impl FuseFs {
-    /// Fails with `EINTR` if a truncation through this handle may be a rollback. The kernel ignores that error, and a
+    /// Fails with `EINTR` if a change through this handle may be a rollback. The kernel ignores that error, and a
     /// program's later attempt takes effect.
     pub(super) fn screen_truncation(
         &self,
         handle: FileHandle,
-        length: u64,
+        change: &SetAttr,
         thread: u32,
     ) -> Result<Truncation> {
+        let Some(length) = change.size else { return Ok(Truncation::Apply) };
         let file = self.files.get(handle)?;
         let has_failed = self.succession.failed_writes.take(handle);
-        if self.features.writes_back {
+        // A rollback sets no mode.
+        if self.features.writes_back || change.mode.is_some() {
             return Ok(Truncation::Apply);
         }
         match caller::is_writing(thread, &*self.client.clock) {
+            None if !has_failed && self.may_follow_fault(&file, length, thread) => {
+                self.screen_by_length(handle, &file, length)
+            }
+            None if !has_failed => Ok(Truncation::Apply),
             Some(false) => Ok(Truncation::Apply),
-            None if !has_failed => self.screen_by_length(handle, &file, length),
             Some(true) | None => {
                 self.kernel.doubt_length(file.inode());
                 Err(ClientError::Interrupted)
@@ -95,23 +102,39 @@ impl FuseFs {
         }
     }
 
-    /// Covers a write that fails without a request, as after a page fault. Its rollback names the kernel's length, so the
-    /// refusals end when that length has been raised.
+    /// Whether a truncation may roll back a write whose buffer has faulted. Such a write sends no request.
+    fn may_follow_fault(&self, file: &OpenFile, length: u64, thread: u32) -> bool {
+        let may_write_asynchronously = || file.bypasses_pages.load(Relaxed) && caller::may_submit_aio();
+        self.kernel.may_have_length(file.inode(), length)
+            && (may_write_asynchronously() || caller::may_write_directly(thread))
+    }
+
+    /// A rollback names the kernel's length, so the refusals end when that length has been raised.
     fn screen_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
-        let is_direct = self.succession.flags_of(handle).is_some_and(|flags| flags & libc::O_DIRECT != 0);
-        if !is_direct || !self.kernel.may_be_raised_from(file.inode(), length) {
-            return Ok(Truncation::Apply);
-        }
-        let attr = self.client.attrs.file_attr(file)?;
+        let attr = self.client.attrs.fetch_attr(file.inode())?;
         match attr.size.cmp(&length) {
-            // A truncation must be able to remove the setuid and setgid bits.
-            Ordering::Equal if attr.mode & (SET_UID | SET_GID) == 0 => Ok(Truncation::Skip(attr)),
-            Ordering::Equal | Ordering::Less => Ok(Truncation::Apply),
-            Ordering::Greater => {
+            Ordering::Equal => Ok(Truncation::Skip(attr)),
+            Ordering::Greater if self.features.raises_length => {
                 // This thread must not raise it: the kernel holds up write-back until the reply.
                 self.followers.add_now(handle);
                 Err(ClientError::Interrupted)
             }
+            Ordering::Greater | Ordering::Less => Ok(Truncation::Apply),
         }
+    }
+
+    /// Checks the flags and clears the set-ID bits of a file, as a truncation does.
+    pub(super) fn skip_truncation(
+        &self,
+        ids: Ids,
+        attr: Attributes,
+        is_unprivileged: bool,
+    ) -> Result<Attributes> {
+        attr.flags().check_unrestricted()?;
+        if attr.mode & (SET_UID | SET_GID) == 0 || !(is_unprivileged || ids.is_mapped) {
+            return Ok(attr);
+        }
+        let reduced = self.posix.set_attr(ids, attr.inode, SetAttr::default(), true, true)?;
+        Ok(attr.with(|it| (it.mode, it.ctime) = (reduced.mode, reduced.ctime)))
     }
 }

@@ -110,11 +110,6 @@ impl Succession {
         self.handles.lock().insert(handle.number, (handle, self.ledger.keep(Record::Handle(handle))));
     }
 
-    /// Returns the flags with which a handle was opened.
-    pub(super) fn flags_of(&self, handle: FileHandle) -> Option<i32> {
-        self.handles.lock().get(&handle.0).map(|(handle, _)| handle.flags)
-    }
-
     pub(super) fn forget_handle(&self, handle: FileHandle) {
         self.handles.lock().remove(&handle.0);
         self.failed_writes.take(handle);

@@ -49,10 +49,9 @@ pub(in crate::fuse) enum Sequel {
 }
 
 impl Kernel {
-    /// Whether the kernel probably has this length, and lets the mount raise it.
-    pub(in crate::fuse) fn may_be_raised_from(&self, inode: InodeId, length: u64) -> bool {
-        super::probe::raises_length()
-            && self.shard(inode).lock().sent.get(&inode).is_none_or(|sent| sent.length() == length)
+    /// Whether the kernel's length of a file may be this one.
+    pub(in crate::fuse) fn may_have_length(&self, inode: InodeId, length: u64) -> bool {
+        self.shard(inode).lock().sent.get(&inode).is_none_or(|sent| sent.length() == length)
     }
 
     /// Records that these attributes may have to lower the kernel's length, if so, and returns whether they do.

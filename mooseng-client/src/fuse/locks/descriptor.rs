@@ -3,11 +3,10 @@
 use std::fs;
 use std::io::ErrorKind;
 
+use crate::fuse::caller;
+
 /// The thread may not have gone to sleep yet when its request arrives.
 const READS_MAX: usize = 100;
-
-/// The number of a process's descriptors that are searched, since a request waits meanwhile.
-const SEARCHED_MAX: usize = 4096;
 
 /// A descriptor whose close ends a process's POSIX locks.
 #[derive(Debug)]
@@ -42,19 +41,11 @@ impl Descriptor {
 
     /// Returns the other read-only descriptors that `thread` has of the same file.
     pub(super) fn read_only_siblings(&self, thread: u32) -> Vec<Self> {
-        let entries = fs::read_dir(format!("/proc/{thread}/fdinfo")).into_iter().flatten().flatten();
-        let sibling = |entry: fs::DirEntry| {
-            let number = entry.file_name().to_str()?.parse().ok().filter(|number| *number != self.number)?;
-            let info = fs::read_to_string(entry.path()).ok()?;
-            let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
-            let mode = i32::from_str_radix(flags.trim(), 8).ok()? & (libc::O_ACCMODE | libc::O_PATH);
-            (mode == libc::O_RDONLY && identity(&info) == self.identity).then_some(Self {
-                process: self.process,
-                number,
-                identity: self.identity,
-            })
+        let is_sibling = |(number, info): &(u64, String)| {
+            let mode = caller::open_flags(info).map(|flags| flags & (libc::O_ACCMODE | libc::O_PATH));
+            *number != self.number && mode == Some(libc::O_RDONLY) && identity(info) == self.identity
         };
-        entries.take(SEARCHED_MAX).filter_map(sibling).collect()
+        caller::descriptors(thread).filter(is_sibling).map(|(number, _)| Self { number, ..*self }).collect()
     }
 
     /// Whether the process has certainly closed it, or has ended.

@@ -21,15 +21,20 @@ from pathlib import Path
 MIB = 1 << 20
 READ, WRITE = 0, 1
 SETUP, SUBMIT, EVENTS = (206, 209, 208) if platform.machine() == "x86_64" else (0, 2, 4)
+SET_FLAGS, IMMUTABLE, APPEND_ONLY = 0x40086602, 0x10, 0x20
 LIBC = ctypes.CDLL(None)
 CONTEXT = ctypes.c_ulong()
 
 
 def submit(operation, fd, length, offset, meanwhile=lambda: None):
+    return submit_with(mmap.mmap(-1, length), operation, fd, offset, meanwhile)
+
+
+def submit_with(buffer, operation, fd, offset, meanwhile=lambda: None):
     """Returns the result of one asynchronous call."""
-    buffer, event, one = mmap.mmap(-1, length), ctypes.create_string_buffer(32), ctypes.c_long(1)
+    event, one = ctypes.create_string_buffer(32), ctypes.c_long(1)
     address = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
-    call = ctypes.create_string_buffer(struct.pack("=16xHhIQQq16x", operation, 0, fd, address, length, offset))
+    call = ctypes.create_string_buffer(struct.pack("=16xHhIQQq16x", operation, 0, fd, address, len(buffer), offset))
     assert LIBC.syscall(SUBMIT, CONTEXT, one, ctypes.byref(ctypes.c_void_p(ctypes.addressof(call)))) == 1
     meanwhile()
     assert LIBC.syscall(EVENTS, CONTEXT, one, one, event, None) == 1
@@ -104,24 +109,65 @@ def write_beyond_the_quota(here, there):
 
 
 def write_from_a_truncated_mapping(here, there):
-    here, there = f"{here}-faults", f"{there}-faults"
-    append(there, 0)
+    def asynchronously(buffer, fd, offset):
+        return submit_with(buffer, WRITE, fd, offset)
+
     with tempfile.TemporaryFile() as source:
         source.truncate(8192)
         with mmap.mmap(source.fileno(), 8192) as mapping:
             source.truncate(0)
-            fd = os.open(here, os.O_RDWR | os.O_DIRECT)
-            for length in range(4096, 80000, 4096):
-                append(there, 4096)
-                for _ in range(3):
-                    assert pwrite_from(mapping, fd, MIB // 2) == -errno.EFAULT
-                assert os.stat(there).st_size == length, "a write that has faulted has truncated the file"
+            for name, flags, later_flags, write in [
+                ("opened", os.O_RDWR | os.O_DIRECT, os.O_DIRECT, pwrite_from),
+                ("fcntl", os.O_RDWR, os.O_DIRECT, pwrite_from),
+                ("asynchronous", os.O_WRONLY | os.O_APPEND, os.O_APPEND, asynchronously),
+            ]:
+                append(f"{there}-{name}", 0)
+                fd = os.open(f"{here}-{name}", flags)
+                fcntl.fcntl(fd, fcntl.F_SETFL, later_flags)
+                fault_after_appends(fd, f"{there}-{name}", lambda: write(mapping, fd, MIB // 2))
+                os.close(fd)
+
+
+def fault_after_appends(fd, there, write):
+    for length in range(4096, 40000, 4096):
+        append(there, 4096)
+        assert [write() for _ in range(3)] == [-errno.EFAULT] * 3
+        assert os.stat(there).st_size == length, f"a write that has faulted has truncated {there}"
     append(there, 4096)
     os.ftruncate(fd, length)
     assert os.stat(there).st_size == length, "the program's own truncation is lost"
     for length in length, 100, 0:
         assert LIBC.ftruncate(fd, ctypes.c_long(length)) == 0, "a truncation fails although the file has not grown"
         assert os.stat(there).st_size == length
+
+
+def empty_a_lock_file(here, there):
+    fd = os.open(f"{here}-lock", os.O_RDWR | os.O_CREAT)
+    for lock in [fcntl.flock, fcntl.lockf] * 10:
+        with open(f"{there}-lock", "ab", buffering=0) as other:
+            lock(other, fcntl.LOCK_EX)
+            other.write(b"4711")
+        lock(fd, fcntl.LOCK_EX)
+        assert LIBC.ftruncate(fd, ctypes.c_long(0)) == 0, "a lock's holder cannot truncate its file"
+        assert os.stat(f"{there}-lock").st_size == 0
+        lock(fd, fcntl.LOCK_UN)
+    os.close(fd)
+
+
+def truncate_to_the_same_length(here, there):
+    here, there = f"{here}-same", f"{there}-same"
+    append(there, 0)
+    fd = os.open(here, os.O_RDWR | os.O_DIRECT)
+    os.fchmod(fd, 0o4777)
+    os.seteuid(65534)
+    os.ftruncate(fd, 0)
+    os.seteuid(0)
+    assert os.stat(there).st_mode & 0o7777 == 0o777, "a user's truncation keeps the setuid bit"
+    for flag in IMMUTABLE, APPEND_ONLY:
+        fcntl.ioctl(fd, SET_FLAGS, struct.pack("l", flag))
+        result = LIBC.ftruncate(fd, ctypes.c_long(0))
+        fcntl.ioctl(fd, SET_FLAGS, struct.pack("l", 0))
+        assert result == -1, "a truncation ignores the file's flags"
     os.close(fd)
 
 
@@ -201,6 +247,9 @@ if __name__ == "__main__":
     write_beyond_the_quota(*paths)
     truncate_beside_a_successful_write(*paths)
     write_from_a_truncated_mapping(*paths)
+    empty_a_lock_file(*paths)
+    if os.geteuid() == 0:
+        truncate_to_the_same_length(*paths)
     map_the_old_end(*paths)
     if len(sys.argv) > 3:
         write_during_upgrades(*paths, int(sys.argv[3]))
