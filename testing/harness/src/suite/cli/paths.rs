@@ -94,6 +94,9 @@ pub(super) fn check(context: &Context, cluster: &Cluster) -> Result<()> {
 
 fn run_all(context: &Context, cluster: &Cluster, number: u32, form: &Path) -> Result<()> {
     let number = number.to_string();
+    wait::until(LIMIT, "the copies that the last form's class asks for", || {
+        Ok(mooseng(cluster, &format!("file check {TOP}/d"))?.expect(0, "").is_ok())
+    })?;
     mooseng(cluster, &format!("class create form{number} --keep 3 --trash-retention 1h"))?.expect(0, "")?;
     let fill = |word: &str| match (word, word.strip_prefix("@/")) {
         (_, Some(below)) => form.join(below),
