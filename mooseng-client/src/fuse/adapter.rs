@@ -31,7 +31,6 @@ use super::files::Write;
 use super::flags::Ioctl;
 use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
-use super::rollback::Truncation;
 use super::{FuseFs, Router, pinned};
 use crate::Result;
 use crate::posix::Scope;
@@ -187,18 +186,20 @@ impl Filesystem for Adapter {
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
             let inode = fs.id(ino);
-            let screened = fh.map(|handle| fs.screen_truncation(handle, &change, ids.thread));
-            let truncation = match screened.transpose() {
-                Ok(truncation) => truncation,
-                Err(error) => return call.fail(error),
-            };
+            let screened =
+                match fh.map_or(Ok(None), |it| fs.screen_truncation(ids, it, &change, kill_suid_gid)) {
+                    Ok(screened) => screened,
+                    Err(error) => return call.fail(error),
+                };
             if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {
                 return call.fail(error);
             }
-            let result = match truncation {
-                Some(Truncation::Skip(attr)) => fs.skip_truncation(ids, attr, kill_suid_gid),
-                _ if is_write_back => fs.write_back_time(inode, change),
-                _ => fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid),
+            let result = match screened {
+                Some(attr) => Ok(attr),
+                None if is_write_back => fs.write_back_time(inode, change),
+                None => {
+                    fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid)
+                }
             };
             let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
             if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {

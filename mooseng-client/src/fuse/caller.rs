@@ -1,6 +1,7 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`).
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTI
 /// that thread needs up to this many pauses to run again.
 const BLOCK_PAUSES_MAX: u32 = 200;
 const BLOCK_PAUSE: Duration = Duration::from_millis(1);
+/// `PROC_PID_INIT_INO`, the inode of the machine's first pid namespace.
+const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// The number of a process's descriptors that are searched, since a request waits meanwhile.
 const SEARCHED_MAX: usize = 4096;
 /// The system calls that can write to a file, and never truncate one.
@@ -38,6 +41,15 @@ pub(super) type Ids = crate::posix::Ids<'static>;
 pub(super) fn thread(request: &fuser::Request) -> u32 {
     static IS_FOREIGN: LazyLock<bool> = LazyLock::new(|| is_from_outer_namespace(&own_status()));
     if *IS_FOREIGN { 0 } else { request.pid() }
+}
+
+/// Whether `/proc` may conceal what a caller does. Only root in the first pid namespace can inspect every thread.
+pub(super) fn may_be_hidden() -> bool {
+    static SEES_ALL: LazyLock<bool> = LazyLock::new(|| {
+        let is_first = fs::metadata("/proc/self/ns/pid").is_ok_and(|it| it.ino() == FIRST_PID_NAMESPACE);
+        is_first && fs::read("/proc/self/stack").is_ok()
+    });
+    !*SEES_ALL
 }
 
 /// `NSpid` lists a process's numbers from the namespace of `/proc` down to its own.

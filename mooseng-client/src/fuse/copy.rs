@@ -39,7 +39,9 @@ impl FuseFs {
         // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
         self.posix.admit_write(ids, &target, Some(to.1), Some(Cause::Allocate))?;
         let copied = self.client.copy_range((&source, from.1), (&target, to.1), length);
-        self.kernel.record_length(target.inode(), to.1.saturating_add(*copied.as_ref().unwrap_or(&0)));
+        if let Ok(copied @ 1..) = copied {
+            self.kernel.record_length(target.inode(), to.1.saturating_add(copied));
+        }
         if copied.as_ref().ok() != Some(&length) {
             // The kernel invalidates only the range that the reply reports.
             self.kernel.invalidate_attributes(target.inode());

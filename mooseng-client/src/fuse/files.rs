@@ -143,6 +143,7 @@ impl FuseFs {
         request: u64,
     ) -> (FileHandle, FopenFlags) {
         set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
+        *file.granted_at.lock() = self.now();
         let (handle, inode) = (self.succession.new_handle(), file.inode());
         self.files.insert(handle, file);
         self.followers.open(handle, flags, how);

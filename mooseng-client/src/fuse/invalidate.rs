@@ -12,6 +12,7 @@ mod lowering;
 pub(crate) mod notify;
 pub(crate) mod pages;
 pub(super) mod probe;
+mod raising;
 mod turns;
 
 use std::collections::HashMap;
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 
 pub(super) use self::lowering::Sequel;
 use self::notify::InvalidationScope;
+use self::raising::Raise;
 use self::turns::{Disturbance, Turns};
 use super::Root;
 use crate::file::Pages;
@@ -75,6 +77,9 @@ struct SentAttr {
     shortest: u64,
     /// An upper bound of that length.
     longest: u64,
+    raise: Option<Raise>,
+    /// The next eviction spares this record.
+    is_kept: bool,
     /// The last two times at which another client had extended the file.
     grown_at: [Option<Duration>; 2],
     /// The length before another client's truncation, while the kernel may still have it. Otherwise 0.
@@ -173,7 +178,7 @@ impl Kernel {
     pub(super) fn record_reply(&self, attr: &Attributes, reception: Reception, now: Duration) {
         let mut shard = self.shard(attr.inode).lock();
         if shard.sent.len() >= TRACKED_MAX {
-            shard.sent.clear();
+            shard.sent.retain(|_, sent| std::mem::take(&mut sent.is_kept));
             shard.unknown_until = now + self.timeout;
         }
         let until = now + self.timeout;
@@ -185,6 +190,8 @@ impl Kernel {
             size: attr.size,
             shortest: last.map_or(attr.size, |sent| sent.shortest.min(attr.size)),
             longest: last.map_or(unknown, |sent| sent.longest).max(attr.size),
+            raise: last.and_then(|sent| sent.raise),
+            is_kept: last.is_some_and(|sent| sent.is_kept),
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
             has_pages: last.is_none_or(|sent| sent.has_pages),
@@ -240,10 +247,12 @@ impl Kernel {
         self.shard(attr.inode).lock().sent.get(&attr.inode).is_none_or(|sent| sent.longest > attr.size)
     }
 
-    /// Records that the kernel extends a file to this length. Returns whether the file may have been shorter.
+    /// Records that a program's call extends the kernel's file to this length. Returns whether the file may have been shorter.
     pub(super) fn record_length(&self, inode: InodeId, length: u64) -> bool {
         self.shard(inode).lock().sent.get_mut(&inode).is_none_or(|sent| {
             (sent.shortest, sent.longest) = (sent.shortest.max(length), sent.longest.max(length));
+            // The call has the kernel's lock on the file, so no truncation is on its way.
+            sent.raise.iter_mut().for_each(|raise| raise.from = raise.from.max(length));
             sent.size < length
         })
     }
@@ -421,7 +430,7 @@ impl KernelCache for Kernel {
         }
         waits::begin();
         self.root.nodes(inode).for_each(|node| notify::extend(device, node, length));
-        self.record_length(inode, length);
+        self.record_raise(inode, length, self.clock.monotonic());
         if let Some(last) = length.checked_sub(1) {
             // That has left an empty page. Its reader would hold on to it, and see zeros if the file grew again meanwhile.
             self.invalidate_pages(inode, last..length);

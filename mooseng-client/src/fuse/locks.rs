@@ -301,8 +301,14 @@ impl FuseFs {
             _ if waits => CallKind::Wait,
             _ => CallKind::Try,
         };
+        let (locked, clock) = (Arc::downgrade(&file), Arc::clone(&self.client.clock));
         let done = move |result: Result<_>| match result {
-            Ok(_) => reply.ok(),
+            Ok(_) => {
+                if let Some(file) = locked.upgrade().filter(|_| kind != CallKind::Unlock) {
+                    *file.granted_at.lock() = clock.monotonic();
+                }
+                reply.ok();
+            }
             Err(error) => reply.error(errno(&error)),
         };
         let done = self.until_killed(&request, kind, done);

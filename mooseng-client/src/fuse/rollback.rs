@@ -2,13 +2,11 @@
 //!
 //! The kernel truncates to its own length, which another mount may have outdated.
 
-use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering;
 
 use fuser::{Errno, FileHandle, ReplyWrite, WriteFlags};
-use mooseng_types::permission::{SET_GID, SET_UID};
 use mooseng_types::{Attributes, SetAttr};
 use parking_lot::Mutex;
 
@@ -65,36 +63,31 @@ impl WatchedReply {
     }
 }
 
-/// How to serve a truncation that is not refused.
-#[derive(Debug)]
-pub(super) enum Truncation {
-    Apply,
-    /// The file has the length already. Setting it could remove an append that arrives meanwhile.
-    Skip(Attributes),
-}
-
 impl FuseFs {
-    /// Fails with `EINTR` if a change through this handle may be a rollback. The kernel ignores that error, and a
-    /// program's later attempt takes effect.
+    /// Serves a change through a handle if it may be a rollback, which must not shorten the file. Returns `None` for any other.
+    ///
+    /// The kernel ignores the `EINTR` of a refusal, and a program's later attempt takes effect.
     pub(super) fn screen_truncation(
         &self,
+        ids: Ids,
         handle: FileHandle,
         change: &SetAttr,
-        thread: u32,
-    ) -> Result<Truncation> {
-        let Some(length) = change.size else { return Ok(Truncation::Apply) };
+        is_unprivileged: bool,
+    ) -> Result<Option<Attributes>> {
+        let Some(length) = change.size else { return Ok(None) };
         let file = self.files.get(handle)?;
         let has_failed = self.succession.failed_writes.take(handle);
         // A rollback sets no mode.
         if self.features.writes_back || change.mode.is_some() {
-            return Ok(Truncation::Apply);
+            return Ok(None);
         }
-        match caller::is_writing(thread, &*self.client.clock) {
-            None if !has_failed && self.may_follow_fault(&file, length, thread) => {
-                self.screen_by_length(handle, &file, length)
-            }
-            None if !has_failed => Ok(Truncation::Apply),
-            Some(false) => Ok(Truncation::Apply),
+        match caller::is_writing(ids.thread, &*self.client.clock) {
+            Some(false) => Ok(None),
+            None if !has_failed && !self.may_follow_fault(&file, length, ids.thread) => Ok(None),
+            None if !has_failed => match self.posix.extend(ids, &file, length, is_unprivileged)? {
+                attr if attr.size <= length => Ok(Some(attr)),
+                _ => Err(self.refuse_until_raised(handle, &file)),
+            },
             Some(true) | None => {
                 self.kernel.doubt_length(file.inode());
                 Err(ClientError::Interrupted)
@@ -104,37 +97,20 @@ impl FuseFs {
 
     /// Whether a truncation may roll back a write whose buffer has faulted. Such a write sends no request.
     fn may_follow_fault(&self, file: &OpenFile, length: u64, thread: u32) -> bool {
-        let may_write_asynchronously = || file.bypasses_pages.load(Relaxed) && caller::may_submit_aio();
-        self.kernel.may_have_length(file.inode(), length)
+        let lengths = self.kernel.possible_lengths(file.inode(), *file.granted_at.lock(), self.now());
+        let may_write_asynchronously =
+            || file.bypasses_pages.load(Ordering::Relaxed) && caller::may_submit_aio();
+        // Without a raise, the refusals would never end.
+        self.features.raises_length
+            && lengths.contains(&length)
             && (may_write_asynchronously() || caller::may_write_directly(thread))
     }
 
     /// A rollback names the kernel's length, so the refusals end when that length has been raised.
-    fn screen_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
-        let attr = self.client.attrs.fetch_attr(file.inode())?;
-        match attr.size.cmp(&length) {
-            Ordering::Equal => Ok(Truncation::Skip(attr)),
-            Ordering::Greater if self.features.raises_length => {
-                // This thread must not raise it: the kernel holds up write-back until the reply.
-                self.followers.add_now(handle);
-                Err(ClientError::Interrupted)
-            }
-            Ordering::Greater | Ordering::Less => Ok(Truncation::Apply),
-        }
-    }
-
-    /// Checks the flags and clears the set-ID bits of a file, as a truncation does.
-    pub(super) fn skip_truncation(
-        &self,
-        ids: Ids,
-        attr: Attributes,
-        is_unprivileged: bool,
-    ) -> Result<Attributes> {
-        attr.flags().check_unrestricted()?;
-        if attr.mode & (SET_UID | SET_GID) == 0 || !(is_unprivileged || ids.is_mapped) {
-            return Ok(attr);
-        }
-        let reduced = self.posix.set_attr(ids, attr.inode, SetAttr::default(), true, true)?;
-        Ok(attr.with(|it| (it.mode, it.ctime) = (reduced.mode, reduced.ctime)))
+    fn refuse_until_raised(&self, handle: FileHandle, file: &OpenFile) -> ClientError {
+        self.kernel.forget_raises(file.inode());
+        // This thread must not raise it: the kernel holds up write-back until the reply.
+        self.followers.add_now(handle);
+        ClientError::Interrupted
     }
 }

@@ -104,7 +104,9 @@ impl FuseFs {
         if !keep_size {
             self.kernel.record_length(file.inode(), offset.saturating_add(length));
         }
-        self.posix.allocate(ids, &file, offset, length, allocation)
+        self.posix
+            .allocate(ids, &file, offset, length, allocation)
+            .inspect_err(|_| self.kernel.doubt_length(file.inode()))
     }
 
     /// Returns the offset of the next data or hole, or `None` for `ENXIO`.

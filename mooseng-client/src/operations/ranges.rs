@@ -89,14 +89,34 @@ impl Ranges {
         match checked {
             Ok(()) if grows => self.fallocate_at_masters(&file.inode, offset..end, false, false),
             Err(error) if error.is(FsError::NotSupported) => {
-                if grows && end > self.attrs.fetch_attr(file.inode())?.size {
-                    self.attr_writer
-                        .setattr(file.inode(), SetAttr { size: Some(end), ..SetAttr::default() })?;
+                if grows {
+                    self.extend_by_truncation(file, end)
+                } else {
+                    Ok(())
                 }
-                Ok(())
             }
             other => other.and_then(|()| self.touch(file)),
         }
+    }
+
+    /// Sets the modification time, and lengthens a shorter file. Unlike a truncation, this removes no concurrent append.
+    pub(crate) fn extend(&self, file: &OpenFile, length: u64) -> Result<()> {
+        let _change = self.admission.writable()?;
+        if length <= file.inode.lock().file.size() {
+            return self.touch(file);
+        }
+        match self.fallocate_at_masters(&file.inode, length - 1..length, false, false) {
+            Err(error) if error.is(FsError::NotSupported) => self.extend_by_truncation(file, length),
+            result => result,
+        }
+    }
+
+    /// Serves masters that cannot allocate.
+    fn extend_by_truncation(&self, file: &OpenFile, length: u64) -> Result<()> {
+        if length > self.attrs.fetch_attr(file.inode())?.size {
+            self.attr_writer.setattr(file.inode(), SetAttr { size: Some(length), ..SetAttr::default() })?;
+        }
+        Ok(())
     }
 
     /// Implements `fallocate(2)` with `FALLOC_FL_KEEP_SIZE`.

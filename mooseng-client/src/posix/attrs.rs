@@ -6,7 +6,7 @@
 use mooseng_types::{Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime};
 
 use super::{Cause, CellFs, Ids, require};
-use crate::Result;
+use crate::{OpenFile, Result};
 
 impl CellFs {
     /// Changes attributes. `is_open` means through a handle that may write. A truncation clears the set-ID bits if the
@@ -41,6 +41,26 @@ impl CellFs {
         } else {
             self.client.attr_writer.setattr(inode, change)
         }
+    }
+
+    /// Like a truncation through a handle, but leaves a longer file as it is.
+    pub(crate) fn extend(
+        &self,
+        ids: Ids<'_>,
+        file: &OpenFile,
+        length: u64,
+        is_unprivileged: bool,
+    ) -> Result<Attributes> {
+        let attr = self.client.attrs.fetch_attr(file.inode())?;
+        attr.flags().check_unrestricted()?;
+        if attr.size > length {
+            return Ok(attr);
+        }
+        if is_unprivileged || ids.is_mapped {
+            self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, ids)?;
+        }
+        self.client.ranges.extend(file, length)?;
+        self.client.attrs.file_attr(file)
     }
 
     /// Returns an object's flags, or none if that needs a request.

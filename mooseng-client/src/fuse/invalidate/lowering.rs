@@ -49,11 +49,6 @@ pub(in crate::fuse) enum Sequel {
 }
 
 impl Kernel {
-    /// Whether the kernel's length of a file may be this one.
-    pub(in crate::fuse) fn may_have_length(&self, inode: InodeId, length: u64) -> bool {
-        self.shard(inode).lock().sent.get(&inode).is_none_or(|sent| sent.length() == length)
-    }
-
     /// Records that these attributes may have to lower the kernel's length, if so, and returns whether they do.
     pub(in crate::fuse) fn note_shrinking(&self, attr: &Attributes) -> bool {
         self.note_size(attr.inode, attr.size)

@@ -124,7 +124,8 @@ def write_from_a_truncated_mapping(here, there):
                 append(f"{there}-{name}", 0)
                 fd = os.open(f"{here}-{name}", flags)
                 fcntl.fcntl(fd, fcntl.F_SETFL, later_flags)
-                fault_after_appends(fd, f"{there}-{name}", lambda: write(mapping, fd, MIB // 2))
+                for check in fault_after_appends, fault_after_a_rotation, fault_beside_appends:
+                    check(fd, f"{there}-{name}", lambda: write(mapping, fd, MIB // 2))
                 os.close(fd)
 
 
@@ -139,6 +140,28 @@ def fault_after_appends(fd, there, write):
     for length in length, 100, 0:
         assert LIBC.ftruncate(fd, ctypes.c_long(length)) == 0, "a truncation fails although the file has not grown"
         assert os.stat(there).st_size == length
+
+
+def fault_after_a_rotation(fd, there, write):
+    for length in 1000, 0:
+        append(there, 4096)
+        os.fstat(fd)
+        os.truncate(there, length)
+        os.fstat(fd)
+        append(there, 100)
+        assert write() == -errno.EFAULT
+        assert os.stat(there).st_size >= length + 100, f"a write that has faulted has truncated {there}"
+
+
+def fault_beside_appends(fd, there, write):
+    """Each `fstat` raises the kernel's length, perhaps while a rollback is on its way."""
+    os.ftruncate(fd, 0)
+    with repeating(write):
+        for _ in range(40):
+            append(there, 100)
+            os.fstat(fd)
+    assert Path(there).read_bytes() == b"x" * 4000, f"a write that has faulted has truncated {there}"
+    os.truncate(there, 0)
 
 
 def empty_a_lock_file(here, there):
@@ -184,20 +207,28 @@ def upgrade(supervisor):
 
 
 @contextlib.contextmanager
-def refused_writes(fd):
+def repeating(action):
     stop = threading.Event()
 
-    def write():
+    def repeat():
         while not stop.is_set():
-            pwrite(fd, 4096, 4 * MIB)
+            action()
 
-    writer = threading.Thread(target=write)
-    writer.start()
+    thread = threading.Thread(target=repeat)
+    thread.start()
     try:
         yield
     finally:
         stop.set()
-        writer.join()
+        thread.join()
+
+
+@contextlib.contextmanager
+def refused_writes(fd):
+    try:
+        with repeating(lambda: pwrite(fd, 4096, 4 * MIB)):
+            yield
+    finally:
         os.close(fd)
 
 
