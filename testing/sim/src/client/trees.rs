@@ -36,12 +36,18 @@ impl Client {
         self.oracle.borrow().trees.snapshots.clone().into_iter().collect()
     }
 
-    pub(super) async fn use_tree(&mut self) -> Result<(), Expired> {
+    /// Each incarnation of a client has its own tree.
+    async fn ensure_tree(&mut self) -> Result<(), Expired> {
         if self.tree.inode(0) == 0 {
             self.oracle.borrow_mut().trees.wanted = None;
             let made = self.call.create(self.call.root(), &format!("tree{}", self.incarnation), true).await?;
             self.tree.set_inode(0, self.must("mkdir", made)?.inode);
         }
+        Ok(())
+    }
+
+    pub(super) async fn use_tree(&mut self) -> Result<(), Expired> {
+        self.ensure_tree().await?;
         let Some(node) = self.pick(self.tree.files()) else { return self.write_packed().await };
         match self.draw(24) {
             0..=3 => self.replace_snapshot().await,
@@ -202,6 +208,7 @@ impl Client {
 
     pub(super) async fn patch_tree(&mut self) -> Result<(), Expired> {
         const NAME: &str = "patched";
+        self.ensure_tree().await?;
         self.change_tree(Op::Create { dir: 0, name: NAME.into() }).await?;
         let (node, data) =
             (self.tree.find(0, NAME).ok_or(Expired)?, self.call.port.rng(|rng| rng.bytes(70_000)));
@@ -213,6 +220,7 @@ impl Client {
     /// Fills a stack of patches twice. Each patch is small and hides no other, so only merges bound the stack.
     pub(super) async fn roll_tree(&mut self) -> Result<(), Expired> {
         const NAME: &str = "rolled";
+        self.ensure_tree().await?;
         self.change_tree(Op::Unlink { dir: 0, name: NAME.into() }).await?;
         self.change_tree(Op::Create { dir: 0, name: NAME.into() }).await?;
         let (node, data) =
