@@ -186,20 +186,18 @@ impl Filesystem for Adapter {
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
             let inode = fs.id(ino);
-            let screened =
-                match fh.map_or(Ok(None), |it| fs.screen_truncation(ids, it, &change, kill_suid_gid)) {
-                    Ok(screened) => screened,
-                    Err(error) => return call.fail(error),
-                };
             if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {
                 return call.fail(error);
             }
-            let result = match screened {
-                Some(attr) => Ok(attr),
-                None if is_write_back => fs.write_back_time(inode, change),
-                None => {
-                    fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid)
+            let apply =
+                || fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid);
+            let result = match fh.zip(size) {
+                _ if is_write_back => fs.write_back_time(inode, change),
+                // A rollback sets no mode.
+                Some((handle, size)) if mode.is_none() => {
+                    fs.truncate(ids, handle, size, kill_suid_gid, apply)
                 }
+                _ => apply(),
             };
             let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
             if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {

@@ -143,8 +143,10 @@ impl FuseFs {
         request: u64,
     ) -> (FileHandle, FopenFlags) {
         set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
-        *file.granted_at.lock() = self.now();
         let (handle, inode) = (self.succession.new_handle(), file.inode());
+        if flags.acc_mode() != OpenAccMode::O_RDONLY {
+            self.writers.open(handle, &file, self.now());
+        }
         self.files.insert(handle, file);
         self.followers.open(handle, flags, how);
         let (number, flags, is_fenced, has_error) = (handle.0, flags.0, false, false);
@@ -182,6 +184,7 @@ impl FuseFs {
         }
         self.files.insert(FileHandle(handle.number), file);
         self.followers.open(FileHandle(handle.number), OpenFlags(handle.flags), how);
+        self.writers.inherit(FileHandle(handle.number));
         if handle.expects_rollback {
             self.succession.failed_writes.note(FileHandle(handle.number));
         }
@@ -308,6 +311,7 @@ impl FuseFs {
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         self.succession.forget_handle(handle);
         self.followers.close(handle);
+        self.writers.close(handle);
         if let Some(file) = self.files.remove(handle) {
             self.bypass.lock().close(file.inode());
             self.remove_page_writer(file.inode(), flags.acc_mode());

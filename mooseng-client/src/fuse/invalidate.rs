@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 
 pub(super) use self::lowering::Sequel;
 use self::notify::InvalidationScope;
-use self::raising::Raise;
+use self::raising::Raises;
 use self::turns::{Disturbance, Turns};
 use super::Root;
 use crate::file::Pages;
@@ -77,7 +77,7 @@ struct SentAttr {
     shortest: u64,
     /// An upper bound of that length.
     longest: u64,
-    raise: Option<Raise>,
+    raises: Raises,
     /// The next eviction spares this record.
     is_kept: bool,
     /// The last two times at which another client had extended the file.
@@ -190,7 +190,7 @@ impl Kernel {
             size: attr.size,
             shortest: last.map_or(attr.size, |sent| sent.shortest.min(attr.size)),
             longest: last.map_or(unknown, |sent| sent.longest).max(attr.size),
-            raise: last.and_then(|sent| sent.raise),
+            raises: last.map(|sent| sent.raises).unwrap_or_default(),
             is_kept: last.is_some_and(|sent| sent.is_kept),
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
@@ -252,7 +252,7 @@ impl Kernel {
         self.shard(inode).lock().sent.get_mut(&inode).is_none_or(|sent| {
             (sent.shortest, sent.longest) = (sent.shortest.max(length), sent.longest.max(length));
             // The call has the kernel's lock on the file, so no truncation is on its way.
-            sent.raise.iter_mut().for_each(|raise| raise.from = raise.from.max(length));
+            sent.raises.settle(length);
             sent.size < length
         })
     }

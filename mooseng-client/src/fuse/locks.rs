@@ -301,12 +301,11 @@ impl FuseFs {
             _ if waits => CallKind::Wait,
             _ => CallKind::Try,
         };
-        let (locked, clock) = (Arc::downgrade(&file), Arc::clone(&self.client.clock));
+        let (writers, clock) = (Arc::clone(&self.writers), Arc::clone(&self.client.clock));
         let done = move |result: Result<_>| match result {
+            Ok(_) if kind == CallKind::Unlock => reply.ok(),
             Ok(_) => {
-                if let Some(file) = locked.upgrade().filter(|_| kind != CallKind::Unlock) {
-                    *file.granted_at.lock() = clock.monotonic();
-                }
+                writers.note_lock(request.handle, clock.monotonic());
                 reply.ok();
             }
             Err(error) => reply.error(errno(&error)),

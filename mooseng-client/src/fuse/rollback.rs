@@ -2,12 +2,13 @@
 //!
 //! The kernel truncates to its own length, which another mount may have outdated.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use fuser::{Errno, FileHandle, ReplyWrite, WriteFlags};
-use mooseng_types::{Attributes, SetAttr};
+use mooseng_types::Attributes;
 use parking_lot::Mutex;
 
 use super::FuseFs;
@@ -63,31 +64,95 @@ impl WatchedReply {
     }
 }
 
+/// What shows that a truncation through a handle is a program's own.
+#[derive(Debug, Clone, Copy, Default)]
+struct Evidence {
+    opened_at: Duration,
+    locked_at: Duration,
+    /// The count of other mounts' changes when the kernel last had the file's true length.
+    foreign_changes: Option<u64>,
+}
+
+/// The evidence of each writable handle.
+#[derive(Debug, Default)]
+pub(super) struct Writers(Mutex<HashMap<FileHandle, Evidence>>);
+
+impl Writers {
+    pub(super) fn open(&self, handle: FileHandle, file: &OpenFile, now: Duration) {
+        let changes = foreign_changes(file);
+        let size = file.inode.lock().file.size();
+        let is_current = file.at_open().is_none_or(|(attr, _)| attr.size == size);
+        let evidence =
+            Evidence { opened_at: now, locked_at: now, foreign_changes: is_current.then_some(changes) };
+        self.0.lock().insert(handle, evidence);
+    }
+
+    /// Adds a handle of an earlier process, which may have left the kernel with any length.
+    pub(super) fn inherit(&self, handle: FileHandle) {
+        self.0.lock().insert(handle, Evidence::default());
+    }
+
+    pub(super) fn note_lock(&self, handle: FileHandle, now: Duration) {
+        self.0.lock().entry(handle).and_modify(|it| it.locked_at = now);
+    }
+
+    fn note_truncation(&self, handle: FileHandle, foreign_changes: u64) {
+        self.0.lock().entry(handle).and_modify(|it| it.foreign_changes = Some(foreign_changes));
+    }
+
+    fn evidence(&self, handle: FileHandle) -> Evidence {
+        self.0.lock().get(&handle).copied().unwrap_or_default()
+    }
+
+    pub(super) fn close(&self, handle: FileHandle) {
+        self.0.lock().remove(&handle);
+    }
+}
+
+fn foreign_changes(file: &OpenFile) -> u64 {
+    file.inode.lock().file.foreign_changes()
+}
+
+/// How to serve a truncation that is not refused.
+#[derive(Debug)]
+enum Truncation {
+    Apply,
+    /// It may be a rollback, and must not remove an append that arrives meanwhile.
+    OnlyExtend,
+}
+
 impl FuseFs {
-    /// Serves a change through a handle if it may be a rollback, which must not shorten the file. Returns `None` for any other.
-    ///
-    /// The kernel ignores the `EINTR` of a refusal, and a program's later attempt takes effect.
-    pub(super) fn screen_truncation(
+    /// Serves a truncation through a handle. It fails with `EINTR` if it may be a rollback that would shorten the file. The
+    /// kernel ignores that error, and a program's later attempt takes effect.
+    pub(super) fn truncate(
         &self,
         ids: Ids,
         handle: FileHandle,
-        change: &SetAttr,
+        length: u64,
         is_unprivileged: bool,
-    ) -> Result<Option<Attributes>> {
-        let Some(length) = change.size else { return Ok(None) };
+        apply: impl FnOnce() -> Result<Attributes>,
+    ) -> Result<Attributes> {
         let file = self.files.get(handle)?;
-        let has_failed = self.succession.failed_writes.take(handle);
-        // A rollback sets no mode.
-        if self.features.writes_back || change.mode.is_some() {
-            return Ok(None);
-        }
-        match caller::is_writing(ids.thread, &*self.client.clock) {
-            Some(false) => Ok(None),
-            None if !has_failed && !self.may_follow_fault(&file, length, ids.thread) => Ok(None),
-            None if !has_failed => match self.posix.extend(ids, &file, length, is_unprivileged)? {
-                attr if attr.size <= length => Ok(Some(attr)),
-                _ => Err(self.refuse_until_raised(handle, &file)),
+        let changes = foreign_changes(&file);
+        let attr = match self.screen(handle, &file, length, ids.thread)? {
+            Truncation::Apply => apply()?,
+            Truncation::OnlyExtend => match self.posix.extend(ids, &file, length, is_unprivileged)? {
+                attr if attr.size > length => return Err(self.refuse_until_raised(handle)),
+                attr => attr,
             },
+        };
+        self.writers.note_truncation(handle, changes);
+        Ok(attr)
+    }
+
+    fn screen(&self, handle: FileHandle, file: &OpenFile, length: u64, thread: u32) -> Result<Truncation> {
+        let has_failed = self.succession.failed_writes.take(handle);
+        if self.features.writes_back {
+            return Ok(Truncation::Apply);
+        }
+        match caller::is_writing(thread, &*self.client.clock) {
+            Some(false) => Ok(Truncation::Apply),
+            None if !has_failed => self.screen_by_length(handle, file, length, thread),
             Some(true) | None => {
                 self.kernel.doubt_length(file.inode());
                 Err(ClientError::Interrupted)
@@ -95,21 +160,38 @@ impl FuseFs {
         }
     }
 
-    /// Whether a truncation may roll back a write whose buffer has faulted. Such a write sends no request.
-    fn may_follow_fault(&self, file: &OpenFile, length: u64, thread: u32) -> bool {
-        let lengths = self.kernel.possible_lengths(file.inode(), *file.granted_at.lock(), self.now());
+    /// Covers a write whose buffer has faulted, which sends no request. Its rollback names the kernel's length.
+    fn screen_by_length(
+        &self,
+        handle: FileHandle,
+        file: &OpenFile,
+        length: u64,
+        thread: u32,
+    ) -> Result<Truncation> {
+        let (inode, evidence) = (file.inode(), self.writers.evidence(handle));
+        // A lock can overtake a rollback, so it serves only for the common case of emptying a lock file.
+        let since = if length == 0 { evidence.locked_at } else { evidence.opened_at };
         let may_write_asynchronously =
             || file.bypasses_pages.load(Ordering::Relaxed) && caller::may_submit_aio();
         // Without a raise, the refusals would never end.
-        self.features.raises_length
-            && lengths.contains(&length)
-            && (may_write_asynchronously() || caller::may_write_directly(thread))
+        let may_be_rollback = self.features.raises_length
+            && self.kernel.possible_lengths(inode, since, self.now()).contains(&length)
+            && (may_write_asynchronously() || caller::may_write_directly(thread));
+        if !may_be_rollback {
+            return Ok(Truncation::Apply);
+        }
+        let attrs = &self.client.attrs;
+        if attrs.past_own_change(inode, || attrs.fetch_attr(inode))?.size <= length {
+            Ok(Truncation::OnlyExtend)
+        } else if evidence.foreign_changes == Some(foreign_changes(file)) {
+            Ok(Truncation::Apply)
+        } else {
+            Err(self.refuse_until_raised(handle))
+        }
     }
 
-    /// A rollback names the kernel's length, so the refusals end when that length has been raised.
-    fn refuse_until_raised(&self, handle: FileHandle, file: &OpenFile) -> ClientError {
-        self.kernel.forget_raises(file.inode());
-        // This thread must not raise it: the kernel holds up write-back until the reply.
+    fn refuse_until_raised(&self, handle: FileHandle) -> ClientError {
+        // This thread must not raise the length: the kernel holds up write-back until the reply.
         self.followers.add_now(handle);
         ClientError::Interrupted
     }

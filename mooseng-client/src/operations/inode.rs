@@ -274,8 +274,6 @@ pub struct OpenFile {
     pub(crate) bypasses_pages: AtomicBool,
     /// The program did not ask for that, so the client caches what the handle reads.
     pub(crate) lacks_cache: AtomicBool,
-    /// When the handle was opened or last got a lock. The kernel makes the handle's next requests after that.
-    pub(crate) granted_at: Mutex<Duration>,
     /// Copies share its chunks however small it is.
     pub(crate) prefers_sharing: AtomicBool,
 }
@@ -309,7 +307,6 @@ impl OpenFile {
             is_released: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
             lacks_cache: AtomicBool::new(false),
-            granted_at: Mutex::default(),
             prefers_sharing: AtomicBool::new(false),
         })
     }

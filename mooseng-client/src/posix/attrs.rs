@@ -51,11 +51,7 @@ impl CellFs {
         length: u64,
         is_unprivileged: bool,
     ) -> Result<Attributes> {
-        let attr = self.client.attrs.fetch_attr(file.inode())?;
-        attr.flags().check_unrestricted()?;
-        if attr.size > length {
-            return Ok(attr);
-        }
+        self.client.attrs.file_attr(file)?.flags().check_unrestricted()?;
         if is_unprivileged || ids.is_mapped {
             self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, ids)?;
         }

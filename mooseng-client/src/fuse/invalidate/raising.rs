@@ -8,17 +8,32 @@ use mooseng_types::InodeId;
 
 use super::{IN_FLIGHT, Kernel};
 
-/// The raises of a file's length since the last pause of `IN_FLIGHT`.
+/// The raises of a file's length in one period of `IN_FLIGHT`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Raise {
+struct Period {
     /// The least length before any of them.
-    pub(super) from: u64,
+    from: u64,
+    first_at: Duration,
     last_at: Duration,
 }
 
-impl Raise {
-    fn is_recent(&self, now: Duration) -> bool {
-        now < self.last_at + IN_FLIGHT
+/// The last two periods, which hold all raises that are more recent than `IN_FLIGHT`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Raises([Option<Period>; 2]);
+
+impl Raises {
+    fn add(&mut self, from: u64, now: Duration) {
+        match &mut self.0[1] {
+            Some(last) if now < last.first_at + IN_FLIGHT => {
+                (last.from, last.last_at) = (last.from.min(from), now)
+            }
+            _ => self.0 = [self.0[1], Some(Period { from, first_at: now, last_at: now })],
+        }
+    }
+
+    /// Records that the kernel has had at least this length since a call that no truncation can have overlapped.
+    pub(super) fn settle(&mut self, length: u64) {
+        self.0.iter_mut().flatten().for_each(|period| period.from = period.from.max(length));
     }
 }
 
@@ -27,8 +42,7 @@ impl Kernel {
     pub(super) fn record_raise(&self, inode: InodeId, length: u64, now: Duration) {
         self.shard(inode).lock().change(inode, |sent| {
             if sent.shortest < length {
-                let earlier = sent.raise.filter(|it| it.is_recent(now)).map_or(u64::MAX, |it| it.from);
-                sent.raise = Some(Raise { from: earlier.min(sent.shortest), last_at: now });
+                sent.raises.add(sent.shortest, now);
             }
             (sent.shortest, sent.longest) = (sent.shortest.max(length), sent.longest.max(length));
         });
@@ -42,14 +56,14 @@ impl Kernel {
         now: Duration,
     ) -> RangeInclusive<u64> {
         self.shard(inode).lock().sent.get(&inode).map_or(0..=u64::MAX, |sent| {
-            let raise = sent.raise.filter(|it| it.is_recent(now) && it.last_at > since);
-            raise.map_or(sent.shortest, |it| it.from.min(sent.shortest))..=sent.longest
+            let recent = sent
+                .raises
+                .0
+                .iter()
+                .flatten()
+                .filter(|it| since < it.last_at && now < it.last_at + IN_FLIGHT);
+            recent.map(|it| it.from).fold(sent.shortest, u64::min)..=sent.longest
         })
-    }
-
-    /// Forgets the raises before the reply to a truncation. The kernel makes the next such request only after that reply.
-    pub(in crate::fuse) fn forget_raises(&self, inode: InodeId) {
-        self.shard(inode).lock().change(inode, |sent| sent.raise = None);
     }
 
     /// Exempts a file's record from the next eviction.
@@ -91,8 +105,13 @@ mod tests {
         assert_eq!(kernel.possible_lengths(FILE, 2 * STEP, 3 * STEP), 30..=30, "for a later handle");
         kernel.record_length(FILE, 15);
         assert_eq!(kernel.possible_lengths(FILE, STEP, 3 * STEP), 15..=30, "after a write");
-        kernel.forget_raises(FILE);
-        assert_eq!(kernel.possible_lengths(FILE, STEP, 3 * STEP), 30..=30, "after a truncation");
+    }
+
+    #[test]
+    fn old_length_expires_while_the_file_keeps_growing() {
+        let kernel = kernel_with(0);
+        (1..=4).for_each(|step| kernel.record_raise(FILE, step.into(), step * STEP));
+        assert_eq!(kernel.possible_lengths(FILE, Duration::ZERO, 4 * STEP), 2..=4);
     }
 
     #[test]

@@ -164,6 +164,15 @@ def fault_beside_appends(fd, there, write):
     os.truncate(there, 0)
 
 
+def truncate_beside_a_local_reader(here, _there):
+    fd = os.open(f"{here}-local", os.O_RDWR | os.O_CREAT | os.O_APPEND)
+    with repeating(lambda: os.stat(f"{here}-local")):
+        for _ in range(150):
+            os.write(fd, b"x" * 100)
+            assert LIBC.ftruncate(fd, ctypes.c_long(0)) == 0, "a truncation fails although no other mount writes"
+    os.close(fd)
+
+
 def empty_a_lock_file(here, there):
     fd = os.open(f"{here}-lock", os.O_RDWR | os.O_CREAT)
     for lock in [fcntl.flock, fcntl.lockf] * 10:
@@ -278,6 +287,7 @@ if __name__ == "__main__":
     write_beyond_the_quota(*paths)
     truncate_beside_a_successful_write(*paths)
     write_from_a_truncated_mapping(*paths)
+    truncate_beside_a_local_reader(*paths)
     empty_a_lock_file(*paths)
     if os.geteuid() == 0:
         truncate_to_the_same_length(*paths)
