@@ -195,6 +195,7 @@ impl World {
             return Ok(());
         }
         let ((event, byte), tree) = (self.model.next_event(), std::mem::take(&mut member.tree));
+        let handles = member.handles.len();
         let (model, coverage, bug) = (&mut self.model, &mut self.coverage, self.bug);
         let Some(done) =
             User { member, model, coverage, bug, tree: &tree, event, byte, choice }.change(change)?
@@ -202,7 +203,12 @@ impl World {
             member.tree = tree;
             return Ok(());
         };
-        member.seen |= event;
+        // An open or a close logs nothing, so no round need follow it.
+        let (has_opened, has_closed) =
+            (member.handles.len() > handles, change == Change::Close && handles > 0);
+        if !has_opened && !has_closed {
+            member.seen |= event;
+        }
         self.note(at, "change", || done);
         if change == Change::WriteDuringMerge && self.members[at].commit.is_some() {
             self.note(at, "merge under a write lease", String::new);

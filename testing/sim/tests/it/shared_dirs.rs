@@ -61,6 +61,11 @@ fn odd_histories_converge() {
 }
 
 #[test]
+fn history_that_ends_with_an_open_converges() {
+    assert_eq!(run(13_010, None, false).0.violations, [""; 0]);
+}
+
+#[test]
 fn equal_seeds_give_equal_histories() {
     let [first, again, other] = [1, 1, 2].map(|seed| run(seed, None, true).0);
     assert_eq!((first.trace, &first.log), (again.trace, &again.log));
