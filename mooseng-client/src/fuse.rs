@@ -88,7 +88,7 @@ struct FuseFs {
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
     followers: direct_io::Followers,
-    writers: Arc<rollback::Writers>,
+    writers: rollback::Writers,
     settling: settling::Settling,
     /// Until when the write-back of mappings does not ask for lengths, because no master has replied.
     skips_revalidation_until: Mutex<std::time::Duration>,
@@ -133,7 +133,7 @@ impl FuseFs {
             killable: killable::Killable::default(),
             bypass: Mutex::default(),
             followers: direct_io::Followers::default(),
-            writers: Arc::default(),
+            writers: rollback::Writers::default(),
             settling: Default::default(),
             skips_revalidation_until: Mutex::default(),
             page_writers: sparse::PageWriters::default(),

@@ -1,7 +1,6 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`).
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -17,8 +16,6 @@ const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTI
 /// that thread needs up to this many pauses to run again.
 const BLOCK_PAUSES_MAX: u32 = 200;
 const BLOCK_PAUSE: Duration = Duration::from_millis(1);
-/// `PROC_PID_INIT_INO`, the inode of the machine's first pid namespace.
-const FIRST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// The number of a process's descriptors that are searched, since a request waits meanwhile.
 const SEARCHED_MAX: usize = 4096;
 /// The system calls that can write to a file, and never truncate one.
@@ -41,15 +38,6 @@ pub(super) type Ids = crate::posix::Ids<'static>;
 pub(super) fn thread(request: &fuser::Request) -> u32 {
     static IS_FOREIGN: LazyLock<bool> = LazyLock::new(|| is_from_outer_namespace(&own_status()));
     if *IS_FOREIGN { 0 } else { request.pid() }
-}
-
-/// Whether `/proc` may conceal what a caller does. Only root in the first pid namespace can inspect every thread.
-pub(super) fn may_be_hidden() -> bool {
-    static SEES_ALL: LazyLock<bool> = LazyLock::new(|| {
-        let is_first = fs::metadata("/proc/self/ns/pid").is_ok_and(|it| it.ino() == FIRST_PID_NAMESPACE);
-        is_first && fs::read("/proc/self/stack").is_ok()
-    });
-    !*SEES_ALL
 }
 
 /// `NSpid` lists a process's numbers from the namespace of `/proc` down to its own.
@@ -136,20 +124,12 @@ fn is_write_call(syscall: &str) -> Option<bool> {
     (is_writing || number == libc::SYS_ftruncate).then_some(is_writing)
 }
 
-/// Whether the thread has a descriptor with `O_DIRECT`, or one of io_uring. True if `/proc` does not tell.
-pub(super) fn may_write_directly(thread: u32) -> bool {
-    let mut searched = 0;
-    let is_direct = |(_, info): (u64, String)| {
-        searched += 1;
+/// Whether `/proc` shows that the thread has a descriptor with `O_DIRECT`, or one of io_uring.
+pub(super) fn uses_direct_io(thread: u32) -> bool {
+    descriptors(thread).any(|(_, info)| {
         field(&info, "SqMask:").is_some()
             || open_flags(&info).is_some_and(|flags| flags & libc::O_DIRECT != 0)
-    };
-    descriptors(thread).any(is_direct) || !(1..SEARCHED_MAX).contains(&searched)
-}
-
-/// Whether any program on this machine has set up Linux AIO. True if `/proc` does not tell.
-pub(super) fn may_submit_aio() -> bool {
-    !fs::read_to_string("/proc/sys/fs/aio-nr").is_ok_and(|events| events.trim() == "0")
+    })
 }
 
 /// Lists the number and the `fdinfo` of a thread's first descriptors.
@@ -241,13 +221,13 @@ mod tests {
             let (_input, output) = std::io::pipe().unwrap();
             rustix::fs::fcntl_setfl(&output, flags).unwrap();
             let mut child = std::process::Command::new("sleep").arg("100").stdout(output).spawn().unwrap();
-            let may_write = may_write_directly(child.id());
+            let is_found = uses_direct_io(child.id());
             child.kill().unwrap();
             child.wait().unwrap();
-            may_write
+            is_found
         };
         assert_eq!([rustix::fs::OFlags::DIRECT, rustix::fs::OFlags::empty()].map(of_child), [true, false]);
-        assert!(may_write_directly(0));
+        assert!(!uses_direct_io(0));
     }
 
     #[test]

@@ -10,11 +10,11 @@ use fuser::{Errno, ReplyData};
 use mooseng_env::disk::page_size;
 use mooseng_types::{Attributes, FileKind, InodeId};
 
+use super::FuseFs;
 use super::calls::Call;
 use super::invalidate::{GROWING, Reception, Sequel};
 use super::settling::{self, WAIT_MAX};
 use super::short_read::{Answer, PageRead};
-use super::{FuseFs, caller};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::{ClientError, OpenFile, Result, interrupt};
@@ -34,9 +34,8 @@ impl FuseFs {
     /// rely on them.
     pub(super) fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
         let (inode, now) = (attr.inode, self.now());
-        let needs_length = pages != Pages::Right || caller::may_be_hidden();
-        let has_grown =
-            self.kernel.note_growth(attr, now) || (needs_length && self.kernel.may_have_shorter(attr));
+        let has_grown = self.kernel.note_growth(attr, now)
+            || (pages != Pages::Right && self.kernel.may_have_shorter(attr));
         // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted there.
         let is_noted = self.client.stale_pages.is_noted(inode);
         let is_trusted = self.kernel.opens(attr, pages, now) && !is_noted;

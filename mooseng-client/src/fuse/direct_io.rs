@@ -8,8 +8,8 @@ use std::time::Duration;
 use fuser::{FileHandle, FopenFlags, OpenAccMode, OpenFlags};
 use parking_lot::Mutex;
 
+use super::FuseFs;
 use super::invalidate::Reception;
-use super::{FuseFs, caller};
 use crate::{OpenFile, interrupt};
 
 /// How often the lengths of the followed files are raised.
@@ -17,8 +17,8 @@ const FOLLOW_EVERY: Duration = Duration::from_secs(1);
 /// After this long without a reply from the masters, the cached length serves.
 const LENGTH_WAIT: Duration = Duration::from_secs(1);
 
-/// The handles for which the kernel uses its own length, and never refreshes it: it ends the asynchronous reads of those
-/// that bypass the page cache there, and rolls failed direct writes back to it.
+/// The readable handles that bypass the page cache. The kernel ends their asynchronous reads at its own length, and never
+/// refreshes it for them.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     handles: Mutex<HashSet<FileHandle>>,
@@ -28,9 +28,7 @@ pub(super) struct Followers {
 
 impl Followers {
     pub(super) fn open(&self, handle: FileHandle, flags: OpenFlags, how: FopenFlags) {
-        let reads_directly =
-            how.contains(FopenFlags::FOPEN_DIRECT_IO) && flags.acc_mode() != OpenAccMode::O_WRONLY;
-        if reads_directly || (flags.acc_mode() != OpenAccMode::O_RDONLY && caller::may_be_hidden()) {
+        if how.contains(FopenFlags::FOPEN_DIRECT_IO) && flags.acc_mode() != OpenAccMode::O_WRONLY {
             self.handles.lock().insert(handle);
         }
     }
@@ -74,7 +72,6 @@ impl FuseFs {
                 |file: Arc<OpenFile>| interrupt::within(LENGTH_WAIT, || fs.client.attrs.file_attr(&file));
             for attr in files.map(recent_attr).filter_map(Result::ok) {
                 fs.prepare_length(&attr, Reception::NeedsLength);
-                fs.kernel.keep(attr.inode);
             }
             fs.followers.end_round();
         };

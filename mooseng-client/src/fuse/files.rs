@@ -145,7 +145,7 @@ impl FuseFs {
         set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
         let (handle, inode) = (self.succession.new_handle(), file.inode());
         if flags.acc_mode() != OpenAccMode::O_RDONLY {
-            self.writers.open(handle, &file, self.now());
+            self.writers.open(handle, &file, flags, self.now());
         }
         self.files.insert(handle, file);
         self.followers.open(handle, flags, how);
@@ -184,7 +184,7 @@ impl FuseFs {
         }
         self.files.insert(FileHandle(handle.number), file);
         self.followers.open(FileHandle(handle.number), OpenFlags(handle.flags), how);
-        self.writers.inherit(FileHandle(handle.number));
+        self.writers.inherit(FileHandle(handle.number), OpenFlags(handle.flags));
         if handle.expects_rollback {
             self.succession.failed_writes.note(FileHandle(handle.number));
         }
@@ -230,6 +230,7 @@ impl FuseFs {
 
     pub(super) fn write(&self, call: &Call<'_, WatchedReply>, inode: InodeId, write: Write, data: &[u8]) {
         self.kernel.record_written_pages(inode);
+        self.writers.note_write(write.handle, write.flags);
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
         let range = write.offset..write.offset.saturating_add(data.len() as u64);

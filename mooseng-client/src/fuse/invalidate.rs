@@ -78,8 +78,6 @@ struct SentAttr {
     /// An upper bound of that length.
     longest: u64,
     raises: Raises,
-    /// The next eviction spares this record.
-    is_kept: bool,
     /// The last two times at which another client had extended the file.
     grown_at: [Option<Duration>; 2],
     /// The length before another client's truncation, while the kernel may still have it. Otherwise 0.
@@ -178,7 +176,7 @@ impl Kernel {
     pub(super) fn record_reply(&self, attr: &Attributes, reception: Reception, now: Duration) {
         let mut shard = self.shard(attr.inode).lock();
         if shard.sent.len() >= TRACKED_MAX {
-            shard.sent.retain(|_, sent| std::mem::take(&mut sent.is_kept));
+            shard.sent.clear();
             shard.unknown_until = now + self.timeout;
         }
         let until = now + self.timeout;
@@ -191,7 +189,6 @@ impl Kernel {
             shortest: last.map_or(attr.size, |sent| sent.shortest.min(attr.size)),
             longest: last.map_or(unknown, |sent| sent.longest).max(attr.size),
             raises: last.map(|sent| sent.raises).unwrap_or_default(),
-            is_kept: last.is_some_and(|sent| sent.is_kept),
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
             shrunk_from: last.filter(|_| reception != Reception::Applies).map_or(0, |sent| sent.shrunk_from),
             has_pages: last.is_none_or(|sent| sent.has_pages),

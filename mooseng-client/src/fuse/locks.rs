@@ -301,13 +301,8 @@ impl FuseFs {
             _ if waits => CallKind::Wait,
             _ => CallKind::Try,
         };
-        let (writers, clock) = (Arc::clone(&self.writers), Arc::clone(&self.client.clock));
         let done = move |result: Result<_>| match result {
-            Ok(_) if kind == CallKind::Unlock => reply.ok(),
-            Ok(_) => {
-                writers.note_lock(request.handle, clock.monotonic());
-                reply.ok();
-            }
+            Ok(_) => reply.ok(),
             Err(error) => reply.error(errno(&error)),
         };
         let done = self.until_killed(&request, kind, done);

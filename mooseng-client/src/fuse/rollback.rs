@@ -4,10 +4,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fuser::{Errno, FileHandle, ReplyWrite, WriteFlags};
+use fuser::{Errno, FileHandle, OpenFlags, ReplyWrite, WriteFlags};
 use mooseng_types::Attributes;
 use parking_lot::Mutex;
 
@@ -64,11 +63,12 @@ impl WatchedReply {
     }
 }
 
-/// What shows that a truncation through a handle is a program's own.
+/// What tells a program's truncation through a handle from a rollback.
 #[derive(Debug, Clone, Copy, Default)]
 struct Evidence {
     opened_at: Duration,
-    locked_at: Duration,
+    /// Whether an open or a write has shown `O_DIRECT`.
+    is_direct: bool,
     /// The count of other mounts' changes when the kernel last had the file's true length.
     foreign_changes: Option<u64>,
 }
@@ -78,22 +78,25 @@ struct Evidence {
 pub(super) struct Writers(Mutex<HashMap<FileHandle, Evidence>>);
 
 impl Writers {
-    pub(super) fn open(&self, handle: FileHandle, file: &OpenFile, now: Duration) {
+    pub(super) fn open(&self, handle: FileHandle, file: &OpenFile, flags: OpenFlags, now: Duration) {
         let changes = foreign_changes(file);
         let size = file.inode.lock().file.size();
-        let is_current = file.at_open().is_none_or(|(attr, _)| attr.size == size);
-        let evidence =
-            Evidence { opened_at: now, locked_at: now, foreign_changes: is_current.then_some(changes) };
-        self.0.lock().insert(handle, evidence);
+        let foreign_changes = file.at_open().is_none_or(|(attr, _)| attr.size == size).then_some(changes);
+        self.0
+            .lock()
+            .insert(handle, Evidence { opened_at: now, is_direct: is_direct(flags), foreign_changes });
     }
 
     /// Adds a handle of an earlier process, which may have left the kernel with any length.
-    pub(super) fn inherit(&self, handle: FileHandle) {
-        self.0.lock().insert(handle, Evidence::default());
+    pub(super) fn inherit(&self, handle: FileHandle, flags: OpenFlags) {
+        self.0.lock().insert(handle, Evidence { is_direct: is_direct(flags), ..Evidence::default() });
     }
 
-    pub(super) fn note_lock(&self, handle: FileHandle, now: Duration) {
-        self.0.lock().entry(handle).and_modify(|it| it.locked_at = now);
+    /// Notes the flags of a write, which `fcntl` may have changed since the open.
+    pub(super) fn note_write(&self, handle: FileHandle, flags: OpenFlags) {
+        if is_direct(flags) {
+            self.0.lock().entry(handle).and_modify(|it| it.is_direct = true);
+        }
     }
 
     fn note_truncation(&self, handle: FileHandle, foreign_changes: u64) {
@@ -107,6 +110,10 @@ impl Writers {
     pub(super) fn close(&self, handle: FileHandle) {
         self.0.lock().remove(&handle);
     }
+}
+
+fn is_direct(flags: OpenFlags) -> bool {
+    flags.0 & libc::O_DIRECT != 0
 }
 
 fn foreign_changes(file: &OpenFile) -> u64 {
@@ -169,14 +176,10 @@ impl FuseFs {
         thread: u32,
     ) -> Result<Truncation> {
         let (inode, evidence) = (file.inode(), self.writers.evidence(handle));
-        // A lock can overtake a rollback, so it serves only for the common case of emptying a lock file.
-        let since = if length == 0 { evidence.locked_at } else { evidence.opened_at };
-        let may_write_asynchronously =
-            || file.bypasses_pages.load(Ordering::Relaxed) && caller::may_submit_aio();
-        // Without a raise, the refusals would never end.
+        // Without a raise, the refusals would never end. Programs without direct I/O do not expect any.
         let may_be_rollback = self.features.raises_length
-            && self.kernel.possible_lengths(inode, since, self.now()).contains(&length)
-            && (may_write_asynchronously() || caller::may_write_directly(thread));
+            && self.kernel.possible_lengths(inode, evidence.opened_at, self.now()).contains(&length)
+            && (evidence.is_direct || caller::uses_direct_io(thread));
         if !may_be_rollback {
             return Ok(Truncation::Apply);
         }

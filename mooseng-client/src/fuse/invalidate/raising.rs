@@ -65,11 +65,6 @@ impl Kernel {
             recent.map(|it| it.from).fold(sent.shortest, u64::min)..=sent.longest
         })
     }
-
-    /// Exempts a file's record from the next eviction.
-    pub(in crate::fuse) fn keep(&self, inode: InodeId) {
-        self.shard(inode).lock().change(inode, |sent| sent.is_kept = true);
-    }
 }
 
 #[cfg(test)]
@@ -78,20 +73,19 @@ mod tests {
 
     use mooseng_types::{Attributes, FileKind};
 
-    use super::super::{SHARDS, TRACKED_MAX};
     use super::*;
     use crate::fuse::Root;
 
     const FILE: InodeId = InodeId::from_raw(7);
     const STEP: Duration = Duration::from_millis(600);
 
-    fn attr(inode: InodeId, size: u64) -> Attributes {
-        Attributes::new(inode, FileKind::File).with(|it| it.size = size)
+    fn attr(size: u64) -> Attributes {
+        Attributes::new(FILE, FileKind::File).with(|it| it.size = size)
     }
 
     fn kernel_with(size: u64) -> Kernel {
         let kernel = Kernel::new(Root(InodeId::ROOT), STEP, Arc::new(mooseng_env::SystemClock::default()));
-        kernel.record_attr(&attr(FILE, size), Duration::ZERO);
+        kernel.record_attr(&attr(size), Duration::ZERO);
         kernel
     }
 
@@ -117,20 +111,7 @@ mod tests {
     #[test]
     fn both_lengths_are_possible_after_another_mounts_truncation() {
         let kernel = kernel_with(10);
-        kernel.record_attr(&attr(FILE, 3), STEP);
+        kernel.record_attr(&attr(3), STEP);
         assert_eq!(kernel.possible_lengths(FILE, STEP, STEP), 3..=10);
-    }
-
-    #[test]
-    fn kept_record_survives_one_eviction() {
-        let kernel = kernel_with(10);
-        let evict = |round: usize| {
-            for number in round * TRACKED_MAX..(round + 1) * TRACKED_MAX {
-                kernel.record_attr(&attr(InodeId::from_raw(FILE.raw() + (number * SHARDS) as u64), 0), STEP);
-            }
-            kernel.possible_lengths(FILE, STEP, STEP)
-        };
-        kernel.keep(FILE);
-        assert_eq!([1, 2].map(evict), [10..=10, 0..=u64::MAX]);
     }
 }

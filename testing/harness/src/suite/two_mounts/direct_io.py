@@ -116,14 +116,17 @@ def write_from_a_truncated_mapping(here, there):
         source.truncate(8192)
         with mmap.mmap(source.fileno(), 8192) as mapping:
             source.truncate(0)
-            for name, flags, later_flags, write in [
-                ("opened", os.O_RDWR | os.O_DIRECT, os.O_DIRECT, pwrite_from),
-                ("fcntl", os.O_RDWR, os.O_DIRECT, pwrite_from),
-                ("asynchronous", os.O_WRONLY | os.O_APPEND, os.O_APPEND, asynchronously),
+            for name, flags, write in [
+                ("opened", os.O_RDWR | os.O_DIRECT, pwrite_from),
+                ("fcntl", os.O_RDWR, pwrite_from),
+                ("asynchronous", os.O_WRONLY | os.O_DIRECT, asynchronously),
             ]:
                 append(f"{there}-{name}", 0)
                 fd = os.open(f"{here}-{name}", flags)
-                fcntl.fcntl(fd, fcntl.F_SETFL, later_flags)
+                if not flags & os.O_DIRECT:
+                    fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+                    assert pwrite(fd, 4096, 0) == 4096
+                    os.ftruncate(fd, 0)
                 for check in fault_after_appends, fault_after_a_rotation, fault_beside_appends:
                     check(fd, f"{there}-{name}", lambda: write(mapping, fd, MIB // 2))
                 os.close(fd)
@@ -165,7 +168,7 @@ def fault_beside_appends(fd, there, write):
 
 
 def truncate_beside_a_local_reader(here, _there):
-    fd = os.open(f"{here}-local", os.O_RDWR | os.O_CREAT | os.O_APPEND)
+    fd = os.open(f"{here}-local", os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_DIRECT)
     with repeating(lambda: os.stat(f"{here}-local")):
         for _ in range(150):
             os.write(fd, b"x" * 100)
@@ -173,15 +176,16 @@ def truncate_beside_a_local_reader(here, _there):
     os.close(fd)
 
 
-def empty_a_lock_file(here, there):
+def truncate_a_lock_file(here, there):
     fd = os.open(f"{here}-lock", os.O_RDWR | os.O_CREAT)
-    for lock in [fcntl.flock, fcntl.lockf] * 10:
+    for lock, content in [(fcntl.flock, b""), (fcntl.lockf, b""), (fcntl.flock, b"42")] * 5:
         with open(f"{there}-lock", "ab", buffering=0) as other:
             lock(other, fcntl.LOCK_EX)
             other.write(b"4711")
         lock(fd, fcntl.LOCK_EX)
-        assert LIBC.ftruncate(fd, ctypes.c_long(0)) == 0, "a lock's holder cannot truncate its file"
-        assert os.stat(f"{there}-lock").st_size == 0
+        os.pwrite(fd, content, 0)
+        assert LIBC.ftruncate(fd, ctypes.c_long(len(content))) == 0, "a lock's holder cannot truncate its file"
+        assert os.stat(f"{there}-lock").st_size == len(content)
         lock(fd, fcntl.LOCK_UN)
     os.close(fd)
 
@@ -288,7 +292,7 @@ if __name__ == "__main__":
     truncate_beside_a_successful_write(*paths)
     write_from_a_truncated_mapping(*paths)
     truncate_beside_a_local_reader(*paths)
-    empty_a_lock_file(*paths)
+    truncate_a_lock_file(*paths)
     if os.geteuid() == 0:
         truncate_to_the_same_length(*paths)
     map_the_old_end(*paths)
