@@ -9,6 +9,8 @@ use crate::cluster::Cluster;
 
 /// Commands, their exit codes, and a part of their output.
 const COMMANDS: &[(&str, i32, &str)] = &[
+    // The schedule shows a new interval only from its next tick.
+    ("backup list", 0, "; every 1h"),
     ("config set backup_interval Daily", 0, "backup_interval is 1d"),
     ("config set backup_interval default", 0, "the default"),
     ("config set principal_connections_max 10k", 0, "is 10000"),
@@ -19,7 +21,6 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("quota set / --inodes 1,000", 2, "a comma is ambiguous"),
     ("quota set / --inodes 99999999T", 2, "too large"),
     ("completions bash", 0, "--key-file"),
-    ("backup list", 0, "; every 1h"),
     ("du", 0, " /\n"),
     ("du --depth 2 /", 0, " /tree/below\n"),
 ];
