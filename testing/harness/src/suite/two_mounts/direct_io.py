@@ -187,6 +187,8 @@ def truncate_a_lock_file(here, there):
         assert LIBC.ftruncate(fd, ctypes.c_long(len(content))) == 0, "a lock's holder cannot truncate its file"
         assert os.stat(f"{there}-lock").st_size == len(content)
         lock(fd, fcntl.LOCK_UN)
+    # Later checks fill the quota exactly.
+    os.ftruncate(fd, 0)
     os.close(fd)
 
 
