@@ -77,6 +77,7 @@ struct SentAttr {
     shortest: u64,
     /// An upper bound of that length.
     longest: u64,
+    /// The lower bounds that the mount has recently raised.
     raises: Raises,
     /// The last two times at which another client had extended the file.
     grown_at: [Option<Duration>; 2],

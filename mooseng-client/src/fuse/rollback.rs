@@ -176,7 +176,7 @@ impl FuseFs {
         thread: u32,
     ) -> Result<Truncation> {
         let (inode, evidence) = (file.inode(), self.writers.evidence(handle));
-        // Without a raise, the refusals would never end. Programs without direct I/O do not expect any.
+        // A kernel whose length cannot be raised would be refused forever. Programs without direct I/O expect no refusal.
         let may_be_rollback = self.features.raises_length
             && self.kernel.possible_lengths(inode, evidence.opened_at, self.now()).contains(&length)
             && (evidence.is_direct || caller::uses_direct_io(thread));
