@@ -12,6 +12,15 @@ use super::{Context, Outcome};
 use crate::dist::Dist;
 use crate::{cargo, shell};
 
+/// The packages have no profile. With the same quick one, all builds from source share their dependencies.
+const QUICK_PROFILE: [(&str, &str); 5] = [
+    ("CARGO_PROFILE_DEV_OPT_LEVEL", "0"),
+    ("CARGO_PROFILE_DEV_DEBUG", "false"),
+    ("CARGO_PROFILE_DEV_LTO", "off"),
+    ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "32"),
+    ("CARGO_PROFILE_DEV_INCREMENTAL", "false"),
+];
+
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
@@ -105,7 +114,8 @@ fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
 fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     // Cargo caches the packed crates by version and target directory, so a reused one would verify against old sources.
     let target = scratch.join("target").display().to_string();
-    cargo::run(root, &["package", "--workspace", "--locked", "--allow-dirty", "--target-dir", &target])?;
+    let mut package = cargo::command(root, &["package", "--workspace", "--locked", "--allow-dirty"]);
+    shell::visible(package.arg("--target-dir").arg(&target).envs(QUICK_PROFILE), cargo::BUILD_LIMIT)?;
     let page = std::fs::read_to_string(root.join("docs/packages.md"))?;
     let arguments = page.lines().find_map(|line| line.strip_prefix("cargo install "));
     let arguments = arguments.context("docs/packages.md has no `cargo install` line")?;
@@ -119,8 +129,7 @@ fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     for (name, source) in sources {
         println!("package: cargo install from the {name}");
         let (mut install, prefix) = (cargo::command(root, &["install", "--debug"]), scratch.join(name));
-        // The packages have no profile. With the same one, the three installations share their dependencies.
-        install.args(source).arg("--root").arg(&prefix).env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
+        install.args(source).arg("--root").arg(&prefix).envs(QUICK_PROFILE);
         shell::visible(install.arg("--target-dir").arg(&target), cargo::BUILD_LIMIT)?;
         shell::stdout(Command::new(prefix.join("bin/mooseng")).args(["daemon", "master", "--version"]))?;
     }
