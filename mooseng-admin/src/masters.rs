@@ -172,7 +172,8 @@ struct LeaderSearch<'a> {
     addresses: Vec<String>,
     /// How many addresses this round has tried.
     tried: usize,
-    last_error: Option<CallError>,
+    /// The last error, and its sender's position in `addresses`. A hint at that sender does not replace it.
+    last_error: Option<(usize, CallError)>,
     wait: Option<Box<dyn Any>>,
 }
 
@@ -201,13 +202,18 @@ impl<'a> LeaderSearch<'a> {
     fn record(&mut self, error: CallError) {
         if let CallError::NotLeader { leader: Some(leader) } = &error {
             add_address(&mut self.addresses, leader);
+            if self.last_error.as_ref().is_some_and(|(sender, _)| self.addresses[*sender] == *leader) {
+                return;
+            }
         }
-        self.last_error = Some(error);
+        self.last_error = Some((self.tried - 1, error));
     }
 
     fn no_leader(&self) -> Error {
-        let why =
-            self.last_error.as_ref().map_or_else(String::new, |error| format!(" ({})", with_causes(error)));
+        let why = self
+            .last_error
+            .as_ref()
+            .map_or_else(String::new, |(_, error)| format!(" ({})", with_causes(error)));
         let asked = self.addresses.join(", ");
         Error::NoLeader(match self.masters.cell() {
             CellId::ROOT => {
@@ -236,6 +242,23 @@ pub(crate) mod tests {
 
     pub(crate) fn masters() -> Masters {
         Masters::new(vec!["a".into()], Credentials::key(Role::Admin, PrincipalKey::new(&[0; 32])))
+    }
+
+    #[test]
+    fn error_of_the_leader_is_reported_instead_of_a_hint_at_it() {
+        let masters = Masters { leader_timeout: Duration::ZERO, ..masters() };
+        let hint = |leader: &str| CallError::NotLeader { leader: Some(leader.into()) };
+        let reason_after = |last| {
+            let mut search = LeaderSearch::new(&masters);
+            search.addresses.push("b".into());
+            for error in [CallError::Unavailable { message: "overloaded".into() }, last] {
+                search.next_address().unwrap();
+                search.record(error);
+            }
+            search.no_leader().to_string()
+        };
+        assert!(reason_after(hint("a")).contains("overloaded"));
+        assert!(!reason_after(hint("c")).contains("overloaded"));
     }
 
     #[test]
