@@ -8,6 +8,10 @@ mkdir /guest/tmp/s
 
 mooseng-harness suite "$@" --binary /guest/tmp/bin/mooseng --scratch /guest/tmp/s --port-base 22000 </dev/null
 status=$?
-[ "$status" = 0 ] || dmesg | tail -n 20
+if [ "$status" != 0 ]; then
+    dmesg | tail -n 20
+    # The host keeps the logs of a failed suite.
+    (cd /guest/tmp && find s -xdev -name '*.log' -exec cp --parents -t /guest/shared {} +)
+fi
 echo "$status" >/guest/shared/status
 busybox poweroff -nf
