@@ -2,6 +2,7 @@
 //! than in the first rounds, or be busy when idle. Then all processes share a small memory limit with a heavy writer.
 
 mod burst;
+mod fill;
 mod round;
 
 use std::collections::BTreeMap;
@@ -18,7 +19,9 @@ use crate::cluster::Cluster;
 use crate::tree;
 use crate::{shell, wait};
 
-/// Rounds after which caches, pools and logs are as large as they get. The heaps of the mount's threads need some twenty.
+/// In a run of more rounds, the caches would outgrow the allowed growth, so they are filled first.
+const UNFILLED_ROUNDS_MAX: u32 = 100;
+/// Rounds after which pools and logs are as large as they get. The heaps of the mount's threads need some twenty.
 const WARM_UP: u32 = 24;
 /// Warm-up rounds for open descriptors. Chunkservers close files a while after their last use, so later rounds show
 /// more than is kept.
@@ -69,6 +72,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let cluster = context.cluster()?;
     round::prepare(&cluster)?;
     let rounds = context.rounds.unwrap_or(context.scale(12, 80));
+    if rounds > UNFILLED_ROUNDS_MAX {
+        fill::run(&cluster).context("fill the caches")?;
+    }
     let (mut before, started) = (BTreeMap::new(), Instant::now());
     for round in 0..WARM_UP + rounds {
         round::run(&cluster, round).with_context(|| format!("round {round}"))?;
