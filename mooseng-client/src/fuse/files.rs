@@ -70,6 +70,7 @@ impl FuseFs {
                 // The kernel would keep `st_blocks` at 0 while it has dirty pages.
                 self.kernel.invalidate_own_change(attr.inode);
             }
+            self.doubt_length_at_open(&attr, pages, flags);
             let is_cacheable = self.prepare_cache(&file, &attr, pages);
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
@@ -145,7 +146,7 @@ impl FuseFs {
         set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
         let (handle, inode) = (self.succession.new_handle(), file.inode());
         if flags.acc_mode() != OpenAccMode::O_RDONLY {
-            self.writers.open(handle, &file, flags, self.now());
+            self.add_writer(handle, &file, flags);
         }
         self.files.insert(handle, file);
         self.followers.open(handle, flags, how);

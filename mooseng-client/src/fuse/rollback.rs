@@ -6,12 +6,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileHandle, OpenFlags, ReplyWrite, WriteFlags};
+use fuser::{Errno, FileHandle, OpenAccMode, OpenFlags, ReplyWrite, WriteFlags};
 use mooseng_types::Attributes;
 use parking_lot::Mutex;
 
 use super::FuseFs;
 use super::caller::{self, Ids};
+use crate::file::Pages;
 use crate::{ClientError, OpenFile, Result};
 
 /// The handles through which a direct write has failed since their last truncation.
@@ -78,15 +79,6 @@ struct Evidence {
 pub(super) struct Writers(Mutex<HashMap<FileHandle, Evidence>>);
 
 impl Writers {
-    pub(super) fn open(&self, handle: FileHandle, file: &OpenFile, flags: OpenFlags, now: Duration) {
-        let changes = foreign_changes(file);
-        let size = file.inode.lock().file.size();
-        let foreign_changes = file.at_open().is_none_or(|(attr, _)| attr.size == size).then_some(changes);
-        self.0
-            .lock()
-            .insert(handle, Evidence { opened_at: now, is_direct: is_direct(flags), foreign_changes });
-    }
-
     /// Adds a handle of an earlier process, which may have left the kernel with any length.
     pub(super) fn inherit(&self, handle: FileHandle, flags: OpenFlags) {
         self.0.lock().insert(handle, Evidence { is_direct: is_direct(flags), ..Evidence::default() });
@@ -129,6 +121,35 @@ enum Truncation {
 }
 
 impl FuseFs {
+    /// Makes the open of a direct writer raise the kernel's length. That may date from an earlier process, and the kernel may
+    /// have discarded the attributes that this one has sent.
+    pub(super) fn doubt_length_at_open(&self, attr: &Attributes, pages: Pages, flags: OpenFlags) {
+        if pages == Pages::Right || !is_direct(flags) || flags.acc_mode() == OpenAccMode::O_RDONLY {
+            return;
+        }
+        if self.kernel.has_seen(attr.inode) {
+            self.kernel.doubt_length(attr.inode);
+        } else {
+            self.kernel.adopt(attr, self.now());
+        }
+    }
+
+    /// Notes whether the open of a writable handle has left the kernel with the file's true length.
+    pub(super) fn add_writer(&self, handle: FileHandle, file: &OpenFile, flags: OpenFlags) {
+        let (changes, now) = (foreign_changes(file), self.now());
+        let size = file.inode.lock().file.size();
+        let is_raised = || *self.kernel.possible_lengths(file.inode(), now, now).start() >= size;
+        let is_current = file
+            .at_open()
+            .is_none_or(|(attr, pages)| attr.size == size && (pages == Pages::Right || is_raised()));
+        let evidence = Evidence {
+            opened_at: now,
+            is_direct: is_direct(flags),
+            foreign_changes: is_current.then_some(changes),
+        };
+        self.writers.0.lock().insert(handle, evidence);
+    }
+
     /// Serves a truncation through a handle. It fails with `EINTR` if it may be a rollback that would shorten the file. The
     /// kernel ignores that error, and a program's later attempt takes effect.
     pub(super) fn truncate(

@@ -1,6 +1,6 @@
 """Uses asynchronous and direct I/O on the second directory, while the first one extends the same files.
 
-A third argument is the pid of the second mount's supervisor, which is then upgraded.
+A third argument is the pid of the second mount's supervisor, whose worker is then upgraded and killed.
 """
 
 import contextlib
@@ -16,6 +16,7 @@ import sys
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 MIB = 1 << 20
@@ -112,24 +113,30 @@ def write_from_a_truncated_mapping(here, there):
     def asynchronously(buffer, fd, offset):
         return submit_with(buffer, WRITE, fd, offset)
 
+    with faulting_buffer() as mapping:
+        for name, flags, write in [
+            ("opened", os.O_RDWR | os.O_DIRECT, pwrite_from),
+            ("fcntl", os.O_RDWR, pwrite_from),
+            ("asynchronous", os.O_WRONLY | os.O_DIRECT, asynchronously),
+        ]:
+            append(f"{there}-{name}", 0)
+            fd = os.open(f"{here}-{name}", flags)
+            if not flags & os.O_DIRECT:
+                fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+                assert pwrite(fd, 4096, 0) == 4096
+                os.ftruncate(fd, 0)
+            for check in fault_after_appends, fault_after_a_rotation, fault_beside_appends:
+                check(fd, f"{there}-{name}", lambda: write(mapping, fd, MIB // 2))
+            os.close(fd)
+
+
+@contextlib.contextmanager
+def faulting_buffer():
     with tempfile.TemporaryFile() as source:
         source.truncate(8192)
         with mmap.mmap(source.fileno(), 8192) as mapping:
             source.truncate(0)
-            for name, flags, write in [
-                ("opened", os.O_RDWR | os.O_DIRECT, pwrite_from),
-                ("fcntl", os.O_RDWR, pwrite_from),
-                ("asynchronous", os.O_WRONLY | os.O_DIRECT, asynchronously),
-            ]:
-                append(f"{there}-{name}", 0)
-                fd = os.open(f"{here}-{name}", flags)
-                if not flags & os.O_DIRECT:
-                    fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
-                    assert pwrite(fd, 4096, 0) == 4096
-                    os.ftruncate(fd, 0)
-                for check in fault_after_appends, fault_after_a_rotation, fault_beside_appends:
-                    check(fd, f"{there}-{name}", lambda: write(mapping, fd, MIB // 2))
-                os.close(fd)
+            yield mapping
 
 
 def fault_after_appends(fd, there, write):
@@ -209,14 +216,15 @@ def truncate_to_the_same_length(here, there):
     os.close(fd)
 
 
-def upgrade(supervisor):
-    def workers():
-        lists = Path(f"/proc/{supervisor}/task").glob("*/children")
-        return {pid for path in lists for pid in path.read_text().split()}
+def workers(supervisor):
+    lists = Path(f"/proc/{supervisor}/task").glob("*/children")
+    return {int(pid) for path in lists for pid in path.read_text().split()}
 
-    old, until = workers(), time.monotonic() + 120
+
+def upgrade(supervisor):
+    old, until = workers(supervisor), time.monotonic() + 120
     os.kill(supervisor, signal.SIGUSR2)
-    while old & workers():
+    while old & workers(supervisor):
         assert time.monotonic() < until, "the mount has not been upgraded"
         time.sleep(0.05)
 
@@ -285,6 +293,29 @@ def write_during_upgrades(here, there, supervisor):
             assert os.stat(there).st_size == length, "a rollback has taken effect during an upgrade"
 
 
+def open_during_a_crash(here, there, supervisor):
+    """The kernel's length dates from the former worker, and the new one answers the open."""
+    here, there = f"{here}-crash", f"{there}-crash"
+    append(there, 4096)
+    time.sleep(3)
+    for _ in range(3):
+        os.close(os.open(here, os.O_RDWR | os.O_DIRECT))
+        os.stat(here)
+    (worker,) = workers(supervisor)
+    with ThreadPoolExecutor() as pool:
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            opening = pool.submit(os.open, here, os.O_RDWR | os.O_DIRECT)
+            time.sleep(0.1)
+            append(there, 4096)
+        finally:
+            os.kill(worker, signal.SIGKILL)
+    with faulting_buffer() as mapping:
+        assert pwrite_from(mapping, opening.result(), MIB // 2) == -errno.EFAULT
+    os.close(opening.result())
+    assert os.stat(there).st_size == 8192, "a write that has faulted after a crash has truncated the file"
+
+
 if __name__ == "__main__":
     assert LIBC.syscall(SETUP, 8, ctypes.byref(CONTEXT)) == 0
     paths = [f"{directory}/file" for directory in reversed(sys.argv[1:3])]
@@ -300,3 +331,4 @@ if __name__ == "__main__":
     map_the_old_end(*paths)
     if len(sys.argv) > 3:
         write_during_upgrades(*paths, int(sys.argv[3]))
+        open_during_a_crash(*paths, int(sys.argv[3]))
