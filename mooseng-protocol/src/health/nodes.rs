@@ -13,7 +13,7 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
     let is_down = |master: &pb::MasterStatus| master.voter && master.role == "unreachable";
     let voters = masters.iter().filter(|master| master.voter).count();
     let reachable = voters - masters.iter().filter(|master| is_down(master)).count();
-    let spare = reachable.saturating_sub(voters / 2 + 1);
+    let spare = reachable.checked_sub(voters / 2 + 1);
     let mut found = Vec::new();
     if masters.is_empty() {
         let message = "no master leads, and those that reply have no usable metadata: start the others";
@@ -25,9 +25,9 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
     for master in masters {
         let pb::MasterStatus { name, address, .. } = master;
         if is_down(master) {
-            let message =
-                format!("{name} at {address} is unreachable; the quorum tolerates {spare} more failures");
-            found.push(Finding::new("MASTER_DOWN", Severity::error_if(spare == 0), message));
+            let quorum = spare.map_or("is lost".into(), |spare| format!("tolerates {spare} more failures"));
+            let message = format!("{name} at {address} is unreachable; the quorum {quorum}");
+            found.push(Finding::new("MASTER_DOWN", Severity::error_if(spare.unwrap_or(0) == 0), message));
         } else if master.lag_ms > LAG_MAX_MS {
             let message = format!("{name} is at least {}s behind the leader", master.lag_ms / 1000);
             found.push(Finding::warning("MASTER_LAGGING", message));
@@ -143,6 +143,14 @@ mod tests {
         assert_eq!([100, 99, 50, 49].map(|free| judge(1000, free)), [None, warning, warning, error]);
         assert_eq!([5120, 5119, 512, 511].map(|free| judge(1 << 20, free)), [None, warning, warning, error]);
         assert_eq!(judge(0, 0), None, "it is not reported");
+    }
+
+    #[test]
+    fn lost_quorum_is_not_called_intact() {
+        let voter = |role: &str| pb::MasterStatus { voter: true, role: role.into(), ..Default::default() };
+        let last = |roles: [&str; 3]| masters(&roles.map(voter)).pop().unwrap().message;
+        assert!(last(["leader", "follower", "unreachable"]).ends_with("tolerates 0 more failures"));
+        assert!(last(["follower", "unreachable", "unreachable"]).ends_with("the quorum is lost"));
     }
 
     #[test]
