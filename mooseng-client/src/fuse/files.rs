@@ -70,7 +70,7 @@ impl FuseFs {
                 // The kernel would keep `st_blocks` at 0 while it has dirty pages.
                 self.kernel.invalidate_own_change(attr.inode);
             }
-            self.doubt_length_at_open(&attr, pages, flags);
+            let pages = self.pages_for_open(&attr, pages, flags);
             let is_cacheable = self.prepare_cache(&file, &attr, pages);
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;

@@ -59,6 +59,8 @@ struct Shard {
     deferred: HashMap<InodeId, bool>,
     /// Until this time the kernel may still cache attributes dropped from the map.
     unknown_until: Duration,
+    /// Whether an object without a record has its attributes from an earlier process. Its open may have waited for any time.
+    is_inherited: bool,
     /// The threads of the mount that are touching the kernel's attributes of an object.
     disturbers: Vec<(InodeId, u32)>,
 }
@@ -75,6 +77,8 @@ struct SentAttr {
     size: u64,
     /// A lower bound of the length that the kernel has. Attributes never raise it, because the kernel may discard them.
     shortest: u64,
+    /// Whether that bound assumes that the kernel has applied the first attributes of this record.
+    is_shortest_assumed: bool,
     /// An upper bound of that length.
     longest: u64,
     /// The lower bounds that the mount has recently raised.
@@ -161,7 +165,9 @@ impl Kernel {
 
     /// Records that an earlier process may have sent any attributes, which the kernel caches until then.
     pub(super) fn inherit(&self, until: Duration) {
-        self.shards.iter().for_each(|shard| shard.lock().unknown_until = until);
+        for mut shard in self.shards.iter().map(Mutex::lock) {
+            (shard.unknown_until, shard.is_inherited) = (until, true);
+        }
     }
 
     fn shard(&self, inode: InodeId) -> &Mutex<Shard> {
@@ -178,7 +184,7 @@ impl Kernel {
         let mut shard = self.shard(attr.inode).lock();
         if shard.sent.len() >= TRACKED_MAX {
             shard.sent.clear();
-            shard.unknown_until = now + self.timeout;
+            (shard.unknown_until, shard.is_inherited) = (now + self.timeout, false);
         }
         let until = now + self.timeout;
         let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
@@ -188,6 +194,7 @@ impl Kernel {
             content_version,
             size: attr.size,
             shortest: last.map_or(attr.size, |sent| sent.shortest.min(attr.size)),
+            is_shortest_assumed: last.map_or(attr.size > 0, |sent| sent.is_shortest_assumed),
             longest: last.map_or(unknown, |sent| sent.longest).max(attr.size),
             raises: last.map(|sent| sent.raises).unwrap_or_default(),
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),
@@ -335,7 +342,7 @@ impl Kernel {
                     let same = (sent.content_version, sent.size) == (attr.content_version, attr.size);
                     !same && now <= sent.until
                 }
-                None => now <= shard.unknown_until,
+                None => shard.is_inherited || now <= shard.unknown_until,
             };
             let until = shard.suspect.get(&attr.inode).copied().unwrap_or_default();
             (stale, now <= until.max(shard.all_suspect_until) || shard.deferred.contains_key(&attr.inode))

@@ -121,17 +121,15 @@ enum Truncation {
 }
 
 impl FuseFs {
-    /// Makes the open of a direct writer raise the kernel's length. That may date from an earlier process, and the kernel may
-    /// have discarded the attributes that this one has sent.
-    pub(super) fn doubt_length_at_open(&self, attr: &Attributes, pages: Pages, flags: OpenFlags) {
-        if pages == Pages::Right || !is_direct(flags) || flags.acc_mode() == OpenAccMode::O_RDONLY {
-            return;
+    /// Returns how an open must treat the kernel's pages. A direct writer needs a length that is certain, which current pages
+    /// do not prove: the open that has made them current may have trusted the length, or may not have raised it yet.
+    pub(super) fn pages_for_open(&self, attr: &Attributes, pages: Pages, flags: OpenFlags) -> Pages {
+        let can_raise = self.features.raises_length && !self.features.writes_back;
+        if !can_raise || !is_direct(flags) || flags.acc_mode() == OpenAccMode::O_RDONLY {
+            return pages;
         }
-        if self.kernel.has_seen(attr.inode) {
-            self.kernel.doubt_length(attr.inode);
-        } else {
-            self.kernel.adopt(attr, self.now());
-        }
+        self.kernel.drop_assumed_length(attr, self.now());
+        if pages == Pages::Right && self.kernel.may_have_shorter(attr) { Pages::Unknown } else { pages }
     }
 
     /// Notes whether the open of a writable handle has left the kernel with the file's true length.
@@ -139,9 +137,9 @@ impl FuseFs {
         let (changes, now) = (foreign_changes(file), self.now());
         let size = file.inode.lock().file.size();
         let is_raised = || *self.kernel.possible_lengths(file.inode(), now, now).start() >= size;
-        let is_current = file
-            .at_open()
-            .is_none_or(|(attr, pages)| attr.size == size && (pages == Pages::Right || is_raised()));
+        let is_current = file.at_open().is_none_or(|(attr, pages)| {
+            attr.size == size && (pages == Pages::Right && !is_direct(flags) || is_raised())
+        });
         let evidence = Evidence {
             opened_at: now,
             is_direct: is_direct(flags),

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use mooseng_types::InodeId;
+use mooseng_types::{Attributes, InodeId};
 
 use super::{IN_FLIGHT, Kernel};
 
@@ -48,6 +48,20 @@ impl Kernel {
         });
     }
 
+    /// Reduces the bounds of the kernel's length to what this process knows for certain.
+    pub(in crate::fuse) fn drop_assumed_length(&self, attr: &Attributes, now: Duration) {
+        if !self.has_seen(attr.inode) {
+            // An open that is not suspect would confirm the upper bound.
+            self.mark_suspect(attr.inode, now);
+            self.adopt(attr, now);
+        }
+        self.shard(attr.inode).lock().change(attr.inode, |sent| {
+            if std::mem::take(&mut sent.is_shortest_assumed) {
+                sent.shortest = 0;
+            }
+        });
+    }
+
     /// Returns the lengths that the kernel may have had when it made a request, which it did after `since`.
     pub(in crate::fuse) fn possible_lengths(
         &self,
@@ -71,9 +85,10 @@ impl Kernel {
 mod tests {
     use std::sync::Arc;
 
-    use mooseng_types::{Attributes, FileKind};
+    use mooseng_types::FileKind;
 
     use super::*;
+    use crate::file::Pages;
     use crate::fuse::Root;
 
     const FILE: InodeId = InodeId::from_raw(7);
@@ -106,6 +121,26 @@ mod tests {
         let kernel = kernel_with(0);
         (1..=4).for_each(|step| kernel.record_raise(FILE, step.into(), step * STEP));
         assert_eq!(kernel.possible_lengths(FILE, Duration::ZERO, 4 * STEP), 2..=4);
+    }
+
+    #[test]
+    fn first_attributes_prove_no_length() {
+        let kernel = kernel_with(10);
+        kernel.drop_assumed_length(&attr(10), STEP);
+        assert_eq!(kernel.possible_lengths(FILE, STEP, STEP), 0..=10);
+        kernel.record_raise(FILE, 10, STEP);
+        kernel.drop_assumed_length(&attr(10), STEP);
+        assert_eq!(kernel.possible_lengths(FILE, STEP, STEP), 10..=10, "after a raise");
+    }
+
+    #[test]
+    fn late_open_does_not_trust_the_length_of_an_earlier_process() {
+        let kernel = Kernel::new(Root(InodeId::ROOT), STEP, Arc::new(mooseng_env::SystemClock::default()));
+        kernel.inherit(STEP);
+        assert!(!kernel.opens(&attr(10), Pages::Unknown, 9 * STEP));
+        kernel.drop_assumed_length(&attr(10), 20 * STEP);
+        assert!(!kernel.opens(&attr(10), Pages::Right, 20 * STEP));
+        assert_eq!(kernel.possible_lengths(FILE, STEP, 20 * STEP), 0..=u64::MAX);
     }
 
     #[test]

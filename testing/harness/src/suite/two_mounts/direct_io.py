@@ -294,26 +294,31 @@ def write_during_upgrades(here, there, supervisor):
 
 
 def open_during_a_crash(here, there, supervisor):
-    """The kernel's length dates from the former worker, and the new one answers the open."""
-    here, there = f"{here}-crash", f"{there}-crash"
-    append(there, 4096)
+    """The kernel's lengths date from the former worker, and the new one answers the opens, some after a reader's."""
+    writer = os.O_RDWR | os.O_DIRECT
+    opens = {f"-crash-{number}": [os.O_RDONLY] * number + [writer] for number in range(3)}
+    for name in opens:
+        append(there + name, 4096)
     time.sleep(3)
-    for _ in range(3):
-        os.close(os.open(here, os.O_RDWR | os.O_DIRECT))
-        os.stat(here)
+    for name in list(opens) * 3:
+        os.close(os.open(here + name, writer))
+        os.stat(here + name)
     (worker,) = workers(supervisor)
-    with ThreadPoolExecutor() as pool:
+    with ThreadPoolExecutor(8) as pool:
         os.kill(worker, signal.SIGSTOP)
         try:
-            opening = pool.submit(os.open, here, os.O_RDWR | os.O_DIRECT)
+            pending = [(name, pool.submit(os.open, here + name, flags)) for name in opens for flags in opens[name]]
             time.sleep(0.1)
-            append(there, 4096)
+            for name in opens:
+                append(there + name, 4096)
         finally:
             os.kill(worker, signal.SIGKILL)
     with faulting_buffer() as mapping:
-        assert pwrite_from(mapping, opening.result(), MIB // 2) == -errno.EFAULT
-    os.close(opening.result())
-    assert os.stat(there).st_size == 8192, "a write that has faulted after a crash has truncated the file"
+        for opening in dict(pending).values():
+            assert pwrite_from(mapping, opening.result(), MIB // 2) == -errno.EFAULT
+    for name, opening in pending:
+        os.close(opening.result())
+        assert os.stat(there + name).st_size == 8192, f"a write that has faulted has truncated {there}{name}"
 
 
 if __name__ == "__main__":
