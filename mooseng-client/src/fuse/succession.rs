@@ -26,7 +26,7 @@ use self::caches::Renewed;
 pub(crate) use self::caches::invalidate_inherited;
 pub(crate) use self::connection::Protocol;
 use self::gate::Gate;
-pub(crate) use self::stand_in::StandIn;
+pub(crate) use self::stand_in::{StandIn, fail_requests_while};
 use self::upgrades::Upgrades;
 use super::Router;
 use super::calls::{Kind, Request};

@@ -1,5 +1,5 @@
 //! The supervisor: the process that a user starts. It keeps the FUSE device and the ledger open, and runs one worker after
-//! another. It reads no request and talks to no server.
+//! another. It talks to no server, and reads requests only to fail them when the mount has ended.
 
 pub(super) mod worker;
 
@@ -22,6 +22,7 @@ use self::worker::{Program, Worker};
 use super::channel::{Kind, Message};
 use super::setup::Setup;
 use super::{background, memory, stop};
+use crate::fuse::succession::fail_requests_while;
 
 /// How often the workers are checked, usually and while one is about to end.
 const IDLE_TICK: Duration = Duration::from_millis(200);
@@ -30,7 +31,7 @@ const BUSY_TICK: Duration = Duration::from_millis(5);
 const PREPARE_MAX: Duration = Duration::from_secs(30);
 /// How long it may then take to serve, while programs wait.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
-/// How long the last worker's exit status may take.
+/// How long the last workers may take to exit.
 const EXIT_MAX: Duration = Duration::from_secs(5);
 /// A program is given up after this many crashes in a row, each within [`STABLE_AFTER`] of its start.
 const CRASHES_MAX: u32 = 10;
@@ -117,7 +118,7 @@ pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
             return supervisor.finish();
         }
         if has_ended {
-            supervisor.replace_worker()?;
+            supervisor.replace_worker().inspect_err(|_| supervisor.await_exits())?;
         }
         supervisor.follow_upgrade();
     }
@@ -347,12 +348,25 @@ impl Supervisor {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<ExitCode> {
+    /// Lets the dead workers exit. A thread that waits for a program's request would keep the connection open for ever.
+    fn await_exits(&mut self) {
         self.cancel_upgrade();
         let deadline = self.clock.monotonic() + EXIT_MAX;
-        while self.worker.status().is_none() && self.clock.monotonic() < deadline {
+        let mut is_waiting = || {
+            let mut workers = self.ended.iter_mut().chain([&mut self.worker]);
+            workers.any(|worker| worker.status().is_none()) && self.clock.monotonic() < deadline
+        };
+        if let (Some(device), Ok(setup)) = (self.files.first().map(AsFd::as_fd), Setup::read(&self.setup)) {
+            // Both fail if the file system is unmounted.
+            setup.protocol.requeue(device).and_then(|()| fail_requests_while(device, &mut is_waiting)).ok();
+        }
+        while is_waiting() {
             self.clock.sleep(BUSY_TICK);
         }
+    }
+
+    fn finish(mut self) -> Result<ExitCode> {
+        self.await_exits();
         let status = self.worker.status();
         if let Some(code) = status.and_then(|it| it.code()) {
             return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));

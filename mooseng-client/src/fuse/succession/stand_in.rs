@@ -1,12 +1,12 @@
 //! Fails the kernel's requests while a successor has no session and must not let programs wait: its access is refused, or
-//! the mount is soft.
+//! the mount is soft. Requests whose failure would lose data or leak a lock stay unanswered, for the kernel to resend.
 //!
-//! Requests whose failure would lose data or leak a lock stay unanswered, for the kernel to resend.
+//! When no successor follows, all requests fail.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
+use std::sync::mpsc::{TryRecvError, sync_channel};
 
 use fuser::{INodeNo, WriteFlags};
 use mooseng_types::InodeId;
@@ -41,6 +41,41 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
+fn encode_reply(id: u64, errno: i32, value: &[u8]) -> Vec<u8> {
+    let length = 16 + value.len() as u32;
+    [&length.to_ne_bytes()[..], &(-errno).to_ne_bytes(), &id.to_ne_bytes(), value].concat()
+}
+
+/// Reads requests from a device that does not block, and sends the replies that they get.
+fn answer_while(
+    device: BorrowedFd<'_>,
+    mut goes_on: impl FnMut() -> bool,
+    reply: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) {
+    let mut buffer = vec![0; 2 * REQUEST_MAX as usize];
+    while goes_on() {
+        poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&TICK)).ok();
+        let reply = match rustix::io::read(device, &mut buffer[..]) {
+            Ok(length) => reply(&buffer[..length]),
+            Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => None,
+            // The supervisor notices an unmount.
+            Err(_) => return,
+        };
+        if let Some(reply) = reply {
+            rustix::io::write(device, &reply).ok();
+        }
+    }
+}
+
+/// Fails every request of a mount that has ended. The kernel ignores a reply to a request that takes none.
+pub(crate) fn fail_requests_while(device: BorrowedFd<'_>, goes_on: impl FnMut() -> bool) -> io::Result<()> {
+    ioctl_fionbio(device, true)?;
+    answer_while(device, goes_on, |request| {
+        field(request, 8).map(|id| encode_reply(u64::from_ne_bytes(id), libc::ENOTCONN, &[]))
+    });
+    Ok(())
+}
+
 impl<'a> StandIn<'a> {
     pub(crate) fn new(device: BorrowedFd<'a>, root: Root, ledger: &'a Ledger) -> io::Result<Self> {
         // The predecessor may have died in `refuse_during`.
@@ -53,29 +88,16 @@ impl<'a> StandIn<'a> {
         // The request that `poll` announces is withdrawn if its caller is killed.
         ioctl_fionbio(self.device, true)?;
         let done = std::thread::scope(|scope| {
-            let (_working, ended) = sync_channel(0);
+            let (_working, ended) = sync_channel::<()>(0);
             let thread = std::thread::Builder::new().name("stand-in".into());
-            thread.spawn_scoped(scope, move || self.refuse_until(error, &ended))?;
+            thread.spawn_scoped(scope, move || {
+                let is_working = || ended.try_recv() == Err(TryRecvError::Empty);
+                answer_while(self.device, is_working, |request| self.reply(request, error));
+            })?;
             Ok(work())
         });
         ioctl_fionbio(self.device, false)?;
         done
-    }
-
-    fn refuse_until(&self, error: &ClientError, ended: &Receiver<()>) {
-        let mut buffer = vec![0; 2 * REQUEST_MAX as usize];
-        while ended.try_recv() == Err(TryRecvError::Empty) {
-            poll(&mut [PollFd::new(&self.device, PollFlags::IN)], Some(&TICK)).ok();
-            let reply = match rustix::io::read(self.device, &mut buffer[..]) {
-                Ok(length) => self.reply(&buffer[..length], error),
-                Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => None,
-                // The supervisor notices an unmount.
-                Err(_) => return,
-            };
-            if let Some(reply) = reply {
-                rustix::io::write(self.device, &reply).ok();
-            }
-        }
     }
 
     /// The offsets are those of `struct fuse_in_header`, `fuse_write_in` and `fuse_getxattr_in`.
@@ -99,8 +121,7 @@ impl<'a> StandIn<'a> {
             }
             _ => (error.errno(), &[][..]),
         };
-        let length = 16 + value.len() as u32;
-        Some([&length.to_ne_bytes()[..], &(-errno).to_ne_bytes(), &id.to_ne_bytes(), value].concat())
+        Some(encode_reply(id, errno, value))
     }
 
     /// Returns the value of a control attribute, so that a mount that has lost nothing can be unmounted.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use mooseng_env::procfs;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 
 use crate::mount::channel::{Channel, Message};
 
@@ -44,8 +44,18 @@ pub(in crate::mount) fn has_own_proc() -> bool {
     fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&std::process::id().to_string()))
 }
 
+/// Returns a child's id in `/proc`, which may belong to an outer pid namespace.
+fn id_in_proc(child: &Child) -> Option<u32> {
+    if has_own_proc() {
+        return Some(child.id());
+    }
+    let handle = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).ok()?;
+    procfs::number(&fs::read_to_string(format!("/proc/self/fdinfo/{}", handle.as_raw_fd())).ok()?, "Pid:")
+}
+
 pub(super) struct Worker {
     child: Child,
+    id_in_proc: Option<u32>,
     pub(super) channel: Channel,
     /// It has closed the channel, so it is about to end.
     pub(super) is_silent: bool,
@@ -56,7 +66,8 @@ impl Worker {
         let (channel, other) = Channel::pair()?;
         let mut command = Command::new(program);
         command.arg0("mooseng-mount").arg(format!("--worker={}", other.as_raw_fd())).args(arguments);
-        Ok(Self { child: command.env_remove("NOTIFY_SOCKET").spawn()?, channel, is_silent: false })
+        let child = command.env_remove("NOTIFY_SOCKET").spawn()?;
+        Ok(Self { id_in_proc: id_in_proc(&child), child, channel, is_silent: false })
     }
 
     pub(super) fn id(&self) -> u32 {
@@ -89,20 +100,19 @@ impl Worker {
     /// Until then a killed process has no exit status, and its descriptors stay open.
     pub(super) fn has_ended(&mut self) -> bool {
         self.status().is_some()
-            || procfs::state(self.id()) == Some('Z')
-                && has_own_proc()
-                && self.thread_states().all(|state| !matches!(state, 'R' | 'S'))
+            || self.id_in_proc.and_then(procfs::state) == Some('Z')
+                && self.are_all_threads(|state| !matches!(state, 'R' | 'S'))
     }
 
     /// Kills a worker that has been stopping itself for this long, unless a thread may still be reading a request.
     pub(super) fn kill_if_stopped(&mut self, waited: Duration) {
         let is_stopped = |state| state == 'T' || state == 'D' && waited >= BLOCKED_AFTER;
-        if waited >= STOP_MAX || has_own_proc() && self.thread_states().all(is_stopped) {
+        if waited >= STOP_MAX || self.are_all_threads(is_stopped) {
             self.signal(Signal::KILL);
         }
     }
 
-    fn thread_states(&self) -> impl Iterator<Item = char> {
-        procfs::threads(self.id()).filter_map(procfs::state)
+    fn are_all_threads(&self, in_state: impl Fn(char) -> bool) -> bool {
+        self.id_in_proc.is_some_and(|id| procfs::threads(id).filter_map(procfs::state).all(in_state))
     }
 }

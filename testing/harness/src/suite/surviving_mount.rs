@@ -1,9 +1,9 @@
 //! Checks that a mount survives its upgrade, a failed upgrade and the crash of its worker.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -30,13 +30,14 @@ channel.recv(65536)
 
 type Step = fn(&Site) -> Result<()>;
 
-const STEPS: [(&str, Step); 6] = [
+const STEPS: [(&str, Step); 7] = [
     ("descriptors", descriptors),
     ("losses", losses),
     ("applications", applications),
     ("failures", failures),
     ("refusal", refusal),
     ("outage", outage),
+    ("blocked", blocked),
 ];
 
 struct Site {
@@ -84,6 +85,12 @@ impl Site {
         let mut python = Command::new("python3");
         python.arg(script).args([mount.point(), self.cluster.mount_point()].map(|it| it.join(directory)));
         shell::stdout_within(python.arg(mount.pid().to_string()).args(call.split(' ')), LIMIT)
+    }
+
+    /// Signals the cluster's daemons of one kind.
+    fn signal_all(&self, kind: &str, signal: Signal) {
+        let pids = self.cluster.pids();
+        pids.iter().filter(|it| it.0.starts_with(kind)).for_each(|it| shell::signal(*it.1, signal));
     }
 
     fn install(&self, program: &Path) -> Result<()> {
@@ -212,15 +219,8 @@ fn refusal(site: &Site) -> Result<()> {
 /// Without masters an upgrade is refused, and a recovery waits, fails a soft mount's calls, or is stopped.
 fn outage(site: &Site) -> Result<()> {
     let (mount, mut stopped) = (site.mount("outage", "")?, site.mount("stopped", "retry_ms = 8000")?);
-    let signal_masters = |signal| {
-        site.cluster
-            .pids()
-            .iter()
-            .filter(|it| it.0.starts_with("master"))
-            .for_each(|it| shell::signal(*it.1, signal));
-    };
     let worker = shell::serving(mount.pid());
-    signal_masters(Signal::STOP);
+    site.signal_all("master", Signal::STOP);
     let during = site.refuses_upgrade(&mount, "not upgraded").and_then(|()| {
         ensure!(shell::serving(mount.pid()) == worker, "the old worker has not gone on");
         crash(&mount).and(crash(&stopped))?;
@@ -230,8 +230,46 @@ fn outage(site: &Site) -> Result<()> {
         ensure!(stopped.wait()?.code() == Some(1) && !mounts::is_mounted(stopped.point()), "no clean stop");
         Ok(())
     });
-    signal_masters(Signal::CONT);
+    site.signal_all("master", Signal::CONT);
     during?;
     fs::write(mount.point().join("outage"), "over")?;
     stop_cleanly(mount)
+}
+
+/// A dead worker cannot exit while one of its threads waits for a page. That holds up neither its successor nor a stop.
+fn blocked(site: &Site) -> Result<()> {
+    let apart = ExtraMount::start_in_pid_namespace(&site.cluster, "mount-blocked-apart", "")?;
+    for mut mount in [site.mount("blocked", "")?].into_iter().chain(apart) {
+        let file = fs::File::create(site.cluster.mount_point().join("blocked"))?;
+        file.write_all_at(&vec![b'x'; 2 << 20], 0)?;
+        file.sync_all()?;
+        drop(file);
+        let stopped = stop_while_blocked(site, &mut mount);
+        for kind in ["master", "chunkserver"] {
+            site.signal_all(kind, Signal::CONT);
+        }
+        stopped?;
+    }
+    Ok(())
+}
+
+fn stop_while_blocked(site: &Site, mount: &mut ExtraMount) -> Result<()> {
+    site.signal_all("chunkserver", Signal::STOP);
+    let mut reader = Command::new("cat");
+    reader.arg(mount.point().join("blocked")).stdout(Stdio::null()).stderr(Stdio::null());
+    let (mut reader, worker) = (reader.spawn()?, shell::serving(mount.pid()));
+    let waits_for_page = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("wchan")).is_ok_and(|it| it.contains("folio"))
+    };
+    wait::until(LIMIT, "an invalidation to wait for the reader", || {
+        // A change of the attributes drops the pages of an open file.
+        shell::stdout(Command::new("touch").arg("-c").arg(site.cluster.mount_point().join("blocked")))?;
+        Ok(fs::read_dir(format!("/proc/{worker}/task"))?.flatten().any(waits_for_page))
+    })?;
+    site.signal_all("master", Signal::STOP);
+    crash(mount)?;
+    mount.signal(Signal::TERM);
+    wait::until(LIMIT, "the reader to fail", || Ok(reader.try_wait()?.is_some()))?;
+    ensure!(mount.wait()?.code() == Some(1) && !reader.wait()?.success(), "the stop was not reported");
+    Ok(())
 }
