@@ -70,8 +70,7 @@ impl FuseFs {
                 // The kernel would keep `st_blocks` at 0 while it has dirty pages.
                 self.kernel.invalidate_own_change(attr.inode);
             }
-            let pages = self.pages_for_open(&attr, pages, flags);
-            let is_cacheable = self.prepare_cache(&file, &attr, pages);
+            let is_cacheable = self.prepare_cache(&file, &attr, self.pages_for_open(&attr, pages, flags));
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
                 // Reads of cached pages cause no request, so the open stands for them.

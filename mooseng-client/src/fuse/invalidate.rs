@@ -57,7 +57,7 @@ struct Shard {
     all_suspect_until: Duration,
     /// Files whose invalidation waits for a stalled read, and whether another one is due after it.
     deferred: HashMap<InodeId, bool>,
-    /// Until this time the kernel may still cache attributes dropped from the map.
+    /// Until this time the kernel may still cache attributes dropped from the map. It is zero if none were dropped.
     unknown_until: Duration,
     /// Whether an object without a record has its attributes from an earlier process. Its open may have waited for any time.
     is_inherited: bool,
@@ -189,12 +189,14 @@ impl Kernel {
         let until = now + self.timeout;
         let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
         let unknown = if now < shard.unknown_until { UNKNOWN_LENGTH } else { 0 };
+        // The kernel applies the attributes of an object that is new to it.
+        let may_know = !shard.unknown_until.is_zero();
         let last = shard.sent.get(&attr.inode);
         let sent = SentAttr {
             content_version,
             size: attr.size,
             shortest: last.map_or(attr.size, |sent| sent.shortest.min(attr.size)),
-            is_shortest_assumed: last.map_or(attr.size > 0, |sent| sent.is_shortest_assumed),
+            is_shortest_assumed: last.map_or(may_know && attr.size > 0, |sent| sent.is_shortest_assumed),
             longest: last.map_or(unknown, |sent| sent.longest).max(attr.size),
             raises: last.map(|sent| sent.raises).unwrap_or_default(),
             grown_at: last.map_or([None; 2], |sent| sent.grown_at),

@@ -124,8 +124,13 @@ mod tests {
     }
 
     #[test]
-    fn first_attributes_prove_no_length() {
+    fn first_attributes_of_a_successor_prove_no_length() {
         let kernel = kernel_with(10);
+        kernel.drop_assumed_length(&attr(10), STEP);
+        assert_eq!(kernel.possible_lengths(FILE, STEP, STEP), 10..=10, "for the first worker");
+        let kernel = Kernel::new(Root(InodeId::ROOT), STEP, Arc::new(mooseng_env::SystemClock::default()));
+        kernel.inherit(STEP);
+        kernel.record_attr(&attr(10), STEP);
         kernel.drop_assumed_length(&attr(10), STEP);
         assert_eq!(kernel.possible_lengths(FILE, STEP, STEP), 0..=10);
         kernel.record_raise(FILE, 10, STEP);
