@@ -31,7 +31,7 @@ const BUSY_TICK: Duration = Duration::from_millis(5);
 const PREPARE_MAX: Duration = Duration::from_secs(30);
 /// How long it may then take to serve, while programs wait.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
-/// How long the last workers may take to exit.
+/// How long the last workers may take to exit, if the supervisor has no connection whose requests it could fail.
 const EXIT_MAX: Duration = Duration::from_secs(5);
 /// A program is given up after this many crashes in a row, each within [`STABLE_AFTER`] of its start.
 const CRASHES_MAX: u32 = 10;
@@ -348,19 +348,17 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Lets the dead workers exit. A thread that waits for a program's request would keep the connection open for ever.
+    /// Lets the dead workers exit. A thread that waits for a program's request would keep the connection open forever.
     fn await_exits(&mut self) {
         self.cancel_upgrade();
-        let deadline = self.clock.monotonic() + EXIT_MAX;
-        let mut is_waiting = || {
-            let mut workers = self.ended.iter_mut().chain([&mut self.worker]);
-            workers.any(|worker| worker.status().is_none()) && self.clock.monotonic() < deadline
-        };
+        let mut is_any_left =
+            || self.ended.iter_mut().chain([&mut self.worker]).any(|worker| worker.status().is_none());
         if let (Some(device), Ok(setup)) = (self.files.first().map(AsFd::as_fd), Setup::read(&self.setup)) {
             // Both fail if the file system is unmounted.
-            setup.protocol.requeue(device).and_then(|()| fail_requests_while(device, &mut is_waiting)).ok();
+            setup.protocol.requeue(device).and_then(|()| fail_requests_while(device, &mut is_any_left)).ok();
         }
-        while is_waiting() {
+        let deadline = self.clock.monotonic() + EXIT_MAX;
+        while is_any_left() && self.clock.monotonic() < deadline {
             self.clock.sleep(BUSY_TICK);
         }
     }

@@ -236,7 +236,7 @@ fn outage(site: &Site) -> Result<()> {
     stop_cleanly(mount)
 }
 
-/// A dead worker cannot exit while one of its threads waits for a page. That holds up neither its successor nor a stop.
+/// A worker cannot exit while one of its threads waits for a page or a directory. That makes no program hang.
 fn blocked(site: &Site) -> Result<()> {
     let apart = ExtraMount::start_in_pid_namespace(&site.cluster, "mount-blocked-apart", "")?;
     for mut mount in [site.mount("blocked", "")?].into_iter().chain(apart) {
@@ -250,7 +250,12 @@ fn blocked(site: &Site) -> Result<()> {
         }
         stopped?;
     }
-    Ok(())
+    let (mut mount, stalled) = (site.mount("listing", "")?, site.mount("stalled", "")?);
+    let call =
+        format!("stop_behind_a_listing {} {}", stalled.point().display(), shell::serving(stalled.pid()));
+    site.survive(&mount, "listing", &call)?;
+    ensure!(mount.wait()?.success(), "a stop that has lost nothing has failed");
+    stalled.stop()
 }
 
 fn stop_while_blocked(site: &Site, mount: &mut ExtraMount) -> Result<()> {

@@ -1,13 +1,15 @@
 """Uses a mount while its worker is replaced.
 
-Arguments: a new directory on the mount, the same on another mount, the supervisor's pid, a function and its event.
+Arguments: a new directory on the mount, the same on another mount, the supervisor's pid, a function and its argument.
 """
 import contextlib
+import ctypes
 import errno
 import fcntl
 import itertools
 import mmap
 import os
+import platform
 import signal
 import sys
 import threading
@@ -276,7 +278,42 @@ def pauses(event):
     print(*longest, sep=", ")
 
 
+def waits_in(process, function):
+    with contextlib.suppress(OSError):
+        return any(function in path.read_text() for path in Path(f"/proc/{process}/task").glob("*/wchan"))
+
+
+def stop_behind_a_listing(stalled_mount, stalled_worker):
+    """A listing locks a directory for long, because its buffer maps a file of a stalled mount."""
+    os.mkdir("list")
+    Path("list/old").touch()
+    Path("buffer").write_bytes(b"a" * 40 * BLOCK)
+    assert syncs()
+    mapping = mmap.mmap(os.open(Path(stalled_mount, HERE.name, "buffer"), os.O_RDWR), 0)
+    buffer, getdents = ctypes.c_char.from_buffer(mapping, 5 * BLOCK), 217 if platform.machine() == "x86_64" else 61
+    listed = os.open("list", os.O_RDONLY)
+    worker = Path(f"/proc/{SUPERVISOR}/task/{SUPERVISOR}/children").read_text().split()[0]
+    time.sleep(1.5)
+    for _ in range(5):
+        os.stat("list/old")
+        time.sleep(0.05)
+    os.kill(int(stalled_worker), signal.SIGSTOP)
+    try:
+        time.sleep(0.1)
+        start(ctypes.CDLL(None).syscall, getdents, listed, ctypes.byref(buffer), 4096)
+        until(lambda: waits_in("self", "folio") or waits_in("self", "request_wait"))
+        creating = start(os.mkdir, "list/new")
+        time.sleep(0.2)
+        start(os.rename, THERE / "list/old", THERE / "list/renamed")
+        until(lambda: waits_in(worker, "fuse_reverse_inval_entry"))
+        os.kill(int(SUPERVISOR), signal.SIGTERM)
+        time.sleep(10)
+    finally:
+        os.kill(int(stalled_worker), signal.SIGCONT)
+    assert fails(errno.ENOTCONN, creating.result, 30)
+
+
 HERE.mkdir(parents=True)
 os.chdir(HERE)
-function, *events = (globals()[name] for name in sys.argv[4:])
+function, *events = (globals().get(name, name) for name in sys.argv[4:])
 function(*events)
