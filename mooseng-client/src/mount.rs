@@ -193,7 +193,8 @@ fn serve(
         device: mooseng_env::mount_table::at(&config.mount_point).map(|it| it.device),
     };
     place.device.iter().for_each(|device| point::raise_read_ahead(device, kernel_version(&kernel_release())));
-    let bequest = ledger.client_id().zip(server.router.offer.get()).map(|(client_id, offer)| {
+    let client_id = ledger.client_id().unwrap_or_default();
+    let bequest = supervisor.and(server.router.offer.get()).map(|offer| {
         let protocol = offer.accepted(&options, mounted.kernel_checks)?;
         protocol.attach(&mut session, device.as_fd())?;
         Ok((Setup::new(&options, key, client_id, &place, mounted, protocol)?, device.as_fd()))
@@ -226,13 +227,14 @@ fn warn_of_no_successor(error: &anyhow::Error) {
     tracing::warn!("{error:#}; this mount cannot be upgraded or survive a crash");
 }
 
-/// Gives the supervisor the log, and the setup and the device if the mount can have a successor.
+/// Gives the supervisor the log, the setup and the device, and the ledger if the mount can have a successor.
 fn report_mounted(supervisor: &Channel, bequest: Option<(Setup, BorrowedFd<'_>)>, ledger: &Ledger) {
     let (log, mut message) = (io::stderr(), Message::new(Kind::Mounted, ""));
     let mut files = vec![log.as_fd()];
-    if let Some(((setup, device), [records, pages])) = bequest.as_ref().zip(ledger.files()) {
+    if let Some((setup, device)) = &bequest {
         message.setup = setup.encode_to_vec();
-        files.extend([device.as_fd(), records, pages]);
+        files.push(*device);
+        files.extend(ledger.files().into_iter().flatten());
     }
     supervisor.send(&message, &files);
 }

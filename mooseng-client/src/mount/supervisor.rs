@@ -10,13 +10,14 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use mooseng_env::{Clock as _, SystemClock, daemon};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
-use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR2};
+use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM, SIGUSR2};
 
 use self::worker::{Program, Worker};
 use super::channel::{Kind, Message};
@@ -65,7 +66,7 @@ struct Supervisor {
     upgrade: Upgrade,
     /// Workers that have yet to be waited for.
     ended: Vec<Worker>,
-    /// The setup, and the device and the ledger; both empty unless the mount can have a successor.
+    /// The setup, and the device followed by the files of the ledger, if there is one.
     setup: Vec<u8>,
     files: Vec<OwnedFd>,
     is_serving: bool,
@@ -79,6 +80,8 @@ struct Supervisor {
 pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
     memory::shield();
     let (stops, upgrades) = (watch(&[SIGTERM, SIGINT])?, watch(&[SIGUSR2])?);
+    // If the caller has left this signal ignored, the kernel discards the workers' exit statuses.
+    signal_hook::flag::register(SIGCHLD, Arc::default())?;
     let program = Program::own().context("find this program")?;
     let worker = Worker::spawn(&program.path(), &arguments).context("start the serving process")?;
     worker.channel.tell(Kind::Mount, "");
@@ -160,6 +163,10 @@ impl Supervisor {
         }
     }
 
+    fn has_ledger(&self) -> bool {
+        self.files.len() > 1
+    }
+
     fn is_unmounted(&self) -> bool {
         let has_error = |device| {
             poll(&mut [PollFd::new(device, PollFlags::empty())], Some(&Timespec::default())) == Ok(1)
@@ -227,7 +234,7 @@ impl Supervisor {
         if !self.is_serving || self.is_stopping {
             return self.refuse_upgrade("the mount is starting or stopping");
         }
-        if self.files.is_empty() {
+        if !self.has_ledger() {
             return self.refuse_upgrade("the mount has no ledger; its log says why");
         }
         tracing::info!(program = %self.installed.display(), "upgrading");
@@ -286,7 +293,7 @@ impl Supervisor {
 
     /// Whether the mount ends with the worker.
     fn is_over(&self) -> bool {
-        self.files.is_empty() || self.is_unmounted() || self.is_stopping && self.handed_over.is_none()
+        !self.has_ledger() || self.is_unmounted() || self.is_stopping && self.handed_over.is_none()
     }
 
     fn replace_worker(&mut self) -> Result<()> {
@@ -370,6 +377,7 @@ impl Supervisor {
             return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));
         }
         if let Ok(setup) = Setup::read(&self.setup)
+            && self.is_stopping
             && !self.is_unmounted()
         {
             // Unmounting may wait for the kernel's write-back, which only a closed device ends.

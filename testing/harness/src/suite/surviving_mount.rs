@@ -239,7 +239,7 @@ fn outage(site: &Site) -> Result<()> {
 /// A worker cannot exit while one of its threads waits for a page or a directory. That makes no program hang.
 fn blocked(site: &Site) -> Result<()> {
     let apart = ExtraMount::start_in_pid_namespace(&site.cluster, "mount-blocked-apart", "")?;
-    for mut mount in [site.mount("blocked", "")?].into_iter().chain(apart) {
+    for mut mount in [site.mount("blocked", "")?, mount_without_ledger(site)?].into_iter().chain(apart) {
         let file = fs::File::create(site.cluster.mount_point().join("blocked"))?;
         file.write_all_at(&vec![b'x'; 2 << 20], 0)?;
         file.sync_all()?;
@@ -256,6 +256,17 @@ fn blocked(site: &Site) -> Result<()> {
     site.survive(&mount, "listing", &call)?;
     ensure!(mount.wait()?.success(), "a stop that has lost nothing has failed");
     stalled.stop()
+}
+
+/// The limit on the size of files leaves no room for a ledger. The mount also inherits an ignored `SIGCHLD`.
+fn mount_without_ledger(site: &Site) -> Result<ExtraMount> {
+    let (wrapper, binary) = (site.scratch.join("limited"), site.binary.display());
+    let command = format!("exec env --ignore-signal=CHLD prlimit --fsize=1000000 '{binary}' \"$@\"");
+    fs::write(&wrapper, format!("#!/bin/sh\n{command}\n"))?;
+    fs::set_permissions(&wrapper, Permissions::from_mode(0o755))?;
+    site.install(&wrapper)?;
+    let mount = site.mount("no-ledger", "");
+    site.install(&site.binary).and(mount)
 }
 
 fn stop_while_blocked(site: &Site, mount: &mut ExtraMount) -> Result<()> {
