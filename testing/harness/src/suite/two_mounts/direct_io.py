@@ -1,6 +1,7 @@
 """Uses asynchronous and direct I/O on the second directory, while the first one extends the same files.
 
-A third argument is the pid of the second mount's supervisor, whose worker is then upgraded and killed.
+A third argument is the pid of the second mount's supervisor, whose worker is then killed. With `--upgrades` after it,
+the worker is also upgraded.
 """
 
 import contextlib
@@ -10,6 +11,7 @@ import fcntl
 import mmap
 import os
 import platform
+import re
 import signal
 import struct
 import sys
@@ -229,6 +231,16 @@ def upgrade(supervisor):
         time.sleep(0.05)
 
 
+def await_stop(worker):
+    """A worker that still runs may read a request, which kernels before 6.9 fail when it dies."""
+    until = time.monotonic() + 30
+    for path in Path(f"/proc/{worker}/task").glob("*/status"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            while re.search(r"^State:\t[RS]", path.read_text(), re.MULTILINE):
+                assert time.monotonic() < until, "the worker has not stopped"
+                time.sleep(0.001)
+
+
 @contextlib.contextmanager
 def repeating(action):
     stop = threading.Event()
@@ -307,6 +319,7 @@ def open_during_a_crash(here, there, supervisor):
     with ThreadPoolExecutor(8) as pool:
         os.kill(worker, signal.SIGSTOP)
         try:
+            await_stop(worker)
             pending = [(name, pool.submit(os.open, here + name, flags)) for name in opens for flags in opens[name]]
             time.sleep(0.1)
             for name in opens:
@@ -334,6 +347,7 @@ if __name__ == "__main__":
     if os.geteuid() == 0:
         truncate_to_the_same_length(*paths)
     map_the_old_end(*paths)
-    if len(sys.argv) > 3:
+    if "--upgrades" in sys.argv:
         write_during_upgrades(*paths, int(sys.argv[3]))
+    if len(sys.argv) > 3:
         open_during_a_crash(*paths, int(sys.argv[3]))

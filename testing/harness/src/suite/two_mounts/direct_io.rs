@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
 use crate::shell;
+use crate::suite::surviving_mount::can_resend;
 
 /// Asynchronous reads find the new data, and a write that a quota refuses leaves that data alone.
 pub(super) fn after_growth(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
@@ -28,13 +29,13 @@ pub(super) fn after_growth(cluster: &Cluster, points: [&Path; 2]) -> Result<()> 
     apart.stop()
 }
 
-fn run_script(cluster: &Cluster, directories: [PathBuf; 2], upgraded: Option<u32>) -> Result<()> {
+fn run_script(cluster: &Cluster, directories: [PathBuf; 2], supervisor: Option<u32>) -> Result<()> {
     fs::create_dir(&directories[0])?;
     shell::stdout(cluster.mooseng(&["quota", "set", "--bytes", "1MiB"]).arg(&directories[0]))?;
     let mut python = Command::new("python3");
-    python
-        .args(["-c", include_str!("direct_io.py")])
-        .args(directories)
-        .args(upgraded.map(|pid| pid.to_string()));
+    python.args(["-c", include_str!("direct_io.py")]).args(directories);
+    if let Some(pid) = supervisor {
+        python.arg(pid.to_string()).args(can_resend().then_some("--upgrades"));
+    }
     shell::stdout_within(&mut python, Duration::from_secs(240)).map(drop)
 }
