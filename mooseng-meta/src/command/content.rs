@@ -375,7 +375,7 @@ impl ContentCommand {
                 inode: r.inode()?,
                 size_at_least: r.var()?,
                 mtime: r.option(Reader::time)?,
-                chunks: r.list(|r| committed(r, tag))?,
+                chunks: committed_chunks(r, tag)?,
             },
             tag::COMMIT_PACKED => Self::CommitPacked {
                 session: r.session()?,
@@ -448,6 +448,12 @@ fn write_committed(w: &mut Writer, committed: &CommittedChunk, tag: u8) {
             w.ranges(&blocks.punched);
         });
     }
+}
+
+/// Accepts only the oldest encoding of the chunks, which is the one that every release writes.
+fn committed_chunks(r: &mut Reader<'_>, tag: u8) -> Result<Vec<CommittedChunk>, CodecError> {
+    let chunks = r.list(|r| committed(r, tag))?;
+    if commit_tag(&chunks) == tag { Ok(chunks) } else { Err(CodecError::Value("commit tag")) }
 }
 
 fn committed(r: &mut Reader<'_>, tag: u8) -> Result<CommittedChunk, CodecError> {

@@ -100,9 +100,14 @@ impl QuotaCommand {
                 account: r.account()?,
                 inode: r.inode()?,
                 need: r.amount()?,
-                unlinked_bytes: if tag == tag::GRANT_CREDIT { 0 } else { r.var()? },
+                unlinked_bytes: if tag == tag::GRANT_CREDIT { 0 } else { unlinked_bytes(r)? },
             }),
             _ => Self::Return(r.session()?, r.account()?),
         })
     }
+}
+
+/// A request without such bytes has only one encoding, which omits the field.
+fn unlinked_bytes(r: &mut Reader<'_>) -> Result<u64, CodecError> {
+    Some(r.var()?).filter(|bytes| *bytes > 0).ok_or(CodecError::Value("unlinked bytes"))
 }

@@ -386,6 +386,28 @@ fn replica_index_key_round_trips() {
     }
 }
 
+/// A command with several tags uses the later ones only for lists that are not empty and numbers that are not zero.
+#[test]
+fn short_commands_of_zeros_and_ones_are_canonical() {
+    const FIELD_BYTES_MAX: usize = 12;
+    // The format, the time and no request.
+    let header = [super::FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let mut pending: Vec<_> = (0..=u8::MAX).map(|tag| [&header[..], &[tag]].concat()).collect();
+    let (mut decoded, mut others) = (0, Vec::new());
+    while let Some(bytes) = pending.pop() {
+        match Entry::decode(&bytes) {
+            Ok(entry) if entry.encode() == bytes => decoded += 1,
+            Ok(_) => others.push(bytes[header.len()..].to_vec()),
+            Err(CodecError::Truncated) if bytes.len() <= header.len() + FIELD_BYTES_MAX => {
+                pending.extend([0, 1].map(|next| [&bytes[..], &[next]].concat()));
+            }
+            Err(_) => {}
+        }
+    }
+    assert!(others.is_empty(), "these commands have another encoding: {others:?}");
+    assert!(decoded > 1000, "only {decoded} commands have been decoded");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(512) })]
 
