@@ -62,7 +62,7 @@ impl MemberCommand {
             1 => Self::Evict(r.cell()?),
             2 => Self::Leave(r.var()?),
             3 => Self::Answer(r.var()?),
-            4 => r.var().map(|_| Self::Stay)?,
+            4 if r.var()? == 0 => Self::Stay,
             _ => return Err(CodecError::Value("command")),
         })
     }

@@ -58,6 +58,11 @@ pub(super) fn extent(r: &mut Reader<'_>) -> Result<ExtentId, CodecError> {
     Ok((r.inode()?, r.index()?))
 }
 
+fn goal(r: &mut Reader<'_>) -> Result<DetachedGoal, CodecError> {
+    let index = r.index()?;
+    Some(DetachedGoal::from_index(index)).filter(|it| it.as_index() == index).ok_or(CodecError::Value("goal"))
+}
+
 impl PinCommand {
     /// Returns the files whose writers may no longer have to wait.
     pub(super) fn lease_changes(&self) -> LeaseChanges {
@@ -104,11 +109,7 @@ impl PinCommand {
     /// Decodes the command with one of this family's tags.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(match tag {
-            tag::BEGIN_CLONE => Self::BeginClone {
-                extent: extent(r)?,
-                server: r.server()?,
-                goal: DetachedGoal::from_index(r.index()?),
-            },
+            tag::BEGIN_CLONE => Self::BeginClone { extent: extent(r)?, server: r.server()?, goal: goal(r)? },
             tag::END_CLONE => {
                 Self::EndClone { extent: extent(r)?, chunk: r.chunk()?, server: r.option(Reader::server)? }
             }

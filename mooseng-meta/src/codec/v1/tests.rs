@@ -386,19 +386,32 @@ fn replica_index_key_round_trips() {
     }
 }
 
+/// The format, the time and no request.
+const ENTRY_HEADER: &[u8] = &[super::FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
+#[test]
+fn numbers_that_a_command_cannot_hold_are_refused() {
+    let decode = |command: &[u8]| Entry::decode(&[ENTRY_HEADER, command].concat()).map(drop);
+    let stay = |number| decode(&[253, 4, number]);
+    assert_eq!([stay(0), stay(1)], [Ok(()), Err(CodecError::Value("command"))]);
+    let begin_clone = |goal: &[u8]| decode(&[&[200, 1, 0, 1], goal].concat());
+    // The last class, one copy, and a number between them.
+    assert_eq!(begin_clone(&[0xff, 0xff, 3]), Ok(()));
+    assert_eq!(begin_clone(&[0xff, 0xff, 0xff, 0xff, 15]), Ok(()));
+    assert_eq!(begin_clone(&[0x80, 0x80, 4]), Err(CodecError::Value("goal")));
+}
+
 /// A command with several tags uses the later ones only for lists that are not empty and numbers that are not zero.
 #[test]
 fn short_commands_of_zeros_and_ones_are_canonical() {
     const FIELD_BYTES_MAX: usize = 12;
-    // The format, the time and no request.
-    let header = [super::FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let mut pending: Vec<_> = (0..=u8::MAX).map(|tag| [&header[..], &[tag]].concat()).collect();
+    let mut pending: Vec<_> = (0..=u8::MAX).map(|tag| [ENTRY_HEADER, &[tag]].concat()).collect();
     let (mut decoded, mut others) = (0, Vec::new());
     while let Some(bytes) = pending.pop() {
         match Entry::decode(&bytes) {
             Ok(entry) if entry.encode() == bytes => decoded += 1,
-            Ok(_) => others.push(bytes[header.len()..].to_vec()),
-            Err(CodecError::Truncated) if bytes.len() <= header.len() + FIELD_BYTES_MAX => {
+            Ok(_) => others.push(bytes[ENTRY_HEADER.len()..].to_vec()),
+            Err(CodecError::Truncated) if bytes.len() <= ENTRY_HEADER.len() + FIELD_BYTES_MAX => {
                 pending.extend([0, 1].map(|next| [&bytes[..], &[next]].concat()));
             }
             Err(_) => {}
