@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, Uri};
+use hyper::{HeaderMap, Method, StatusCode, Uri};
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::Cancellation;
 use mooseng_env::metrics::Source;
@@ -62,11 +62,20 @@ pub(crate) struct Progress {
     pub(crate) operation: OnceLock<&'static str>,
     /// The object's key, if a form names it.
     pub(crate) form_key: OnceLock<String>,
+    /// The status of the outcome, if the response has begun before it.
+    pub(crate) late_status: OnceLock<StatusCode>,
 }
 
 impl Progress {
     pub(crate) fn new(id: String, peer: IpAddr) -> Self {
-        Self { id, peer, key: OnceLock::new(), operation: OnceLock::new(), form_key: OnceLock::new() }
+        Self {
+            id,
+            peer,
+            key: OnceLock::new(),
+            operation: OnceLock::new(),
+            form_key: OnceLock::new(),
+            late_status: OnceLock::new(),
+        }
     }
 }
 

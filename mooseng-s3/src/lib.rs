@@ -20,6 +20,7 @@ mod form;
 mod front;
 mod gateway;
 mod hosts;
+mod keep_alive;
 mod keys;
 mod label;
 mod listing;

@@ -4,22 +4,18 @@
 //! select or shape an operation. The operations read the others from the original request.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use http_body_util::StreamBody;
-use hyper::body::Frame;
 use hyper::header::{CONTENT_LENGTH, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Uri};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, HttpResponse, S3Error, S3Result, StdError, s3_error};
-use tokio::time::timeout;
+use s3s::{Body, HttpResponse, S3Result, s3_error};
 
 use crate::call::{Authenticated, Original, Shared};
 use crate::error::require;
 use crate::hosts::Target;
+use crate::keep_alive::{self, Sdk};
 use crate::memory::Lease;
 use crate::operations::Operations;
 use crate::{screen, xml};
@@ -27,9 +23,6 @@ use crate::{screen, xml};
 const XML_BYTES_MAX: u32 = 4 << 20;
 /// A body up to this size is part of what a connection may take.
 const SMALL_BYTES: u32 = 64 << 10;
-/// The interval of the blanks that keep a client from timing out.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
-const DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 const COPY_SOURCE: &str = "x-amz-copy-source";
 const SHOWN_HEADERS: [&str; 9] = [
     "host",
@@ -68,13 +61,18 @@ impl Router {
         (*shown.method_mut(), *shown.uri_mut()) = (request.method.clone(), shown_uri(&request.uri)?);
         *shown.headers_mut() = shown_headers(&request.headers);
         shown.headers_mut().insert(CONTENT_LENGTH, xml.len().into());
-        let (service, id) = (self.service.clone(), request.progress.id.clone());
+        let service = self.service.clone();
+        let progress = Arc::clone(&request.progress);
+        let sdk = Sdk::of(&request.headers);
         shown.extensions_mut().insert(Original::new(request));
         let answer = async move {
             let _lease = lease;
             service.call(shown).await.map_err(|error| s3_error!(InternalError, "{error:?}"))
         };
-        if copies { kept_alive(answer.boxed(), id).await } else { answer.await }
+        match sdk {
+            Some(sdk) if copies => keep_alive::respond(answer.boxed(), sdk, progress).await,
+            _ => answer.await,
+        }
     }
 
     async fn read_xml(&self, request: &mut Authenticated) -> S3Result<(Bytes, Option<Lease>)> {
@@ -119,27 +117,6 @@ fn shown_headers(all: &HeaderMap) -> HeaderMap {
     };
     let shown = all.iter().filter(|(name, _)| SHOWN_HEADERS.contains(&name.as_str()));
     shown.filter_map(|(name, value)| Some((name.clone(), escaped(value)?))).collect()
-}
-
-/// Like AWS, answers a slow copy with 200, blanks, and at last its result or error.
-async fn kept_alive(
-    mut answer: BoxFuture<'static, S3Result<HttpResponse>>,
-    id: String,
-) -> S3Result<HttpResponse> {
-    if let Ok(response) = timeout(KEEP_ALIVE, &mut answer).await {
-        return response;
-    }
-    let rest = stream::try_unfold(Some((answer, id)), |state| async {
-        let Some((mut answer, id)) = state else { return Ok::<_, S3Error>(None) };
-        let Ok(response) = timeout(KEEP_ALIVE, &mut answer).await else {
-            return Ok(Some((" ".into(), Some((answer, id)))));
-        };
-        let xml = xml::completed(&response?.body().bytes().unwrap_or_default(), &id);
-        Ok(Some((Bytes::from(xml.trim_start_matches(DECLARATION).to_owned()), None)))
-    });
-    let pieces =
-        stream::iter([Ok(DECLARATION.into())]).chain(rest).map_ok(Frame::data).map_err(StdError::from);
-    Ok(HttpResponse::new(Body::http_body_unsync(StreamBody::new(pieces))))
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ impl Record {
             operation: progress.operation.get().copied(),
             bucket: self.target.bucket.clone(),
             key: progress.form_key.get().unwrap_or(&self.target.key).clone(),
-            status: self.status.map(Into::into),
+            status: progress.late_status.get().copied().or(self.status).map(Into::into),
             sent_bytes: self.sent_bytes,
             duration_ms: self.began.1.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
         }

@@ -92,10 +92,7 @@ impl S3 {
         };
         let parts: String = (1..).zip(elements(&listed, "ETag")).map(part).collect();
         let xml = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-        let result =
-            String::from_utf8(self.request("POST", &format!("{target}?{upload}"), xml.as_bytes())?)?;
-        ensure!(!result.contains("<Error>"), "POST {target}: {result}");
-        Ok(())
+        self.request("POST", &format!("{target}?{upload}"), xml.as_bytes()).map(drop)
     }
 
     /// Returns the body of a successful response. `target` must be canonical: escaped, and with a sorted query.
