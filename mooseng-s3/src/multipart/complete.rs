@@ -42,11 +42,16 @@ fn select(upload: &Upload, mut listed: Vec<dto::CompletedPart>) -> Result<Vec<Pa
     Ok(parts)
 }
 
+/// Returns the ETag of an object whose parts have these.
+fn etag_of<'a>(parts: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let count = parts.len();
+    let digests: Vec<u8> = parts.flat_map(|md5| hex_simd::decode_to_vec(md5).unwrap_or_default()).collect();
+    format!("{}-{count}", signature::hex(&Md5::checksum(&digests)))
+}
+
 /// Returns the label of the whole object, and checks what the request states about that.
 fn label_of(call: &Call, upload: &Upload, parts: &[Part]) -> Result<Label> {
-    let digests: Vec<u8> =
-        parts.iter().flat_map(|part| hex_simd::decode_to_vec(part.md5()).unwrap_or_default()).collect();
-    let etag = format!("{}-{}", signature::hex(&Md5::checksum(&digests)), parts.len());
+    let etag = etag_of(parts.iter().map(Part::md5));
     let runs = parts.chunk_by(|a, b| a.length() == b.length());
     let equal = runs.map(|run| EqualParts { count: run.len() as u32, length: run[0].length() }).collect();
     let mut label = Label {
@@ -152,14 +157,14 @@ pub(crate) fn complete(
 ) -> Result<dto::CompleteMultipartUploadOutput> {
     let place = Place::of(call, &input.bucket, &input.key)?;
     let find = || Upload::find(&place.bucket, &input.key, &input.upload_id);
-    // A client repeats a request whose response was lost, perhaps while the first still runs.
-    let finished = || {
-        place
-            .occupant()
-            .ok()?
-            .filter(|found| !input.upload_id.is_empty() && found.label.upload == input.upload_id)
-    };
     let listed = input.multipart_upload.and_then(|upload| upload.parts).unwrap_or_default();
+    let etag = etag_of(listed.iter().map(|part| part.e_tag.as_ref().map_or("", dto::ETag::value)));
+    // A client repeats a request whose response was lost, perhaps while the first still runs. One that lists other
+    // parts must fail, because the object does not have them.
+    let is_requested = |found: &Object| {
+        !input.upload_id.is_empty() && found.label.upload == input.upload_id && found.label.etag == etag
+    };
+    let finished = || place.occupant().ok()?.filter(is_requested);
     let assembled = finished().map_or_else(|| assemble(call, &place, &find()?, listed), Ok);
     let object = match assembled {
         Ok(object) => object,

@@ -68,6 +68,8 @@ upload.send(3, bodies[0])
 assert [it["Size"] for it in b.list_parts("mixed", **upload.id)["Parts"]] == [5 * MIB] * 5
 fails("NoSuchKey", upload.complete, IfMatch="*")
 upload.complete([1, 2, 3, 5])
+upload.complete([1, 2, 3, 5])
+fails("NoSuchUpload", upload.complete, [1, 2, 3, 4, 5])
 stale.send(bytes(3 * MIB))
 assert stale.getresponse().status == 404
 assert b.read("mixed") == bodies[0] + bodies[1] + bodies[0] + bodies[4]
