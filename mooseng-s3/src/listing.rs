@@ -34,11 +34,26 @@ fn query(texts: [&Option<String>; 3], count: Option<i32>) -> Result<Query<'_>> {
 
 /// Whether the client wants keys encoded as in a URL.
 #[derive(Clone, Copy)]
-struct Encoding(bool);
+enum Encoding {
+    Plain,
+    Url,
+}
 
 impl Encoding {
+    /// A client decodes keys only if the response says `url`, and would otherwise take `a%20b` for the key.
+    fn requested(kind: Option<&dto::EncodingType>) -> Result<Self> {
+        match kind.map(dto::EncodingType::as_str) {
+            None | Some("") => Ok(Self::Plain),
+            Some(kind) if kind.eq_ignore_ascii_case(dto::EncodingType::URL) => Ok(Self::Url),
+            Some(_) => Err(s3_error!(InvalidArgument, "Omit encoding-type, or set it to url.").into()),
+        }
+    }
+
     fn text(self, text: &str) -> Option<String> {
-        Some(if self.0 { urlencoding::encode(text).replace("%2F", "/") } else { text.into() })
+        Some(match self {
+            Self::Plain => text.into(),
+            Self::Url => urlencoding::encode(text).replace("%2F", "/"),
+        })
     }
 
     fn optional(self, text: &Option<String>) -> Option<String> {
@@ -74,7 +89,8 @@ impl Encoding {
 
 pub(crate) fn version_1(call: &mut Call, input: dto::ListObjectsInput) -> Result<dto::ListObjectsOutput> {
     let query = query([&input.prefix, &input.delimiter, &input.marker], input.max_keys)?;
-    let (page, encode) = (query.run(call, &input.bucket)?, Encoding(input.encoding_type.is_some()));
+    let encode = Encoding::requested(input.encoding_type.as_ref())?;
+    let page = query.run(call, &input.bucket)?;
     Ok(dto::ListObjectsOutput {
         contents: encode.objects(&page, true),
         common_prefixes: encode.prefixes(&page.entries),
@@ -99,7 +115,8 @@ pub(crate) fn version_2(call: &mut Call, input: dto::ListObjectsV2Input) -> Resu
     });
     let after = token.transpose()?.filter(|key| !key.is_empty()).or(input.start_after.clone());
     let query = query([&input.prefix, &input.delimiter, &after], input.max_keys)?;
-    let (page, encode) = (query.run(call, &input.bucket)?, Encoding(input.encoding_type.is_some()));
+    let encode = Encoding::requested(input.encoding_type.as_ref())?;
+    let page = query.run(call, &input.bucket)?;
     Ok(dto::ListObjectsV2Output {
         key_count: page.entries.len().try_into().ok(),
         contents: encode.objects(&page, input.fetch_owner == Some(true)),
@@ -174,7 +191,7 @@ pub(crate) fn uploads(
     input: dto::ListMultipartUploadsInput,
 ) -> Result<dto::ListMultipartUploadsOutput> {
     let query = query([&input.prefix, &input.delimiter, &input.key_marker], input.max_uploads)?;
-    let encode = Encoding(input.encoding_type.is_some());
+    let encode = Encoding::requested(input.encoding_type.as_ref())?;
     // Every id sorts before a tilde.
     let after = (query.after, input.upload_id_marker.as_deref().filter(|id| !id.is_empty()).unwrap_or("~"));
     let mut page = BTreeMap::new();

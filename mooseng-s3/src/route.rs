@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
-use hyper::header::{CONTENT_LENGTH, HeaderValue};
+use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Uri};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpResponse, S3Result, s3_error};
@@ -110,13 +110,19 @@ fn shown_uri(uri: &Uri) -> S3Result<Uri> {
 }
 
 fn shown_headers(all: &HeaderMap) -> HeaderMap {
-    let escaped = |value: &HeaderValue| {
-        let escape =
-            |byte: &u8| if byte.is_ascii() { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
-        HeaderValue::try_from(value.as_bytes().iter().map(escape).collect::<String>()).ok()
-    };
     let shown = all.iter().filter(|(name, _)| SHOWN_HEADERS.contains(&name.as_str()));
-    shown.filter_map(|(name, value)| Some((name.clone(), escaped(value)?))).collect()
+    shown.filter_map(|(name, value)| Some((name.clone(), shown_value(name, value)?))).collect()
+}
+
+/// Encodes a header's value as `s3s` expects it.
+fn shown_value(name: &HeaderName, value: &HeaderValue) -> Option<HeaderValue> {
+    let escape = |byte: &u8| match byte {
+        // AWS reads a space here, and s5cmd sends one this way. `s3s` would copy the key with a plus sign.
+        b'+' if name == COPY_SOURCE => "%20".to_owned(),
+        _ if byte.is_ascii() => char::from(*byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    HeaderValue::try_from(value.as_bytes().iter().map(escape).collect::<String>()).ok()
 }
 
 #[cfg(test)]
@@ -126,10 +132,10 @@ mod tests {
 
     #[test]
     fn router_sees_only_what_it_needs() {
-        let headers = [("expires", "0"), ("range", "bytes=0-1,4-5"), (COPY_SOURCE, "b/é%20")];
+        let headers = [("expires", "0"), ("range", "bytes=0-1,4-5"), (COPY_SOURCE, "b/é%20+%2B")];
         let head = head("GET", "/b/k?%53ignature=a&partNumber=2&response-expires=0", &headers);
         assert_eq!(shown_uri(&head.uri).unwrap(), "/b/k?partNumber=2");
         let shown = shown_headers(&head.headers);
-        assert!(shown.len() == 1 && shown[COPY_SOURCE] == "b/%C3%A9%20");
+        assert!(shown.len() == 1 && shown[COPY_SOURCE] == "b/%C3%A9%20%20%2B");
     }
 }
