@@ -30,7 +30,6 @@ use crate::hosts::Domains;
 use crate::keys::{Key, Keys};
 use crate::memory::Pool;
 use crate::metrics::Metrics;
-use crate::screen;
 use crate::sorted::Directories;
 
 /// Each has a thread. One that has sent a change outlasts its connection.
@@ -222,14 +221,6 @@ impl Source for Shared {
 impl Call {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         str::from_utf8(self.headers.get(name)?.as_bytes()).ok()
-    }
-
-    /// Returns the parameters that stand for headers in a presigned URL. A signature of version 2 does not cover them.
-    pub(crate) fn signed_parameters(&self) -> impl Iterator<Item = (String, String)> {
-        let is_signed = screen::query(&self.uri).all(|(name, _)| name != "Signature");
-        screen::query(&self.uri)
-            .filter(move |_| is_signed)
-            .map(|(name, value)| (name.to_lowercase(), value.into()))
     }
 
     /// Adds a header to the response, if it is a valid one.

@@ -17,7 +17,7 @@ use crate::call::{Authenticated, Progress, Shared};
 use crate::connections::Serving;
 use crate::hosts::Target;
 use crate::route::Router;
-use crate::signature::Claim;
+use crate::signature::{self, Claim};
 use crate::{body, cors, form, screen, xml};
 
 #[derive(Clone)]
@@ -76,6 +76,7 @@ impl Front {
         let key = self.shared.keys.find(claim.access_key()).await?;
         let payload = claim.verify(head, target.is_in_host.then_some(&target.bucket[..]), key.secret())?;
         let mut request = Authenticated::new(head, key, progress);
+        request.headers = signature::effective_headers(head)?;
         request.body = body::decoded(body::raw(body), payload, Arc::clone(&request.trailers));
         self.router.route(request, target).await
     }

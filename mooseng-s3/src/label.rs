@@ -102,12 +102,10 @@ pub(crate) fn is_stored(name: &str) -> bool {
 impl Label {
     /// Collects the headers and the tags that are stored with an object.
     pub(crate) fn of_request(call: &Call) -> Result<Self> {
-        let in_url = call.signed_parameters().filter(|(name, _)| name.starts_with(USER));
-        let mut headers: BTreeMap<String, Vec<u8>> =
-            in_url.map(|(name, value)| (name, value.into())).collect();
         let stored =
             call.headers.iter().filter(|(name, _)| is_stored(name.as_str()) && *name != "content-encoding");
-        headers.extend(stored.map(|(name, value)| (name.to_string(), value.as_bytes().into())));
+        let mut headers: BTreeMap<String, Vec<u8>> =
+            stored.map(|(name, value)| (name.to_string(), value.as_bytes().into())).collect();
         // `aws-chunked` describes the request, not the object.
         let codings = call.header("content-encoding").unwrap_or_default().split(',').map(str::trim);
         let codings = codings.filter(|coding| *coding != "aws-chunked").collect::<Vec<_>>().join(", ");

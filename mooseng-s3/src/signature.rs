@@ -6,6 +6,8 @@ mod version_4;
 use std::borrow::Cow;
 use std::time::SystemTime;
 
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use s3s::{S3Result, s3_error};
 
@@ -34,6 +36,28 @@ pub(crate) enum Claim {
 
 fn parameter<'a>(head: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
     screen::query(&head.uri).find(|(key, _)| key == name).map(|(_, value)| value)
+}
+
+/// Returns a request's headers, and the parameters that stand for headers in a presigned URL. A header takes precedence.
+pub(crate) fn effective_headers(head: &Parts) -> S3Result<HeaderMap> {
+    let is_version_2 = parameter(head, "Signature").is_some();
+    let mut headers = head.headers.clone();
+    for (name, value) in screen::query(&head.uri) {
+        let name = name.to_ascii_lowercase();
+        // A URL of version 4 also has the signature's own parameters, and may have the checksum of an empty body.
+        let is_header = if is_version_2 {
+            name.starts_with("x-amz-")
+        } else {
+            name.starts_with("x-amz-meta-") || name == "x-amz-tagging"
+        };
+        if !is_header {
+            continue;
+        }
+        let invalid = || s3_error!(InvalidArgument, "The parameter {name:?} cannot be a header.");
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
+        headers.entry(HeaderName::try_from(&name).map_err(|_| invalid())?).or_insert(value);
+    }
+    Ok(headers)
 }
 
 pub(crate) fn hex(digest: &[u8]) -> String {
@@ -166,14 +190,35 @@ pub(crate) mod tests {
         assert_eq!(refusal(&get(&url.replace("86400", "86401")), SIGNED_AT), "SignatureDoesNotMatch");
     }
 
-    #[test]
-    fn url_of_version_2_cannot_select_another_operation() {
-        let url = "/awsexamplebucket1/photos/puppy.jpg?AWSAccessKeyId=A&Expires=1175139620&Signature=";
-        let text = "GET\n\n\n1175139620\n/awsexamplebucket1/photos/puppy.jpg";
+    /// Returns a URL of version 2 that signs these lines of headers.
+    fn url_of_version_2(headers: &str) -> String {
+        let path = "/awsexamplebucket1/photos/puppy.jpg";
+        let text = format!("GET\n\n\n1175139620\n{headers}{path}");
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, SECRET.as_bytes());
         let signature = base64_simd::STANDARD.encode_to_string(ring::hmac::sign(&key, text.as_bytes()));
-        let (url, now) =
-            (format!("{url}{}", urlencoding::encode(&signature)), "Thu, 29 Mar 2007 03:00:00 GMT");
+        format!("{path}?AWSAccessKeyId=A&Expires=1175139620&Signature={}", urlencoding::encode(&signature))
+    }
+
+    #[test]
+    fn url_of_version_2_signs_the_headers_in_its_query() {
+        let now = "Thu, 29 Mar 2007 03:00:00 GMT";
+        let url = url_of_version_2("x-amz-acl:private\nx-amz-meta-a:b c\n");
+        let get = |query: &str, headers| head("GET", &format!("{url}&x-amz-acl=private&{query}"), headers);
+        assert_eq!(refusal(&get("x-amz-meta-a=b%20c", &[]), now), "");
+        for changed in ["", "x-amz-meta-a=d", "x-amz-meta-a=b%20c&X-Amz-Tagging=e"] {
+            assert_eq!(refusal(&get(changed, &[]), now), "SignatureDoesNotMatch", "{changed}");
+        }
+        assert_eq!(refusal(&get("x-amz-meta-a=b%0Ac", &[]), now), "InvalidArgument");
+        // Only the value that the signature covers takes effect.
+        let both = get("x-amz-meta-a=d", &[("x-amz-meta-a", "b c")]);
+        assert_eq!(refusal(&both, now), "");
+        assert_eq!(effective_headers(&both).unwrap()["x-amz-meta-a"], "b c");
+    }
+
+    #[test]
+    fn url_of_version_2_cannot_select_another_operation() {
+        let now = "Thu, 29 Mar 2007 03:00:00 GMT";
+        let url = url_of_version_2("");
         assert_eq!(refusal(&head("GET", &url, &[]), now), "");
         assert_eq!(refusal(&head("GET", &format!("{url}&tagging"), &[]), now), "SignatureDoesNotMatch");
         assert_eq!(refusal(&head("GET", &url, &[("x-amz-meta-a", "b")]), now), "SignatureDoesNotMatch");

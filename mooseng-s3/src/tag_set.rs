@@ -63,11 +63,8 @@ pub(crate) fn shown(tags: Vec<Tag>) -> Vec<dto::Tag> {
 
 /// Returns the tags that a request gives to a new object.
 pub(crate) fn of_request(call: &Call) -> S3Result<Vec<Tag>> {
-    let in_url =
-        || call.signed_parameters().find(|(name, _)| name == HEADER).map(|(_, value)| value.into_bytes());
-    let text =
-        call.headers.get(HEADER).map(|value| value.as_bytes().to_vec()).or_else(in_url).unwrap_or_default();
-    checked(form_urlencoded::parse(&text).into_owned(), ON_OBJECT_MAX)
+    let text = call.headers.get(HEADER).map(|value| value.as_bytes()).unwrap_or_default();
+    checked(form_urlencoded::parse(text).into_owned(), ON_OBJECT_MAX)
 }
 
 /// Converts the XML in a form to a header.

@@ -7,7 +7,7 @@ use hyper::http::request::Parts;
 use ring::hmac;
 use s3s::{S3Result, s3_error};
 
-use super::{CLOCK_SKEW_S, EXPIRY_MAX_S, mismatch, parameter};
+use super::{CLOCK_SKEW_S, EXPIRY_MAX_S, effective_headers, mismatch, parameter};
 use crate::error::require;
 use crate::screen;
 
@@ -52,7 +52,8 @@ impl Claim {
             header("content-type").to_vec(),
             expires.into(),
         ];
-        let own = head.headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-"));
+        let headers = effective_headers(head)?;
+        let own = headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-"));
         let sorted: BTreeMap<_, _> =
             own.map(|(name, value)| (name.as_str(), value.as_bytes().trim_ascii())).collect();
         lines.extend(sorted.iter().map(|(name, value)| [name.as_bytes(), b":", value].concat()));

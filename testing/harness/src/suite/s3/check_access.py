@@ -48,6 +48,12 @@ for url in default_url, b.url("put_object", "signed"):
     assert status("PUT", url, b"", {"x-amz-copy-source": "other/f"}) == 403
     assert status("PUT", url, b"", {"content-length": str(6 << 30)}) == 400
     assert status("PUT", url, b"", {"padding": "x" * 20000}) == 400
+described = {"Bucket": "data", "Key": "described", "Metadata": {"owner": "a b+c"}, "ACL": "private", "Tagging": "a=b"}
+url = client(key).generate_presigned_url("put_object", {**described, "ChecksumCRC32": "NSRBwg=="})
+assert [status("PUT", url, body) for body in (b"abd", b"abc")] == [400, 200]
+assert status("PUT", url.replace("owner", "other"), b"abc") == status("PUT", f"{url}&x-amz-meta-a=b", b"abc") == 403
+stored = b.get_object("described")
+assert stored["Metadata"] == described["Metadata"] and stored["TagCount"] == 1
 assert send("GET", b.url("get_object", "signed")).getresponse().read() == b"mine"
 assert status("GET", b.url("get_object", "signed", 8 * 86400)) == status("GET", f"{URL}/data/signed") == 403
 fails("SignatureDoesNotMatch", Bucket("data", {**key, "aws_secret_access_key": "wrong"}).read, "signed")
