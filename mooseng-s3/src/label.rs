@@ -141,6 +141,19 @@ impl Label {
     }
 }
 
+/// Returns the ETag of a file whose MD5 is unknown. Clients take a tag without a dash for an MD5, and s3fs takes the
+/// digits before the dash for a checksum, so those must change with the content.
+fn unlabelled_tag(inode: InodeId, mtime: i64, version: u64) -> String {
+    format!("{:x}{mtime:016x}{version:016x}-1", inode.count())
+}
+
+/// Returns the content version in an [`unlabelled_tag`] of this inode.
+fn version_in_tag(tag: &str, inode: InodeId) -> Option<u64> {
+    let digits = tag.strip_prefix(&format!("{:x}", inode.count()))?.strip_suffix("-1")?;
+    let (_mtime, version) = digits.split_at_checked(16)?;
+    if version.len() == 16 { u64::from_str_radix(version, 16).ok() } else { None }
+}
+
 /// A file or directory, and what holds of its label.
 #[derive(Clone, Debug)]
 pub(crate) struct Object {
@@ -201,21 +214,16 @@ impl Object {
     }
 
     pub(crate) fn etag(&self) -> ETag {
-        let Self { stat, label } = self;
-        ETag::Strong(match label.etag.is_empty() {
-            // Clients take a tag without a dash for an MD5.
-            true => format!("{:x}-{:x}-{:x}", stat.inode.count(), stat.mtime.raw(), stat.content_version),
-            false => label.etag.clone(),
-        })
+        if !self.label.etag.is_empty() {
+            return ETag::Strong(self.label.etag.clone());
+        }
+        ETag::Strong(unlabelled_tag(self.stat.inode, self.stat.mtime.raw(), self.stat.content_version))
     }
 
     /// Returns the content version in a tag that this file had without a label.
     pub(crate) fn version_in(&self, tag: &str) -> Option<u64> {
-        let rest =
-            tag.strip_prefix(&format!("{:x}-", self.stat.inode.count())).filter(|_| self.stat.is_file())?;
-        u64::from_str_radix(rest.split_once('-')?.1, 16)
-            .ok()
-            .filter(|version| *version < self.stat.content_version)
+        let version = version_in_tag(tag, self.stat.inode)?;
+        (self.stat.is_file() && version < self.stat.content_version).then_some(version)
     }
 
     /// Returns the ranges of the parts from which it was made; none if it was not, or they are unknown.
@@ -235,5 +243,21 @@ impl Object {
     pub(crate) fn modified(&self) -> SystemTime {
         let time = if self.stat.is_dir() { self.stat.btime } else { self.stat.mtime };
         SystemTime::UNIX_EPOCH + Duration::from_secs(time.timespec().0.try_into().unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unlabelled_tag_names_its_inode_and_version_before_the_dash() {
+        let inode = InodeId::from_raw(0x12);
+        let tag = unlabelled_tag(inode, -1, 7);
+        assert_ne!(tag.split('-').next(), unlabelled_tag(inode, -1, 8).split('-').next());
+        assert_eq!(version_in_tag(&tag, inode), Some(7));
+        for other in [0x1, 0x13, 0x12f] {
+            assert_eq!(version_in_tag(&tag, InodeId::from_raw(other)), None);
+        }
     }
 }
