@@ -39,6 +39,8 @@ const LABELS_MAX: usize = 8192;
 pub(crate) struct Shared {
     pub(crate) keys: Keys,
     pub(crate) domains: Domains,
+    /// The advertised scheme and address.
+    pub(crate) url: String,
     pub(crate) directories: Directories,
     pub(crate) metrics: Metrics,
     /// The attributes of files, by inode, change time and content version.
@@ -150,6 +152,7 @@ impl Shared {
         Self {
             keys,
             domains: config.all_domains(),
+            url: config.url(),
             directories: Directories::new(memory.sorted_names()),
             metrics: Metrics::default(),
             labels: Cache::new(LABELS_MAX),

@@ -19,7 +19,7 @@ use crate::body::Pieces;
 use crate::call::{Authenticated, Progress, Shared};
 use crate::content::Length;
 use crate::error::require;
-use crate::hosts::Target;
+use crate::hosts::{self, Target};
 use crate::{label, screen, tag_set, write};
 
 /// The size of the fields before the file.
@@ -144,11 +144,12 @@ pub(crate) async fn upload(
             write::store(call, &bucket, &object, &Length::Within(lengths))
         })
         .await?;
-    let location = format!(
+    let path = format!(
         "{}/{}",
         head.uri.path().trim_end_matches('/'),
         urlencoding::encode(&name).replace("%2F", "/")
     );
+    let location = hosts::absolute_url(&shared.url, &head.headers, &path);
     Ok(Stored { bucket: &target.bucket, key: &name, etag: format!("\"{}\"", etag.value()), location }
         .response(&fields))
 }

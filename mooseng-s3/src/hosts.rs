@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use hyper::HeaderMap;
 use hyper::http::request::Parts;
 use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};
@@ -24,6 +25,18 @@ pub(crate) fn name_in(host: &str) -> Option<String> {
     let name = host.trim().split(':').next()?.trim_end_matches('.');
     let is_name = !name.is_empty() && !name.starts_with('[') && name.parse::<IpAddr>().is_err();
     is_name.then(|| name.to_ascii_lowercase())
+}
+
+/// Returns the URL under which the client reaches a path. `own_url` supplies what its headers do not say.
+pub(crate) fn absolute_url(own_url: &str, headers: &HeaderMap, path: &str) -> String {
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let (own_scheme, own_host) = own_url.split_once("://").unwrap_or_default();
+    // A proxy may have ended the client's TLS.
+    let scheme = match header("x-forwarded-proto") {
+        Some(scheme @ ("http" | "https")) => scheme,
+        _ => own_scheme,
+    };
+    format!("{scheme}://{}{path}", header("host").unwrap_or(own_host))
 }
 
 impl Domains {
@@ -71,6 +84,15 @@ impl S3Host for Domains {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::signature::tests::head;
+
+    #[test]
+    fn url_is_the_one_that_the_client_has_used() {
+        let url = |headers| absolute_url("http://own:9400", &head("POST", "/", headers).headers, "/b/k");
+        assert_eq!(url(&[]), "http://own:9400/b/k");
+        assert_eq!(url(&[("host", "s3.example"), ("x-forwarded-proto", "https")]), "https://s3.example/b/k");
+        assert_eq!(url(&[("host", "[::1]:80"), ("x-forwarded-proto", "other")]), "http://[::1]:80/b/k");
+    }
 
     #[test]
     fn host_names_a_bucket_only_below_a_domain() {

@@ -14,7 +14,7 @@ use crate::parts::{self, PART_BYTES_MIN, Part};
 use crate::read::Opened;
 use crate::tree::Place;
 use crate::uploads::{SHARED_FILE, Upload};
-use crate::{content, signature};
+use crate::{content, hosts, signature};
 
 /// Returns the stored parts that a request lists.
 fn select(upload: &Upload, mut listed: Vec<dto::CompletedPart>) -> Result<Vec<Part>> {
@@ -175,7 +175,7 @@ pub(crate) fn complete(
         tracing::warn!(%error, "failed to remove the parts of a complete upload; they will expire");
     }
     let mut output = dto::CompleteMultipartUploadOutput {
-        location: Some(call.uri.path().into()),
+        location: Some(hosts::absolute_url(&call.shared.url, &call.headers, call.uri.path())),
         bucket: Some(input.bucket),
         key: Some(input.key),
         e_tag: Some(object.etag()),
