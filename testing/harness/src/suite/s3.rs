@@ -8,21 +8,24 @@ use crate::conda::python;
 use crate::{javascript, shell};
 
 /// The last one kills servers.
-const STEPS: [&str; 12] = [
+const STEPS: [&str; 14] = [
     "objects",
     "access",
     "requests",
+    "keys",
     "features",
     "browser",
     "uploads",
     "mounts",
     "load",
     "gateways",
+    "refusals",
     "sdks",
     "conformance",
     "clients",
 ];
-const CLIENTS: [&str; 7] = ["python=3.12", "pip", "boto3=1.43", "minio", "awscli=2", "rclone", "restic"];
+const CLIENTS: [&str; 9] =
+    ["python=3.12", "pip", "boto3=1.43", "minio", "awscli=2", "rclone", "restic", "s5cmd=2", "s3fs>=2026"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() || !shell::has_program("micromamba") {

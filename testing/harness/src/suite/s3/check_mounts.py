@@ -4,9 +4,11 @@ import http.client
 import io
 import os
 
-from common import MIB, MOUNT, Bucket, fails, mooseng, new_key, send, sh
+from common import MIB, MOUNT, URL, Bucket, fails, mooseng, new_key, send, sh
+from movers import S3fs
 
-b, root = Bucket("beside", new_key()), f"{MOUNT}/beside"
+key = new_key()
+b, root = Bucket("beside", key), f"{MOUNT}/beside"
 b.create_bucket()
 body = os.urandom(20 * MIB + 1)
 
@@ -40,6 +42,12 @@ assert received.getvalue().startswith(body) and b.read("log", IfMatch=etag, Rang
 fails("PreconditionFailed", b.read, "log", IfMatch=etag)
 write(MIB, b"x")
 fails("PreconditionFailed", b.read, "log", IfMatch=etag, Range="bytes=0-8")
+
+fs, checksums = S3fs(key, URL, b.name).fs, set()
+for script in "echo one >log", "echo two >log", "touch -r log ../time; echo six >log; touch -r ../time log; rm ../time":
+    sh(script, root)
+    checksums.add(fs.checksum("beside/log", refresh=True))
+assert len(checksums) == 3
 
 sh("rm log; mkdir -p empty/a/b empty/c e-mpty deep/a/b limited/a; touch deep/a/b/f", root)
 mooseng(f"quota set {root}/limited --inodes 9")

@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import subprocess
+import sys
 import time
 from urllib.parse import urlsplit
 
@@ -30,6 +31,11 @@ def sh(script, cwd=MOUNT):
     done = subprocess.run(["bash", "-ec", script], cwd=cwd, capture_output=True, text=True)
     assert done.returncode == 0, done
     return done.stdout
+
+
+def pip_install(*packages):
+    subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--root-user-action=ignore", *packages],
+                   env=ORIGINAL, check=True)
 
 
 def mooseng(arguments):
