@@ -3,7 +3,7 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from common import MIB, MOUNT, PORT, Bucket, code, fails, gateway, mooseng, new_key, send, sh, until
+from common import MIB, MOUNT, PORT, Bucket, client, code, fails, gateway, mooseng, new_key, send, sh, status, until
 
 key, (process, url) = new_key(), gateway(os.environ["CONFIG"])
 one, two = pair = [Bucket("race", key), Bucket("race", key, url)]
@@ -28,15 +28,20 @@ def metrics():
 
 assert 'status="412"' in metrics()
 until(lambda: url in sh("$MOOSENG status || true"))
+copy = {"Bucket": "race", "Key": "late", "CopySource": "race/0/d/f"}
+copy_url = client(key, url).generate_presigned_url("copy_object", copy)
 # A request that its client has given up does not wait out an outage.
 sh("kill -STOP $(awk 1 $MOOSENG_DATA/run/master-*.pid)", ".")
 try:
-    waiting = send("GET", two.url("get_object", "unknown/"))
-    until(lambda: "mooseng_s3_operations 1" in metrics())
-    waiting.close()
-    until(lambda: "mooseng_s3_operations 0" in metrics())
+    for request in ("GET", two.url("get_object", "unknown/")), ("PUT", copy_url, b""):
+        waiting = send(*request)
+        until(lambda: "mooseng_s3_operations 1" in metrics())
+        waiting.close()
+        until(lambda: "mooseng_s3_operations 0" in metrics())
 finally:
     sh("kill -CONT $(awk 1 $MOOSENG_DATA/run/master-*.pid)", ".")
+fails("NoSuchKey", two.read, "late")
+assert status("PUT", copy_url, b"") == 200 and two.read("late") == two.read("0/d/f")
 
 
 def chunks():

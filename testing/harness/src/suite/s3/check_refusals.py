@@ -86,9 +86,10 @@ wrong = {}
 for target, (_, source) in calls.items():
     error, is_allowed = runs[target].exception(), target.startswith("allowed/")
     content = large if source == "large" else small
-    if is_allowed and (error or (root / target).read_bytes() != content):
+    stored = (root / target).read_bytes() if (root / target).exists() else None
+    if is_allowed and (error or stored != content):
         wrong[target] = f"not stored: {error!r}"
-    elif not is_allowed and (not error or (root / target).exists()):
+    elif not is_allowed and (not error or stored is not None):
         wrong[target] = "not reported as refused"
     elif not is_allowed and not re.search("quota is exceeded|both an object and a directory", str(error)):
         wrong[target] = f"refused without the cause: {error!r}"
