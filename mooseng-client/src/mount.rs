@@ -114,7 +114,7 @@ fn work(args: &Args, channel: i32) -> anyhow::Result<ExitCode> {
     if message.kind() == Kind::Mount {
         return Ok(mount_and_serve(args, Some(&supervisor)));
     }
-    successor::run(&supervisor, message, files, args.stop_timeout())
+    successor::run(&supervisor, message, files, args.stop_limits()?)
         .inspect_err(|error| supervisor.tell(Kind::Refused, &format!("{error:#}")))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -162,7 +162,7 @@ fn serve(
     key: Option<&PrincipalKey>,
     supervisor: Option<&Arc<Channel>>,
 ) -> anyhow::Result<()> {
-    let Settings { client: mut options, source, log_file, mount_timeout, stop_timeout, detach } = settings;
+    let Settings { client: mut options, source, log_file, mount_timeout, stop_limits, detach } = settings;
     let config = &mut options.config;
     config.mount_point = point::check(&config.mount_point)?;
     config.instance = instance(&config.mount_point);
@@ -214,7 +214,7 @@ fn serve(
     }
     server.start(session, device.as_fd(), String::new()).inspect_err(|_| namespace.abort_start())?;
     drop(device);
-    server.wait(place, &endpoint, stop_timeout)
+    server.wait(place, &endpoint, stop_limits)
 }
 
 fn new_ledger() -> anyhow::Result<Ledger> {

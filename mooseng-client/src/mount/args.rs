@@ -9,6 +9,7 @@ use mooseng_types::time;
 
 use super::options::Options;
 use super::source::Source;
+use super::stop;
 use crate::config::discovery::{anchor_certificate, default_config, default_name, prefer_users_credentials};
 use crate::config::{ClientOptions, MountFlag};
 
@@ -51,13 +52,16 @@ pub(super) struct Settings {
     pub(super) source: Source,
     pub(super) log_file: Option<PathBuf>,
     pub(super) mount_timeout: Duration,
-    pub(super) stop_timeout: Option<Duration>,
+    pub(super) stop_limits: stop::Limits,
     pub(super) detach: bool,
 }
 
 impl Args {
-    pub(super) fn stop_timeout(&self) -> Option<Duration> {
-        Some(self.stop_timeout).filter(|timeout| !timeout.is_zero())
+    pub(super) fn stop_limits(&self) -> anyhow::Result<stop::Limits> {
+        Ok(stop::Limits {
+            delay: Options::parse(&self.options)?.stop_delay,
+            timeout: Some(self.stop_timeout).filter(|timeout| !timeout.is_zero()),
+        })
     }
 
     pub(super) fn settings(&self) -> anyhow::Result<Settings> {
@@ -98,7 +102,7 @@ impl Args {
             source,
             mount_timeout: options.mount_timeout(),
             log_file: options.log_file,
-            stop_timeout: self.stop_timeout(),
+            stop_limits: self.stop_limits()?,
             detach: self.detach,
         })
     }

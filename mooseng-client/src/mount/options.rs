@@ -37,6 +37,8 @@ pub(super) struct Options {
     pub(super) overrides: Vec<(String, String)>,
     /// Set by `relatime` and `noatime`.
     pub(super) relatime: Option<bool>,
+    /// See [`super::stop::Limits::delay`].
+    pub(super) stop_delay: Duration,
     mount_timeout: Option<Duration>,
     is_network_device: bool,
     is_read_only: bool,
@@ -74,6 +76,8 @@ impl Options {
             ("config", _) => self.config = Some(required()?.into()),
             ("log_file", _) => self.log_file = Some(required()?.into()),
             ("mount_timeout", _) => self.mount_timeout = Some(mooseng_types::time::parse(required()?)?),
+            // Earlier releases ignore an option with this prefix, so a mount that has it can be downgraded.
+            ("x-stop-delay", _) => self.stop_delay = mooseng_types::time::parse(required()?)?,
             ("remount", _) => bail!("a running mount cannot change its options; unmount it and mount again"),
             ("hard" | "soft", _) => bail!("a mount is hard unless retry_ms=TIME makes it soft"),
             _ if IGNORED.contains(&key) || key.starts_with("x-") => {}
@@ -136,7 +140,7 @@ mod tests {
         let options =
             parse("defaults,threads=2,nofail,x-systemd.automount,user=ann,exclusive,threads=4").unwrap();
         assert_eq!(options.overrides, [("exclusive".into(), "true".into()), ("threads".into(), "4".into())]);
-        for wrong in ["remount", "soft", "config", "log_file=", "mount_timeout=soon"] {
+        for wrong in ["remount", "soft", "config", "log_file=", "mount_timeout=soon", "x-stop-delay"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

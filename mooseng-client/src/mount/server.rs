@@ -3,7 +3,6 @@
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use fuser::{Session, SessionACL};
@@ -93,12 +92,7 @@ impl Server {
     }
 
     /// Returns when the mount has ended.
-    pub(super) fn wait(
-        self,
-        place: Place,
-        endpoint: &Endpoint,
-        stop_timeout: Option<Duration>,
-    ) -> Result<()> {
+    pub(super) fn wait(self, place: Place, endpoint: &Endpoint, stop_limits: stop::Limits) -> Result<()> {
         let Self { namespace, router, supervisor, .. } = self;
         let (calls, kernel_features) = (router.calls(), router.kernel_features());
         log_features(&kernel_features);
@@ -107,7 +101,7 @@ impl Server {
             .inspect_err(|error| tracing::warn!(%error, "failed to watch this machine's settings"));
         let mount =
             Mount { namespace, calls: router.calls(), unreported: router.unreported(), place, supervisor };
-        let outcome = mount.wait_and_stop(&self.threads, self.events, &self.received, stop_timeout);
+        let outcome = mount.wait_and_stop(&self.threads, self.events, &self.received, stop_limits);
         self.signals.close();
         outcome
     }

@@ -2,6 +2,7 @@
 //!
 //! Each step may wait for servers, so the steps run on a thread of their own while the main thread keeps the deadline.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -31,6 +32,15 @@ const LAST_CHANCE: Duration = Duration::from_secs(2);
 /// How long to try to end the session once all data is safe. Otherwise it expires.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const NOT_SAVED: &str = "not everything that was written could be saved";
+
+/// How long a mount goes on after a signal.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    /// How long it serves its bind mounts and open files as usual, before it stops.
+    pub(super) delay: Duration,
+    /// How long it then tries to save its data; `None` is unlimited.
+    pub(super) timeout: Option<Duration>,
+}
 
 /// An event for the main thread.
 pub(super) enum Event {
@@ -82,14 +92,18 @@ impl Deadline {
 }
 
 impl Mount {
-    /// Serves until a signal or an unmount, then stops. Only a signal starts the `timeout`.
+    /// Serves until a signal or an unmount, then stops. Only a signal starts the timeout.
     pub(super) fn wait_and_stop(
         self,
         threads: &Threads,
         events: SyncSender<Event>,
         received: &Receiver<Event>,
-        timeout: Option<Duration>,
+        limits: Limits,
     ) -> Result<()> {
+        let mut pending = VecDeque::from([received.recv().context("wait for a signal")?]);
+        if matches!(pending.front(), Some(Event::Signal)) && !limits.delay.is_zero() {
+            pending.extend(self.await_last_user(threads, received, limits.delay)?);
+        }
         let mount = Arc::new(self);
         let clock = mount.namespace.clock();
         let (disconnected, connection) = sync_channel(1);
@@ -97,10 +111,14 @@ impl Mount {
         let (mut served, mut saved) = (Ok(()), None);
         loop {
             let remaining = deadline.at.map_or(Duration::MAX, |at| at.saturating_sub(clock.monotonic()));
-            match received.recv_timeout(remaining) {
+            let event = match pending.pop_front() {
+                Some(event) => Ok(event),
+                None => received.recv_timeout(remaining),
+            };
+            match event {
                 Ok(Event::Signal) => {
                     tracing::info!("received a signal; saving unwritten data before exiting");
-                    deadline.signalled(clock.monotonic(), timeout);
+                    deadline.signalled(clock.monotonic(), limits.timeout);
                 }
                 Ok(Event::Unmounted(outcome)) => {
                     disconnected.try_send(()).ok();
@@ -127,6 +145,34 @@ impl Mount {
                     drop(events.send(Event::Saved(mount.save(is_mounted, &connection))));
                     drop(events.send(Event::Closed(mount.namespace.close())));
                 })?;
+            }
+        }
+    }
+
+    /// Detaches the mount point, and serves until the kernel closes the connection. It does that when the last bind
+    /// mount of any namespace and the last open file have gone. Returns that event, unless the delay or a second signal
+    /// has ended the wait.
+    fn await_last_user(
+        &self,
+        threads: &Threads,
+        received: &Receiver<Event>,
+        delay: Duration,
+    ) -> Result<Option<Event>> {
+        tracing::info!(?delay, "received a signal; serving until the file system is no longer in use");
+        let place = self.place.clone();
+        // The last unmount waits for the kernel's write-back, and so for the servers.
+        threads.spawn("detach", move || detach(&place))?;
+        let clock = self.namespace.clock();
+        let began = clock.monotonic();
+        let waited = || clock.monotonic().saturating_sub(began);
+        loop {
+            match received.recv_timeout(delay.saturating_sub(waited())) {
+                Ok(Event::Signal) if waited() < SAME_SIGNAL => {}
+                Ok(Event::Signal) | Err(_) => {
+                    tracing::warn!("stopping although the file system is still in use; its users get errors");
+                    return Ok(None);
+                }
+                Ok(event) => return Ok(Some(event)),
             }
         }
     }

@@ -13,7 +13,7 @@ use super::channel::{Channel, Kind, Message};
 use super::server::Server;
 use super::setup::Setup;
 use super::supervisor::worker::Program;
-use super::{RECONNECT_PAUSE, connect, instance, memory};
+use super::{RECONNECT_PAUSE, connect, instance, memory, stop};
 use crate::config::ClientOptions;
 use crate::fuse::Adapter;
 use crate::fuse::control::UPGRADED;
@@ -32,7 +32,7 @@ pub(super) fn run(
     supervisor: &Arc<Channel>,
     mut message: Message,
     files: Vec<OwnedFd>,
-    stop_timeout: Option<Duration>,
+    stop_limits: stop::Limits,
 ) -> Result<()> {
     let setup = Setup::read(&message.setup)?;
     let [device, records, pages] = files.try_into().map_err(|_| anyhow!("the supervisor sent no ledger"))?;
@@ -76,7 +76,7 @@ pub(super) fn run(
     tracing::info!(version, "took over the mount");
     await_exit(message.predecessor);
     let endpoint = Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
-    server.wait(setup.place(), &endpoint, stop_timeout)
+    server.wait(setup.place(), &endpoint, stop_limits)
 }
 
 /// Continues the mount's session. Like a running mount, it outlasts an outage, a refusal and a missing certificate.

@@ -36,7 +36,9 @@ certificate_file=FILE: the mount's certificate. With that of an export, SUBDIR s
 log_file=FILE: the log. The default is a file in /var/log/mooseng, or in ~/.local/state/mooseng for a user other than \
 root.
 
-mount_timeout=TIME: keep trying to reach the masters for this long. The default is 10s, or 60s with _netdev.";
+mount_timeout=TIME: keep trying to reach the masters for this long. The default is 10s, or 60s with _netdev.
+
+x-stop-delay=TIME: after SIGTERM, go on serving open files and bind mounts for at most this long. The default is 0.";
 
 /// Arguments of `mount`.
 #[derive(Debug, Args)]
