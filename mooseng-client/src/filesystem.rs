@@ -47,6 +47,7 @@ use self::walk::Subtree;
 use crate::config::{ClientOptions, discovery};
 pub use crate::posix::Allocation;
 use crate::posix::{Ids, Scope, require};
+use crate::runtime::hazards::Hazard;
 pub use crate::types::{FsStats, RenameMode, XattrMode};
 
 /// A connection to a file system, and the caller's view of it: credentials, a root directory and time limits.
@@ -115,6 +116,13 @@ impl FileSystem {
             limits: Limits::default(),
             follows: true,
         })
+    }
+
+    /// Sets whether `mooseng health` reports that this client, a CSI controller, cannot renew its Secret.
+    #[doc(hidden)]
+    pub fn report_stale_secret(&self, is_stale: bool) {
+        let hazards: &[Hazard] = if is_stale { &[Hazard::StaleSecret] } else { &[] };
+        self.connection.namespace.resources().identity.hazards.set(hazards);
     }
 
     /// Returns a view that acts as another user.

@@ -8,6 +8,7 @@ pub(crate) enum Hazard {
     ExportWithoutOption,
     ExportWithDelegations,
     RequestTimeout,
+    StaleSecret,
 }
 
 impl From<Hazard> for MountHazard {
@@ -16,6 +17,7 @@ impl From<Hazard> for MountHazard {
             Hazard::ExportWithoutOption => Self::ExportWithoutOption,
             Hazard::ExportWithDelegations => Self::ExportWithDelegations,
             Hazard::RequestTimeout => Self::RequestTimeout,
+            Hazard::StaleSecret => Self::StaleSecret,
         }
     }
 }
@@ -30,7 +32,7 @@ impl Hazards {
         let earlier = std::mem::replace(&mut *self.0.lock(), found.into());
         for hazard in found.iter().filter(|hazard| !earlier.contains(hazard)) {
             let (problem, remedy) = mooseng_protocol::health::describe_hazard((*hazard).into());
-            tracing::warn!("this mount {problem}. {remedy}");
+            tracing::warn!("this client {problem}. {remedy}");
         }
     }
 

@@ -281,7 +281,7 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "CERTIFICATE_EXPIRING",
-        meaning: "A node has not renewed its certificate, and less than a third of its lifetime is left. Nodes that are away and hold a shared key are not reported.",
+        meaning: "A node has not renewed its certificate, and less than a third of its lifetime is left, or the Kubernetes driver cannot renew its Secret. Nodes that are away and hold a shared key are not reported.",
         remedy: "Start the node, or check that it reaches a master. Revoke the certificate if it is no longer used.",
         command: "mooseng cert list",
     },

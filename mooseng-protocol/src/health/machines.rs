@@ -20,6 +20,10 @@ pub fn describe_hazard(hazard: MountHazard) -> (&'static str, &'static str) {
             "has a FUSE request timeout, so a long outage or wait for a lock aborts it and loses its dirty pages",
             "Set fs.fuse.default_request_timeout and fs.fuse.max_request_timeout to 0 on its machine, and mount again.",
         ),
+        MountHazard::StaleSecret => (
+            "cannot renew the certificates in its Kubernetes Secret, so the driver's pods cannot start once those expire",
+            "Remove the cause that the log of the driver's controller names.",
+        ),
         MountHazard::Unspecified => ("has a hazard that this release does not know", "Read the mount's log."),
     }
 }
@@ -36,8 +40,13 @@ fn clock(ClientMachine { client, clock_skew_s, .. }: &ClientMachine) -> Option<F
 
 fn hazards(machine: &ClientMachine) -> impl Iterator<Item = Finding> {
     machine.hazards.iter().map(|number| {
-        let (problem, remedy) = describe_hazard(MountHazard::try_from(*number).unwrap_or_default());
-        let message = format!("mount \"{}\" {problem}", machine.client);
-        Finding { action: remedy.into(), ..Finding::warning("MOUNT_UNSAFE", message) }
+        let hazard = MountHazard::try_from(*number).unwrap_or_default();
+        let (problem, remedy) = describe_hazard(hazard);
+        let (id, kind) = match hazard {
+            MountHazard::StaleSecret => ("CERTIFICATE_EXPIRING", "client"),
+            _ => ("MOUNT_UNSAFE", "mount"),
+        };
+        let message = format!("{kind} \"{}\" {problem}", machine.client);
+        Finding { action: remedy.into(), ..Finding::warning(id, message) }
     })
 }
