@@ -85,10 +85,16 @@ impl Driver {
         Certificate::Admin.adopt(config, Scope::Any)?;
         self.follow_secret(config, Certificate::Admin);
         let connection = Arc::clone(self.connection.insert(Arc::new(Connection::new(Arc::clone(config)))));
-        let (renewed, config, mut publisher) =
-            (Arc::clone(&connection), Arc::clone(config), Publisher::default());
+        let renewed = Arc::clone(&connection);
         self.repeat(move || renewed.renew());
-        self.repeat(move || publisher.publish(&config));
+        let reporter = Arc::clone(&connection);
+        let config = Arc::clone(config);
+        let mut publisher = Publisher::default();
+        self.repeat(move || {
+            let published = publisher.publish(&config);
+            reporter.report_stale_secret(published.is_err());
+            published
+        });
         Ok(Controller::new(connection))
     }
 

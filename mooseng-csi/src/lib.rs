@@ -9,6 +9,7 @@ mod controller;
 mod driver;
 mod id;
 mod identity;
+mod mount_flags;
 mod node;
 mod request;
 mod secret;

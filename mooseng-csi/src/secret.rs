@@ -4,6 +4,7 @@
 //! Kubernetes API, or a pod that starts months later would get an expired certificate.
 
 mod api;
+mod publisher;
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,6 +16,7 @@ use mooseng_protocol::tls::{self, Identity, IdentityFile};
 use mooseng_types::address::{MASTER_PORT, parse_list};
 use serde_json::json;
 
+pub(crate) use self::publisher::Publisher;
 use crate::config::Config;
 
 const MASTERS: &str = "masters";
@@ -135,26 +137,4 @@ fn load(path: &Path) -> Result<(IdentityFile, Identity)> {
     let file = IdentityFile::load(path)?.with_context(|| format!("{} does not exist", path.display()))?;
     let identity = Identity::of(&file.chain).with_context(|| path.display().to_string())?;
     Ok((file, identity))
-}
-
-/// Writes renewed certificates to the Secret.
-#[derive(Debug, Default)]
-pub(crate) struct Publisher {
-    /// The last patch of each certificate. The kubelet takes a minute to show its result in the files.
-    sent: [Option<String>; 2],
-}
-
-impl Publisher {
-    pub(crate) fn publish(&mut self, config: &Config) -> Result<()> {
-        let Some(name) = &config.secret_name else { return Ok(()) };
-        for (certificate, sent) in [Certificate::Client, Certificate::Admin].into_iter().zip(&mut self.sent) {
-            if let Some(patch) = certificate.renewal(config)?.filter(|it| Some(it) != sent.as_ref()) {
-                api::patch_secret(&config.service_account, name, &patch)
-                    .with_context(|| format!("write the renewed {} to Secret {name}", certificate.file()))?;
-                tracing::info!(secret = name, file = certificate.file(), "wrote a renewed certificate");
-                *sent = Some(patch);
-            }
-        }
-        Ok(())
-    }
 }

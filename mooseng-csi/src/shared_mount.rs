@@ -7,17 +7,22 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use mooseng_env::mount_table;
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 
 use crate::config::Config;
+use crate::mount_flags;
 use crate::secret::{self, Certificate, Scope};
 use crate::status::unless;
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
+/// Pods may get their signal together with the mount, and have 30 s by default to save their state. The chart sets
+/// its own limit, along with the grace period of the mount's pod.
+const AWAIT_PODS: &str = "--options=x-stop-delay=60s";
 
 fn installed(config: &Config) -> PathBuf {
     config.state.join("mooseng")
@@ -35,6 +40,7 @@ pub fn run_mount(config: &Config, options: &[String]) -> Result<Infallible> {
     let (file, program) = (secret::write_client_config(config, "mount.toml")?, installed(config));
     // A dead mount makes even this fail. The mount detaches it.
     fs::create_dir(config.mount_point()).ok();
+    allow_programs(&config.state)?;
     // The image of this pod may be older than the driver's, and too old for the cluster.
     let runs =
         Command::new(&program).arg("--version").stdout(Stdio::null()).status().is_ok_and(|it| it.success());
@@ -42,9 +48,32 @@ pub fn run_mount(config: &Config, options: &[String]) -> Result<Infallible> {
         install(config, "mount")?;
     }
     let mut mount = Command::new(&program);
-    mount.args(["daemon", "mount", "--config"]).arg(file);
+    mount.args(["daemon", "mount", "--config"]).arg(file).arg(AWAIT_PODS);
     mount.args(options.iter().map(|it| format!("--options={it}"))).arg(config.mount_point());
     Err(mount.exec()).with_context(|| format!("run {}", program.display()))
+}
+
+/// Clears `noexec` on the state directory if that is a mount of its own. In a pod it is the container's bind mount,
+/// which has inherited the flag from the node's file system. The node keeps its flag.
+fn allow_programs(state: &Path) -> Result<()> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let directory =
+        rustix::fs::open(state, flags, Mode::empty()).with_context(|| format!("open {}", state.display()))?;
+    if !rustix::fs::fstatvfs(&directory)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
+        return Ok(());
+    }
+    let change =
+        libc::mount_attr { attr_set: 0, attr_clr: libc::MOUNT_ATTR_NOEXEC, propagation: 0, userns_fd: 0 };
+    // The kernel refuses this for a directory within a mount, so the flag of a wider tree never changes.
+    mount_flags::change(&directory, change).with_context(|| {
+        format!(
+            "{} is mounted with noexec, but the mount runs its program from there: choose another directory with \
+             --state, or with the chart's stateDirectory",
+            state.display()
+        )
+    })?;
+    tracing::info!(?state, "cleared noexec on the state directory, in this mount namespace");
+    Ok(())
 }
 
 /// Replaces the mount's program by this one, if they differ. Returns false until the mount has installed its first.

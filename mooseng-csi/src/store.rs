@@ -65,6 +65,15 @@ impl Connection {
         Ok(self.file_system().map(drop)?)
     }
 
+    /// Sets whether `mooseng health` warns about the Secret. Without a session, the caller's next report counts.
+    pub(crate) fn report_stale_secret(&self, is_stale: bool) {
+        if let Some(slot) = self.fs.try_lock_for(TIMEOUT)
+            && let Some(fs) = &*slot
+        {
+            fs.report_stale_secret(is_stale);
+        }
+    }
+
     /// Ends the session, so that its leases do not delay the next controller.
     pub(crate) fn close(&self) {
         if let Some(fs) = self.fs.try_lock().and_then(|mut it| it.take()) {

@@ -3,4 +3,4 @@ name: mooseng-csi
 description: Volumes from a MooseNG cluster
 version: 0.3.0
 appVersion: 0.3.0
-kubeVersion: ">=1.25.0-0"
+kubeVersion: ">=1.26.0-0"

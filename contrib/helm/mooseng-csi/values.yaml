@@ -16,11 +16,15 @@ storageClass:
 
 # Options of each node's shared mount, such as region=east. They apply when its pod starts.
 mountOptions: []
+# How long a mount that is told to stop goes on serving its node's pods. It should exceed their grace periods.
+mountStopDelaySeconds: 300
 # The nodes on which pods can use volumes.
 nodeSelector: {}
 kubeletDirectory: /var/lib/kubelet
 # Each node keeps the shared mount, its program and its certificate below this directory.
 stateDirectory: /var/lib/mooseng-csi
+# Creates the ResourceQuota that some clusters require for pods of the critical priority classes.
+criticalPodQuota: true
 
 # The sidecars of the Kubernetes project. An empty value leaves one out.
 sidecars:

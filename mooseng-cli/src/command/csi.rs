@@ -98,6 +98,7 @@ impl DriverArgs {
 
 pub(crate) fn serve(args: &DriverArgs) -> Result<ExitCode> {
     let config = args.config()?;
+    daemon::start_logging(false);
     let services = match args.role {
         Role::Mount => match mooseng_csi::run_mount(&config, &args.options)? {},
         _ if !args.options.is_empty() => {
@@ -107,7 +108,6 @@ pub(crate) fn serve(args: &DriverArgs) -> Result<ExitCode> {
         Role::Controller => Services::Controller,
         Role::Node => Services::Node,
     };
-    daemon::start_logging(false);
     daemon::raise_open_files();
     daemon::disable_huge_pages();
     let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?;

@@ -4,7 +4,7 @@
 //! namespaces to which it propagates, and which a later change of its flags would not reach.
 
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
 use mooseng_env::mount_table::{self, Entry};
@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use tonic::Status;
 
+use crate::mount_flags;
 use crate::request::Restrictions;
 use crate::status::{During as _, unless};
 
@@ -121,24 +122,11 @@ fn attach(source: &OwnedFd, target: &Path, restrictions: Restrictions) -> io::Re
 }
 
 /// Also makes the mount private, so that what is mounted below it reaches no other pod.
-#[expect(unsafe_code, reason = "no library offers mount_setattr(2)")]
 fn restrict(mount: &OwnedFd, Restrictions { read_only, no_exec }: Restrictions) -> io::Result<()> {
     let flags = [(read_only, libc::MOUNT_ATTR_RDONLY), (no_exec, libc::MOUNT_ATTR_NOEXEC)];
     let attr_set = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).sum();
     let change = libc::mount_attr { attr_set, attr_clr: 0, propagation: libc::MS_PRIVATE, userns_fd: 0 };
-    let (mount, size) = (mount.as_raw_fd(), size_of_val(&change));
-    // SAFETY: the path is a C string, and the kernel only reads `size` bytes of `change`.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_mount_setattr,
-            mount,
-            c"".as_ptr(),
-            libc::AT_EMPTY_PATH,
-            &raw const change,
-            size,
-        )
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    mount_flags::change(mount, change)
 }
 
 /// Unmounts and removes a target. That works during an outage, and after the end of the shared mount.

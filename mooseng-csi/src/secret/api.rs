@@ -1,7 +1,6 @@
 //! The one request that the driver sends to the Kubernetes API. Only the status of its reply matters.
 
-use std::io::{Read as _, Write as _};
-use std::net::SocketAddr;
+use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use mooseng_protocol::tls::read_authorities;
 use mooseng_protocol::transport::Socket;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,13 +20,18 @@ pub(super) fn patch_secret(account: &Path, name: &str, patch: &str) -> Result<()
         let text = mooseng_env::text::read(&account.join(file), FILE_BYTES_MAX);
         text.map(|it| it.trim().to_owned()).with_context(|| format!("read the service account's {file}"))
     };
-    let (server, namespace, token, length) = (server()?, read("namespace")?, read("token")?, patch.len());
+    let server = Server::of_pod()?;
+    let address = &server.address;
+    let namespace = read("namespace")?;
+    let token = read("token")?;
+    let length = patch.len();
     let request = format!(
-        "PATCH /api/v1/namespaces/{namespace}/secrets/{name} HTTP/1.1\r\nHost: {server}\r\n\
+        "PATCH /api/v1/namespaces/{namespace}/secrets/{name} HTTP/1.1\r\nHost: {address}\r\n\
          Authorization: Bearer {token}\r\nContent-Type: application/json-patch+json\r\n\
          Content-Length: {length}\r\nConnection: close\r\n\r\n{patch}"
     );
-    let status = send(server, &account.join("ca.crt"), &request).with_context(|| format!("call {server}"))?;
+    let status =
+        send(&server, &account.join("ca.crt"), &request).with_context(|| format!("call {address}"))?;
     match status.as_str() {
         "200" => Ok(()),
         "403" => bail!("the service account may not patch it: grant that, as the chart does"),
@@ -36,16 +40,49 @@ pub(super) fn patch_secret(account: &Path, name: &str, patch: &str) -> Result<()
     }
 }
 
-fn server() -> Result<SocketAddr> {
-    let variable = |name: &str| std::env::var(name).with_context(|| format!("read {name}, which a pod has"));
-    let host = variable("KUBERNETES_SERVICE_HOST")?.parse().context("read KUBERNETES_SERVICE_HOST")?;
-    Ok(SocketAddr::new(host, variable("KUBERNETES_SERVICE_PORT")?.parse()?))
+/// The API server.
+#[derive(Debug)]
+struct Server {
+    /// The host name or IP address that its certificate must have.
+    name: ServerName<'static>,
+    /// `HOST:PORT`, with brackets around an IPv6 address.
+    address: String,
+}
+
+impl Server {
+    fn of_pod() -> Result<Self> {
+        let variable =
+            |name: &str| std::env::var(name).with_context(|| format!("read {name}, which a pod has"));
+        Self::parse(&variable("KUBERNETES_SERVICE_HOST")?, &variable("KUBERNETES_SERVICE_PORT")?)
+    }
+
+    fn parse(host: &str, port: &str) -> Result<Self> {
+        let name = ServerName::try_from(host.to_owned()).with_context(|| {
+            format!("KUBERNETES_SERVICE_HOST is {host:?}: give a host name or an IP address")
+        })?;
+        let port: u16 =
+            port.parse().with_context(|| format!("KUBERNETES_SERVICE_PORT is {port:?}: give a port"))?;
+        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        Ok(Self { name, address })
+    }
+
+    /// Connects to the first of its addresses that accepts.
+    fn connect(&self) -> io::Result<Socket> {
+        let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        for candidate in mooseng_env::host::resolve(&self.address)? {
+            match Socket::connect(candidate, TIMEOUT) {
+                Ok(socket) => return Ok(socket),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
 }
 
 /// Returns the three digits of the reply's status.
-fn send(server: SocketAddr, authorities: &Path, request: &str) -> Result<String> {
-    let tls = ClientConnection::new(client_config(authorities)?, server.ip().into())?;
-    let socket = Socket::connect(server, TIMEOUT)?;
+fn send(server: &Server, authorities: &Path, request: &str) -> Result<String> {
+    let tls = ClientConnection::new(client_config(authorities)?, server.name.clone())?;
+    let socket = server.connect()?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.set_write_timeout(Some(TIMEOUT))?;
     let (mut stream, mut start) = (StreamOwned::new(tls, &socket), [0; "HTTP/1.1 200".len()]);
@@ -63,4 +100,24 @@ fn client_config(authorities: &Path) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(
         builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth(),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_has_a_name_or_an_address_of_either_family() {
+        for (host, address) in [
+            ("api.example.test", "api.example.test:443"),
+            ("api.example.test.", "api.example.test.:443"),
+            ("192.0.2.1", "192.0.2.1:443"),
+            ("2001:db8::1", "[2001:db8::1]:443"),
+        ] {
+            assert_eq!(Server::parse(host, "443").unwrap().address, address);
+        }
+        for (host, port) in [("", "443"), ("a\r\nb", "443"), ("api:443", "443"), ("api", "https")] {
+            assert!(Server::parse(host, port).is_err(), "{host:?} {port:?}");
+        }
+    }
 }

@@ -14,6 +14,8 @@ for directory in /var/lib/{containerd,kubelet,mooseng-csi} /var/log/pods; do
     mkdir -p "$directory" "/guest/tmp$directory"
     mount --bind "/guest/tmp$directory" "$directory"
 done
+# As on Container-Optimized OS.
+mount -o remount,bind,noexec /var/lib/mooseng-csi
 mount --make-rshared /
 
 mkdir -p /etc/cni/net.d

@@ -13,6 +13,11 @@ app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
+{{/* The cluster autoscaler would evict both pods of a node together with the pods that need them. */}}
+{{- define "mooseng.nodeAnnotations" -}}
+cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+{{- end }}
+
 {{/* What both pods of a node have. */}}
 {{- define "mooseng.nodePod" -}}
 priorityClassName: system-node-critical

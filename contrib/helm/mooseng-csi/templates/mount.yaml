@@ -1,3 +1,4 @@
+{{- $delay := dig "mountStopDelaySeconds" 300 .Values.AsMap | int }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -12,12 +13,13 @@ spec:
   template:
     metadata:
       labels: {{- include "mooseng.labels" (list . "mount") | nindent 8 }}
+      annotations: {{- include "mooseng.nodeAnnotations" . | nindent 8 }}
     spec:
       {{- include "mooseng.nodePod" . | nindent 6 }}
       # The mount reads its callers' signals and groups from /proc.
       hostPID: true
-      # The mount takes up to 60 s to save its data.
-      terminationGracePeriodSeconds: 90
+      # The mount waits for the node's pods, and then takes up to 60 s to save its data.
+      terminationGracePeriodSeconds: {{ add $delay 90 }}
       containers:
         - name: mount
           image: {{ include "mooseng.image" . }}
@@ -26,6 +28,7 @@ spec:
             - csi
             - --role=mount
             - {{ printf "--state=%s" (include "mooseng.state" .) | quote }}
+            - --options=x-stop-delay={{ $delay }}s
             {{- range .Values.mountOptions }}
             - {{ printf "--options=%s" . | quote }}
             {{- end }}

@@ -11,6 +11,7 @@ spec:
   template:
     metadata:
       labels: {{- include "mooseng.labels" (list . "node") | nindent 8 }}
+      annotations: {{- include "mooseng.nodeAnnotations" . | nindent 8 }}
     spec:
       {{- include "mooseng.nodePod" . | nindent 6 }}
       containers:

@@ -13,7 +13,8 @@ use crate::regions::{HOME, Proxied, Stretched as _};
 use crate::shell;
 
 /// The last two change the cluster's settings, and kill masters.
-const STEPS: [&str; 7] = ["chart", "volumes", "snapshots", "cells", "crashes", "credentials", "pods"];
+const STEPS: [&str; 8] =
+    ["chart", "volumes", "snapshots", "cells", "nodes", "crashes", "credentials", "pods"];
 /// This step has a cluster with regions.
 const MIRRORS: &str = "mirrors";
 

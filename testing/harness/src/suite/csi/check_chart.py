@@ -21,6 +21,22 @@ objects = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all
 assert objects["StorageClass", "mooseng"]["parameters"] == {"class": "3"}
 assert objects["VolumeSnapshotClass", "mooseng"]["driver"] == "mooseng"
 assert objects["DaemonSet", "mooseng-mount"]["spec"]["updateStrategy"] == {"type": "OnDelete"}
+assert "kubeVersion" in sh(f"! helm template mooseng {CHART} --set image=x --kube-version 1.25.16 2>&1")
+sh(f"helm template mooseng {CHART} --set image=x --kube-version 1.26.0")
+
+# The autoscaler leaves a node's pods, and the mount's grace period covers its wait and its last sync.
+for name in ["mooseng-mount", "mooseng-node"]:
+    annotations = objects["DaemonSet", name]["spec"]["template"]["metadata"]["annotations"]
+    assert annotations["cluster-autoscaler.kubernetes.io/enable-ds-eviction"] == "false"
+for value, seconds in [("null", 300), ("0", 0), ("900", 900)]:
+    only_mount = f"--set image=x,mountStopDelaySeconds={value} --show-only templates/mount.yaml"
+    pod = yaml.safe_load(sh(f"helm template mooseng {CHART} {only_mount}"))["spec"]["template"]["spec"]
+    assert f"--options=x-stop-delay={seconds}s" in pod["containers"][0]["args"]
+    assert pod["terminationGracePeriodSeconds"] > seconds + 60
+
+scope, = objects["ResourceQuota", "mooseng-critical-pods"]["spec"]["scopeSelector"]["matchExpressions"]
+assert (scope["scopeName"], scope["operator"]) == ("PriorityClass", "In")
+assert "ResourceQuota" not in sh(f"helm template mooseng {CHART} --set image=x,criticalPodQuota=false")
 
 sh('mkdir layout files; tar -C layout -xf "$IMAGE"')
 
@@ -43,6 +59,7 @@ for (kind, name), it in objects.items():
     if kind in ("Deployment", "DaemonSet"):
         pod = it["spec"]["template"]["spec"]
         assert [container["name"] for container in pod["containers"]] == containers.pop(name)
+        assert pod["priorityClassName"] in scope["values"]
         command = shlex.join(config["config"]["Entrypoint"] + pod["containers"][0]["args"])
         assert "mooseng csi secret" in sh(f"! chroot files {command} 2>&1")
         secret, = [volume["secret"] for volume in pod["volumes"] if "secret" in volume]

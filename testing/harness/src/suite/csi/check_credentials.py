@@ -3,6 +3,7 @@
 import base64
 import json
 import shutil
+import socket
 import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -21,6 +22,7 @@ REFUSED = {
     "no such file or directory": [
         "quota set /outside --bytes 1", "snapshot create /outside s", "remove --yes /outside"],
 }
+may_patch = threading.Event()
 
 
 class Api(BaseHTTPRequestHandler):
@@ -29,6 +31,9 @@ class Api(BaseHTTPRequestHandler):
         name = replace["path"].removeprefix("/data/")
         is_valid = (self.path, self.headers["Authorization"], base64.b64decode(test["value"])) == (
             "/api/v1/namespaces/storage/secrets/mooseng-csi", "Bearer token", Path("secret", name).read_bytes())
+        if not may_patch.is_set():
+            self.send_response_only(403)
+            return self.end_headers()
         if is_valid:
             csi.project(name, base64.b64decode(replace["value"]))
         self.send_response_only(200 if is_valid else 422)
@@ -38,14 +43,25 @@ class Api(BaseHTTPRequestHandler):
 sh("""mkdir account; cd account; echo token >token; echo storage >namespace
     new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
     $new -keyout ca.key -out ca.crt -subj /CN=ca
-    $new -keyout key -out crt -subj /CN=api -CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 \\
-        -addext basicConstraints=CA:FALSE""")
-server, tls = HTTPServer(("127.0.0.1", 0), Api), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    $new -keyout key -out crt -subj /CN=api -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE \\
+        -addext subjectAltName=DNS:localhost,IP:127.0.0.1,IP:::1""")
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 tls.load_cert_chain("account/crt", "account/key")
-server.socket = tls.wrap_socket(server.socket, server_side=True)
-threading.Thread(target=server.serve_forever, daemon=True).start()
-csi = Driver("credentials", ["--secret-name", "mooseng-csi", "--service-account", "account"],
-             KUBERNETES_SERVICE_HOST="127.0.0.1", KUBERNETES_SERVICE_PORT=str(server.server_port))
+
+
+class Ipv6Server(HTTPServer):
+    address_family = socket.AF_INET6
+
+
+def serve(host):
+    """Starts an API server, and returns the variables that lead a pod to it."""
+    server = Ipv6Server((host, 0), Api) if ":" in host else HTTPServer(("127.0.0.1", 0), Api)
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(server.server_port)}
+
+
+csi = Driver("credentials", ["--secret-name", "mooseng-csi", "--service-account", "account"], **serve("localhost"))
 volume = csi.create("volume")
 
 
@@ -67,10 +83,36 @@ def authorities():
     return {mooseng(f"cert show secret/{name}")["authority"] for name in FILES}
 
 
-# A new CA makes renewal due at once. Pods that have only the Secret then work without the old CA.
+def health_warns():
+    report = sh("$MOOSENG health || true")
+    return "CERTIFICATE_EXPIRING" in report and "Kubernetes Secret" in report
+
+
+# A new CA makes renewal due at once. `health` warns for as long as the API server refuses the new certificates.
 old = authorities()
+first_secret = {name: Path("secret", name).read_bytes() for name in FILES}
+assert not health_warns()
 sh("$MOOSENG cert ca rotate")
+until(health_warns)
+assert authorities() == old
+may_patch.set()
 until(lambda: not authorities() & old)
+until(lambda: not health_warns())
+
+# The API server may also have an address instead of a name. Old certificates in the Secret need no further CA.
+ADDRESSES = ["127.0.0.1"]
+if Path("/proc/net/if_inet6").exists() and " lo\n" in Path("/proc/net/if_inet6").read_text():
+    ADDRESSES.append("::1")
+for address in ADDRESSES:
+    csi.controller.stop()
+    for name, content in first_secret.items():
+        csi.project(name, content)
+    assert authorities() == old
+    csi.controller.environment = serve(address)
+    csi.controller.start()
+    until(lambda: not authorities() & old)
+
+# Pods that have only the Secret work without the old CA.
 sh("$MOOSENG cert ca retire --force --yes")
 for process in (csi.controller, csi.node, csi.mount):
     process.stop()

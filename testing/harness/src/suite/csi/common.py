@@ -68,13 +68,15 @@ def patiently(call, *arguments, **more):
 class Process:
     def __init__(self, role, arguments, **environment):
         self.role, self.arguments, self.environment, self.program = role, arguments, environment, MOOSENG
+        self.launcher = []
         self.start()
         atexit.register(self.stop)
 
     def start(self):
         command = [self.program, "daemon", "csi", "--role", self.role, "--endpoint", f"unix://{self.role}.sock"]
         with open(f"{self.role}.log", "a") as log:
-            self.child = subprocess.Popen(command + self.arguments, stderr=log, env=os.environ | self.environment)
+            self.child = subprocess.Popen(self.launcher + command + self.arguments, stderr=log,
+                                          env=os.environ | self.environment)
 
     def stop(self):
         self.child.terminate()
@@ -98,7 +100,9 @@ class Driver:
         self.write_secret()
         on_node = ["--secret", "secret", "--state", "node"]
         arguments = ["--secret", "secret", "--state", "controller", *controller]
-        self.mount, self.node = Process("mount", on_node), Process("node", on_node)
+        # The mount namespace of another suite may hold a copy of the mount, which would wait for its whole limit.
+        self.mount = Process("mount", [*on_node, "--options=x-stop-delay=2s"])
+        self.node = Process("node", on_node)
         self.controller = Process("controller", arguments, **environment)
         self.targets, self.channels = [], {}
         atexit.register(self.finish)
