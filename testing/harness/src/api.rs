@@ -13,7 +13,7 @@ use crate::suite::tools::SEMVER_CHECKS;
 use crate::{cargo, release, shell};
 
 /// The released libraries.
-const CRATES: [&str; 11] = [
+const CRATES: [&str; 14] = [
     "types",
     "history",
     "erasure",
@@ -23,7 +23,10 @@ const CRATES: [&str; 11] = [
     "master",
     "chunkserver",
     "client",
+    "admin",
+    "tree",
     "s3",
+    "csi",
     "sim",
 ];
 /// What cargo-semver-checks passes when it runs rustdoc itself. It would build the dependencies for each crate anew.

@@ -7,6 +7,7 @@
 mod backdated;
 pub(crate) mod regions;
 pub(crate) mod snapshots;
+pub(crate) mod stacks;
 
 use std::fmt::Write as _;
 use std::fs::{self, File, Permissions};
@@ -56,13 +57,14 @@ pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
     match commit {
         release::WITH_REGIONS => regions::write(&binary, directory.path())?,
         release::WITH_SNAPSHOTS => snapshots::write(&binary, directory.path())?,
+        release::WITH_STACKS => stacks::write(&binary, directory.path())?,
         _ => write_site(commit, &binary, directory.path())?,
     }
     let mut tar = Command::new("tar");
     tar.args(["--sparse", "--sort=name", "--exclude=data/log", "--exclude=data/run"]);
     // This file names the boot of this machine. Without it, a fixture opens everywhere as it would after a power cut.
     tar.args(["--exclude=disk/mount", "-czf"]);
-    let listings = [LISTING, regions::MIRROR_LISTING]
+    let listings = [LISTING, regions::MIRROR_LISTING, stacks::VOLUME_IDS]
         .into_iter()
         .chain(snapshots::FILES)
         .filter(|it| directory.path().join(it).exists());

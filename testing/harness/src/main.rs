@@ -7,6 +7,7 @@ mod cargo;
 mod chunks;
 mod cluster;
 mod conda;
+mod csi;
 mod dist;
 mod emulation;
 mod extra_mount;

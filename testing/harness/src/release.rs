@@ -14,12 +14,14 @@ pub(crate) const FIRST: &str = "113c388";
 pub(crate) const WITH_REGIONS: &str = "8815705";
 /// The first release with snapshots: 0.2.0, at format version 20.
 pub(crate) const WITH_SNAPSHOTS: &str = "973df6a1";
+/// The first release with stacks of patches, jobs on trees and the CSI driver: 0.3.0, at format version 21.
+pub(crate) const WITH_STACKS: &str = "68abab8d";
 /// The release whose API must keep working.
-pub(crate) const LATEST: &str = WITH_SNAPSHOTS;
+pub(crate) const LATEST: &str = WITH_STACKS;
 /// The releases from which a cluster is upgraded while it runs.
-pub(crate) const ROLLING: [&str; 3] = ["7debab5", WITH_REGIONS, WITH_SNAPSHOTS];
+pub(crate) const ROLLING: [&str; 4] = ["7debab5", WITH_REGIONS, WITH_SNAPSHOTS, WITH_STACKS];
 /// The releases that have a fixture.
-pub(crate) const ALL: [&str; 4] = [FIRST, ROLLING[0], WITH_REGIONS, WITH_SNAPSHOTS];
+pub(crate) const ALL: [&str; 5] = [FIRST, ROLLING[0], WITH_REGIONS, WITH_SNAPSHOTS, WITH_STACKS];
 const DIRECTORY: &str = "target/releases";
 
 /// The `mooseng` binary of a release: the one that `MOOSENG_BINARY_<commit>` names, or a debug build kept in `target/releases`.

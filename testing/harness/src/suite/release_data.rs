@@ -3,6 +3,7 @@
 
 mod regions;
 mod snapshots;
+mod stacks;
 
 use std::fs;
 use std::path::Path;
@@ -40,6 +41,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
             let mut cluster = Cluster::start(&options)?;
             let checked = match commit {
                 release::WITH_SNAPSHOTS => snapshots::check(&mut cluster, directory, &listing),
+                release::WITH_STACKS => stacks::check(&mut cluster, directory, &listing),
                 _ => check(&mut cluster, &options.mount, commit, &listing),
             };
             (checked, cluster)

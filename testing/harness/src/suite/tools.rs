@@ -37,7 +37,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program("age", "age", &["backups"], &[]),
     program("chattr", "e2fsprogs", &["acl", "csi"], &[]),
     program("chromium", "chromium", &["web", "s3"], &[]),
-    program("curl", "curl", &["s3"], &[]),
+    program("curl", "curl", &["s3", "release_data"], &[]),
     program("dpipe", "vdeplug", &["regions_packets"], &[]),
     program("dpkg-deb", "dpkg", &["package", "procedures"], &[]),
     program("faketime", "faketime", &["health"], &[]),

@@ -17,6 +17,17 @@ use crate::{fixture, release, shell};
 
 /// `directory` holds the unpacked fixture.
 pub(super) fn check(cluster: &mut Cluster, directory: &Path, listing: &str) -> Result<()> {
+    check_and_upgrade(cluster, directory, release::WITH_SNAPSHOTS, listing)?;
+    check_backup(cluster, directory)
+}
+
+/// Checks everything but the backup, and raises the format version.
+pub(super) fn check_and_upgrade(
+    cluster: &mut Cluster,
+    directory: &Path,
+    commit: &str,
+    listing: &str,
+) -> Result<()> {
     let mount = cluster.mount_point().to_owned();
     ensure!(
         fs::read(mount.join(LOG))? == fs::read(directory.join(LOG_CONTENT))?,
@@ -25,7 +36,7 @@ pub(super) fn check(cluster: &mut Cluster, directory: &Path, listing: &str) -> R
     fs::remove_file(mount.join(LOG))?;
     let snapshots = fs::read_to_string(directory.join(SNAPSHOT_LISTING))?;
     expect_lines(&snapshot_listing(&mount)?, &snapshots)?;
-    super::check(cluster, &mount, release::WITH_SNAPSHOTS, listing)?;
+    super::check(cluster, &mount, commit, listing)?;
     check_objects(cluster, directory)?;
     check_quotas(cluster)?;
 
@@ -33,8 +44,14 @@ pub(super) fn check(cluster: &mut Cluster, directory: &Path, listing: &str) -> R
     overwrite(&mount.join(TREE), 200)?;
     cluster.remount()?;
     expect_lines(&snapshot_listing(&mount)?, &snapshots).context("after a write to shared data")?;
-    expect_listing(&mount.join(CLONE), &clone)?;
+    expect_listing(&mount.join(CLONE), &clone)
+}
 
+/// Takes the masters back to the release's backup.
+pub(super) fn check_backup(cluster: &mut Cluster, directory: &Path) -> Result<()> {
+    let mount = cluster.mount_point().to_owned();
+    let snapshots = fs::read_to_string(directory.join(SNAPSHOT_LISTING))?;
+    let clone = fixture::listing(&mount.join(CLONE))?;
     restore(cluster, &directory.join(BACKUP))?;
     ensure!(!mount.join("logged").try_exists()?, "the restored cluster has later files");
     expect_lines(&snapshot_listing(&mount)?, &snapshots).context("after the restore")?;
