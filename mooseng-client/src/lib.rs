@@ -67,7 +67,7 @@ pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[cfg(feature = "fuse")]
 pub use mount::{
     MOUNTED, Tracer, UnmountMode, command, is_on_backup_mount, mount_points, mount_source, run_supervised,
-    unmount_unsynced, upgrade_mount,
+    sync_mount_at, unmount_unsynced, upgrade_mount,
 };
 pub use namespace::Namespace;
 pub use operations::Client;

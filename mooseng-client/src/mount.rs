@@ -38,8 +38,8 @@ use self::args::{Args, Settings};
 pub use self::background::MOUNTED;
 use self::channel::{Channel, Kind, Message};
 pub use self::control::{
-    ControlError, UnmountMode, is_on_backup_mount, mount_points, mount_source, sync_mount, unmount,
-    unmount_unsynced, upgrade_mount,
+    ControlError, UnmountMode, is_on_backup_mount, mount_points, mount_source, sync_mount, sync_mount_at,
+    unmount, unmount_unsynced, upgrade_mount,
 };
 use self::place::Place;
 pub use self::point::is_dead_mount;

@@ -80,6 +80,12 @@ pub fn sync_mount(path: &Path) -> Result<PathBuf> {
     Ok(point)
 }
 
+/// Like [`sync_mount`], for a readable directory that is known to be on a mount. That mount may be detached.
+#[doc(hidden)]
+pub fn sync_mount_at(directory: &Path) -> Result<()> {
+    sync(&open_directory(directory)?)
+}
+
 /// Syncs and unmounts the file system at `path`, and returns its mount point.
 ///
 /// It stays mounted if it is busy or the first sync fails. A mount without a daemon is detached, and reported as an
