@@ -14,6 +14,7 @@ use mooseng_protocol::pb;
 use mooseng_types::{InodeId, snapshot};
 
 use crate::directory::Directory;
+use crate::object::Object;
 
 /// What stays the same for an object and its images in snapshots.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +35,11 @@ fn identity(stat: &Metadata) -> Identity {
         inode_bits: stat.ino() % (1 << snapshot::PAGE_BITS),
         created: stat.created().ok(),
     }
+}
+
+/// Whether two states, of which each may be in a snapshot, belong to one object.
+pub(crate) fn is_same_object(one: &Metadata, other: &Metadata) -> bool {
+    identity(one) == identity(other)
 }
 
 /// The objects of a snapshot that may have changed although their times have not.
@@ -90,28 +96,42 @@ impl Changes {
         }
         Ok(found.into_iter().chain(others.into_iter().map(|(name, stat)| (name, None, Some(stat)))).collect())
     }
+}
 
-    /// Returns all changes, by their paths below the roots.
-    pub(crate) fn list(&self, old: &Directory, new: &Directory) -> Result<Vec<(PathBuf, Change)>> {
-        let mut walk = Walk {
-            changes: self,
-            roots: [old, new],
-            open: Vec::new(),
-            unpaired: Default::default(),
-            lines: Vec::new(),
-        };
-        walk.pair(
-            [PathBuf::new(), PathBuf::new()],
-            [&old.stat(".".as_ref())?, &new.stat(".".as_ref())?],
-            false,
-        );
-        while walk.compare_next()? || walk.expand_next()? {}
-        let Walk { unpaired: [removed, added], mut lines, .. } = walk;
-        lines.extend(removed.into_values().flatten().map(|(path, _)| (path, Change::Removed)));
-        lines.extend(added.into_values().flatten().map(|(path, _)| (path, Change::Added)));
-        lines.sort();
-        Ok(lines)
+/// Returns all changes from an object in a snapshot to one in another state, by their paths below those objects.
+pub(crate) fn compare(old: Option<&Object>, new: Option<&Object>) -> Result<Vec<(PathBuf, Change)>> {
+    let changes = match (old, new) {
+        (Some(old), Some(new)) => Changes::fetch(&old.nearest_directory()?, &new.nearest_directory()?)?,
+        _ => Changes(HashSet::new()),
+    };
+    let mut walk = Walk {
+        changes: &changes,
+        roots: [old, new].map(|object| object.map(Object::path).unwrap_or_default()),
+        open: Vec::new(),
+        unpaired: Default::default(),
+        lines: Vec::new(),
+    };
+    match (old, new) {
+        // A restore keeps a directory that has taken the place of another, so their entries are compared too.
+        (Some(old), Some(new))
+            if is_same_object(&old.stat, &new.stat) || (old.stat.is_dir() && new.stat.is_dir()) =>
+        {
+            walk.pair([PathBuf::new(), PathBuf::new()], [&old.stat, &new.stat], false);
+        }
+        _ => {
+            for (side, object) in [(OLD, old), (NEW, new)] {
+                if let Some(object) = object {
+                    walk.found(side, PathBuf::new(), object.stat.clone());
+                }
+            }
+        }
     }
+    while walk.compare_next()? || walk.expand_next()? {}
+    let Walk { unpaired: [removed, added], mut lines, .. } = walk;
+    lines.extend(removed.into_values().flatten().map(|(path, _)| (path, Change::Removed)));
+    lines.extend(added.into_values().flatten().map(|(path, _)| (path, Change::Added)));
+    lines.sort();
+    Ok(lines)
 }
 
 fn is_rewritten(old: &Metadata, new: &Metadata) -> bool {
@@ -128,7 +148,7 @@ fn is_touched(old: &Metadata, new: &Metadata) -> bool {
 /// The state of a comparison. Each pair has the snapshot's side first.
 struct Walk<'a> {
     changes: &'a Changes,
-    roots: [&'a Directory; 2],
+    roots: [PathBuf; 2],
     /// The directories that remain to be compared.
     open: Vec<[PathBuf; 2]>,
     /// The objects that were found on one side only, directories last.
@@ -138,7 +158,7 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn directory(&self, side: usize, path: &Path) -> Result<Directory> {
-        Directory::open(&self.roots[side].shown.join(path))
+        Directory::open(&self.roots[side].join(path))
     }
 
     /// Records how the two states of one object differ.

@@ -25,7 +25,7 @@ use crate::directory::{Directory, Entry, Stage, is_in_snapshot, split};
 use crate::error::{Error, NeedsMount};
 use crate::job::{Job, Route};
 use crate::observer::Observer;
-use crate::original::Style;
+use crate::original::{Fidelity, Style};
 
 /// Well below the ten minutes after which the masters remove a temporary snapshot.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ fn clone(source: &Path, destination: &Path, observer: &dyn Observer) -> Result<u
     }
     with_frozen(source, &parent, observer, |from, name| {
         let stage = Stage::new(&parent, observer)?;
-        let copier = Copier::new(&stage, Style::default())?;
+        let copier = Copier::new(&stage, Style::default(), Fidelity::AsPermitted)?;
         copier.place((from, name), &stage, new_name, RenameFlags::NOREPLACE)?;
         Ok(copier.objects.into_inner())
     })

@@ -17,7 +17,7 @@ use crate::claims::{Claims, Key};
 use crate::directory::{Directory, Entry, Stage};
 use crate::error::Interrupted;
 use crate::observer::Observer;
-use crate::original::{Original, Style};
+use crate::original::{Fidelity, Original, Style};
 use crate::walk;
 
 /// The objects that are copied at once. Their requests share log entries.
@@ -32,18 +32,20 @@ pub(crate) struct Copier<'a> {
     claims: Claims,
     pool: ThreadPool,
     style: Style,
+    fidelity: Fidelity,
     pub(crate) observer: &'a dyn Observer,
     pub(crate) objects: AtomicU64,
 }
 
 impl<'a> Copier<'a> {
-    pub(crate) fn new(stage: &'a Stage<'_>, style: Style) -> Result<Self> {
+    pub(crate) fn new(stage: &'a Stage<'_>, style: Style, fidelity: Fidelity) -> Result<Self> {
         ensure!(!stage.observer.should_stop(), Interrupted);
         Ok(Self {
             links: &stage.directory,
             claims: Claims::default(),
             pool: walk::pool(THREADS)?,
             style,
+            fidelity,
             observer: stage.observer,
             objects: 0.into(),
         })
@@ -66,7 +68,7 @@ impl<'a> Copier<'a> {
         self.copy((from, name), &stat, (&stage.directory, "copy".as_ref()), "")?;
         if stat.is_dir() || stat.is_file() {
             // This reports any failed write-back.
-            mooseng_client::sync_mount(&stage.directory.entry("."))?;
+            mooseng_client::sync_mount_at(&stage.directory.entry("."))?;
         }
         let state = |stat: &Metadata| (stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
         ensure!(state(&from.stat(name)?) == state(&stat), "{} has changed during the copy", from.show(name));
@@ -93,22 +95,26 @@ impl<'a> Copier<'a> {
         class: &str,
     ) -> Result<()> {
         self.check_interrupt()?;
-        self.objects.fetch_add(1, Relaxed);
         let (path, copy) = (from.entry(name), to.entry(new_name));
         let context = || format!("copy {}", from.show(name));
-        let original = Original { style: self.style, ..Original::read(&path, stat).with_context(context)? };
+        let original = Original::read(&path, stat).with_context(context)?;
+        let original = Original { style: self.style, fidelity: self.fidelity, ..original };
         if !stat.is_dir() {
             let copied = if stat.nlink() > 1 && !self.style.splits_links {
                 self.claims.with(&[Key::Inode(stat.ino())], || self.link(&original, &copy))
             } else {
                 copy_leaf(&original, &copy, class)
             };
-            return copied.with_context(context);
+            copied.with_context(context)?;
+            self.objects.fetch_add(1, Relaxed);
+            return Ok(());
         }
         fs::DirBuilder::new().mode(0o700).create(&copy).with_context(context)?;
         original.set_class(&copy, class).with_context(context)?;
         self.copy_entries(&from.enter(name)?, &to.enter(new_name)?, &original.hidden.class)?;
-        original.apply_to(&copy).with_context(context)
+        original.apply_to(&copy).with_context(context)?;
+        self.objects.fetch_add(1, Relaxed);
+        Ok(())
     }
 
     fn copy_entries(&self, from: &Directory, to: &Directory, class: &str) -> Result<()> {

@@ -44,6 +44,14 @@ impl Directory {
         Self::at(&self.entry(name), self.shown.join(name).components().collect())
     }
 
+    /// Like [`Self::enter`], and returns `None` if the name is missing or has another type.
+    pub(crate) fn enter_if_directory(&self, name: &OsStr) -> Result<Option<Self>> {
+        match self.stat_if_present(name)? {
+            Some(stat) if stat.is_dir() => self.enter(name).map(Some),
+            _ => Ok(None),
+        }
+    }
+
     /// Returns a path of an entry; `.` is the directory itself.
     pub(crate) fn entry(&self, name: impl AsRef<Path>) -> PathBuf {
         Path::new("/proc/self/fd").join(self.descriptor.as_raw_fd().to_string()).join(name)
@@ -62,6 +70,13 @@ impl Directory {
 
     pub(crate) fn stat(&self, name: &OsStr) -> Result<Metadata> {
         self.entry(name).symlink_metadata().with_context(|| self.show(name))
+    }
+
+    pub(crate) fn stat_if_present(&self, name: &OsStr) -> Result<Option<Metadata>> {
+        match self.entry(name).symlink_metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            stat => stat.map(Some).with_context(|| self.show(name)),
+        }
     }
 
     /// Returns the entries, without those that vanish meanwhile.

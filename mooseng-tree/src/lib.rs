@@ -28,6 +28,7 @@ mod mark;
 pub mod marked;
 #[doc(hidden)]
 pub mod mount;
+mod object;
 mod observer;
 mod original;
 mod remove;
@@ -42,5 +43,5 @@ pub use clone::clone_tree;
 pub use error::Error;
 pub use observer::Observer;
 pub use remove::remove_tree;
-pub use snapshot::Snapshot;
+pub use snapshot::{Plan, Snapshot};
 pub use trees::{Restored, Trees};

@@ -18,6 +18,7 @@ use crate::directory::{Directory, Entry, Stage, remove_entry, split};
 use crate::error::{Error, NeedsMount};
 use crate::mark;
 use crate::observer::Observer;
+use crate::original::Fidelity;
 pub use crate::original::Style;
 
 /// Clones `source` to the canonical path `to`. Unless it `overwrites`, an existing file is an error.
@@ -88,7 +89,7 @@ fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dy
         keeping_mark(&parent, before.is_some(), || {
             let links = Stage::new(&parent, observer)?;
             let flags = if overwrites { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
-            merge(&Copier::new(&links, style)?, from, (&links, name), flags)
+            merge(&Copier::new(&links, style, Fidelity::AsPermitted)?, from, (&links, name), flags)
         })
     })
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use mooseng_client::{FileRequest, FileRequestError};
 use mooseng_protocol::pb;
 use mooseng_types::permission::CAPABILITIES;
@@ -27,6 +27,15 @@ pub struct Style {
     pub umask: Option<u32>,
 }
 
+/// What happens if the caller may not give a copy its owner or an attribute.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fidelity {
+    /// The copy does without, as with `cp -p`.
+    AsPermitted,
+    /// The copy fails.
+    Exact,
+}
+
 /// An object to copy.
 pub(crate) struct Original<'a> {
     pub(crate) path: &'a Path,
@@ -34,6 +43,7 @@ pub(crate) struct Original<'a> {
     /// What the masters know beyond `stat`: the class, the true mode and the capabilities.
     pub(crate) hidden: pb::GetOriginalReply,
     pub(crate) style: Style,
+    pub(crate) fidelity: Fidelity,
 }
 
 impl<'a> Original<'a> {
@@ -44,7 +54,7 @@ impl<'a> Original<'a> {
             }
             reply => reply?,
         };
-        Ok(Self { path, stat, hidden, style: Style::default() })
+        Ok(Self { path, stat, hidden, style: Style::default(), fidelity: Fidelity::Exact })
     }
 
     /// Sets the storage class of a copy that has this one, before it gets data or entries.
@@ -64,7 +74,7 @@ impl<'a> Original<'a> {
             .try_for_each(|name| fs::lremovexattr(copy, &name[..]))?)
     }
 
-    /// Sets owner, extended attributes, mode and times. As with `cp -p`, a user who cannot give the copy away keeps it.
+    /// Sets owner, extended attributes, mode and times.
     pub(crate) fn apply_to(&self, copy: &Path) -> Result<()> {
         self.complete(copy, &copy.symlink_metadata()?)
     }
@@ -95,10 +105,14 @@ impl<'a> Original<'a> {
         let mut xattrs = read_xattrs(self.path, names)?;
         xattrs.extend(self.hidden.capabilities.as_ref().map(|value| (CAPABILITIES.to_vec(), value.to_vec())));
         // An ACL may change the mode.
-        let target =
-            OnMount { path: copy, made, known_mode: xattrs.is_empty().then_some(made.mode() & 0o7777) };
+        let known_mode = xattrs.is_empty().then_some(made.mode() & 0o7777);
+        let target = OnMount { path: copy, made, known_mode, fidelity: self.fidelity };
         let mut attributes = Attributes::new(self.stat, self.hidden.mode, xattrs);
-        attributes.set_owners(&target)?;
+        let has_owners = attributes.set_owners(&target)?;
+        ensure!(
+            has_owners || self.fidelity == Fidelity::AsPermitted,
+            "only root can restore its owner and group, on a mount that does not squash root"
+        );
         attributes.complete(&target)
     }
 }
@@ -108,6 +122,7 @@ struct OnMount<'a> {
     path: &'a Path,
     made: &'a Metadata,
     known_mode: Option<u32>,
+    fidelity: Fidelity,
 }
 
 impl Target for OnMount<'_> {
@@ -123,7 +138,11 @@ impl Target for OnMount<'_> {
     }
 
     fn set_xattr(&self, name: &OsStr, value: &[u8]) -> io::Result<()> {
-        if_permitted(fs::lsetxattr(self.path, name, value, XattrFlags::empty()).map_err(Into::into)).map(drop)
+        let result = fs::lsetxattr(self.path, name, value, XattrFlags::empty()).map_err(io::Error::from);
+        match self.fidelity {
+            Fidelity::AsPermitted => if_permitted(result).map(drop),
+            Fidelity::Exact => result,
+        }
     }
 
     fn set_mode(&self, mode: u16) -> io::Result<()> {

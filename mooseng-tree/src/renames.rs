@@ -9,9 +9,11 @@ use anyhow::{Context as _, Result};
 use mooseng_admin::escape;
 use rustix::fs::{CWD, RenameFlags};
 
-use crate::changes::{Change, Changes};
-use crate::directory::{Directory, temporary_name};
+use crate::changes::{self, Change};
+use crate::directory::{Directory, Entry, temporary_name};
+use crate::object::Object;
 use crate::observer::Observer;
+use crate::restore::enter_kept;
 
 fn rename((from, name): (&Directory, &OsStr), (to, new_name): (&Directory, &OsStr)) -> Result<()> {
     Ok(rustix::fs::renameat_with(CWD, from.entry(name), CWD, to.entry(new_name), RenameFlags::NOREPLACE)?)
@@ -37,15 +39,16 @@ fn resolve<'a>(root: &Directory, path: &'a Path, creates: bool) -> Result<(Direc
 }
 
 /// Returns whether any directory had been renamed between the snapshots `wanted` and `kept`.
-pub(crate) fn undo(
-    wanted: &Directory,
-    kept: &Directory,
-    live: &Directory,
-    observer: &dyn Observer,
-) -> Result<bool> {
+pub(crate) fn undo(wanted: &Object, kept: &Object, live: Entry<'_>, observer: &dyn Observer) -> Result<bool> {
+    if !wanted.stat.is_dir() || !kept.stat.is_dir() {
+        return Ok(false);
+    }
     // Each one takes a descriptor.
     mooseng_env::daemon::raise_open_files();
-    let (changes, mut moved) = (Changes::fetch(wanted, kept)?.list(wanted, kept)?, Vec::new());
+    let changes = changes::compare(Some(wanted), Some(kept))?;
+    let wanted = wanted.nearest_directory()?;
+    let live = &enter_kept(live, &kept.stat)?;
+    let mut moved = Vec::new();
     for (path, change) in &changes {
         if let Change::Renamed(now) = change
             && wanted.stat(path.as_os_str())?.is_dir()

@@ -1,20 +1,23 @@
-//! Returns a tree to the state of a snapshot. It replaces and removes only what a second, fresh snapshot keeps.
+//! Returns a file or a tree to the state of a snapshot. It replaces and removes only what a second, fresh snapshot keeps.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use mooseng_client::FileRequest;
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use rustix::fs::RenameFlags;
 
-use crate::changes::Changes;
+use crate::changes::{self, Changes, is_same_object};
+use crate::clone::by_job;
 use crate::copy::Copier;
-use crate::directory::{Directory, Stage, remove_entry};
+use crate::directory::{Directory, Entry, Stage, remove_entry};
+use crate::error::{Interrupted, NeedsMount};
+use crate::object::Object;
 use crate::observer::Observer;
-use crate::original::{Original, Style};
+use crate::original::{Fidelity, Original, Style};
 
 /// One directory in the snapshot to restore, in the fresh one, and now.
 struct Sides {
@@ -28,7 +31,7 @@ impl Sides {
         Ok(Self {
             wanted: self.wanted.enter(name)?,
             kept: self.kept.enter(name)?,
-            live: self.live.enter(name)?,
+            live: enter_kept((&self.live, name), &self.kept.stat(name)?)?,
         })
     }
 
@@ -53,46 +56,19 @@ impl Sides {
         for (name, wanted, kept) in changes.between(&self.wanted, &self.kept)? {
             copier.check_interrupt()?;
             let Some(wanted) = wanted else { continue };
-            let exists = kept.as_ref().is_some_and(|kept| kept.is_dir() == wanted.is_dir());
-            if exists && wanted.is_dir() {
+            let replaced = kept.filter(|kept| kept.is_dir() == wanted.is_dir());
+            if replaced.is_some() && wanted.is_dir() {
                 self.enter(&name)?.bring_back(changes, copier)?;
                 continue;
             }
-            let place = |stage: Option<_>, flags| {
-                let stage = stage.map_or_else(|| Stage::new(&self.live, copier.observer), Ok)?;
-                copier.place((&self.wanted, &name), &stage, &name, flags).map(|()| stage)
+            let beside = match stage {
+                Some(stage) => stage,
+                None => Stage::new(&self.live, copier.observer)?,
             };
-            let is_full = |error: &anyhow::Error| {
-                error
-                    .downcast_ref::<io::Error>()
-                    .is_some_and(|cause| cause.kind() == ErrorKind::QuotaExceeded)
-            };
-            let flags = if exists { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
-            stage = Some(match place(stage, flags) {
-                // The quota has no room for both versions.
-                Err(error) if exists && is_full(&error) && self.fits_instead(&name, &wanted)? => {
-                    fs::remove_file(self.live.entry(&name))?;
-                    place(None, RenameFlags::NOREPLACE)?
-                }
-                placed => placed?,
-            });
+            stage = Some(put(copier, (&self.wanted, &name), beside, replaced.as_ref())?);
         }
         drop(stage);
         self.restore_attributes()
-    }
-
-    /// Whether the quotas have room for the old version of a file once the present one is gone.
-    fn fits_instead(&self, name: &OsStr, wanted: &Metadata) -> Result<bool> {
-        let present = self.live.stat(name)?;
-        let reply: pb::QuotasReply = FileRequest::Quotas.ask(&self.live.entry(name))?;
-        let fits = |quota: &pb::QuotaStatus| {
-            let (used, limit) = (quota.used.unwrap_or_default(), quota.limit.unwrap_or_default());
-            // The stage takes an inode.
-            used.inodes < limit.inodes
-                && used.bytes.saturating_sub(present.len()) + wanted.len() <= limit.bytes
-        };
-        Ok((present.nlink(), present.uid(), present.gid()) == (1, wanted.uid(), wanted.gid())
-            && reply.quotas.iter().all(fits))
     }
 
     fn restore_attributes(&self) -> Result<()> {
@@ -107,7 +83,66 @@ impl Sides {
     }
 }
 
-/// Removes an entry as far as `kept` has it. Another cell, or a file that was created since, is left alone.
+/// Fails if a name has got another object since the fresh snapshot, which therefore does not keep it.
+fn require_kept(present: &Metadata, kept: &Metadata, (parent, name): Entry<'_>) -> Result<()> {
+    ensure!(
+        is_same_object(present, kept),
+        "{} was replaced during the restore, or is a mount point: stop the programs that use it",
+        parent.show(name)
+    );
+    Ok(())
+}
+
+/// Opens a live directory, which must be the one in the fresh snapshot.
+pub(crate) fn enter_kept((parent, name): Entry<'_>, kept: &Metadata) -> Result<Directory> {
+    let directory = parent.enter(name)?;
+    require_kept(&directory.stat(OsStr::new("."))?, kept, (parent, name))?;
+    Ok(directory)
+}
+
+/// Copies an entry of a snapshot to the same name beside a stage, which it returns for further copies. `replaced` is the
+/// file that has this name in the fresh snapshot.
+fn put<'a>(
+    copier: &Copier<'_>,
+    (from, name): Entry<'_>,
+    stage: Stage<'a>,
+    replaced: Option<&Metadata>,
+) -> Result<Stage<'a>> {
+    let live = stage.parent;
+    let observer = stage.observer;
+    let (Some(kept), Some(present)) = (replaced, live.stat_if_present(name)?) else {
+        copier.place((from, name), &stage, name, RenameFlags::NOREPLACE)?;
+        return Ok(stage);
+    };
+    require_kept(&present, kept, (live, name))?;
+    let Err(error) = copier.place((from, name), &stage, name, RenameFlags::empty()) else { return Ok(stage) };
+    // The incomplete copy counts against the quotas.
+    drop(stage);
+    let is_full =
+        error.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::QuotaExceeded);
+    if !is_full || !fits_instead((live, name), &from.stat(name)?)? {
+        return Err(error);
+    }
+    // The quota has no room for both versions.
+    fs::remove_file(live.entry(name))?;
+    put(copier, (from, name), Stage::new(live, observer)?, None)
+}
+
+/// Whether the quotas have room for the old version of a file once the present one is gone.
+fn fits_instead((live, name): Entry<'_>, wanted: &Metadata) -> Result<bool> {
+    let present = live.stat(name)?;
+    let reply: pb::QuotasReply = FileRequest::Quotas.ask(&live.entry(name))?;
+    let fits = |quota: &pb::QuotaStatus| {
+        let used = quota.used.unwrap_or_default();
+        let limit = quota.limit.unwrap_or_default();
+        // The stage takes an inode.
+        used.inodes < limit.inodes && used.bytes.saturating_sub(present.len()) + wanted.len() <= limit.bytes
+    };
+    Ok((present.nlink(), present.uid(), present.gid()) == (1, wanted.uid(), wanted.gid())
+        && reply.quotas.iter().all(fits))
+}
+
+/// Removes an entry as far as `kept` has it. Another cell, or an object that was created since, is left alone.
 fn remove(
     kept: &Directory,
     live: &Directory,
@@ -115,8 +150,15 @@ fn remove(
     stat: &Metadata,
     observer: &dyn Observer,
 ) -> Result<()> {
+    ensure!(!observer.should_stop(), Interrupted);
+    let Some(present) = live.stat_if_present(name)? else { return Ok(()) };
+    if !is_same_object(&present, stat) {
+        observer.notice(&format!("{} stays: it is newer, a cell or a mount point", live.show(name)));
+        return Ok(());
+    }
     if stat.is_dir() {
-        let (kept, live) = (kept.enter(name)?, live.enter(name)?);
+        let kept = kept.enter(name)?;
+        let live = enter_kept((live, name), stat)?;
         kept.list()?.iter().try_for_each(|(name, stat)| remove(&kept, &live, name, stat, observer))?;
     }
     match remove_entry(&live.entry(name), stat) {
@@ -129,21 +171,94 @@ fn remove(
     }
 }
 
-/// Returns the number of objects that were brought back.
+/// Makes the entry `live` equal to `wanted`, and returns the number of objects that were brought back. `kept` is that
+/// entry in the fresh snapshot.
 pub(crate) fn restore(
-    wanted: Directory,
-    kept: Directory,
-    live: Directory,
+    wanted: Option<&Object>,
+    kept: Option<&Object>,
+    live: Entry<'_>,
     observer: &dyn Observer,
 ) -> Result<u64> {
-    let (changes, sides) = (Changes::fetch(&wanted, &kept)?, Sides { wanted, kept, live });
+    let objects = match (wanted, kept) {
+        (Some(wanted), Some(kept)) if wanted.stat.is_dir() && kept.stat.is_dir() => {
+            restore_directory(wanted, kept, live, observer)?
+        }
+        (Some(wanted), Some(kept)) if !wanted.stat.is_dir() && !kept.stat.is_dir() => {
+            if changes::compare(Some(wanted), Some(kept))?.is_empty() {
+                return Ok(0);
+            }
+            copy(wanted, Some(&kept.stat), live, observer)?
+        }
+        _ => {
+            clear(kept, live, observer)?;
+            match wanted {
+                Some(wanted) => copy(wanted, None, live, observer)?,
+                None => 0,
+            }
+        }
+    };
+    mooseng_client::sync_mount_at(&live.0.entry("."))?;
+    Ok(objects)
+}
+
+fn restore_directory(
+    wanted: &Object,
+    kept: &Object,
+    live: Entry<'_>,
+    observer: &dyn Observer,
+) -> Result<u64> {
+    let sides = Sides {
+        wanted: wanted.nearest_directory()?,
+        kept: kept.nearest_directory()?,
+        live: enter_kept(live, &kept.stat)?,
+    };
+    let changes = Changes::fetch(&sides.wanted, &sides.kept)?;
     sides.remove_added(&changes, observer)?;
     let stage = Stage::new(&sides.live, observer)?;
-    let copier = Copier::new(&stage, Style::default())?;
+    let copier = Copier::new(&stage, Style::default(), Fidelity::Exact)?;
     sides.bring_back(&changes, &copier)?;
     let objects = copier.objects.into_inner();
     drop(stage);
     sides.restore_attributes()?;
-    mooseng_client::sync_mount(&sides.live.entry("."))?;
     Ok(objects)
+}
+
+/// Frees the name that is being restored, or fails.
+fn clear(kept: Option<&Object>, (parent, name): Entry<'_>, observer: &dyn Observer) -> Result<()> {
+    if let Some(kept) = kept {
+        remove(&kept.parent, parent, name, &kept.stat, observer)?;
+    }
+    ensure!(
+        parent.stat_if_present(name)?.is_none(),
+        "{} is in the way, because it has snapshots, a cell or newer files: move it away",
+        parent.show(name)
+    );
+    Ok(())
+}
+
+/// Copies an object of a snapshot to a free name, or over the file `replaced`.
+fn copy(
+    wanted: &Object,
+    replaced: Option<&Metadata>,
+    live: Entry<'_>,
+    observer: &dyn Observer,
+) -> Result<u64> {
+    let (parent, name) = live;
+    // A job is faster, but it would give all copies to a caller who is not root.
+    if wanted.stat.is_dir() && acts_as_root(parent, observer)? {
+        match by_job(&wanted.parent.entry(name), live, schema::CloneTask::default(), observer) {
+            Err(error) if error.is::<NeedsMount>() => {}
+            result => return result,
+        }
+    }
+    let links = Stage::new(parent, observer)?;
+    let copier = Copier::new(&links, Style::default(), Fidelity::Exact)?;
+    put(&copier, (&wanted.parent, name), Stage::new(parent, observer)?, replaced)?;
+    Ok(copier.objects.into_inner())
+}
+
+/// An export may squash root, which only the owner of a new object shows.
+fn acts_as_root(directory: &Directory, observer: &dyn Observer) -> Result<bool> {
+    let stage = Stage::new(directory, observer)?;
+    Ok(stage.directory.stat(OsStr::new("."))?.uid() == 0)
 }

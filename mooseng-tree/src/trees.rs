@@ -6,6 +6,7 @@ use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy};
 use mooseng_protocol::pb;
 use mooseng_protocol::schema::tree_job_request::Task;
 use mooseng_protocol::schema::{self, TreeJobAction, TreeJobState};
+use mooseng_protocol::status::CallError;
 use mooseng_types::{FormatVersion, snapshot};
 
 use crate::error::{Error, NeedsMount};
@@ -78,6 +79,28 @@ impl Trees {
         remove().map_err(Error)
     }
 
+    /// Whether a path is a directory that has a snapshot of this name itself.
+    pub fn has_snapshot(&self, path: &[u8], snapshot: &str) -> Result<bool, Error> {
+        let search = || {
+            let directory =
+                match self.masters.call_leader(&pb::FindDirectoryRequest { path: path.to_vec().into() }) {
+                    Err(mooseng_admin::Error::Call(CallError::Refused(_))) => return Ok(false),
+                    found => found?.inode,
+                };
+            let mut after = 0;
+            loop {
+                let page =
+                    self.masters.call_leader(&pb::ListSnapshotsRequest { after, directory })?.snapshots;
+                if page.iter().any(|status| status.name == snapshot.as_bytes()) {
+                    return Ok(true);
+                }
+                let Some(last) = page.last() else { return Ok(false) };
+                after = last.number;
+            }
+        };
+        search().map_err(Error)
+    }
+
     /// Checks that [`Self::restore`] would be accepted.
     pub fn check_restore(&self, directory: &[u8], snapshot: &str) -> Result<(), Error> {
         self.restore_job(directory, snapshot).map(drop).map_err(Error)
@@ -85,6 +108,9 @@ impl Trees {
 
     /// Returns a directory to the state of a snapshot, after taking the snapshot `before-restore-TIME`. Objects that are
     /// created after that stay.
+    ///
+    /// The snapshot may be that of an ancestor. The directory then gets the state that it had there, under whatever name;
+    /// [`crate::Snapshot::plan`] tells whether that was the same path.
     pub fn restore(
         &self,
         directory: &[u8],

@@ -1,8 +1,10 @@
 //! `mooseng snapshot`: takes, compares, restores and schedules snapshots of directories.
 
-mod compare;
-pub(super) mod create;
+mod create;
+mod diff;
 pub(crate) mod list;
+mod path;
+mod restore;
 pub(crate) mod schedule;
 
 use std::process::ExitCode;
@@ -19,9 +21,9 @@ pub(crate) enum SnapshotCommand {
     /// Show snapshots and the space that they hold
     List(list::ListArgs),
     /// Show what has changed since a snapshot, or between two
-    Diff(compare::DiffArgs),
-    /// Return a directory to the state of a snapshot, after taking one of its present state
-    Restore(compare::RestoreArgs),
+    Diff(diff::DiffArgs),
+    /// Return a file or directory to the state of a snapshot, after taking one of its present state
+    Restore(restore::RestoreArgs),
     /// Remove snapshots
     Remove(list::RemoveArgs),
     /// Show the schedules, or set or remove that of a directory
@@ -32,8 +34,8 @@ pub(crate) fn run(target: &Target, command: &SnapshotCommand) -> anyhow::Result<
     match command {
         SnapshotCommand::Create(args) => create::run(target, args),
         SnapshotCommand::List(args) => list::run(target, args),
-        SnapshotCommand::Diff(args) => compare::diff(target, args),
-        SnapshotCommand::Restore(args) => compare::restore(target, args),
+        SnapshotCommand::Diff(args) => diff::run(target, args),
+        SnapshotCommand::Restore(args) => restore::run(target, args),
         SnapshotCommand::Remove(args) => list::remove(target, args),
         SnapshotCommand::Schedule(args) => schedule::run(target, args),
     }?;

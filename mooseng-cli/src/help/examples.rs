@@ -50,6 +50,7 @@ pub(super) const ALL: &[Example] = &[
     ("Bring a deleted tree back", &["trash restore /projects/report"]),
     ("Take a snapshot", &["snapshot create /projects monday"]),
     ("Show the changes since a snapshot", &["snapshot diff /projects monday"]),
+    ("Restore one directory of a snapshot", &["snapshot restore :/projects/report monday"]),
     (
         "Take one a day; keep a week and a month",
         &["snapshot schedule /projects --every daily --daily 7 --weekly 4"],

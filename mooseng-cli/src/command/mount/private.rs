@@ -1,4 +1,4 @@
-//! A read-only mount of the whole file system that only this process sees.
+//! A mount of the whole file system that only this process sees.
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
@@ -13,17 +13,28 @@ use crate::Target;
 use crate::command::file::source::require_whole;
 use crate::exit::Exit;
 
+/// What a command may do on its mount.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
 /// The mount is detached as soon as it exists, so its daemon exits with this process, however that ends.
 #[derive(Debug)]
 pub(crate) struct PrivateMount(File);
 
 impl PrivateMount {
-    pub(crate) fn start(target: &Target) -> Result<Self> {
+    pub(crate) fn start(target: &Target, access: Access) -> Result<Self> {
         let (directory, mut source) = (tempfile::tempdir()?, ":/".to_owned());
         // Dropping a temporary directory would remove everything below it, so it is removed as an empty one.
         let point = directory.keep();
         let mounted = select_cluster(target, &mut source).and_then(|mut options| {
-            options.push("ro,mirrors=false,consistency=strong,log_file=/dev/null".into());
+            let mode = match access {
+                Access::ReadOnly => "ro",
+                Access::ReadWrite => "rw",
+            };
+            options.push(format!("{mode},mirrors=false,consistency=strong,log_file=/dev/null"));
             Request { source: &source, mount_point: &point, options: &options }.start_daemon("--detach")?;
             let root = File::open(&point);
             mooseng_client::unmount_unsynced(&point, UnmountMode { lazy: true, force: false })?;

@@ -26,7 +26,7 @@ pub(crate) struct CreateArgs {
     json: bool,
 }
 
-pub(super) fn take(target: &Target, directory: &Path, name: &str, dry_run: bool) -> Result<()> {
+fn take(target: &Target, directory: &Path, name: &str, dry_run: bool) -> Result<()> {
     let (masters, path) = Cells::open(target)?.place(directory)?;
     let reply = if dry_run {
         masters.check_snapshot(&path, name)
