@@ -22,6 +22,13 @@ impl Error {
     }
 }
 
+/// Whether an error is `EPERM` or `EACCES`.
+pub(crate) fn is_denied(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<std::io::Error>()
+        .is_some_and(|cause| cause.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
 #[derive(Debug, thiserror::Error)]
 #[error("interrupted")]
 pub(crate) struct Interrupted;

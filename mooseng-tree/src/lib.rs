@@ -19,6 +19,7 @@ mod changes;
 mod claims;
 mod clone;
 mod copy;
+mod dated;
 mod directory;
 mod error;
 pub mod import;

@@ -18,7 +18,19 @@ pub(crate) fn set(path: &Path, inode: u64, stat: &Metadata) -> io::Result<()> {
     Ok(lsetxattr(path, NAME, &value(inode, stat), XattrFlags::empty())?)
 }
 
+/// Whether an object has its mark, and has not changed since.
 pub(crate) fn is_set(path: &Path, stat: &Metadata) -> bool {
+    read(path, NAME).is_some_and(|found| found == value(stat.ino(), stat))
+}
+
+/// Whether an object was marked, whatever has happened since. Only root sees the mark of a symbolic link or special file.
+pub(crate) fn was_set(path: &Path, stat: &Metadata) -> bool {
+    let name = if stat.is_file() || stat.is_dir() { NAME } else { mark::SPECIAL_NAME };
+    read(path, name).is_some_and(|found| mark::is_for(&found, stat.ino()))
+}
+
+fn read(path: &Path, name: &str) -> Option<Vec<u8>> {
     let mut found = [0; 128];
-    lgetxattr(path, NAME, &mut found[..]).is_ok_and(|length| found[..length] == value(stat.ino(), stat))
+    let length = lgetxattr(path, name, &mut found[..]).ok()?;
+    Some(found[..length].to_vec())
 }

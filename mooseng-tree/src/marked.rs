@@ -15,11 +15,11 @@ use rustix::io::Errno;
 use crate::clone::{by_job, with_frozen};
 use crate::copy::Copier;
 use crate::directory::{Directory, Entry, Stage, remove_entry, split};
-use crate::error::{Error, NeedsMount};
-use crate::mark;
+use crate::error::{Error, NeedsMount, is_denied};
 use crate::observer::Observer;
 use crate::original::Fidelity;
 pub use crate::original::Style;
+use crate::{dated, mark};
 
 /// Clones `source` to the canonical path `to`. Unless it `overwrites`, an existing file is an error.
 pub fn make(
@@ -43,19 +43,33 @@ pub enum Partly {
 
 /// Removes the marked objects of a tree, and returns whether that was all.
 pub fn remove(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bool, Error> {
+    let remove = || {
+        // The usual tree is intact, and goes without a walk by this process.
+        if remove_marked(path, Partly::Nothing, observer)? {
+            return Ok(true);
+        }
+        let (parent, name) = split(path)?;
+        let renewed = dated::renew_marks((&parent, name), observer)?;
+        if renewed == 0 && partly == Partly::Nothing {
+            return Ok(false);
+        }
+        remove_marked(path, partly, observer)
+    };
+    remove().map_err(Error)
+}
+
+fn remove_marked(path: &Path, partly: Partly, observer: &dyn Observer) -> Result<bool> {
     let scope =
         if partly == Partly::Nothing { schema::RemoveScope::Marked } else { schema::RemoveScope::MarkedPart };
     let by_calls = || {
         Ok((partly == Partly::MarkedPart || sweep_tree(path, Sweep::Check)?)
             && sweep_tree(path, Sweep::Remove)?)
     };
-    let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     match crate::remove::run(path, scope, observer) {
         Err(error) if error.is::<NeedsMount>() => by_calls(),
-        Err(error) if error.downcast_ref().is_some_and(is_denied) => Ok(false),
+        Err(error) if is_denied(&error) => Ok(false),
         status => status.map(|status| status.left == 0),
     }
-    .map_err(Error)
 }
 
 fn require(is_met: bool, errno: Errno) -> Result<()> {

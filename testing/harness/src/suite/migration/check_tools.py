@@ -52,7 +52,14 @@ mfsmakesnapshot -o d/f d
 umask 027; mfsmakesnapshot -c u plain; stat -c '%a %u' plain plain/f; mfsrmsnapshot plain n/d linked/ t; ls . n
 mfsrmsnapshot n d
 echo x >>n/f; touch n/s/mine; cp -a n/h n/copy; rm n/l n/p; mfsrmsnapshot -f n d; find n d | sort
+mkdir -p a/.snapshots a/s; touch a/s/f; ln -s s a/l; mfsmakesnapshot a a1; find a1 | sort
+touch a1; mfsrmsnapshot a1; ls
+mfsmakesnapshot a a2; touch -d 2020-01-01 a2 a2/s; mfsrmsnapshot a2; ls
+mfsmakesnapshot a a3; echo x >a3/mine; touch a3; mfsrmsnapshot a3; find a3 | sort
+touch a3/s; mfsrmsnapshot -f a3; find a3 | sort
+mfsmakesnapshot a a4; ln -s s a4/mine; touch a4; mfsrmsnapshot a4; find a4 | sort
 rm u/[lzh]; {USER} mfsmakesnapshot u own; {USER} mfsrmsnapshot own; ls
+{USER} mfsmakesnapshot u dated; {USER} touch dated; {USER} mfsrmsnapshot dated; ls
 """
 
 
