@@ -77,8 +77,12 @@ assert "quotas differ" in imported(f"--dry-run --verify {both}", 1, failed=1)["f
 sh(copy, "mfsrmsnapshot friday; test ! -e friday")
 sh(copy, "mfsrmsnapshot data", 1)
 
-# The way back, as in docs/migrating.md.
-sh(copy, "echo back >data/deep/linked; rm zero; touch -d 2020-01-01 . linked")
-back = f"rsync -aHAXS --numeric-ids --delete --filter='-x user.mooseng.*' --filter='-x system.*' {copy}/ {source}/"
+# The way back, with the manual's command. One file keeps its length and its time.
+sh(copy, """echo back >data/deep/linked; rm zero; touch -d 2020-01-01 . linked
+    touch -r data/small ../time; echo back 1<>data/small; touch -r ../time data/small; rm ../time
+    setfacl -b acl/named; setfacl -m u:7:rw acl/plain; setfattr -x user.a data; chown 7:8 fifo""")
+with open(f"{os.environ['CHECKOUT']}/docs/migrating.md") as page:
+    [back] = re.findall(r"(?m)^sudo (rsync .*)", page.read())
+back = back.replace("/mnt/mooseng", copy).replace("/mnt/mfs", source)
 sh(OLD, f"{back}; {back}")
 compare(source, copy)

@@ -6,13 +6,20 @@ use serde_json::Value;
 use super::site::CLIENT;
 use crate::suite::machines::{Machine, Machines};
 
-/// Adds the same directory to the cluster and to the client's own disk, with inline, packed and larger files.
+/// Adds the same directory to the cluster and to the client's own disk, with inline, packed and larger files, ACLs and
+/// extended attributes.
 const WRITE: &str = "new=$(mktemp -d -p files)
                      for bytes in 0 100 20000 1100000 1200000 3000000; do head -c $bytes /dev/urandom >$new/$bytes; done
                      ln -s 100 $new/link; chown 1234:5678 $new/100; chmod 640 $new/20000
+                     setfacl -m u:1234:r $new/100; setfacl -dm g:5678:rx $new; setfattr -n user.note -v kept $new $new/0
                      cp -a $new /mnt/mooseng/files; mooseng sync /mnt/mooseng";
 /// Compares the two through the mount that was there all along, and through one with nothing cached.
-const COMPARE: &str = r"list() { find $1 -mindepth 1 -printf '%P %y %m %U %G\n' | sort; }
+const COMPARE: &str = r"list() (
+                            cd $1
+                            find . -mindepth 1 -printf '%P %y %m %U %G\n' | sort
+                            find . -mindepth 1 ! -type l | sort | xargs -r getfacl --numeric
+                            find . -mindepth 1 ! -type l | sort | xargs -r getfattr --dump
+                        )
                         list files >/run/expected
                         mooseng mount /mnt/fresh
                         for copy in /mnt/fresh/files /mnt/mooseng/files; do
