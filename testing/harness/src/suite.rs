@@ -16,6 +16,7 @@ mod differential;
 mod erasure_coding;
 mod exports;
 mod failover;
+mod file_restores;
 mod fsx;
 mod full_disk;
 mod full_masters;
@@ -231,6 +232,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("copy_range", Busy, |_| minutes(10), copy_range::run),
     suite("acl", Busy, |_| minutes(10), acl::run),
     suite("backups", Busy, |_| minutes(10), backups::run),
+    suite("file_restores", Busy, |context| minutes(context.scale(10, 30)), file_restores::run),
     suite("membership", Busy, |_| minutes(5), membership::run),
     suite("restored", Busy, |_| minutes(6), restored::run),
     suite("upgrade", Busy, |_| minutes(4), upgrade::run),

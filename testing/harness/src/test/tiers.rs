@@ -22,7 +22,7 @@ const ROTATION: [&str; 13] = [
     "fsx regions outages join input",
     "s3 library acl",
     "surviving_mount procedures differential pjdfstest backups",
-    "snapshots mirrors",
+    "snapshots mirrors file_restores",
     "csi locks small_files usage cli",
     "membership package prometheus soak",
     "restored upgrade full_disk full_masters grpc shared_dirs migration bad_start",
@@ -49,7 +49,7 @@ const LARGE: &[&str] = &[
     // Each of the next two shards has several clusters with regions. Together they starve the masters on two cores.
     "mirrors tls exports",
     "shared_dirs procedures join release_data library",
-    "package csi",
+    "package csi file_restores",
     "kubernetes",
     "failover power_cuts kill_chunkserver",
     "soak counts",
