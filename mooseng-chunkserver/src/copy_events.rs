@@ -19,7 +19,7 @@ const EVENTS_MAX: usize = 1_000_000;
 const FAILURES_MAX: usize = 100_000;
 /// Maximum number of imports whose traffic is unreported. The leader charges any others in full.
 const IMPORTS_MAX: usize = 4096;
-/// Comparisons per report. Each has up to 512 ranges.
+/// Comparisons per report, and likewise answers about holes. Each has up to 512 ranges.
 const COMPARISONS_MAX: usize = 256;
 /// Maximum number of unreported descriptions of shards. The leader asks again for any others.
 const DESCRIBED_MAX: usize = 16_384;
@@ -99,6 +99,7 @@ struct Inbox {
     failed: BTreeMap<ReplicaId, FailedFetch>,
     imported: BTreeMap<ChunkId, u64>,
     comparisons: Vec<schema::Comparison>,
+    holes: Vec<schema::ConfirmedHoles>,
     described: Vec<pb::DescribedShard>,
     measured: Vec<pb::MeasuredTail>,
     overflowed: bool,
@@ -175,6 +176,16 @@ impl CopyEvents {
     pub(crate) fn compared(&self, comparison: &schema::Comparison) {
         self.for_all(|inbox| {
             inbox.comparisons.extend((inbox.comparisons.len() < COMPARISONS_MAX).then(|| comparison.clone()));
+            inbox.urgent = true;
+        });
+    }
+
+    /// Records which holes of a reconciled copy hold only zeros. The leader repeats the command if this is dropped.
+    pub(crate) fn confirmed_holes(&self, holes: &schema::ConfirmedHoles) {
+        self.for_all(|inbox| {
+            if inbox.holes.len() < COMPARISONS_MAX {
+                inbox.holes.push(holes.clone());
+            }
             inbox.urgent = true;
         });
     }
@@ -267,6 +278,11 @@ impl Subscription {
     /// Takes the results of comparisons.
     pub(crate) fn take_comparisons(&self) -> Vec<schema::Comparison> {
         self.inbox(|inbox| std::mem::take(&mut inbox.comparisons))
+    }
+
+    /// Takes the answers about holes.
+    pub(crate) fn take_holes(&self) -> Vec<schema::ConfirmedHoles> {
+        self.inbox(|inbox| std::mem::take(&mut inbox.holes))
     }
 
     /// Takes the descriptions of shards.

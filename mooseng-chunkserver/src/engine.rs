@@ -147,7 +147,7 @@ impl ChunkEngine {
                 None
             }
             Command::Reconcile(copy) => {
-                command::reconcile(store, events, copy, now.mono);
+                command::reconcile(store, events, &copy, now.mono);
                 None
             }
             Command::Measure(copy, opened) => {

@@ -53,7 +53,7 @@ mod view;
 pub(crate) use self::assess::{Condition, Step, Tally, Urgency, assess};
 pub(crate) use self::availability::{Availabilities, Availability, Seen};
 pub(crate) use self::balance::{Fill, Fills, Transfer};
-pub(crate) use self::chunk_state::{ChunkState, Inspector};
+pub(crate) use self::chunk_state::{ChunkState, Inspector, holes_to_confirm};
 pub(crate) use self::coverage::contributing;
 pub(crate) use self::holder_scans::HolderScans;
 pub(crate) use self::job::Job;

@@ -140,8 +140,8 @@ pub(crate) enum ServerCommand {
     Fetch(ServerId, Fetch),
     /// Create a chunk from the bytes of another.
     Clone(ServerId, CloneChunk),
-    /// Make this server's copy authoritative among copies that may differ, and give it this version.
-    Reconcile(ServerId, ReplicaId, ChunkVersion),
+    /// Make this server's copy authoritative among copies that may differ, give it this version, and confirm these holes.
+    Reconcile(ServerId, ReplicaId, ChunkVersion, mooseng_types::ByteRanges),
     /// Report the encodings of these shards.
     Describe(ServerId, Vec<ReplicaId>),
     /// Read and verify every block of these copies.

@@ -17,6 +17,7 @@ pub(crate) mod create;
 pub(crate) mod credit;
 mod deletion_guard;
 pub(crate) mod detached;
+pub(crate) mod doubtful_holes;
 pub(crate) mod event;
 pub(crate) mod export_table;
 mod failback;

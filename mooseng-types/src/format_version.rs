@@ -53,6 +53,8 @@ impl FormatVersion {
     pub const RESILIENCE: Self = Self(20);
     /// A shared chunk never changes again, and a restore can follow the merge of a patch.
     pub const INTEGRITY: Self = Self(21);
+    /// A sparse chunk keeps its holes when its writer dies, and cells purge their trash for each other's writers.
+    pub const SITES: Self = Self(22);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -88,7 +90,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::INTEGRITY };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::SITES };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.

@@ -16,7 +16,7 @@ storageClass:
 
 # Options of each node's shared mount, such as region=east. They apply when its pod starts.
 mountOptions: []
-# How long a mount that is told to stop goes on serving its node's pods. It should exceed their grace periods.
+# How long a mount goes on serving its node's pods after SIGTERM. It should exceed their grace periods.
 mountStopDelaySeconds: 300
 # The nodes on which pods can use volumes.
 nodeSelector: {}

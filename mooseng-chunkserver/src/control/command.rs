@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb, schema};
-use mooseng_types::{CellId, ChunkId, ChunkVersion, ReplicaId};
+use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkVersion, ReplicaId};
 use prost::Message as _;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
@@ -37,10 +37,12 @@ pub(crate) struct QuarantineTarget {
 }
 
 /// A copy chosen by the leader, and the version it must adopt.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ReconcileTarget {
     pub(crate) replica: ReplicaId,
     pub(crate) version: ChunkVersion,
+    /// The blocks that the leader takes for holes, and wants to have checked.
+    pub(crate) holes: ByteRanges,
 }
 
 impl Command {
@@ -52,7 +54,7 @@ impl Command {
             pb::VerifyChunks::KIND => Self::decode_verify(body),
             pb::DescribeShards::KIND => Self::decode_describe(body),
             pb::MeasureTail::KIND => Self::decode_measure(body),
-            pb::SettleChunk::KIND => Self::decode_reconcile(body),
+            schema::SettleChunk::KIND => Self::decode_reconcile(body),
             schema::CopyChunk::KIND => Self::decode_copy(body),
             schema::VoidTokens::KIND => Self::decode_void(body),
             _ => return None,
@@ -126,9 +128,11 @@ impl Command {
     }
 
     fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {
-        let command = pb::SettleChunk::decode(body.clone()).map_err(malformed)?;
+        let command = schema::SettleChunk::decode(body.clone()).map_err(malformed)?;
         let replica = convert::replica(command.chunk, command.index)?;
-        Ok(Self::Reconcile(ReconcileTarget { replica, version: ChunkVersion::from_raw(command.version) }))
+        let version = ChunkVersion::from_raw(command.version);
+        let holes = convert::ranges(&command.holes)?;
+        Ok(Self::Reconcile(ReconcileTarget { replica, version, holes }))
     }
 
     fn decode_copy(body: &Bytes) -> Result<Self, CallError> {
@@ -180,11 +184,23 @@ pub(crate) fn quarantine(store: &Store, events: &CopyEvents, copy: QuarantineTar
     store.remove_if_gone(&chunk);
 }
 
-/// Makes a copy adopt a version. The result is reported to the leader, also if the copy is missing.
-pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: ReconcileTarget, now: Duration) {
+/// Makes a copy adopt a version, and checks its holes. The result is reported to the leader, also if the copy is missing.
+pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: &ReconcileTarget, now: Duration) {
     let Some(chunk) = store.find(copy.replica) else { return events.record(copy.replica, CopyEvent::Lost) };
     if let Err(error) = chunk.reconcile(now, copy.version) {
-        tracing::warn!(%error, "failed to reconcile a copy; the leader will resend the command");
+        return tracing::warn!(%error, "failed to reconcile a copy; the leader will resend the command");
+    }
+    if copy.holes.is_empty() {
+        return;
+    }
+    // The new version has fenced the dead writer, so none of its writes can arrive after this read.
+    match chunk.find_zeros(now, copy.version, &copy.holes) {
+        Ok(zeros) => events.confirmed_holes(&schema::ConfirmedHoles {
+            chunk: copy.replica.chunk().raw(),
+            version: copy.version.raw(),
+            zeros: convert::ranges_to_wire(&zeros),
+        }),
+        Err(error) => tracing::warn!(%error, "failed to read the holes of a copy; the leader will ask again"),
     }
 }
 
@@ -264,7 +280,14 @@ mod tests {
         assert!(decode(&pb::QuarantineChunks { copies: vec![copy(49)], keep_s: 60 }).is_none());
         let command = pb::SettleChunk { chunk: 7, index: 2, version: 9 };
         let Some(Command::Reconcile(target)) = decode(&command) else { panic!() };
-        assert_eq!(target, ReconcileTarget { replica: replica(2), version: ChunkVersion::from_raw(9) });
+        assert_eq!(
+            target,
+            ReconcileTarget {
+                replica: replica(2),
+                version: ChunkVersion::from_raw(9),
+                holes: ByteRanges::new()
+            }
+        );
         assert!(decode(&pb::SettleChunk { index: 49, ..command }).is_none());
         let command = pb::VerifyChunks { parts: vec![reference(0), reference(48)] };
         let Some(Command::Verify(replicas)) = decode(&command) else { panic!() };

@@ -89,8 +89,9 @@ pub struct HeartbeatState {
     in_flight: Option<PendingReport>,
     /// The fetch failures in the report in flight.
     failed_in_flight: Vec<(ReplicaId, FailedFetch)>,
-    /// They belong to the last report, whose released type has no field for them.
+    /// These two belong to the last report, whose released type has no fields for them.
     comparisons: Vec<schema::Comparison>,
+    holes: Vec<schema::ConfirmedHoles>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -160,8 +161,11 @@ impl HeartbeatState {
                     let failed = subscription.take_failed(REPORT_MAX);
                     let (described, tails) = (subscription.take_described(), subscription.take_measured());
                     self.comparisons = subscription.take_comparisons();
-                    let has_answers =
-                        !(described.is_empty() && tails.is_empty() && self.comparisons.is_empty());
+                    self.holes = subscription.take_holes();
+                    let has_answers = !(described.is_empty()
+                        && tails.is_empty()
+                        && self.comparisons.is_empty()
+                        && self.holes.is_empty());
                     if events.is_empty() && failed.is_empty() && !has_answers {
                         return None;
                     }
@@ -203,8 +207,12 @@ impl HeartbeatState {
     /// Returns the last report in the current schema, if it has more than its released form can hold.
     #[doc(hidden)]
     pub fn extended_report(&mut self, report: &pb::ChunkReportRequest) -> Option<schema::ChunkReportRequest> {
-        let comparisons = Some(std::mem::take(&mut self.comparisons)).filter(|it| !it.is_empty())?;
-        Some(schema::ChunkReportRequest { comparisons, ..report.clone().into() })
+        if self.comparisons.is_empty() && self.holes.is_empty() {
+            return None;
+        }
+        let comparisons = std::mem::take(&mut self.comparisons);
+        let holes = std::mem::take(&mut self.holes);
+        Some(schema::ChunkReportRequest { comparisons, holes, ..report.clone().into() })
     }
 
     /// Begins a full report. It covers earlier events; later ones follow it.

@@ -107,7 +107,9 @@ impl Dispatcher {
                     1,
                     |copy| copy.replica,
                     move |store, events, batch| {
-                        batch.iter().for_each(|copy| command::reconcile(store, events, *copy, now))
+                        for copy in batch {
+                            command::reconcile(store, events, copy, now);
+                        }
                     },
                 );
             }
@@ -118,7 +120,7 @@ impl Dispatcher {
     }
 
     /// Runs `act` for batches of up to `batch_max` copies on their disk's threads. Missing copies are reported lost.
-    fn run_per_disk<T: Copy + Send + 'static>(
+    fn run_per_disk<T: Clone + Send + 'static>(
         &self,
         all: &[T],
         batch_max: usize,
@@ -129,7 +131,7 @@ impl Dispatcher {
         let mut of_disk: Vec<Vec<T>> = pools.iter().map(|_| Vec::new()).collect();
         for one in all {
             match store.find(replica(one)).map(|chunk| store.disk_index(&chunk)) {
-                Some(disk) => of_disk.get_mut(disk).into_iter().for_each(|of_this| of_this.push(*one)),
+                Some(disk) => of_disk.get_mut(disk).into_iter().for_each(|of_this| of_this.push(one.clone())),
                 None => events.record(replica(one), CopyEvent::Lost),
             }
         }

@@ -96,8 +96,8 @@ impl File {
         self.data_map.clone().filter(|map| state(&map.attr) == state(&attr) && map.section.contains(&offset))
     }
 
-    /// Whether the committed file has holes, and a write lease on it awaits a commit. The masters count all of a chunk
-    /// as data if its lease ends without one.
+    /// Whether the committed file has holes, and a write lease on it awaits a commit. The masters doubt a chunk's holes
+    /// if its lease ends without one.
     pub(crate) fn has_holes_under_lease(&self) -> bool {
         self.content.attr().is_some_and(|attr| attr.allocated().is_some())
             && !self.leases.is_empty()

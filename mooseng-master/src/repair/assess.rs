@@ -235,6 +235,10 @@ fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option
     }
     let behind = view.listed.iter().find(|(server, _)| reconciled.iter().all(|(other, _)| other != server));
     Some(match behind {
+        // The server's answer is on its way or was lost. The same command asks for it again.
+        None if view.has_unconfirmed_holes => {
+            Step::Reconcile { server: reconciled[0].0, version: view.granted }
+        }
         None => Step::EndReconcile { version: view.granted },
         // That copy will be stale when it returns, and a writer must not be left with only it.
         Some((server, CopyState::Lost | CopyState::Away(_))) => Step::Remove { server: *server },

@@ -4,7 +4,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
-use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, TimeNs};
+use mooseng_types::{
+    ByteRanges, ChunkId, ChunkVersion, Code, FormatVersion, Goal, ReplicaId, ServerId, TimeNs,
+};
 
 use super::coverage::lacking;
 use super::moves::{Moves, copies_wanted, must_leave};
@@ -128,6 +130,8 @@ impl<'a> Inspector<'a> {
         self.allow_for_reports(chunk, &mut view);
         self.hide_badly_placed_copies(&full, &mut view);
         view.accepted = ledger.accepted(chunk);
+        view.has_unconfirmed_holes =
+            !holes_to_confirm(state, &row).is_empty() && ledger.confirmed_holes(chunk).is_none();
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
         self.apply_goals(
@@ -193,6 +197,11 @@ impl<'a> Inspector<'a> {
         let copies: Vec<_> = serving.map(|(server, index, copy)| (server, index, copy.version)).collect();
         if copies.is_empty() { ChunkState::Nothing } else { ChunkState::Unknown(copies) }
     }
+}
+
+/// Returns the blocks that a reconciliation must search for data which no commit has reported.
+pub(crate) fn holes_to_confirm(state: &MetaState, row: &ChunkRow) -> ByteRanges {
+    if state.format_version() >= FormatVersion::SITES { row.holes.clone() } else { ByteRanges::new() }
 }
 
 /// Has a chunk reconciled if a history that a restore has lost may have written to its copies. That lifts its version

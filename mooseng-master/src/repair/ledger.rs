@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_types::validate::{Validate, Violation};
-use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId, invariant};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, ServerId, invariant};
 
 use super::{
     Availabilities, Condition, Encoding, Expectations, HolderScans, Obstacle, Pace, Quiescer, Scope, Stuck,
@@ -91,6 +91,8 @@ pub(crate) struct Ledger {
     by_time: BTreeSet<(Duration, ChunkId)>,
     /// The versions that this leader has reserved for repair.
     reserved: BTreeMap<ChunkId, ReservedVersion>,
+    /// The holes in which the copies of a reserved version hold only zeros.
+    confirmed_holes: BTreeMap<ChunkId, ByteRanges>,
     /// Erasure-coded chunks that a client wants to write, with the expiry of that request.
     decode_requests: BTreeMap<ChunkId, Duration>,
     /// The copies that an administrator has chosen for chunks without a good one.
@@ -172,6 +174,19 @@ impl Ledger {
     /// Records a version reserved for the repair of a chunk.
     pub(crate) fn reserve_version(&mut self, chunk: ChunkId, reserved: ReservedVersion) {
         self.reserved.insert(chunk, reserved);
+        self.confirmed_holes.remove(&chunk);
+    }
+
+    /// Records which holes hold only zeros in a copy of this version, unless that is no longer the reserved one.
+    pub(crate) fn confirm_holes(&mut self, chunk: ChunkId, version: ChunkVersion, zeros: ByteRanges) {
+        if self.reserved(chunk).is_some_and(|reserved| reserved.version == version) {
+            self.confirmed_holes.insert(chunk, zeros);
+        }
+    }
+
+    /// Returns the holes that the chosen copy has confirmed, or `None` if its server has not answered.
+    pub(crate) fn confirmed_holes(&self, chunk: ChunkId) -> Option<&ByteRanges> {
+        self.confirmed_holes.get(&chunk)
     }
 
     /// Records the server that was commanded to adopt the chunk's reserved version.
@@ -216,6 +231,7 @@ impl Ledger {
     /// Ends the reconciliation of a chunk.
     pub(crate) fn release_version(&mut self, chunk: ChunkId) {
         self.reserved.remove(&chunk);
+        self.confirmed_holes.remove(&chunk);
     }
 
     /// Makes this server's copy authoritative for a chunk without a good copy.

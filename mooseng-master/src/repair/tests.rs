@@ -453,6 +453,7 @@ fn conditions_match_copy_counts() {
     let conditions = |listed: &[CopyState], unlisted: &[CopyState]| {
         let copies = |list: &[CopyState], from: u32| (from..).map(server).zip(list.iter().copied()).collect();
         let view = ChunkView {
+            has_unconfirmed_holes: false,
             wanted: 2,
             committed: version(3),
             granted: version(3),

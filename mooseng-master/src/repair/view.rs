@@ -53,6 +53,8 @@ pub(crate) struct ChunkView {
     pub(crate) differs: bool,
     /// The version that this leader has reserved for reconciling the copies.
     pub(crate) reserved: Option<ReservedVersion>,
+    /// Whether the chunk has holes that the copy with the reserved version has yet to confirm.
+    pub(crate) has_unconfirmed_holes: bool,
     /// The server whose copy an administrator has accepted because none is good.
     pub(crate) accepted: Option<ServerId>,
     /// The copies listed in the row, in its order.
@@ -131,6 +133,7 @@ impl ChunkView {
             leased: row.lease.is_some(),
             differs: row.differs,
             reserved,
+            has_unconfirmed_holes: false,
             accepted: None,
             listed: servers.iter().map(listed).collect(),
             unreported: Vec::new(),

@@ -119,6 +119,12 @@ impl Cells {
                 cell.imports.compared(now, server, *chunk, changes);
             }
         }
+        for (chunk, version, zeros) in &scope.holes {
+            if let Some(cell) = self.led_mut(chunk.cell()) {
+                cell.ledger.confirm_holes(*chunk, *version, zeros.clone());
+                cell.ledger.mark(*chunk, now);
+            }
+        }
         for &FailedFetch { chunk, is_full, source } in &scope.failed {
             if let Some(cell) = self.led_mut(chunk.cell()) {
                 cell.snapshots.copier.failed(chunk);

@@ -12,7 +12,7 @@ use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
+use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
 
 use super::audit::AuditState;
 use super::cluster::Cluster;
@@ -131,6 +131,15 @@ pub(crate) struct ReportScope {
     pub(super) imported: Vec<(ChunkId, u64)>,
     /// The imports that have ended with a comparison.
     pub(super) compared: Vec<(ChunkId, ChangedBlocks)>,
+    /// The holes that hold only zeros in reconciled copies of these versions.
+    pub(super) holes: Vec<(ChunkId, ChunkVersion, ByteRanges)>,
+}
+
+fn confirmed_holes(
+    answer: &mooseng_protocol::schema::ConfirmedHoles,
+) -> Result<(ChunkId, ChunkVersion, ByteRanges), CallError> {
+    let zeros = mooseng_protocol::convert::ranges(&answer.zeros)?;
+    Ok((ChunkId::from_raw(answer.chunk), ChunkVersion::from_raw(answer.version), zeros))
 }
 
 fn comparison(it: &mooseng_protocol::schema::Comparison) -> Result<(ChunkId, ChangedBlocks), CallError> {
@@ -187,6 +196,7 @@ pub(super) fn report(
         chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
         imported: it.imported.iter().map(|it| (ChunkId::from_raw(it.chunk), it.bytes)).collect(),
         compared: it.comparisons.iter().map(comparison).collect::<Result<_, _>>()?,
+        holes: it.holes.iter().map(confirmed_holes).collect::<Result<_, _>>()?,
         failed: it.failed.iter().map(|failure| FailedFetch::of(failure, registry)).collect(),
     };
     let mut failed = it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map));

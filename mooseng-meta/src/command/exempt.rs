@@ -47,6 +47,7 @@ macro_rules! exempt_commands {
                 | $crate::command::RepairCommand::RemoveReplica { .. }
                 | $crate::command::RepairCommand::BeginSettle { .. }
                 | $crate::command::RepairCommand::EndSettle { .. }
+                | $crate::command::RepairCommand::EndSettleSparse { .. }
                 | $crate::command::RepairCommand::Reshape { .. }
                 | $crate::command::RepairCommand::MovePart { .. }
                 | $crate::command::RepairCommand::ReapOrphans { .. }

@@ -1,6 +1,6 @@
 //! Commands that the masters initiate: adding and removing copies, and final deletion.
 
-use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, InodeId, ServerId, TimeNs};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
 use super::{Command, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -82,6 +82,15 @@ pub enum RepairCommand {
         /// The length of the chunk's copies.
         length: u32,
     },
+    /// Like `EndSettle`, for a chunk whose chosen copy has been searched for data in its holes.
+    EndSettleSparse {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The version of its copies.
+        version: ChunkVersion,
+        /// The blocks in which they hold only zeros.
+        zeros: ByteRanges,
+    },
 }
 
 impl From<RepairCommand> for Command {
@@ -96,6 +105,7 @@ impl RepairCommand {
         match self {
             Self::BeginSettle { .. } | Self::EndSettle { .. } => FormatVersion::CLASSES,
             Self::RecoverTail { .. } => FormatVersion::RESILIENCE,
+            Self::EndSettleSparse { .. } => FormatVersion::SITES,
             Self::Reshape { .. } | Self::MovePart { .. } => FormatVersion::CODES,
             Self::AddReplica { .. }
             | Self::RemoveReplica { .. }
@@ -114,6 +124,7 @@ impl RepairCommand {
             | Self::RemoveReplica { .. }
             | Self::BeginSettle { .. }
             | Self::EndSettle { .. }
+            | Self::EndSettleSparse { .. }
             | Self::MovePart { .. }
             | Self::ForgetDead { .. } => LeaseChanges::None,
         }
@@ -132,7 +143,12 @@ impl RepairCommand {
             Self::AddReplica { chunk, version, server } => replica::add(t, *chunk, *version, *server),
             Self::RemoveReplica { chunk, server } => replica::remove(t, *chunk, *server),
             Self::BeginSettle { chunk, granted } => replica::begin_reconcile(t, *chunk, *granted),
-            Self::EndSettle { chunk, version } => replica::end_reconcile(t, *chunk, *version),
+            Self::EndSettle { chunk, version } => {
+                replica::end_reconcile(t, *chunk, *version, &ByteRanges::new())
+            }
+            Self::EndSettleSparse { chunk, version, zeros } => {
+                replica::end_reconcile(t, *chunk, *version, zeros)
+            }
             Self::Reshape { chunk, version, layout } => replica::reshape(t, *chunk, *version, layout),
             Self::MovePart { chunk, version, index, server } => {
                 replica::move_shard(t, *chunk, *version, *index, *server)
@@ -164,6 +180,12 @@ impl RepairCommand {
                 w.u8(tag::END_SETTLE);
                 w.chunk(*chunk);
                 w.version(*version);
+            }
+            Self::EndSettleSparse { chunk, version, zeros } => {
+                w.u8(tag::END_SETTLE_SPARSE);
+                w.chunk(*chunk);
+                w.version(*version);
+                w.ranges(zeros);
             }
             Self::Reshape { chunk, version, layout } => {
                 w.u8(tag::RESHAPE);
@@ -204,6 +226,9 @@ impl RepairCommand {
             tag::REMOVE_REPLICA => Self::RemoveReplica { chunk: r.chunk()?, server: r.server()? },
             tag::BEGIN_SETTLE => Self::BeginSettle { chunk: r.chunk()?, granted: r.version()? },
             tag::END_SETTLE => Self::EndSettle { chunk: r.chunk()?, version: r.version()? },
+            tag::END_SETTLE_SPARSE => {
+                Self::EndSettleSparse { chunk: r.chunk()?, version: r.version()?, zeros: r.ranges()? }
+            }
             tag::RESHAPE => Self::Reshape { chunk: r.chunk()?, version: r.version()?, layout: r.layout()? },
             tag::MOVE_PART => Self::MovePart {
                 chunk: r.chunk()?,

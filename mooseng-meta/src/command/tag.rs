@@ -144,3 +144,4 @@ pub(super) const REPLACE: u8 = 157;
 pub(super) const SET_S3_KEY: u8 = 158;
 pub(super) const GRANT_CREDIT_BESIDE_UNLINKED: u8 = 159;
 pub(super) const CREATE_PREPAID: u8 = 143;
+pub(super) const END_SETTLE_SPARSE: u8 = 162;

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use mooseng_types::{ChunkId, ChunkVersion, FsError, InodeId, SessionId};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, FsError, InodeId, SessionId};
 
-use super::{allocation, replica};
+use super::{allocation, doubtful_holes, replica};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key;
@@ -51,6 +51,11 @@ fn convert(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, found: &Adoption) 
         return Err(FsError::Stale);
     }
     t.must_allow(&found.layout)?;
+    if row.differs && t.keeps_doubtful_holes() {
+        // Only the lost history knew what its reconciliation found in the holes.
+        doubtful_holes::resolve(t, chunk, &ByteRanges::new());
+        row = t.chunk(chunk).unwrap_or(row);
+    }
     // A patch is encoded only after it has come to cover its underlying chunk.
     if let Some(below) = row.below.take() {
         t.kill_base(below.chunk, row.position());

@@ -1,6 +1,7 @@
 //! Tracks which blocks of a file hold data, and keeps their sum in its inode (docs/design/sparse-files.md).
 //!
-//! Both err only toward data: a program that takes data for a hole would drop it from a copy or a backup.
+//! Both err toward data: a program that takes data for a hole would drop it from a copy or a backup. The exception is
+//! [holes in doubt](super::doubtful_holes), which programs are not shown.
 
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkIndex, FormatVersion, InodeId};
@@ -89,6 +90,21 @@ pub(crate) fn inline_grew(t: &Tables, file: &mut InodeRow, old_size: u64, growth
     if t.format_version >= FormatVersion::POSIX {
         set_allocated(file, file.allocated.unwrap_or(old_size) + growth);
     }
+}
+
+/// Raises the count of a file that another cell has shipped to the data in its chunks. The source counts its holes in doubt
+/// as holes, but does not ship them.
+pub(crate) fn count_shipped_data(t: &Tables, inode: InodeId, file: &mut InodeRow) {
+    let Some(counted) = file.allocated else { return };
+    if !t.keeps_doubtful_holes() {
+        return;
+    }
+    let mut indexes = vec![ChunkIndex::from_raw(0)];
+    for (index, _) in t.chunks_from(inode, ChunkIndex::from_raw(1), usize::MAX) {
+        indexes.push(index);
+    }
+    let measured = measure(t, inode, &indexes, file.size);
+    set_allocated(file, counted.max(measured));
 }
 
 /// Returns the holes of a chunk after a commit that leaves the file with `size` bytes. A writer that

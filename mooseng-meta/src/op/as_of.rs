@@ -2,13 +2,15 @@
 
 use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId};
 
+use super::lapse::SUSPENDED;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::{Number, RowValue, decode};
 use crate::inode::InodeRow;
 use crate::key;
 use crate::shared::PathRow;
 use crate::sharing::{Holder, Reference};
-use crate::snapshot::{ObjectId, SnapshotId, Subscriber, TrashRecord};
+use crate::snapshot::{ContentTag, ObjectId, SnapshotId, Subscriber, TrashRecord};
+use crate::stack::PATCHES_MAX;
 use crate::tables::Tables;
 use crate::trash_row::TrashRow;
 
@@ -75,6 +77,17 @@ impl Tables {
         }
         let below = row.below?.chunk;
         Some((below, view(below)?))
+    }
+
+    /// Like [`Self::has_doubtful_holes`], for a chunk that had this row and tag at the snapshot.
+    pub(crate) fn had_doubtful_holes(&self, snapshot: SnapshotId, row: &ChunkRow, tag: ContentTag) -> bool {
+        if !self.keeps_doubtful_holes() || row.holes.is_empty() {
+            return false;
+        }
+        let is_suspended = row.lease.is_some() && tag.change & SUSPENDED != 0;
+        let base_of = |patch: &ChunkRow| self.chunk_as_of(snapshot, patch.below.as_ref()?.chunk);
+        let mut stack = std::iter::successors(Some(row.clone()), base_of).take(PATCHES_MAX + 2);
+        is_suspended || stack.any(|chunk| chunk.differs)
     }
 
     /// Whether the open round to another member of a shared directory has this object: its entry has changed, and that

@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::BytesMut;
 use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs};
 
-use super::allocation::{self, Recount};
-use super::attr;
+use super::allocation::Recount;
+use super::{attr, doubtful_holes};
 use crate::chunk::ChunkRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
@@ -97,7 +97,8 @@ fn is_covered(t: &Tables, row: &ChunkRow, hole: &Range<u64>, size: u64) -> bool 
     match row.lease {
         Some(_) => covers(0, CHUNK_SIZE),
         None => {
-            allocation::data_of(t, row, size).iter().all(|data| covers(data.start.into(), data.end.into()))
+            let data = doubtful_holes::possible_data(t, row, size);
+            data.iter().all(|range| covers(range.start.into(), range.end.into()))
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, InodeId, SessionId, TimeNs};
 
-use super::{allocation, lease, lock, shared};
+use super::{doubtful_holes, lease, lock, shared};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key;
@@ -62,7 +62,7 @@ pub(super) fn suspend_leases(t: &mut Tables, snapshot: SnapshotId, stalled: Vec<
     let leased: Vec<_> = t.leased_chunks(|holder| t.lapsed.contains_key(&holder)).chain(stalled).collect();
     for (chunk, mut row) in leased {
         if !row.is_uncommitted() && !is_suspended(t, chunk, &row) {
-            allocation::forget_holes(t, &mut row);
+            doubtful_holes::begin(t, &mut row);
             t.put_chunk(chunk, &row);
             t.set_content_tag(chunk, &row, ContentTag { chunk, change: SUSPENDED | snapshot.raw() });
             t.mark_chunk_changed(chunk, &row);

@@ -2,7 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
-use super::{allocation, lapse};
+use super::{doubtful_holes, lapse};
 use crate::chunk::ChunkRow;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -35,7 +35,7 @@ pub(crate) fn skip_version(row: &mut ChunkRow) {
 /// bytes.
 pub(crate) fn end_with_session(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     row.differs |= !row.is_uncommitted();
-    allocation::forget_holes(t, &mut row);
+    doubtful_holes::begin(t, &mut row);
     end(t, chunk, row, file_size);
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn release(
             let is_uneven = !row.is_uncommitted() && row.committed < row.granted;
             row.differs |= is_uneven && t.format_version >= FormatVersion::ADMINISTRATION;
             if is_uneven {
-                allocation::forget_holes(t, &mut row);
+                doubtful_holes::begin(t, &mut row);
             }
             end(t, chunk, row, file_size);
         }

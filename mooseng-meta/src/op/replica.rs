@@ -1,8 +1,8 @@
 //! Records the copies and shards that repair creates or removes.
 
-use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 
-use super::allocation;
+use super::{allocation, doubtful_holes};
 use crate::chunk::ChunkRow;
 use crate::layout::Layout;
 use crate::reply::Reply;
@@ -81,8 +81,13 @@ impl Tables {
     }
 }
 
-/// Commits this version, which makes copies without it stale.
-pub(crate) fn end_reconcile(t: &mut Tables, chunk: ChunkId, version: ChunkVersion) -> Result<Reply, FsError> {
+/// Commits this version, which makes copies without it stale. The chunk keeps only the holes that are among `zeros`.
+pub(crate) fn end_reconcile(
+    t: &mut Tables,
+    chunk: ChunkId,
+    version: ChunkVersion,
+    zeros: &ByteRanges,
+) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards never change version.
     row.layout.copies()?;
@@ -98,8 +103,13 @@ pub(crate) fn end_reconcile(t: &mut Tables, chunk: ChunkId, version: ChunkVersio
     row.committed = version;
     row.differs = false;
     // The chosen copy may be an older one that missed a punch.
-    allocation::forget_holes(t, &mut row);
-    t.put_chunk(chunk, &row);
+    if t.keeps_doubtful_holes() {
+        t.put_chunk(chunk, &row);
+        doubtful_holes::resolve(t, chunk, zeros);
+    } else {
+        allocation::forget_holes(t, &mut row);
+        t.put_chunk(chunk, &row);
+    }
     Ok(Reply::Done)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkIndex, ChunkVersion, InodeId, ServerId};
 
-use super::staged_patch;
+use super::{doubtful_holes, staged_patch};
 use crate::chunk::{ChunkRow, FULL_LENGTH};
 use crate::codec::v1::row::{Number, decode};
 use crate::detached::{DetachedGoal, NO_FILE};
@@ -119,7 +119,11 @@ pub(crate) fn drop_chunk(t: &mut Tables, source: CellId, at: Position, chunk: Ch
 
 /// Replaces a file's lost chunk by the one that is staged for it, unless the content has changed meanwhile.
 pub(crate) fn replace(t: &mut Tables, source: CellId, at: Position) {
-    if let Some((wanted, (_, lost))) = t.extent_to_refetch(at).zip(t.chunk_at(at.0, at.1)) {
+    let Some(wanted) = t.extent_to_refetch(at) else { return };
+    if t.is_staged(source, &wanted) {
+        doubtful_holes::give_up(t, at);
+    }
+    if let Some((_, lost)) = t.chunk_at(at.0, at.1) {
         t.attach_staged(source, &wanted, lost.holes);
     }
 }

@@ -12,7 +12,7 @@ use crate::key::{self, tree};
 use crate::layout::Layout;
 use crate::pin::ExtentId;
 use crate::reply::Reply;
-use crate::sharing::Holder;
+use crate::sharing::{Holder, Reference};
 use crate::tables::Tables;
 
 fn row_key(at: ExtentId) -> Vec<u8> {
@@ -53,7 +53,8 @@ impl Tables {
         }
         let stand_in = self.stand_in(row.position())?;
         let stored = self.chunk(stand_in).filter(ChunkRow::is_shared)?;
-        Some((stand_in, ChunkRow { inode: row.inode, index: row.index, ..stored }))
+        let reference: Reference = self.row(&holder(row.position()).key(stand_in))?;
+        Some((stand_in, reference.view(stored, row.position())))
     }
 
     /// Whether only the lack of a stand-in keeps snapshots from passing a chunk's lease.
@@ -112,13 +113,14 @@ pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: boo
         t.drop_stand_in(at);
         return Ok(Reply::Done);
     }
+    let holes = if t.keeps_doubtful_holes() { leased.holes.clone() } else { ByteRanges::new() };
     let view = ChunkRow {
         committed: granted,
         granted,
         lease: None,
         // The holder may have died in the middle of a write, and may have written into holes.
-        differs: layout.replicas(chunk).count() > 1,
-        holes: ByteRanges::new(),
+        differs: layout.replicas(chunk).count() > 1 || !holes.is_empty(),
+        holes,
         layout,
         below: leased.stand_in_ranges().and(leased.below.clone()),
         ..leased

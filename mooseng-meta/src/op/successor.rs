@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 
-use super::{adopt, private_copy};
+use super::{adopt, doubtful_holes, private_copy};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::codec::v1::row::tree::Fields as _;
@@ -127,6 +127,8 @@ pub(crate) fn follow_merge(t: &mut Tables, patch: ChunkId, servers: &[ServerId])
     servers.first().ok_or(FsError::Invalid)?;
     let committed = ChunkVersion::from_raw(versions.start.raw() - 1);
 
+    doubtful_holes::give_up(t, row.position());
+    let row = t.chunk(patch).unwrap_or(row);
     let key = tree::of_extent(tree::COPIES, row.position());
     let pending = t.row::<PendingCopy>(&key).inspect(|_| t.rows.delete(&key));
     pending.iter().filter(|it| it.chunk != chunk).for_each(|other| t.kill_detached(other.chunk));

@@ -5,7 +5,8 @@ use std::ops::Range;
 use mooseng_types::allocation::blocks_touching;
 use mooseng_types::{ByteRanges, ChunkIndex, FsError, InodeId};
 
-use crate::op::allocation::{data_of, inline_data};
+use crate::op::allocation::inline_data;
+use crate::op::doubtful_holes::possible_data;
 use crate::state::MetaState;
 
 /// Chunks that one query reads.
@@ -49,7 +50,8 @@ impl MetaState {
                 map.next = Some(index.start());
                 break;
             }
-            map.add(index, &data_of(t, &t.chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?, size), size);
+            let row = t.chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
+            map.add(index, &possible_data(t, &row, size), size);
         }
         Ok(map)
     }

@@ -243,7 +243,10 @@ impl Export<'_> {
                 self.spend(SKIP_BYTES);
                 return Continue(());
             };
-            let extent = Extent::of(t.content_tag_as_of(snapshot, chunk, &row), &row);
+            let mut extent = Extent::of(t.content_tag_as_of(snapshot, chunk, &row), &row);
+            if t.had_doubtful_holes(snapshot, &row, extent.tag) {
+                extent.holes.clear();
+            }
             match (self.add_item(ITEM_BYTES + HOLE_BYTES * extent.holes.len()), self.records.last_mut()) {
                 (true, Some(Record::Extents { extents, .. })) => extents.push(extent),
                 _ => {

@@ -1,5 +1,6 @@
 //! Tests of mirrors: staging and installing rounds, read-only enforcement and local-only directories.
 
+mod doubtful_holes;
 mod exports;
 mod histories;
 mod jobs;

@@ -301,7 +301,7 @@ fn data_runs(bytes: &[u8]) -> Vec<Range<usize>> {
     runs
 }
 
-fn is_zeros(block: &[u8]) -> bool {
+pub(super) fn is_zeros(block: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
     ZEROS.starts_with(block)
 }

@@ -286,3 +286,19 @@ fn reconcile_clears_in_doubt_flag() {
     let copy = store.list()[0];
     assert_eq!((copy.version, copy.in_doubt), (version(2), false));
 }
+
+#[test]
+fn reconciled_copy_confirms_only_the_holes_without_data() {
+    const BLOCK: u32 = mooseng_types::BLOCK_SIZE as u32;
+    let blocks = |ranges: &[(u32, u32)]| -> mooseng_types::ByteRanges {
+        ranges.iter().map(|(from, to)| from * BLOCK..to * BLOCK).collect()
+    };
+    let (_, _, store, _) = memory(u64::MAX);
+    let chunk = store.find_or_place(id(1)).unwrap();
+    for (offset, byte) in [(0, 1), (4 * BLOCK - 1, 1), (6 * BLOCK, 0), (40 * BLOCK + 7, 1)] {
+        put(&chunk, &token(id(1), 1, 1, true), offset.into(), &[byte]).unwrap();
+    }
+    chunk.reconcile(Duration::ZERO, version(2)).unwrap();
+    let zeros = chunk.find_zeros(Duration::ZERO, version(2), &blocks(&[(1, 10), (12, 1024)])).unwrap();
+    assert_eq!(zeros, blocks(&[(1, 3), (4, 10), (12, 40), (41, 1024)]));
+}

@@ -193,6 +193,7 @@ mod tests {
                 leased: false,
                 differs: false,
                 reserved: None,
+                has_unconfirmed_holes: false,
                 accepted: None,
                 listed,
                 unreported: Vec::new(),

@@ -35,9 +35,14 @@ pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, comman
             let copy = clone_command(&cluster.tokens, now, clone);
             out.push(conn, &copy);
         }
-        ServerCommand::Reconcile(_, replica, version) => {
-            let (chunk, index) = (replica.chunk().raw(), replica.index().into());
-            out.push(conn, &pb::SettleChunk { chunk, index, version: version.raw() });
+        ServerCommand::Reconcile(_, replica, version, holes) => {
+            let command = schema::SettleChunk {
+                chunk: replica.chunk().raw(),
+                index: replica.index().into(),
+                version: version.raw(),
+                holes: ranges_to_wire(&holes),
+            };
+            out.push(conn, &command);
         }
         ServerCommand::Describe(_, shards) => {
             out.push(

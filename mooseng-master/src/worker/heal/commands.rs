@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use mooseng_meta::command::TreeCommand;
 use mooseng_meta::{RepairCommand, TimelineCommand};
-use mooseng_types::{ChunkVersion, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::sources::source;
-use crate::repair::{Job, Plan};
+use crate::repair::{Job, Plan, holes_to_confirm};
 use crate::worker::{Fetch, Round, ServerCommand, Source};
 
 /// Starts the jobs of a plan.
@@ -21,11 +21,8 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
                 round.propose(RepairCommand::AddReplica { chunk, version, server });
             }
             Job::BeginReconcile { granted } => round.propose(RepairCommand::BeginSettle { chunk, granted }),
-            Job::Reconcile { server, version } => {
-                round.ledger.choose(chunk, server);
-                round.send_command(ServerCommand::Reconcile(server, replica, version));
-            }
-            Job::EndReconcile { version } => round.propose(RepairCommand::EndSettle { chunk, version }),
+            Job::Reconcile { server, version } => reconcile(round, chunk, server, version),
+            Job::EndReconcile { version } => end_reconcile(round, chunk, version),
             Job::Remove { server } => round.propose(RepairCommand::RemoveReplica { chunk, server }),
             Job::Fetch { server, source, version, replace, small_bytes } => {
                 let Some(source) = round.registry.get(source).map(|source| source.address.clone()) else {
@@ -82,6 +79,21 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
         }
     }
     server_commands.issue(round);
+}
+
+/// Has a server's copy adopt the reserved version, and confirm the chunk's holes.
+fn reconcile(round: &mut Round<'_>, chunk: ChunkId, server: ServerId, version: ChunkVersion) {
+    round.ledger.choose(chunk, server);
+    let row = round.state().chunk(chunk);
+    let holes = row.map(|row| holes_to_confirm(round.state(), &row)).unwrap_or_default();
+    round.send_command(ServerCommand::Reconcile(server, ReplicaId::full_copy(chunk), version, holes));
+}
+
+fn end_reconcile(round: &mut Round<'_>, chunk: ChunkId, version: ChunkVersion) {
+    match round.ledger.confirmed_holes(chunk).cloned() {
+        Some(zeros) => round.propose(RepairCommand::EndSettleSparse { chunk, version, zeros }),
+        None => round.propose(RepairCommand::EndSettle { chunk, version }),
+    }
 }
 
 /// Batches commands of the same kind for each server.

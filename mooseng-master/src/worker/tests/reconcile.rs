@@ -181,3 +181,42 @@ fn full_report_reveals_lost_copy() {
     pass(&mut leader, Duration::from_secs(62));
     assert_eq!((ask(&mut leader).unknown, pushed::<pb::QuarantineChunks>(&mut leader).len()), (0, 0));
 }
+
+#[test]
+fn reconciliation_ends_only_once_the_holes_are_confirmed() {
+    use mooseng_protocol::schema;
+
+    let (mut leader, inode, grant) = with_a_chunk();
+    let chunk = grant.chunk;
+    let meta = |seq| Some(pb::RequestMeta { session: 1, seq, acked_below: seq });
+    let blocks = |from: u32, to: u32| vec![pb::ByteRange { from: from << 16, to: to << 16 }];
+    leader.call(1, &pb::GrantWriteRequest { meta: meta(4), inode, ..Default::default() }).unwrap();
+    let changes = Some(pb::BlockChanges { written: blocks(0, 1), punched: Vec::new() });
+    let chunks = vec![pb::CommittedChunk { chunk, version: 2, blocks: changes, ..Default::default() }];
+    let commit =
+        pb::CommitWriteRequest { meta: meta(5), inode, size_at_least: 10 << 16, chunks, mtime_ns: None };
+    leader.call(1, &commit).unwrap();
+    close(&mut leader, 1, 6);
+    for server in SERVERS {
+        report(&mut leader, server, chunk, false);
+        report_copy(&mut leader, server, chunk, 2, true);
+    }
+    pass(&mut leader, Duration::from_secs(8));
+    let (server, command) = pushed::<schema::SettleChunk>(&mut leader).pop().unwrap();
+    assert_eq!(command.holes, blocks(1, 10));
+
+    for server in SERVERS {
+        report_copy(&mut leader, server, chunk, command.version, true);
+    }
+    let mut answer = |version| {
+        let holes = vec![schema::ConfirmedHoles { chunk, version, zeros: blocks(3, 10) }];
+        let report = schema::ChunkReportRequest { server: server as u32, holes, ..Default::default() };
+        leader.call(100 + server, &report).unwrap();
+        pass(&mut leader, Duration::from_secs(4));
+        let state = leader.core.state();
+        let allocated = state.attributes(mooseng_types::InodeId::from_raw(inode)).unwrap().allocated();
+        (state.chunk(ChunkId::from_raw(chunk)).unwrap().differs, allocated)
+    };
+    assert_eq!(answer(command.version - 1), (true, Some(1 << 16)), "the writer may have written since");
+    assert_eq!(answer(command.version), (false, Some(3 << 16)));
+}

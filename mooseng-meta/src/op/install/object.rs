@@ -10,7 +10,7 @@ use super::staging::{chunk_with, wanted};
 use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
 use crate::key;
-use crate::op::{class, links, local, quota};
+use crate::op::{allocation, class, links, local, quota};
 use crate::snapshot::{Extent, ObjectRecord, Record};
 use crate::tables::Tables;
 
@@ -92,6 +92,7 @@ fn install(run: &mut Run<'_>, stamp: TimeNs, record: &ObjectRecord) {
                 | set_extents(run, inode, record, &parts.extents)
                 | (row.size != old_size);
             row.content = row.content.max(old_content + u64::from(is_rewritten));
+            allocation::count_shipped_data(run.t, inode, &mut row);
             if old.is_some_and(|old| old.class != row.class || old.nlink == 0) {
                 // The goal of the chunks may have changed.
                 let chunks = run.t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);

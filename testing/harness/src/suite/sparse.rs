@@ -10,9 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
+use rustix::process::Signal;
 
 use super::erasure_coding::{ENCODE_DELAY, info};
-use super::{Context, Outcome};
+use super::{Context, Outcome, testbed};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
 use crate::random::Random;
@@ -41,6 +42,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     for is_coded in [false, true] {
         punch(&mut cluster, second.point(), &data, is_coded).with_context(|| format!("coded: {is_coded}"))?;
     }
+    dead_writer(&cluster, &data).context("a dead writer")?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     Ok(Outcome::Passed)
 }
@@ -95,6 +97,43 @@ fn image(first: &Path, second: &Path, local: &Path, data: &[u8]) -> Result<()> {
     }
     println!("sparse: du, cp and tar -S see 2 MiB in an image of 200 MiB; the archive has {archived} bytes");
     Ok(())
+}
+
+/// Kills a mount that has filled holes of a thin image without a commit. The image must keep fitting its quota, and end
+/// up with exactly the blocks that hold data.
+fn dead_writer(cluster: &Cluster, data: &[u8]) -> Result<()> {
+    const CHUNKS: [u64; 3] = [0, 64 * MIB, 128 * MIB];
+    let path = cluster.mount_point().join("thin/image");
+    fs::create_dir(cluster.mount_point().join("thin"))?;
+    cluster.admin_eventually(&["quota", "set", "/thin", "--bytes", "40MiB", "--count", "allocated"])?;
+    let doomed = ExtraMount::start(cluster, "doomed", "")?;
+    let file = create(&doomed.point().join("thin/image"))?;
+    file.set_len(192 * MIB)?;
+    for start in CHUNKS {
+        file.write_all_at(&data[..BLOCK as usize], start + MIB)?;
+    }
+    file.sync_all()?;
+    // The mount sends a whole MiB at once, and commits it only seconds later.
+    let written = cluster.chunkserver_writes()?;
+    file.write_all_at(&data[..2 * MIB as usize], 8 * MIB)?;
+    wait::until(LIMIT, "the write", || Ok(cluster.chunkserver_writes()? >= written + 4 * MIB))?;
+    doomed.signal(Signal::KILL);
+    drop(doomed);
+    drop(file);
+
+    let file = File::options().read(true).write(true).open(&path)?;
+    for start in CHUNKS {
+        file.write_all_at(&data[..BLOCK as usize], start + 2 * MIB)?;
+        file.sync_all()?;
+    }
+    drop(file);
+    let mut expected = Vec::new();
+    for start in CHUNKS {
+        expected.push((start + MIB, start + MIB + BLOCK));
+        expected.push((start + 2 * MIB, start + 2 * MIB + BLOCK));
+    }
+    expected.insert(2, (8 * MIB, 10 * MIB));
+    testbed::eventually("exact holes", || expect_extents(&path, &expected))
 }
 
 /// Data that has reached no server must not be a hole.

@@ -182,6 +182,12 @@ fn cluster_commands() -> impl Strategy<Value = Command> {
             .prop_map(|(chunk, granted)| RepairCommand::BeginSettle { chunk, granted }.into()),
         (chunks(), versions())
             .prop_map(|(chunk, version)| RepairCommand::EndSettle { chunk, version }.into()),
+        (chunks(), versions(), ranges()).prop_map(|(chunk, version, zeros)| RepairCommand::EndSettleSparse {
+            chunk,
+            version,
+            zeros
+        }
+        .into()),
         (chunks(), versions(), layouts()).prop_map(|(chunk, version, layout)| RepairCommand::Reshape {
             chunk,
             version,

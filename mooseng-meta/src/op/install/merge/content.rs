@@ -8,7 +8,7 @@ use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::op::install::staging::{chunk_with, wanted};
-use crate::op::{class, links};
+use crate::op::{allocation, class, links};
 use crate::snapshot::{ContentTag, Extent, ObjectId, ObjectRecord, Record};
 use crate::staged_chunks::WantedExtent;
 use crate::tables::Tables;
@@ -87,6 +87,11 @@ impl Content {
         }
         for (wanted, extent) in self.wanted(t.cell).zip(&self.extents) {
             t.attach_staged_to(inode, source, &wanted, extent.holes.clone());
+        }
+        let shipped = row.allocated;
+        allocation::count_shipped_data(t, inode, &mut row);
+        if row.allocated != shipped {
+            t.put_inode(inode, &row);
         }
     }
 }
