@@ -47,6 +47,7 @@ mod stuck;
 mod sweeps;
 #[cfg(test)]
 mod tests;
+mod trash_search;
 mod uncommitted;
 mod view;
 
@@ -72,4 +73,5 @@ pub(crate) use self::report_lag::Expectations;
 pub(crate) use self::shards::{Build, Origin, ShardView, assess_shards, next_encoding_step};
 pub(crate) use self::stuck::{Obstacle, Stuck};
 pub(crate) use self::sweeps::{Pace, Scope, Sweep, Sweeps};
+pub(crate) use self::trash_search::TrashSearch;
 pub(crate) use self::view::{ChunkView, CopyState};

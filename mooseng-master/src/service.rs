@@ -71,6 +71,7 @@ mod storage;
 pub(crate) mod tests;
 mod tokens;
 mod trace;
+mod trash_claims;
 mod write_leases;
 
 use std::sync::Arc;

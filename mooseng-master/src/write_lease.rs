@@ -8,6 +8,7 @@ pub(crate) mod parked;
 pub(crate) mod recalls;
 pub(crate) mod shortages;
 pub(crate) mod stalls;
+pub(crate) mod trash_claims;
 pub(crate) mod tree_cuts;
 pub(crate) mod voiding;
 

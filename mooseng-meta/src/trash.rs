@@ -30,6 +30,37 @@ impl MetaState {
         });
         ending
     }
+
+    /// Returns up to `limit` deleted objects in the order of their expiry, from the one at `first` on.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn trash_from(&self, first: TrashPosition, limit: usize) -> Vec<TrashPosition> {
+        let from = key::trash_end(first.due, first.inode);
+        self.tables.rows.collect(b"e", &from, limit, |key, _| TrashPosition {
+            due: TimeNs::from_raw(key::number_at(key, 1).cast_signed()),
+            inode: InodeId::from_raw(key::number_at(key, 9)),
+        })
+    }
+}
+
+/// A place in the order in which deleted objects expire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub struct TrashPosition {
+    due: TimeNs,
+    /// The object.
+    pub inode: InodeId,
+}
+
+impl TrashPosition {
+    /// The place before all objects.
+    pub const FIRST: Self = Self { due: TimeNs::from_raw(0), inode: InodeId::from_raw(0) };
+
+    /// Returns the place just behind this one.
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self { inode: InodeId::from_raw(self.inode.raw().saturating_add(1)), ..self }
+    }
 }
 
 /// A deleted object that can be restored.

@@ -37,9 +37,9 @@ impl Registry {
 }
 
 impl KnownServer {
-    /// Returns the free bytes that these servers last reported for their working disks.
-    pub(crate) fn free_bytes_of(servers: &[&Self]) -> u64 {
-        sum(servers.iter().flat_map(|server| &server.disks).map(|disk| (true, disk))).1
+    /// Returns the total and the free bytes that these servers last reported for their working disks.
+    pub(crate) fn space_of(servers: &[&Self]) -> (u64, u64) {
+        sum(servers.iter().flat_map(|server| &server.disks).map(|disk| (true, disk)))
     }
 
     /// Returns the total and the free bytes of its working disks.

@@ -11,7 +11,7 @@ use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, ServerId, invariant
 
 use super::{
     Availabilities, Condition, Encoding, Expectations, HolderScans, Obstacle, Pace, Quiescer, Scope, Stuck,
-    Sweeps, Tally, Transfer, Urgency,
+    Sweeps, Tally, Transfer, TrashSearch, Urgency,
 };
 use crate::chunk_table::{ChunkSet, ChunkTable};
 use crate::invariants::sample;
@@ -43,8 +43,8 @@ impl Mark {
 pub(crate) struct Ledger {
     /// Whether the state may be behind the chunkservers, so that nothing may be deleted.
     pub(crate) holds_deletions: bool,
-    /// Objects in the trash whose space a writer waits for.
-    pub(crate) trash_in_demand: Vec<mooseng_types::InodeId>,
+    /// The search for deleted files whose space is needed.
+    pub(crate) trash_search: TrashSearch,
     /// A chunkserver may already store the next chunk ids.
     pub(crate) awaits_timeline: bool,
     /// Whether the running servers have had the time to connect, and have reported.
@@ -400,6 +400,7 @@ impl Ledger {
             || self.sweeps.is_due(Pace::Round)
             || self.quiescer.is_holding()
             || self.holder_scans.is_due()
+            || self.trash_search.has_found()
     }
 
     /// Whether a marked chunk is due.

@@ -16,6 +16,7 @@ use crate::conn::ConnId;
 use crate::multiregion::placement::Place;
 use crate::registry::Registry;
 use crate::registry::versions::NodeVersions;
+use crate::write_lease::trash_claims::TrashClaims;
 
 /// The time within which chunkservers find a newly started master.
 const STARTUP_GRACE: Duration = Duration::from_secs(4);
@@ -31,6 +32,7 @@ pub(crate) struct Cluster {
     pub(crate) backup: Option<mooseng_protocol::pb::BackupSummary>,
     pub(super) security: SecurityWork,
     pub(super) tokens: Tokens,
+    pub(super) trash_claims: TrashClaims,
     pub(super) entropy: Arc<dyn Entropy>,
     /// When this master started, or later received the cluster's state. No chunkserver could use it before.
     pub(super) started: Duration,
@@ -52,6 +54,7 @@ impl Cluster {
             backup: None,
             security: SecurityWork::default(),
             tokens: Tokens::new(key, root.format_version()),
+            trash_claims: TrashClaims::default(),
             entropy,
             started: now,
         }

@@ -8,7 +8,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{
     ChunkId, ChunkIndex, ClassId, ClassState, FormatVersion, FsError, Goal, InodeId, ServerId, StorageClass,
-    Strictness, TimeNs,
+    Strictness,
 };
 
 use super::ServiceConfig;
@@ -116,17 +116,18 @@ impl Placer<'_> {
             let message = "some chunkservers have not contacted this master yet".into();
             return Err(CallError::Unavailable { message });
         }
-        if is_new && candidates.is_empty() && self.space().awaits_servers(state, inode, now) {
-            return Err(CallError::Unavailable {
-                message: "the chunkservers of the storage class are down".into(),
-            });
-        }
         if choice.must_wait && is_new {
             let message = "the chunkservers of the storage class are overloaded".into();
             return Err(CallError::Unavailable { message });
         }
-        if is_new && candidates.is_empty() && self.makes_room(state, (inode, index), it, now) {
-            return Err(FsError::LeaseHeld.into());
+        if is_new && candidates.is_empty() {
+            if self.makes_room(state, (inode, index), &it.full_servers, now) {
+                return Err(FsError::LeaseHeld.into());
+            }
+            if self.space().awaits_servers(state, inode, now) {
+                let message = "the chunkservers of the storage class are down".into();
+                return Err(CallError::Unavailable { message });
+            }
         }
         if index.start() >= mooseng_types::FILE_SIZE_MAX {
             return Err(FsError::FileTooLarge.into());
@@ -171,53 +172,49 @@ impl Placer<'_> {
         at: (InodeId, ChunkIndex),
         now: Duration,
     ) -> bool {
-        self.may_wait(state, at, now)
-            && (self.awaits_orphans(state, at.0, now) || self.space().awaits_deletions(state, at.0, now))
+        if now >= self.space_wait(state, at, now).since + SPACE_WAIT_MAX {
+            return false;
+        }
+        if self.ledger.holds_deletions {
+            // A new leader holds them only until it has begun its timeline.
+            return self.ledger.awaits_timeline;
+        }
+        self.awaits_orphans(state, Some(at.0), now) || self.space().awaits_deletions(state, at.0, now)
     }
 
-    /// Whether a new chunk without a server should wait. The trash cannot help a writer that has excluded servers.
+    /// Whether a writer that no server has room for should wait, because space is being freed or the trash can give way.
     fn makes_room(
-        &mut self,
-        state: &MetaState,
-        at: (InodeId, ChunkIndex),
-        it: &pb::GrantWriteRequest,
-        now: Duration,
-    ) -> bool {
-        self.awaits_space(state, at, now)
-            || it.failed_servers.is_empty() && self.claims_trash(state, at, &it.full_servers, now)
-    }
-
-    fn may_wait(&mut self, state: &MetaState, at: (InodeId, ChunkIndex), now: Duration) -> bool {
-        now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX && !self.ledger.holds_deletions
-    }
-
-    /// Has the trash give way to a writer that would otherwise fail. Returns whether it can.
-    pub(super) fn claims_trash(
         &mut self,
         state: &MetaState,
         at: (InodeId, ChunkIndex),
         full: &[u32],
         now: Duration,
     ) -> bool {
-        if !self.may_wait(state, at, now) || self.cluster.registry.fill_of_cell(state, now).is_none() {
-            return false;
-        }
-        if self.ledger.trash_in_demand.is_empty() {
-            let next = state.trash_ending_by(TimeNs::from_raw(i64::MAX), self.shortages.trash_depth(now));
-            self.ledger.trash_in_demand = self.space().in_the_way(state, &next, at.0, full);
-            if self.ledger.trash_in_demand.is_empty() {
-                self.shortages.searched_trash_in_vain(next.len(), now);
-            }
-        }
-        !self.ledger.trash_in_demand.is_empty()
+        self.awaits_space(state, at, now) || self.needs_trash(state, at, full, now)
+    }
+
+    /// Like [`Self::claims_trash`], but spares the trash while the writer can wait for an absent server that has room.
+    pub(super) fn needs_trash(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        full: &[u32],
+        now: Duration,
+    ) -> bool {
+        !self.space().awaits_server_with_room(state, at.0, now) && self.claims_trash(state, at, full, now)
     }
 
     /// Whether unlinked files with chunks are about to be reaped. Recalls their idle leases, which delay that.
-    fn awaits_orphans(&mut self, state: &MetaState, writing: InodeId, now: Duration) -> bool {
+    pub(super) fn awaits_orphans(
+        &mut self,
+        state: &MetaState,
+        writing: Option<InodeId>,
+        now: Duration,
+    ) -> bool {
         let mut orphans = state.orphans(EXAMINED_MAX);
         let shortages = &mut *self.shortages;
         orphans.retain(|orphan| {
-            *orphan != writing
+            Some(*orphan) != writing
                 && !state.awaits_commit(*orphan)
                 && state.attributes(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
                 && shortages.may_be_closed(*orphan, now)
@@ -248,7 +245,7 @@ impl Placer<'_> {
             }
             chunk_to_decode(state, *chunk, row)
                 .is_some_and(|whole| !self.space().fits_full_copies(state, whole, row, now))
-        }) && !self.awaits_space(state, (lease.inode, lease.index), now)
+        }) && !self.makes_room(state, (lease.inode, lease.index), &[], now)
             && !self.space().awaits_servers(state, lease.inode, now)
     }
 }

@@ -250,6 +250,8 @@ impl Service {
             Body::Address(pb::AddressClaim { address, last_index, follows, reached }) => groups
                 .root_mut()
                 .receive_claim(from, AddressClaim { address, last_index, follows, reached }, now.mono),
+            Body::TrashClaim(claim) => self.answer_trash_claim(groups, from, &claim, now.mono),
+            Body::TrashExhausted(answer) => self.record_trash_answer(groups, &answer, now.mono),
             Body::Storage(report) => self.storage.record(from, report, now.mono),
             Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),
         }

@@ -1,12 +1,13 @@
 //! Checks whether a storage class has space: for reservations, and to distinguish a full class from one whose
 //! chunkservers are down.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mooseng_meta::trash::TrashPosition;
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ChunkIndex, ClassState, Goal, InodeId, ReplicaId, ServerId, StorageClass, Strictness,
+    CHUNK_SIZE, ChunkId, ChunkIndex, ClassState, Goal, InodeId, ReplicaId, ServerId, StorageClass,
 };
 
 use super::cluster::Cluster;
@@ -20,8 +21,13 @@ pub(super) const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 /// The most unlinked or trashed files, and the most dead chunks, that one such request looks at.
 pub(super) const EXAMINED_MAX: usize = 256;
-/// How many chunks of a trashed file show where its space is.
-const CHUNKS_EXAMINED: u32 = 4;
+
+/// How the space of the trash counts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Trash {
+    Kept,
+    Purged,
+}
 
 /// The goal of new chunks of a class; that of any server before the cluster has classes.
 fn goal_of(class: Option<&StorageClass>) -> Goal {
@@ -86,14 +92,34 @@ impl Space<'_> {
         self.placeable(state, class.as_ref(), |id, server| {
             let may_have_space = server.heard.is_none() || server.free_bytes() > 0;
             let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
-            let may_return =
-                now < server.heard.unwrap_or(self.cluster.started) + OUTAGE_MAX || !self.is_gone(id);
-            is_away && (none_serves || (may_have_space && may_return))
+            is_away && (none_serves || (may_have_space && self.may_return(id, server, now)))
         }) > 0
+    }
+
+    /// Whether writers still wait for a server that is down, rather than count the cluster as full.
+    fn may_return(&self, id: ServerId, server: &KnownServer, now: Duration) -> bool {
+        now < server.heard.unwrap_or(self.cluster.started) + OUTAGE_MAX || !self.is_gone(id)
+    }
+
+    /// Whether [`Self::awaits_servers`] holds for a server that may have room for a whole chunk.
+    pub(super) fn awaits_server_with_room(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
+        let is_awaited = |id, server: &KnownServer| {
+            let may_have_room = server.heard.is_none() || server.has_space_for_chunk();
+            let is_serving = server.is_up(now) && server.mode == ServerMode::Normal;
+            let is_away = !is_serving && server.mode != ServerMode::Draining;
+            is_away && may_have_room && self.may_return(id, server, now)
+        };
+        self.placeable(state, state.class_for(inode).as_ref(), is_awaited) > 0
     }
 
     /// Whether a server that the file's class may use has copies to delete, or has yet to report their space.
     pub(super) fn awaits_deletions(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
+        let freeing = self.freeing_servers(state, now);
+        self.placeable(state, state.class_for(inode).as_ref(), |id, _| freeing.contains(&id)) > 0
+    }
+
+    /// Returns the servers that have copies to delete, or have yet to report their space.
+    pub(super) fn freeing_servers(&self, state: &MetaState, now: Duration) -> BTreeSet<ServerId> {
         let dead = state.dead_chunks(ChunkId::from_raw(0), EXAMINED_MAX);
         let is_freeing = |id: ServerId, server: &KnownServer| {
             // A new copy may be unreported, but one on a failed disk is never deleted.
@@ -106,46 +132,67 @@ impl Space<'_> {
             let sent = server.deleting.iter().take(EXAMINED_MAX);
             server.is_up(now) && (server.is_freeing || listed.map(|(_, it)| it).chain(sent).any(is_due))
         };
-        self.placeable(state, state.class_for(inode).as_ref(), is_freeing) > 0
+        let servers = self.cluster.registry.of_cell(state);
+        servers.filter(|(id, server)| is_freeing(*id, server)).map(|(id, _)| id).collect()
     }
 
-    /// Returns those `objects` that have a copy on a server that the file's class may use, and that lacks room. The writer has
-    /// found the `full` servers so, whatever they last reported.
-    pub(super) fn in_the_way(
+    /// Returns the running servers on which deletions would make room for a file. Its writer has found the `full` servers
+    /// so, whatever they last reported.
+    pub(super) fn short_of_space(
         &self,
         state: &MetaState,
-        objects: &[InodeId],
         inode: InodeId,
         full: &[u32],
-    ) -> Vec<InodeId> {
+        now: Duration,
+    ) -> Vec<ServerId> {
         let class = state.class_for(inode);
-        let short = self
-            .cluster
-            .registry
-            .of_cell(state)
-            .filter(|(id, server)| full.contains(&id.raw()) || !server.can_fetch());
-        let (short, mut usable): (BTreeSet<ServerId>, _) =
-            (short.map(|(id, _)| id).collect(), BTreeMap::new());
-        let mut helps = |server: ServerId| {
-            let is_usable = || self.placeable(state, class.as_ref(), |id, _| id == server) > 0;
-            short.contains(&server) && *usable.entry(server).or_insert_with(is_usable)
-        };
-        let found = objects.iter().copied().filter(|object| {
-            let first = state.locate(*object, ChunkIndex::from_raw(0), CHUNKS_EXAMINED).unwrap_or_default();
-            first.iter().any(|(_, chunk, row)| row.layout.replicas(*chunk).any(|(server, _)| helps(server)))
-        });
-        found.take(EXAMINED_MAX).collect()
+        let mut short = Vec::new();
+        for (id, server) in self.cluster.registry.of_cell(state) {
+            let takes_copies = server.mode == ServerMode::Normal
+                && server.disks.iter().any(|disk| !disk.failed && !disk.closed);
+            let is_short = full.contains(&id.raw()) || (takes_copies && !server.can_fetch());
+            if is_short && server.is_up(now) && self.may_use(state, class.as_ref(), id) {
+                short.push(id);
+            }
+        }
+        short
     }
 
-    /// Returns how many bytes of a file fit into the free space of the servers that its class may use. If they are
-    /// too few for its goal, writes continue with fewer copies.
-    pub(super) fn free_bytes_for(&self, state: &MetaState, inode: InodeId) -> u64 {
+    /// Whether a class may place a copy on this server.
+    fn may_use(&self, state: &MetaState, class: Option<&StorageClass>, server: ServerId) -> bool {
+        self.placeable(state, class, |id, _| id == server) > 0
+    }
+
+    /// Returns at least the bytes that the trash of all cells takes on the chunkservers. It is exact only for a small trash.
+    fn trash_bytes_max(&self, state: &MetaState) -> u64 {
+        let has_retention = || state.classes().iter().any(|(_, class)| class.trash_retention_s > 0);
+        let objects = state.trash_from(TrashPosition::FIRST, EXAMINED_MAX);
+        if objects.len() == EXAMINED_MAX
+            || (self.cluster.trash_claims.has_other_cells(state.cell()) && has_retention())
+        {
+            return u64::MAX;
+        }
+        let mut total = 0u64;
+        for object in objects {
+            let Ok(attr) = state.attributes(object.inode) else { continue };
+            let first = state.extents_from(object.inode, ChunkIndex::from_raw(0), 1);
+            let Some((chunk, row)) = first.first() else { continue };
+            let replicas = row.layout.replicas(*chunk).count() as u64;
+            let per_replica = attr.allocated().unwrap_or(attr.size)
+                / row.layout.code().map_or(1, |code| code.data().into());
+            total = total.saturating_add(per_replica.saturating_mul(replicas));
+        }
+        total
+    }
+
+    /// Returns how many bytes of a file fit on the servers that its class may use. If they are too few for
+    /// its goal, writes continue with fewer copies.
+    pub(super) fn free_bytes_for(&self, state: &MetaState, inode: InodeId, trash: Trash) -> u64 {
         let class = state.class_for(inode);
-        let is_strict = class.as_ref().is_some_and(|class| class.strictness == Strictness::Strict);
         let is_usable = |id: ServerId, server: &KnownServer| {
             server.mode != ServerMode::Draining
                 && !self.is_gone(id)
-                && (!is_strict || self.placeable(state, class.as_ref(), |other, _| other == id) > 0)
+                && self.may_use(state, class.as_ref(), id)
         };
         let usable: Vec<_> = self
             .cluster
@@ -154,7 +201,11 @@ impl Space<'_> {
             .filter(|(id, server)| is_usable(*id, server))
             .map(|(_, server)| server)
             .collect();
-        let free = KnownServer::free_bytes_of(&usable);
+        let (total, free) = KnownServer::space_of(&usable);
+        let free = match trash {
+            Trash::Kept => free,
+            Trash::Purged => free.saturating_add(self.trash_bytes_max(state)).min(total),
+        };
         let code = class.as_ref().and_then(|class| class.goal(ClassState::Create).code());
         match code.filter(|code| usize::from(code.shards()) <= usable.len()) {
             Some(code) => free / u64::from(code.shards()) * u64::from(code.data()),

@@ -3,55 +3,46 @@
 use std::time::Duration;
 
 use mooseng_meta::{PURGE_MAX, TrashCommand};
-use mooseng_types::{CHUNK_SIZE, InodeId, TimeNs};
 
 use super::{Round, Worker};
 use crate::group::Now;
+use crate::repair::Ledger;
 
 /// Total chunkserver usage at which the objects next to expire are purged early.
 const FULL_PERCENT: u128 = 95;
-/// Percentage of total space freed per step.
-const STEP_PERCENT: u64 = 1;
 /// Pause that allows the purged space to be freed and reported.
-const STEP_PAUSE: Duration = Duration::from_secs(30);
-/// The same while a writer waits. It asks for space only when no deletion is pending.
-const DEMAND_PAUSE: Duration = Duration::from_secs(1);
+const PURGE_PAUSE: Duration = Duration::from_secs(30);
+/// The pause is longer by this many times the duration of the search, so that a huge trash without data costs little.
+const PAUSE_PER_SEARCH: u32 = 10;
 
 /// The trash worker. It reads the expiry order from the state.
 #[derive(Debug, Default)]
 pub(super) struct EmptyTrash {
-    /// When it last purged for space.
-    last_step: Option<Duration>,
+    /// When it began the running search for a nearly full cluster.
+    search_begun: Option<Duration>,
+    /// When it may begin another.
+    next_search: Duration,
 }
 
 impl EmptyTrash {
-    /// Returns the objects to purge to free space, in expiry order.
-    fn purge_for_space(&mut self, round: &mut Round<'_>) -> Vec<InodeId> {
-        let (demand, state) = (std::mem::take(&mut round.ledger.trash_in_demand), round.state());
-        let Some((used, total)) = round.registry.fill_of_cell(state, round.now) else { return Vec::new() };
-        let is_nearly_full = u128::from(used) * 100 >= u128::from(total) * FULL_PERCENT;
-        let step = (total / 100 * STEP_PERCENT).max(1);
-        let has_paused = |pause| self.last_step.is_none_or(|last| round.now >= last + pause);
-        let (mut going, mut wanted) = if !demand.is_empty() && has_paused(DEMAND_PAUSE) {
-            (demand, step.max(2 * CHUNK_SIZE))
-        } else if is_nearly_full && has_paused(STEP_PAUSE) {
-            (state.trash_ending_by(TimeNs::from_raw(i64::MAX), PURGE_MAX), step)
-        } else {
-            return Vec::new();
-        };
-        let enough = going.iter().position(|inode| {
-            wanted = wanted.saturating_sub(state.attributes(*inode).map_or(0, |attr| attr.size));
-            wanted == 0
-        });
-        going.truncate(enough.map_or(PURGE_MAX, |last| last + 1));
-        if !going.is_empty() {
-            self.last_step = Some(round.now);
-            tracing::warn!(
-                objects = going.len(),
-                "the chunkservers are nearly full: purging the oldest objects in the trash early"
-            );
+    /// Asks for a hundredth of the total space if the chunkservers are nearly full.
+    fn follow_usage(&mut self, round: &mut Round<'_>) {
+        let state = round.group.state();
+        let search = &mut round.ledger.trash_search;
+        if search.is_running() || search.has_found() {
+            return;
         }
-        going
+        if let Some(begun) = self.search_begun.take() {
+            self.next_search = round.now + PURGE_PAUSE + round.now.saturating_sub(begun) * PAUSE_PER_SEARCH;
+        }
+        if round.now < self.next_search || search.has_purged_within(PURGE_PAUSE, round.now) {
+            return;
+        }
+        let Some((used, total)) = round.registry.fill_of_cell(state, round.now) else { return };
+        if u128::from(used) * 100 >= u128::from(total) * FULL_PERCENT {
+            search.want(round.registry.of_cell(state).map(|(id, _)| id), total / 100);
+            self.search_begun = Some(round.now);
+        }
     }
 }
 
@@ -66,10 +57,27 @@ impl Worker for EmptyTrash {
 
     fn work(&mut self, round: &mut Round<'_>) {
         let steady = round.group.steady_time(Now { mono: round.now, wall: round.wall });
-        let due = round.state().trash_ending_by(steady, PURGE_MAX);
-        let inodes = if due.is_empty() { self.purge_for_space(round) } else { due };
+        let expired = round.state().trash_ending_by(steady, PURGE_MAX);
+        if !expired.is_empty() {
+            round.propose(TrashCommand::Purge { inodes: expired });
+        }
+        self.follow_usage(round);
+        self.catch_up(round);
+        let inodes = round.ledger.trash_search.take_found(round.now);
         if !inodes.is_empty() {
+            tracing::warn!(
+                objects = inodes.len(),
+                "the chunkservers are nearly full: purging the oldest files in the trash early"
+            );
             round.propose(TrashCommand::Purge { inodes });
         }
+    }
+
+    fn has_spare_work(&self, ledger: &Ledger) -> bool {
+        ledger.trash_search.is_running() && !ledger.holds_deletions
+    }
+
+    fn catch_up(&mut self, round: &mut Round<'_>) {
+        round.ledger.trash_search.step(round.group.state(), round.now);
     }
 }

@@ -13,9 +13,6 @@ const TRACKED_MAX: usize = 1 << 16;
 const CLOSE_LAG: Duration = Duration::from_secs(8);
 /// After this time, an unlinked file that stayed open is waited for again.
 const ORPHAN_KEPT: Duration = Duration::from_secs(60);
-/// How many objects of the trash a writer's search examines, and how many for `IDLE` after a long search in vain.
-const TRASH_DEEP: usize = 1 << 14;
-const TRASH_SHALLOW: usize = 256;
 
 /// The wait of one chunk's writer.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +22,8 @@ pub(crate) struct Wait {
     pub(crate) fetch: Option<(ServerId, Duration)>,
     /// The chunk, if it is being fetched by a server that does not have it.
     pub(crate) moving: Option<ChunkId>,
+    /// Since when the writer has been claiming the space of the trash.
+    pub(crate) claiming_since: Option<Duration>,
     asked: Duration,
     content_version: u64,
 }
@@ -36,7 +35,6 @@ pub(crate) struct Shortages {
     /// When a writer first waited for each unlinked file.
     orphans: BTreeMap<InodeId, Duration>,
     pruned: Duration,
-    next_deep_search: Duration,
 }
 
 impl Shortages {
@@ -59,26 +57,16 @@ impl Shortages {
             since: now,
             fetch: None,
             moving: None,
+            claiming_since: None,
             asked: now,
             content_version,
         });
         if wait.content_version != content_version || now >= wait.asked + IDLE {
             (wait.since, wait.content_version) = (now, content_version);
+            wait.claiming_since = None;
         }
         wait.asked = now;
         wait
-    }
-
-    /// Returns how many objects of the trash a writer's search may examine.
-    pub(crate) fn trash_depth(&self, now: Duration) -> usize {
-        if now >= self.next_deep_search { TRASH_DEEP } else { TRASH_SHALLOW }
-    }
-
-    /// Keeps the writers of a full cluster from occupying the leader with long searches.
-    pub(crate) fn searched_trash_in_vain(&mut self, examined: usize, now: Duration) {
-        if examined > TRASH_SHALLOW {
-            self.next_deep_search = now + IDLE;
-        }
     }
 
     /// Lets the next request start another move of the chunk.

@@ -30,6 +30,13 @@ impl MetaState {
         Ok(places.into_iter().filter_map(row).collect())
     }
 
+    /// Returns up to `limit` chunks of a file from `first` on, however far apart they lie.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn extents_from(&self, inode: InodeId, first: ChunkIndex, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
+        self.tables.extents_from(inode, first, limit)
+    }
+
     /// Returns the patch over an erasure-coded chunk, if any.
     #[must_use]
     pub fn patch_over(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {

@@ -11,6 +11,7 @@ use super::operation::{Change, Operation};
 use super::reads::reply_with_content;
 use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, Context, respond};
+use crate::service::space::Trash;
 
 impl Change for pb::FallocateRequest {
     const SINCE: FormatVersion = FormatVersion::POSIX;
@@ -72,7 +73,9 @@ impl Operation for pb::CheckSpaceRequest {
         let attr = state.attributes(inode(self.inode))?;
         let inside = attr.size.saturating_sub(self.offset).min(self.length);
         let needed = self.length - inside.min(attr.allocated().unwrap_or(attr.size));
-        if needed <= placer.space().free_bytes_for(state, attr.inode) {
+        let fits = |trash| needed <= placer.space().free_bytes_for(state, attr.inode, trash);
+        // Nothing is reserved, so the trash stays until the writes need its space.
+        if fits(Trash::Kept) || fits(Trash::Purged) {
             return respond(&pb::Empty {});
         }
         if placer.cluster.is_young(now) && placer.cluster.registry.awaits(&[]) {

@@ -140,7 +140,7 @@ impl Placer<'_> {
             () if self.awaits_space(state, at, now.mono) => Ok(Remedy::AsRequested),
             // Like a new chunk, it makes do with fewer copies.
             () if may_drop && it.row.is_uncommitted() => Ok(Remedy::DropFull),
-            () if self.claims_trash(state, at, &it.request.full_servers, now.mono) => Ok(Remedy::AsRequested),
+            () if self.needs_trash(state, at, &it.request.full_servers, now.mono) => Ok(Remedy::AsRequested),
             () => {
                 // A program that keeps trying must have time left for a move once there is room.
                 self.space_wait(state, at, now.mono).since =

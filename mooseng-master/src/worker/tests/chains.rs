@@ -1,6 +1,8 @@
 //! Tests of writers that find no space, and of copies that have left a chain.
 
+use mooseng_protocol::schema;
 use mooseng_types::{FsError, InodeId};
+use prost::Message as _;
 
 use super::*;
 
@@ -149,6 +151,172 @@ fn writer_waits_until_an_unlinked_file_is_deleted() {
         writer.leader.call(100 + u64::from(server), &report).unwrap();
     }
     assert_eq!(writer.new_chunk(), Err(FsError::NoSpace));
+}
+
+impl Writer {
+    /// Gives the root directory, and so all new files, a trash.
+    fn with_a_trash() -> Self {
+        let mut writer = Self::new();
+        let class = pb::StorageClass {
+            name: "kept".into(),
+            keep: "2".into(),
+            trash_retention_s: 3600,
+            ..Default::default()
+        };
+        writer.leader.call(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
+        let set = pb::SetClassRequest { name: "kept".into(), inodes: vec![1], dry_run: false };
+        writer.leader.call(9, &set).unwrap();
+        writer
+    }
+
+    /// Puts a file into the trash. It has a chunk of 1 MiB at this index, or none.
+    fn delete_new_file(&mut self, index: Option<u32>) -> InodeId {
+        let create = pb::CreateRequest {
+            meta: self.meta(),
+            parent: 1,
+            name: "e".into(),
+            kind: 8,
+            ..Default::default()
+        };
+        let inode = self.leader.call(1, &create).unwrap().attr.unwrap().inode;
+        if let Some(index) = index {
+            let grant = pb::GrantWriteRequest { meta: self.meta(), inode, index, ..Default::default() };
+            let pb::GrantWriteReply { chunk, version, .. } = self.leader.call(1, &grant).unwrap();
+            let chunks =
+                vec![pb::CommittedChunk { index, chunk, version, release: true, ..Default::default() }];
+            let size_at_least = (u64::from(index) << 26) + (1 << 20);
+            let commit =
+                pb::CommitWriteRequest { meta: self.meta(), inode, size_at_least, chunks, mtime_ns: None };
+            self.leader.call(1, &commit).unwrap();
+        }
+        let unlink =
+            pb::UnlinkRequest { meta: self.meta(), parent: 1, name: "e".into(), ..Default::default() };
+        self.leader.call(1, &unlink).unwrap();
+        InodeId::from_raw(inode)
+    }
+
+    fn keep_session(&mut self) {
+        self.leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
+    }
+
+    fn is_in_trash(&self, inode: InodeId) -> bool {
+        let all =
+            self.leader.core.state().trash_ending_by(mooseng_types::TimeNs::from_raw(i64::MAX), usize::MAX);
+        all.contains(&inode)
+    }
+
+    /// Finds its server full once a second, as long as the leader asks it to retry. Returns whether it was refused in the end.
+    fn retries_until(&mut self, is_done: impl Fn(&Self) -> bool) -> bool {
+        for _ in 0..60 {
+            self.keep_session();
+            self.stay_small();
+            if is_done(self) {
+                return false;
+            }
+            self.ask(pb::GrantWriteRequest::default()).unwrap();
+            if self.finds_full() == Err(FsError::NoSpace) {
+                return true;
+            }
+        }
+        panic!("the writer hangs")
+    }
+}
+
+#[test]
+fn trash_gives_way_behind_any_number_of_files_without_data_and_keeps_those() {
+    let mut writer = Writer::with_a_trash();
+    let empty: Vec<InodeId> = (0..700).map(|_| writer.delete_new_file(None)).collect();
+    let sparse = writer.delete_new_file(Some(100));
+    assert!(!writer.retries_until(|writer| !writer.is_in_trash(sparse)));
+    assert!(writer.retries_until(|_| false), "nothing else has data");
+    assert!(writer.is_in_trash(empty[0]) && writer.is_in_trash(empty[699]));
+}
+
+#[test]
+fn trash_gives_way_to_a_writer_that_was_refused_before() {
+    let mut writer = Writer::with_a_trash();
+    writer.delete_new_file(None);
+    for _ in 0..40 {
+        assert!(writer.retries_until(|_| false));
+    }
+    let deleted = writer.delete_new_file(Some(0));
+    assert!(!writer.retries_until(|writer| !writer.is_in_trash(deleted)));
+}
+
+#[test]
+fn trash_gives_way_while_a_full_server_is_down() {
+    let mut writer = Writer::with_a_trash();
+    let deleted = writer.delete_new_file(Some(0));
+    writer.leader.serve_chunks(3);
+    let disks = vec![pb::DiskStatus { total_bytes: 4 << 20, ..Default::default() }];
+    writer.leader.call(103, &pb::HeartbeatRequest { server: 3, disks, ..Default::default() }).unwrap();
+    for _ in 0..6 {
+        writer.keep_session();
+        writer.stay_small();
+    }
+    assert!(!writer.retries_until(|writer| !writer.is_in_trash(deleted)));
+}
+
+#[test]
+fn trash_is_spared_while_a_server_with_room_is_in_maintenance() {
+    let mut writer = Writer::with_a_trash();
+    let deleted = writer.delete_new_file(Some(0));
+    writer.leader.serve_chunks(3);
+    set_mode(&mut writer.leader, 3, pb::ServerMode::Maintenance, 3600);
+    for _ in 0..10 {
+        let disks = vec![pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() }];
+        writer.leader.call(103, &pb::HeartbeatRequest { server: 3, disks, ..Default::default() }).unwrap();
+        writer.keep_session();
+        writer.stay_small();
+        writer.ask(pb::GrantWriteRequest::default()).unwrap();
+        assert_ne!(writer.finds_full(), Err(FsError::NoSpace));
+    }
+    assert!(writer.is_in_trash(deleted));
+}
+
+impl Writer {
+    /// Whether the leader answers another master, whose writer has waited so long, that it has nothing on server 1.
+    fn answers_claim(&mut self, waited: Duration) -> bool {
+        let servers = vec![schema::ClaimedServer { server: 1, since_ns: 0 }];
+        let claim = schema::TrashClaim { servers, sent_ns: waited.as_nanos().try_into().unwrap() };
+        let body = Some(schema::cell_message::Body::TrashClaim(claim));
+        let message = schema::CellMessage { from: self.leader.core.id().raw(), leader_of: None, body };
+        let now = self.leader.now;
+        let core = &mut self.leader.core;
+        core.service.receive_cell_message(&mut core.groups, now, message.encode_to_vec().into());
+        !core.service.cell_messages.take(&core.groups).is_empty()
+    }
+}
+
+/// A new leader does not know of its predecessor's purge. It sees an empty trash, and the deletions.
+#[test]
+fn claim_of_another_cell_stays_open_while_deletions_free_space_but_not_forever() {
+    let mut writer = Writer::new();
+    for _ in 0..40 {
+        writer.keep_session();
+        writer.stay_full(false);
+    }
+    assert!(writer.answers_claim(Duration::ZERO));
+    writer.stay_full(true);
+    assert!(!writer.answers_claim(Duration::ZERO));
+    assert!(writer.answers_claim(Duration::from_secs(31)));
+}
+
+#[test]
+fn fallocate_counts_the_trash_as_free_and_purges_nothing() {
+    let mut writer = Writer::with_a_trash();
+    let deleted = writer.delete_new_file(Some(0));
+    writer.stay_small();
+    let mut check = |length| {
+        writer
+            .leader
+            .call(1, &pb::CheckSpaceRequest { inode: writer.inode, offset: 1 << 20, length })
+            .map(drop)
+    };
+    check(2 << 20).unwrap();
+    assert!(matches!(check(3 << 20), Err(CallError::Refused(FsError::NoSpace))));
+    writer.stay_small();
+    assert!(writer.is_in_trash(deleted));
 }
 
 #[test]

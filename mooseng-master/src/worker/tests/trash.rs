@@ -28,7 +28,7 @@ fn fill_trash(mut leader: Leader) -> (Leader, [InodeId; 2]) {
     assert_eq!(leader.call(9, &set).unwrap().changed, 1);
     let session = leader.open(1);
     let meta = |seq| Some(pb::RequestMeta { session, seq, acked_below: seq });
-    let files = [("a", 1), ("b", 3)].map(|(name, seq)| {
+    let files = [("a", 1), ("b", 5)].map(|(name, seq)| {
         let name = bytes::Bytes::from(name);
         let create = pb::CreateRequest {
             meta: meta(seq),
@@ -38,8 +38,19 @@ fn fill_trash(mut leader: Leader) -> (Leader, [InodeId; 2]) {
             ..Default::default()
         };
         let inode = leader.call(1, &create).unwrap().attr.unwrap().inode;
+        let grant = pb::GrantWriteRequest { meta: meta(seq + 1), inode, ..Default::default() };
+        let pb::GrantWriteReply { chunk, version, .. } = leader.call(1, &grant).unwrap();
+        let chunks = vec![pb::CommittedChunk { chunk, version, release: true, ..Default::default() }];
+        let commit = pb::CommitWriteRequest {
+            meta: meta(seq + 2),
+            inode,
+            size_at_least: 9000,
+            chunks,
+            mtime_ns: None,
+        };
+        leader.call(1, &commit).unwrap();
         leader
-            .call(1, &pb::UnlinkRequest { meta: meta(seq + 1), parent: 1, name, ..Default::default() })
+            .call(1, &pb::UnlinkRequest { meta: meta(seq + 3), parent: 1, name, ..Default::default() })
             .unwrap();
         InodeId::from_raw(inode)
     });

@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::stream::MIB;
 use super::{Context, Outcome};
@@ -27,6 +28,9 @@ const REFUSALS: usize = 50;
 const SMALL_FILES: usize = DISKS * DISK_MIB * MIB / SMALL_BYTES + 1;
 /// The patches of a full stack.
 const STACK_PATCHES: usize = 16;
+/// A deleted file with a copy on each disk leaves no room for a whole chunk, nor for the new file.
+const TRASH_MIB: usize = 75;
+const NEW_MIB: usize = 90;
 /// From the first byte to ENOSPC.
 const FILL_LIMIT: Duration = Duration::from_secs(120);
 /// From unlink to the first write that works.
@@ -86,8 +90,36 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         Ok(last.is_none())
     });
     has_space.with_context(|| format!("the last attempt: {last:?}\n{}", cluster.log_tails()))?;
+    fs::remove_dir_all(cluster.mount_point().join("many"))?;
+    trash_of_another_cell(&cluster, &stacked).with_context(|| cluster.log_tails())?;
     tree::expect_equal("pre-existing files", &before, &tree::digest(&earlier)?)?;
     Ok(Outcome::Passed)
+}
+
+/// Fills the disks with the trash of a cell. Writes of all kinds outside that cell must get its space.
+fn trash_of_another_cell(cluster: &Cluster, stacked: &Path) -> Result<()> {
+    let cell = cluster.mount_point().join("cell");
+    cluster.admin(&["cell", "create", "/cell"])?;
+    cluster.wait_for_cell("/cell", |cell| !cell.voters().is_empty())?;
+    cluster.admin(&["class", "create", "kept", "--keep", "3", "--trash-retention", "24h"])?;
+    cluster.admin_eventually(&["file", "class", "--set", "kept", &cell.to_string_lossy()])?;
+    fs::write(cell.join("tiny"), "no chunk")?;
+    fs::remove_file(cell.join("tiny"))?;
+    // A disk that is 95% full would lose its trash without any writer, so this size stays below that.
+    let fill_trash = || -> Result<()> {
+        write_synced(&cell.join("old"), TRASH_MIB).context("the file for the trash")?;
+        Ok(fs::remove_file(cell.join("old"))?)
+    };
+
+    fill_trash()?;
+    overwrite(stacked, 0).context("a write that needs a merge")?;
+    fill_trash()?;
+    let file = File::create(cluster.mount_point().join("new"))?;
+    fallocate(&file, FallocateFlags::empty(), 0, (NEW_MIB * MIB) as u64).context("fallocate")?;
+    write_synced(&cluster.mount_point().join("new"), NEW_MIB).context("a new file")?;
+    let trash = cluster.admin(&["trash", "list", &cell.to_string_lossy()])?;
+    ensure!(trash.contains("tiny") && !trash.contains("old"), "the trash has:\n{trash}");
+    Ok(())
 }
 
 /// Returns a file whose next write must wait for a merge of its patches.
