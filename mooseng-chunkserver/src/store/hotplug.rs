@@ -157,8 +157,10 @@ impl Store {
 
     /// Indexes and reports a copy of an added disk, unless the server has one that is at least as new.
     fn adopt(&self, chunk: Arc<Chunk>, until_unix_s: u64) {
-        if let Some((other, (version, _))) = self.find(chunk.id()).zip(chunk.published()) {
-            other.quarantine_duplicate(|own| own < version, until_unix_s);
+        if let Some((other, (version, is_in_doubt))) = self.find(chunk.id()).zip(chunk.published()) {
+            // Of two copies with one version, only one in doubt may lack data that was closed but not synced.
+            let wins_a_tie = !is_in_doubt && other.published().is_some_and(|(_, is_in_doubt)| is_in_doubt);
+            other.quarantine_duplicate(|own| own < version || (own == version && wins_a_tie), until_unix_s);
         }
         let mut index = self.lock();
         if index.get(chunk.id()).is_some_and(|other| other.published().is_some()) {

@@ -179,10 +179,7 @@ impl Tails {
         server: ServerId,
         (version, length, is_in_doubt): (ChunkVersion, u32, bool),
     ) {
-        let is_listed = row.layout.copies().is_ok_and(|listed| listed.contains(&server));
-        let Some(recovery) = self.recoveries.get_mut(&(row.inode, opened)).filter(|_| is_listed) else {
-            return;
-        };
+        let Some(recovery) = self.recoveries.get_mut(&(row.inode, opened)) else { return };
         if version < row.committed {
             recovery.denials.insert(server);
             return;
@@ -213,11 +210,11 @@ impl Waits {
 }
 
 impl LeaseTable {
-    /// Advances the recoveries, and returns the steps that are due.
+    /// Advances the recoveries, and returns the steps that are due. `copies_of` names the copies that may have a length.
     pub(crate) fn poll_tails(
         &mut self,
         state: &MetaState,
-        status: impl Fn(ServerId, ChunkId) -> CopyStatus,
+        copies_of: impl Fn(ChunkId) -> Vec<(ServerId, CopyStatus)>,
         now: Duration,
     ) -> Vec<(TailId, TailStep)> {
         let (mut tails, mut steps) = (std::mem::take(&mut self.tails), Vec::new());
@@ -235,8 +232,7 @@ impl LeaseTable {
             };
             let is_due = now >= recovery.ask_at || !recovery.lengths.is_empty();
             if is_due && (recovery.recalled_at.is_some() || !self.recall_all(&[inode], now)) {
-                let listed = state.chunk(chunk).and_then(|row| Some(row.layout.copies().ok()?.to_vec()));
-                let copies: Vec<_> = listed.into_iter().flatten().map(|it| (it, status(it, chunk))).collect();
+                let copies = copies_of(chunk);
                 steps.extend(
                     recovery.poll(chunk, &copies, now).into_iter().map(|step| ((inode, opened), step)),
                 );

@@ -260,24 +260,29 @@ fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
 
 /// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data.
 fn adopt(view: &ChunkView) -> Option<Step> {
+    if let Some(server) = view.accepted
+        && view.unlisted.iter().any(|(other, _)| *other == server)
+    {
+        return Some(Step::Add { server, version: view.committed });
+    }
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     // An absent copy of a quiet chunk has nothing that another copy of its version lacks.
     let is_awaited = |state: &CopyState| {
         state.may_return() && !(view.is_quiet() && *state == CopyState::Away(Availability::Missed))
     };
     let is_hope = view.listed.iter().any(|(_, state)| is_awaited(state) || has_more(state));
-    if is_hope { None } else { add_unlisted(view, |_| true).or_else(|| add_dropped(view)) }
-}
-
-/// Adds a copy that left a chain after the last commit, if no listed one is readable. It has all synced data, even if it
-/// is in doubt or has a version without a commit; it is then reconciled.
-fn add_dropped(view: &ChunkView) -> Option<Step> {
-    let is_complete = |(_, state): &&(ServerId, CopyState)| {
-        state.version().is_some_and(|version| (view.committed..view.granted).contains(&version))
-    };
-    let worth =
-        |(_, state): &&(ServerId, CopyState)| (matches!(state, CopyState::Good { .. }), state.version());
-    view.unlisted.iter().filter(is_complete).max_by_key(worth).map(|copy| add_once_verified(view, *copy))
+    if is_hope {
+        return None;
+    }
+    if let Some(step) = add_unlisted(view, |_| true) {
+        return Some(step);
+    }
+    // One copy in doubt is as good as another, and the row needs only one.
+    if view.listed.iter().any(|(_, state)| matches!(state, CopyState::InDoubt { .. })) {
+        return None;
+    }
+    // The copy is reconciled once the row lists it.
+    Some(add_once_verified(view, view.complete_unlisted()?))
 }
 
 fn add_once_verified(view: &ChunkView, (server, state): (ServerId, CopyState)) -> Step {

@@ -1,4 +1,4 @@
-//! Tells a chunk that is lost from one whose servers are only away.
+//! Tells a chunk that is lost from one whose servers are only absent.
 
 use std::time::Duration;
 
@@ -15,11 +15,19 @@ pub(crate) enum Readability {
     Readable,
     /// It needs a server that is expected to return.
     Away,
-    /// Too many of its copies or shards are gone, damaged or stale, or on servers that repair has given up.
+    /// It needs a server that has been absent for `repair_delay`. The same content may be fetched from elsewhere, but
+    /// no caller may get an error, because the server may still return.
+    Overdue,
+    /// Too many of its copies or shards are gone, damaged or stale, according to their running servers.
     Lost,
 }
 
 impl Readability {
+    /// Whether waiting for the chunk's own servers has no foreseeable end.
+    pub(crate) fn needs_replacement(self) -> bool {
+        self >= Self::Overdue
+    }
+
     /// Judges a chunk together with all chunks underneath it.
     pub(crate) fn of(
         chunk: ChunkId,
@@ -30,14 +38,20 @@ impl Readability {
     ) -> Self {
         let Some(row) = state.chunk(chunk) else { return Self::Readable };
         let is_reported = !row.is_uncommitted() && !ledger.awaits_report(chunk, now);
-        let judge = |(id, replica): (ServerId, ReplicaId)| match registry.get(id).filter(|it| it.is_up(now)) {
-            Some(server) if is_reported && server.has_reported(chunk.cell()) => {
-                let is_current = registry.copy(id, replica).is_some_and(|copy| copy.version >= row.committed);
-                if is_current { Self::Readable } else { Self::Lost }
+        let is_current = |server: ServerId, replica: ReplicaId| {
+            registry.copy(server, replica).is_some_and(|copy| copy.version >= row.committed)
+        };
+        let judge = |(id, replica): (ServerId, ReplicaId)| {
+            let Some(server) = registry.get(id).filter(|server| server.is_up(now)) else {
+                let is_overdue = ledger.availabilities.of(id) == Availability::Gone;
+                return if is_overdue { Self::Overdue } else { Self::Away };
+            };
+            if !is_reported || !server.has_reported(chunk.cell()) || is_current(id, replica) {
+                return Self::Readable;
             }
-            Some(_) => Self::Readable,
-            None if ledger.availabilities.of(id) == Availability::Gone => Self::Lost,
-            None => Self::Away,
+            // Another server may have adopted the disk.
+            let has_moved = registry.replicas(chunk).iter().any(|(other, ..)| is_current(*other, replica));
+            if has_moved { Self::Overdue } else { Self::Lost }
         };
         let mut replicas: Vec<_> = row.layout.replicas(chunk).map(judge).collect();
         replicas.sort_unstable();

@@ -156,9 +156,24 @@ impl ChunkView {
         }
     }
 
+    /// Returns the best copy outside the row that has all synced data, even if it is in doubt or has a version without a
+    /// commit. Such a copy has left a chain since the last commit, or is on an adopted disk.
+    pub(crate) fn complete_unlisted(&self) -> Option<(ServerId, CopyState)> {
+        // A higher version than the granted one belongs to a history that a restore has lost.
+        let complete = self.committed..=self.granted;
+        self.unlisted
+            .iter()
+            .copied()
+            .filter(|(_, state)| state.version().is_some_and(|version| complete.contains(&version)))
+            .max_by_key(|(_, state)| (matches!(state, CopyState::Good { .. }), state.version()))
+    }
+
     /// Returns the view as if the writer had committed and released the lease.
     pub(crate) fn as_if_idle(&self) -> Self {
-        Self { leased: false, granted: self.committed, ..self.clone() }
+        // A copy outside the row may have the writer's version. If it is the last one, that must not disqualify it.
+        let has_good_copy = self.listed.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
+        let granted = if has_good_copy { self.committed } else { self.granted };
+        Self { leased: false, granted, ..self.clone() }
     }
 
     /// Whether all good copies are identical and stay so: nothing was written since the commit, and no client can

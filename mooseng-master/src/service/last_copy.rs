@@ -20,7 +20,7 @@ pub(super) fn require_complete(
         Some((_, Completeness::Complete)) => Ok(()),
         Some((cell, state)) if state.is_lacking() => Err(CallError::Rejected {
             message: format!(
-                "{risk}: in cell {cell}, {state}. Wait until `mooseng health` shows the repair, delete the files that no region can read (`mooseng chunk list --missing`), or {forced} with --force"
+                "{risk}: in cell {cell}, {state}. Bring back absent servers or disks, and wait until `mooseng health` shows the repair. If those are destroyed, delete the files that no region can read (`mooseng chunk list --missing`), or {forced} with --force"
             ),
         }),
         // Callers retry, so a script passes an election or a chunkserver's restart.

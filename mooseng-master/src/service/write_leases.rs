@@ -41,7 +41,8 @@ impl Parking<'_> {
             .or_else(|| self.parked.tree_cuts.blocking(state, proposal))
     }
 
-    /// Whether a writer waits for the merge of a stack that has lost a chunk, which nothing is going to bring back.
+    /// Whether a writer waits for the merge of a stack that has lost a chunk, which nothing is going to bring back. An
+    /// absent server may return after any time, so its writers keep waiting.
     pub(super) fn awaits_lost_data(
         &self,
         state: &MetaState,

@@ -93,7 +93,7 @@ fn readability(round: &Round<'_>, chunk: ChunkId) -> Readability {
 fn is_lost(round: &Round<'_>, wanted: &WantedExtent) -> bool {
     let (state, at) = (round.state(), wanted.position());
     state.extent_to_refetch(at) == Some(*wanted)
-        && state.placed_chunk(at).is_some_and(|(chunk, _)| readability(round, chunk) == Readability::Lost)
+        && state.placed_chunk(at).is_some_and(|(chunk, _)| readability(round, chunk).needs_replacement())
 }
 
 /// Gives their files the replacements that were finished in this turn.

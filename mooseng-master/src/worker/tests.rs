@@ -17,6 +17,7 @@ use crate::core::MasterCore;
 use crate::core::testing::{Leader, framed, number, principal};
 use crate::group::{Proposal, Ticket};
 
+mod absence;
 mod archive;
 mod balance;
 mod chains;

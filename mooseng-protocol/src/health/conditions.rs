@@ -120,7 +120,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "CHUNKS_MISSING",
         meaning: "A chunk has no readable copy.",
-        remedy: "Bring back the servers or disks that hold it. If they are lost and no mirror or member supplies the chunk, repair the file or restore it from a backup.",
+        remedy: "Bring back the servers that hold it, or add their disks to another server. If the disks are destroyed and no mirror or member supplies the chunk, repair the file or restore it from a backup.",
         command: "mooseng chunk list --missing",
     },
     Condition {

@@ -154,6 +154,26 @@ fn newer_of_two_copies_stays_when_a_disk_is_added() {
 }
 
 #[test]
+fn copy_on_an_added_disk_replaces_one_of_its_version_that_is_in_doubt() {
+    let Server { store, memory, events } = server();
+    write(&store, 1, b"added");
+    store.find(id(1)).unwrap().clean_if_idle(Duration::from_secs(500), Duration::ZERO).unwrap();
+    store.remove_disk(&store.disks()[0], true).unwrap();
+    drop(store);
+    let reopen = || {
+        let disks = memory.iter().zip([DiskState::Removed, DiskState::ReadWrite]);
+        let disks = disks.map(|(disk, state)| (Arc::new(disk.clone()) as _, ROOT.into(), state));
+        Store::open_as(disks.collect(), CLUSTER, 0, Arc::clone(&events)).unwrap()
+    };
+    write(&reopen(), 1, b"own..");
+    memory[1].power_cut(|| false);
+    let store = reopen();
+    assert_eq!(store.find(id(1)).unwrap().published(), Some((version(1), true)));
+    store.add_disk(&store.disks()[0], DiskState::ReadWrite, 1000).unwrap();
+    assert_eq!(read(&store, 1), b"added");
+}
+
+#[test]
 fn failed_disk_is_replaced_without_restart() {
     let Server { store, memory, .. } = server();
     write(&store, 1, b"lost");

@@ -90,7 +90,7 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
     let missing = chunks.count("missing");
     if let Some(down) = leaving.iter().find(|it| it.state != "up" && missing > 0) {
         bail!(
-            "{missing} chunks are missing, and {} may have their only copies: bring it back, or give them up (`mooseng chunk list --missing`, `mooseng file repair`)",
+            "{missing} chunks are missing, and {} may have their only copies: bring it back, or adopt its disks with `mooseng disk add`. If those are destroyed, give the chunks up (`mooseng chunk list --missing`, `mooseng file repair`)",
             down.name
         );
     }

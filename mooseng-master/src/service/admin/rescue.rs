@@ -1,6 +1,8 @@
 //! Salvages a chunk that has no good copy. Repair reads the intact blocks of damaged replicas, and an administrator may
 //! accept an older copy.
 
+use std::collections::BTreeSet;
+
 use mooseng_protocol::pb;
 use mooseng_protocol::schema::CopyChunk;
 use mooseng_protocol::status::CallError;
@@ -19,8 +21,12 @@ const REBUILDING: &str =
     "the masters are rebuilding it from the intact blocks of damaged replicas: run this again in a minute";
 
 /// The reply for a chunk whose open tail no server can measure.
-const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: bring back a server or disk that has one, or use \
-     --force to give up the last appends and read the file's other chunks";
+const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: start a server that has one, or adopt its disk \
+     with `mooseng disk add`. If the disks are destroyed, use --force to give up the last appends and read the file's other chunks";
+
+/// The advice for a chunk that no running server has. A backup comes last, because the data may be on an absent disk.
+const NOT_HERE: &str = "if a disk that had it can still be read, mount it on any chunkserver and run `mooseng disk add`; \
+     otherwise take the file from a backup";
 
 const GIVEN_UP: &str = "it still has no copy, and its last appends are now given up for good; the file's other chunks can be read";
 
@@ -98,7 +104,7 @@ pub(crate) fn accept(
 }
 
 /// Chooses the most complete copy. A copy in doubt has all synced data, and the first such copy is the one that readers
-/// get. Otherwise the newest stale copy is chosen.
+/// get. Otherwise the newest stale copy is chosen. Copies outside the row count too, because their disks may be adopted.
 fn choose(
     view: &ChunkView,
     force: bool,
@@ -113,22 +119,34 @@ fn choose(
     if view.salvage.is_possible() && !force {
         return Err(REBUILDING.into());
     }
+    let in_doubt = view.listed.iter().copied().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
+    let complete = in_doubt.or_else(|| view.complete_unlisted());
     let away = view.listed.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
-    if let Some((server, _)) = away.filter(|_| !force) {
-        return Err(format!(
-            "{} is away and may have a complete copy: start it, or use --force",
-            name(*server)
-        ));
+    if let Some(&(absent, _)) = away
+        && !force
+    {
+        let absent = name(absent);
+        return Err(match complete {
+            Some((server, _)) => format!(
+                "{} has all its synced data, and {absent} is away: the masters use that copy after repair_delay, or with \
+                 --force at once",
+                name(server)
+            ),
+            None => format!(
+                "{absent} is away and may have a complete copy: start it, or adopt its disks with `mooseng disk add`. \
+                 Use --force only if they are destroyed"
+            ),
+        });
     }
-    let first = view.listed.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
-    let stale = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Stale { .. }));
-    let left = first.or_else(|| stale.max_by_key(|(_, state)| state.version()));
-    left.copied().ok_or_else(|| match view.salvage.lost_block {
+    let all = view.listed.iter().chain(&view.unlisted).copied();
+    let stale = all.filter(|(_, state)| matches!(state, CopyState::Stale { .. }));
+    let best = complete.or_else(|| stale.max_by_key(|(_, state)| state.version()));
+    best.ok_or_else(|| match view.salvage.lost_block {
         _ if view.salvage.is_possible() => REBUILDING.into(),
         Some(block) => format!(
             "block {block} is damaged in every copy; the intact blocks can still be read: take the file from a backup"
         ),
-        None => "no running server has a copy of it: take the file from a backup".into(),
+        None => format!("no running server has a copy of it: {NOT_HERE}"),
     })
 }
 
@@ -150,13 +168,25 @@ fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> Stri
         return "it has enough good shards, and the others are rebuilt from them".into();
     }
     let away = view.listed.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
+    let mut unlisted = BTreeSet::new();
+    for &(_, index, state) in &view.unlisted {
+        let is_current = matches!(state, CopyState::Good { version, .. } if version == view.committed);
+        if is_current && index > 0 && !view.has_shard(index) {
+            unlisted.insert(index);
+        }
+    }
     let advice = match (away, view.salvage.lost_block) {
         _ if view.salvage.is_possible() => REBUILDING.into(),
-        (Some((server, _)), _) => format!("{} is away and has a shard: start it", name(*server)),
+        _ if good + unlisted.len() >= code.data().into() => {
+            "other servers have enough further shards, which the masters are verifying: run this again in a minute".into()
+        }
+        (Some((server, _)), _) => {
+            format!("{} is away and has a shard: start it, or adopt its disks with `mooseng disk add`", name(*server))
+        }
         (None, Some(row)) => format!(
             "row {row} is damaged in too many shards; the intact rows can still be read: take the file from a backup"
         ),
-        (None, None) => "take the file from a backup".into(),
+        (None, None) => NOT_HERE.into(),
     };
     format!("{good} shards are good and {} are needed; {advice}", code.data())
 }

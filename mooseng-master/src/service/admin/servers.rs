@@ -169,7 +169,7 @@ fn forget(
     match is_empty(view, groups, server, now.mono) {
         Some(true) => propose(groups, ClusterCommand::ForgetServer { server }),
         Some(false) => rejected(format!(
-            "chunks count copies that only {name} may have: bring it back, or wait until they are re-replicated: mooseng chunk matrix"
+            "chunks count copies that only {name} may have: bring it back or adopt its disks, or wait until they are re-replicated: mooseng chunk matrix"
         )),
         None => rejected(format!(
             "this master cannot list the copies on {name}: the server-to-chunk index is incomplete; retry later"

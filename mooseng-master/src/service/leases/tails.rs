@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mooseng_meta::MetaState;
 use mooseng_meta::command::RepairCommand;
 use mooseng_protocol::pb;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
@@ -19,19 +20,8 @@ pub(in crate::service) fn poll(
     group: &mut Group,
     now: Duration,
 ) {
-    let is_current = |server, chunk| {
-        let copy = registry.copy(server, ReplicaId::full_copy(chunk)).zip(group.state().chunk(chunk));
-        copy.is_some_and(|(copy, row)| copy.version >= row.committed)
-    };
-    let status = |server, chunk: ChunkId| match registry.get(server) {
-        None => CopyStatus::Lost,
-        Some(it) if !it.is_up(now) => CopyStatus::Away,
-        Some(_) if is_current(server, chunk) => CopyStatus::Up,
-        Some(it) if !it.has_reported(chunk.cell()) => CopyStatus::Up,
-        Some(it) if it.disks.iter().any(|disk| disk.failed) => CopyStatus::Failed,
-        Some(_) => CopyStatus::Unreported,
-    };
-    for ((inode, opened), step) in leases.poll_tails(group.state(), status, now) {
+    let copies = |chunk| copies_of(group.state(), registry, chunk, now);
+    for ((inode, opened), step) in leases.poll_tails(group.state(), copies, now) {
         match step {
             TailStep::Measure(server, chunk) => {
                 if let Some(conn) = registry.get(server).and_then(|it| it.conn) {
@@ -51,6 +41,38 @@ pub(in crate::service) fn poll(
             }
         }
     }
+}
+
+/// Returns the copies from which the length of a tail may be recovered.
+fn copies_of(
+    state: &MetaState,
+    registry: &Registry,
+    chunk: ChunkId,
+    now: Duration,
+) -> Vec<(ServerId, CopyStatus)> {
+    let Some(row) = state.chunk(chunk) else { return Vec::new() };
+    let listed = row.layout.copies().unwrap_or_default();
+    let is_current = |server| {
+        registry.copy(server, ReplicaId::full_copy(chunk)).is_some_and(|copy| copy.version >= row.committed)
+    };
+    let status = |id| match registry.get(id) {
+        None => CopyStatus::Lost,
+        Some(server) if !server.is_up(now) => CopyStatus::Away,
+        Some(server) if is_current(id) || !server.has_reported(chunk.cell()) => CopyStatus::Up,
+        Some(server) if server.disks.iter().any(|disk| disk.failed) => CopyStatus::Failed,
+        Some(_) => CopyStatus::Unreported,
+    };
+    let mut copies: Vec<_> = listed.iter().map(|id| (*id, status(*id))).collect();
+    if copies.iter().any(|(_, status)| *status == CopyStatus::Up) {
+        return copies;
+    }
+    // Appends skip their commit only under the committed version, so a copy of it on an adopted disk has them all.
+    for (id, index, copy) in registry.replicas(chunk) {
+        if index == 0 && !listed.contains(&id) && (row.committed..=row.granted).contains(&copy.version) {
+            copies.push((id, status(id)));
+        }
+    }
+    copies
 }
 
 /// Records the lengths in a chunkserver's report, and the copies that it lacks.

@@ -250,7 +250,7 @@ impl SourceHandler<'_> {
             let found = at.and_then(|at| locate_pinned(cluster, ledger, state, now, id, at));
             let is_lost = |at| {
                 state.pinned_extent(id, at).is_some_and(|it| {
-                    Readability::of(it.chunk, state, &cluster.registry, ledger, now) == Readability::Lost
+                    Readability::of(it.chunk, state, &cluster.registry, ledger, now).needs_replacement()
                 })
             };
             extent.released = found.is_none();

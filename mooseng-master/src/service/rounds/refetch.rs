@@ -150,7 +150,7 @@ impl Refetcher<'_> {
     fn is_lost(&self, state: &MetaState, at: Position, now: Duration) -> bool {
         state
             .placed_chunk(at)
-            .is_some_and(|(chunk, _)| self.readability(state, chunk, now) == Readability::Lost)
+            .is_some_and(|(chunk, _)| self.readability(state, chunk, now).needs_replacement())
     }
 
     fn lost_among(

@@ -23,6 +23,10 @@ pub(super) fn next_step(
     shards: Option<&ShardView>,
 ) -> Assessment {
     let (tally, next) = needed_step(round, chunk, view, shards);
+    // The change would be refused, and repeated only a minute later. Closing the tail has the chunk assessed again.
+    if next.as_ref().is_some_and(|(_, step)| step.is_change()) && is_open_tail(round, chunk) {
+        return (tally, None);
+    }
     // The copy that is removed may be the only one left, unless the reports on all copies are current.
     let is_in_time = |step: &Step| match step {
         Step::Remove { server } => {
@@ -32,6 +36,15 @@ pub(super) fn next_step(
         _ => true,
     };
     (tally, next.filter(|(_, step)| is_in_time(step)))
+}
+
+fn is_open_tail(round: &Round<'_>, chunk: ChunkId) -> bool {
+    let tails = round.state().tails();
+    if tails.is_empty() {
+        return false;
+    }
+    let tail = round.state().chunk(chunk).and_then(|row| tails.get(&row.inode));
+    tail.is_some_and(|tail| tail.chunk == chunk)
 }
 
 /// Like [`next_step`], and includes a step that waits for reports.

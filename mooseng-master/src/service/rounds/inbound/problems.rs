@@ -13,7 +13,7 @@ pub(super) const SKIPPED: &str =
 /// Says why the last round has omitted files; empty if it has not.
 pub(super) fn describe_omitted(omitted: Omitted, source: CellId) -> String {
     let lost = format!(
-        "the source cell has lost data: save any older version from this region, then restore or delete the files in `mooseng chunk list --missing --cell {}`",
+        "the source cell cannot read the data: bring back the servers or disks in `mooseng chunk list --missing --cell {}`. If they are destroyed, save any older version from this region, then restore or delete those files",
         source.raw()
     );
     let causes = [(omitted.lost, lost), (omitted.no_space, ImportProblem::NoSpace.to_string())];
