@@ -1,5 +1,9 @@
 //! Clones, restores and removes trees without a mount.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
 use anyhow::{Context as _, Result, ensure};
 use mooseng_admin::{Masters, escape};
 use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy};
@@ -151,12 +155,27 @@ impl Trees {
     fn take_safety_snapshot(&self, directory: &[u8], observer: &dyn Observer) -> Result<String> {
         /// Restores in the same second get names with this many `+` at most.
         const REPETITIONS_MAX: usize = 64;
-        let name = snapshot::dated_name("before-restore-", SystemClock::default().wall());
-        let mut names = (0..REPETITIONS_MAX).map(|count| name.clone() + &"+".repeat(count));
-        let name =
-            names.find(|name| self.masters.check_snapshot(directory, name).is_ok()).unwrap_or(name.clone());
+        let mut name = snapshot::dated_name("before-restore-", SystemClock::default().wall());
+        for _ in 1..REPETITIONS_MAX {
+            if self.masters.check_snapshot(directory, &name).is_ok()
+                && !self.is_used_above(directory, &name)?
+            {
+                break;
+            }
+            name.push('+');
+        }
         self.masters.create_snapshot(directory, &name, |message| observer.notice(message))?;
         Ok(name)
+    }
+
+    /// Whether a directory above this one has a snapshot of this name. A nearer one would hide it from restores of paths.
+    fn is_used_above(&self, directory: &[u8], name: &str) -> Result<bool> {
+        for ancestor in Path::new(OsStr::from_bytes(directory)).ancestors().skip(1) {
+            if self.has_snapshot(ancestor.as_os_str().as_bytes(), name).map_err(|Error(error)| error)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn route(&self, directory: &[u8]) -> Result<Route<'_>> {

@@ -26,7 +26,8 @@ pub(crate) struct DiffArgs {
 }
 
 pub(super) fn print(changes: Vec<(PathBuf, Change)>, as_json: bool) -> Result<()> {
-    let (mut rows, here) = (Vec::new(), Path::new("."));
+    let mut rows = Vec::new();
+    let here = Path::new(".");
     for (path, change) in changes {
         let (sign, word, to) = match change {
             Change::Removed => ('-', "removed", None),

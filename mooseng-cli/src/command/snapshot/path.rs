@@ -1,7 +1,8 @@
 //! Finds the path that `snapshot diff` and `restore` mean on a mount, and the snapshot that covers it.
 //!
-//! A symbolic link is followed only if no snapshot of that name covers it. Otherwise a user who replaces a directory by
-//! a link could direct its restore at the files of another.
+//! A symbolic link below the snapshot's directory is followed only to a directory that has a snapshot of that name itself,
+//! and only if it has replaced nothing. Otherwise a user who replaces a directory by a link could direct its restore at the
+//! files of another.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
@@ -37,13 +38,14 @@ fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
     while let Some(part) = parts.next() {
         real.push(part);
         let is_link = real.is_symlink();
-        if is_link && Snapshot::covering(&real, name).is_ok() {
+        if is_link && let Ok(covering) = Snapshot::covering(&real, name) {
             let is_object = parts.peek().is_none() && !has_slash;
             let target = whole.canonicalize().ok().filter(|target| Snapshot::open(target, name).is_ok());
             let link = output::path(&real);
             return match (is_object, target) {
                 (true, None) => Ok(real),
                 (false, Some(target)) => Ok(target),
+                (true, Some(target)) if !has_replaced_an_object(&real, &covering, name) => Ok(target),
                 (true, Some(target)) => bail!(
                     "{link} is a symbolic link to {}, which has such a snapshot too: give that path, or remove the link first",
                     output::path(&target)
@@ -58,6 +60,14 @@ fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
         }
     }
     Ok(real)
+}
+
+/// Whether the snapshot has a file or directory in the place of a link.
+fn has_replaced_an_object(link: &Path, covering: &Snapshot, name: &str) -> bool {
+    let depth = covering.below().iter().count();
+    let directory = link.ancestors().nth(depth).unwrap_or(link);
+    let earlier = directory.join(".snapshots").join(name).join(covering.below());
+    earlier.symlink_metadata().is_ok_and(|stat| !stat.is_symlink())
 }
 
 /// Fails if a path from the file system root passes a symbolic link. `local` is its form on a temporary mount.

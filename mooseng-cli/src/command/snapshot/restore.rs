@@ -60,14 +60,23 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> Result<()> {
     }
     // The masters know a directory of a snapshot by its inode, and only a mount can look up the path there.
     cells.silent_below(&args.path)?;
-    PrivateMount::start(target, Access::ReadWrite)?.at(&rooted, |local| {
+    let mount = match PrivateMount::start(target, Access::ReadWrite) {
+        Ok(mount) => mount,
+        // A machine without FUSE can still return a directory to its own earlier state.
+        Err(_) if trees.check_restore(&in_cell, &args.name).is_ok() => {
+            output::note("no temporary mount is possible: restoring the directory that is now at this path");
+            return restore_unmounted(args, &trees, &in_cell);
+        }
+        Err(error) => return Err(error),
+    };
+    mount.at(&rooted, |local| {
         path::refuse_links(&rooted, local)?;
         let snapshot = Snapshot::covering(local, &args.name)?;
         restore_mounted(target, args, Mounted { local, shown: &args.path, snapshot })
     })
 }
 
-/// Restores a directory that has the snapshot itself.
+/// Has the masters return a directory to its own state in the snapshot.
 fn restore_unmounted(args: &RestoreArgs, trees: &Trees, directory: &[u8]) -> Result<()> {
     if args.dry_run {
         trees.check_restore(directory, &args.name)?;
@@ -121,7 +130,10 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
 
 /// Returns the directory that is this many levels above a path.
 fn above(path: &Path, levels: usize) -> &Path {
-    path.ancestors().nth(levels).unwrap_or(path)
+    match path.ancestors().nth(levels) {
+        Some(directory) if directory == Path::new(":") => Path::new(":/"),
+        directory => directory.unwrap_or(path),
+    }
 }
 
 /// Makes the calls of a restore on the mount. `directory` has the snapshot, and starts at the root of its cell. Returns the

@@ -110,7 +110,9 @@ for typed in "alice/docs/report", "alice/docs/", ":/users/alice/docs/report":
 restore("alice/docs")
 sh(HOME, "rm -r alice/docs; ln -s .. alice/docs")
 refused("alice/docs", "which has such a snapshot too")
-sh(HOME, "rm alice/docs")
+sh(HOME, "rm alice/docs; ln -s .. alice/up")
+assert diff("alice/up monday") == diff(". monday")
+sh(HOME, "rm alice/up")
 assert diff("alice/docs/deep monday") == ["- .", "- linked", "- note"]
 refused("alice/docs/deep", "no longer exists")
 sh(HOME, "mv dave renamed")
@@ -155,6 +157,13 @@ sh(HOME, "echo later >alice/zero")
 restore("alice/zero", nearer)
 sh(HOME, "echo later >alice/zero")
 restore("alice", nearer, prefix=":/users/")
+
+print("a safety snapshot hides none of a directory above")
+sh(HOME, """for second in $(seq 0 9); do
+    mooseng snapshot create . before-restore-$(date -u -d "$second seconds" +%F-%H%M%S) || true; done""")
+above = os.listdir(f"{HOME}/.snapshots")
+sh(HOME, "echo later >alice/zero")
+assert restore("alice", nearer) not in above
 
 print("quotas")
 sh(HOME, "rm -r dave/d; echo new 1<>dave/file; sync dave/file; mooseng quota set dave --bytes 1MiB")
