@@ -83,7 +83,23 @@ impl LoopDisk {
         }
     }
 
-    /// Returns the blocks that [`fill`](Self::fill) took.
+    /// Takes all free blocks but the reserve of a chunkserver, which is a twentieth of so small a disk.
+    pub(super) fn fill_to_reserve(&self) -> Result<()> {
+        let ballast = File::options().create(true).append(true).open(self.point.join(BALLAST))?;
+        let space = rustix::fs::statvfs(&self.point)?;
+        let excess_bytes = space.f_bavail.saturating_sub(space.f_blocks / 20) * space.f_frsize;
+        if excess_bytes > 0 {
+            rustix::fs::fallocate(
+                &ballast,
+                FallocateFlags::empty(),
+                ballast.metadata()?.len(),
+                excess_bytes,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Returns the blocks that [`fill`](Self::fill) or [`fill_to_reserve`](Self::fill_to_reserve) took.
     pub(super) fn free(&self) -> Result<()> {
         Ok(fs::remove_file(self.point.join(BALLAST))?)
     }

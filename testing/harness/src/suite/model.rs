@@ -3,13 +3,17 @@
 //! Each seed enables a random subset of the calls, features and faults, and runs on a cluster of its own.
 
 mod access;
+mod adoption;
+mod burst;
 mod calls;
 mod driver;
 mod endings;
 mod features;
+mod full_trash;
 mod listings;
 mod liveness;
 mod logs;
+mod outage;
 mod run;
 mod stage;
 mod state;
@@ -23,7 +27,7 @@ use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 
 use self::driver::Record;
-use self::swarm::{Coverage, Swarm};
+use self::swarm::{Coverage, Forced, Swarm};
 use super::loop_disk::LoopDisk;
 use super::steps::in_parallel;
 use super::{Context, Outcome, script};
@@ -31,7 +35,7 @@ use crate::cluster::{self, Options};
 use crate::{mounts, wait};
 
 /// The seeds of the default run: one for each ending. Together they enable most elements.
-const FIXED_SEEDS: [u64; 3] = [645, 1733, 1487];
+const FIXED_SEEDS: [u64; 3] = [20_736, 655_203, 388_442];
 
 pub(super) fn rounds(context: &Context) -> u32 {
     context.rounds.unwrap_or(context.scale(FIXED_SEEDS.len() as u32, 20))
@@ -41,6 +45,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !LoopDisk::is_supported() {
         return Ok(Outcome::Skipped("needs root, loop devices and mkfs.ext4".into()));
     }
+    let forced = Forced::parse(&context.steps)?;
     fs::set_permissions(&context.scratch, Permissions::from_mode(0o755))?;
     let (first, library) = (context.seed(), script::program(context)?);
     let fixed = FIXED_SEEDS.into_iter().filter(|_| context.seed.is_none() && !context.full);
@@ -48,10 +53,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         Mutex::new(fixed.chain((0..).map(|round| first.wrapping_add(round))).take(rounds(context) as usize));
     let (coverage, failed) = (Mutex::new(Coverage::default()), Mutex::new(Vec::new()));
     let lane = |number: u16| {
-        let options = Options { chunkservers: 4, ..context.options_for(number) };
+        let options = Options { chunkservers: run::SERVERS, ..context.options_for(number) };
         while let Some(seed) = { seeds.lock().next() } {
             wait::check_interrupt()?;
-            let (swarm, started, mut record) = (Swarm::draw(seed), Instant::now(), Record::default());
+            let (swarm, started, mut record) =
+                (Swarm::draw(seed, &forced), Instant::now(), Record::default());
             if let Err(error) = stage::run(&options, &library, &swarm, &mut record) {
                 record.note_finding(&format!("{error:#}"));
             }
@@ -71,7 +77,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     };
     in_parallel(0..context.scale(1, 2), lane).into_iter().collect::<Result<()>>()?;
     println!("model: {}", coverage.lock());
-    ensure!(failed.lock().is_empty(), "repeat with --rounds 1 --seed N, for N in {:?}", failed.lock());
+    let steps = if context.steps.is_empty() { "" } else { " and the same --steps" };
+    ensure!(failed.lock().is_empty(), "repeat with --rounds 1 --seed N{steps}, for N in {:?}", failed.lock());
     Ok(Outcome::Passed)
 }
 

@@ -51,6 +51,10 @@ impl Script {
         Ok(script)
     }
 
+    pub(super) fn pid(&self) -> u32 {
+        self.0.borrow().0.id()
+    }
+
     /// Starts a view of the superuser.
     pub(super) fn view(&self, root: &str, timeout_ms: Option<u64>) -> Result<(), Errno> {
         self.call::<()>(json!({"view": [root, timeout_ms]}))?;

@@ -41,9 +41,14 @@ impl Site {
         Ok(site)
     }
 
-    fn disks_of(&self, server: &str) -> impl Iterator<Item = &LoopDisk> {
+    /// Returns the disks of all chunkservers.
+    pub(in crate::suite) fn server_disks(&self) -> impl Iterator<Item = &LoopDisk> {
+        self.server_disks.iter().chain(&self.other_disks)
+    }
+
+    pub(in crate::suite) fn disks_of(&self, server: &str) -> impl Iterator<Item = &LoopDisk> {
         let directory = self.cluster.data().join(server);
-        self.server_disks.iter().chain(&self.other_disks).filter(move |it| it.point.starts_with(&directory))
+        self.server_disks().filter(move |it| it.point.starts_with(&directory))
     }
 
     /// Takes all free space of a chunkserver, until [`free`](Self::free).

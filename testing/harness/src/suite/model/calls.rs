@@ -35,7 +35,7 @@ impl<'a> Run<'a> {
     }
 
     /// Picks a range in a file or somewhat beyond its end, sometimes across the end of its first chunk.
-    fn range(&mut self, id: Id) -> (u64, u64) {
+    pub(super) fn range(&mut self, id: Id) -> (u64, u64) {
         let size = self.tree.objects[id].content.size();
         let limit = self.pick(&[100, 5000, 5000, 70_000, 600_000]);
         let length = 1 + near_boundary(&mut self.random, limit);
@@ -53,7 +53,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn resized(&mut self, id: Id, size: u64) {
+    pub(super) fn resized(&mut self, id: Id, size: u64) {
         self.tree.objects[id].content.truncate(size);
         self.tree.objects[id].changes += 1;
     }
@@ -70,7 +70,12 @@ impl<'a> Run<'a> {
     /// Writes a whole file, which is new or is truncated first.
     pub(super) fn create(&mut self, kind: Element) -> Result<bool> {
         let vacant = self.vacant_name().filter(|_| self.chance(80));
-        let (via, name) = (self.via(), vacant.unwrap_or(self.pick(&NAMES)));
+        let via = self.via();
+        let name = vacant.unwrap_or(self.pick(&NAMES));
+        self.create_named(kind, via, name).map(|_| true)
+    }
+
+    pub(super) fn create_named(&mut self, kind: Element, via: Via, name: &str) -> Result<Id> {
         let mut handle = if let Some(&id) = self.tree.names.get(name) {
             let handle = self.open(via, (name, id), OFlags::RDWR | OFlags::TRUNC)?;
             self.resized(id, 0);
@@ -92,7 +97,7 @@ impl<'a> Run<'a> {
         if self.sometimes(Element::Holding, 50) {
             self.move_in((name, id))?;
         }
-        self.publish_names(via, "").map(|()| true)
+        self.publish_names(via, "").map(|()| id)
     }
 
     pub(super) fn overwrite(&mut self) -> Result<bool> {

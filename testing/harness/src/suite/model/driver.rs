@@ -18,7 +18,7 @@ use crate::suite::script::Script;
 use crate::suite::syscall::spawn_with_own_descriptors;
 use crate::wait;
 
-/// A step that takes longer hangs. A fault lasts until its steps have ended, so none can wait it out.
+/// A step that takes longer hangs. Most faults last until their steps have ended, so none can wait them out.
 pub(super) const STEP_LIMIT: Duration = Duration::from_secs(90);
 const SHOWN_STEPS: usize = 25;
 
@@ -122,6 +122,16 @@ impl<'a> Driver<'a> {
             }
             heard = Instant::now();
         }
+    }
+
+    /// Like [`perform`](Self::perform), for a job with a result.
+    pub(super) fn ask<T: Send + 'static>(
+        &mut self,
+        job: impl FnOnce(&mut Run<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (sender, answer) = sync_channel(1);
+        self.perform(move |run| sender.send(job(run)?).map_err(|_| anyhow!("the run has ended")))?;
+        Ok(answer.recv()?)
     }
 
     pub(super) fn steps(&mut self, count: usize) -> Result<()> {

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use super::access::{AUDITOR, TOP, Via};
 use super::run::{NAMES, Run, Weather};
-use super::state::{Backup, Object, is_live};
+use super::state::{Backup, Id, Object, is_live};
 use super::swarm::Element;
 use crate::suite::differential::FileCall;
 use crate::{shell, wait};
@@ -21,6 +21,11 @@ pub(super) const SNAPSHOTS: [&str; 3] = ["s1", "s2", "s3"];
 /// The share of the snapshot steps that fill a stack of patches, and the snapshots that this takes.
 const ROLL_PERCENT: u64 = 8;
 const ROLLED: u64 = 18;
+/// The patches of a full stack (docs/design/patches.md), and the files that get one before a fault.
+const STACK_PATCHES: u64 = 16;
+const STACKED_FILES: usize = 3;
+/// The lowest value of that setting.
+pub(super) const REPAIR_DELAY: Duration = Duration::from_secs(5);
 /// The share of the clones that pass through all jobs on trees.
 const DETOUR_PERCENT: u64 = 25;
 /// The classes with their goals. All survive the loss of a server.
@@ -42,7 +47,10 @@ impl Run<'_> {
         fs::set_permissions(self.top(), Permissions::from_mode(0o777))?;
         // A new leader refuses some commands until it has the servers' reports.
         self.weather = Weather::Degraded;
-        for (key, value) in [("encode_delay", "1s"), ("repair_delay", "5s"), ("balance_percent", "1%")] {
+        let repair_delay = format!("{}s", REPAIR_DELAY.as_secs());
+        for (key, value) in
+            [("encode_delay", "1s"), ("repair_delay", &repair_delay), ("balance_percent", "1%")]
+        {
             self.admin(&["config", "set", key, value])?;
         }
         let retention = if self.has(Element::Trash) { "1h" } else { "0" };
@@ -67,6 +75,8 @@ impl Run<'_> {
             Element::Snapshots => self.snapshot(),
             Element::Clones => self.clone_file(),
             Element::Quota => self.exceed_quota(),
+            // The trash may have been purged, and another program would find no space.
+            Element::Trash | Element::Balance if self.weather == Weather::Full => Ok(false),
             Element::Trash => self.undelete(),
             Element::Mirror if is_calm => self.audit(),
             Element::Drain if is_calm => self.drain(),
@@ -133,7 +143,8 @@ impl Run<'_> {
 
     /// Takes or removes a snapshot. Programs that poll for it look before and after.
     fn snapshot(&mut self) -> Result<bool> {
-        let (name, top, (file, _)) = (self.pick(&SNAPSHOTS), format!("/{TOP}"), self.file(is_live));
+        let name = self.pick(&SNAPSHOTS);
+        let (file, _) = self.file(is_live);
         let (directory, vias) = (format!(".snapshots/{name}"), [self.via(), self.via()]);
         let look = |run: &mut Self| {
             vias.into_iter().try_for_each(|via| {
@@ -143,6 +154,14 @@ impl Run<'_> {
         };
         look(self)?;
         self.maybe_pause_mount();
+        self.toggle_snapshot(name)?;
+        look(self).map(|()| true)
+    }
+
+    /// Takes a snapshot, or removes it if it exists.
+    fn toggle_snapshot(&mut self, name: &str) -> Result<()> {
+        let top = format!("/{TOP}");
+        let directory = format!(".snapshots/{name}");
         if self.tree.snapshots.contains(name) {
             self.note(format_args!("remove snapshot {name}"));
             self.admin_until(&["snapshot", "remove", &top, name], || !self.exists(&directory))?;
@@ -153,31 +172,64 @@ impl Run<'_> {
             self.admin_until(&["snapshot", "create", &top, name], || self.exists(&directory))?;
             self.tree.take_snapshot(name);
         }
-        look(self).map(|()| true)
+        Ok(())
     }
 
     /// Changes a few bytes of one file after each of many snapshots, so that its patches must be merged.
     fn roll_snapshots(&mut self) -> Result<bool> {
-        let (top, (path, id)) = (format!("/{TOP}"), self.file(is_live));
+        let (path, id) = self.file(is_live);
         let is_open_elsewhere = self.held.iter().any(|it| it.id == id && it.lock.is_some());
         if self.weather != Weather::Calm || is_open_elsewhere {
             return Ok(false);
         }
         for _ in 0..ROLLED {
-            self.note("create and remove a snapshot");
-            self.admin_until(&["snapshot", "create", &top, "rolling"], || self.exists(".snapshots/rolling"))?;
-            let (via, length) = (self.via(), self.tree.objects[id].content.size());
-            let (handle, offset) =
-                (self.open(via, (&path, id), rustix::fs::OFlags::RDWR)?, self.random.below(length + 1));
-            self.write(&handle, offset, 50)?;
-            handle.sync_data()?;
-            self.close(handle)?;
-            self.admin_until(&["snapshot", "remove", &top, "rolling"], || {
-                !self.exists(".snapshots/rolling")
-            })?;
+            let offset = self.random.below(self.tree.objects[id].content.size() + 1);
+            self.add_patches(&[(&path, id)], offset)?;
         }
         let via = self.via();
         self.verify(via, &path).map(|()| true)
+    }
+
+    /// Changes a few bytes of each file under a passing snapshot.
+    fn add_patches(&mut self, files: &[(&str, Id)], offset: u64) -> Result<()> {
+        let top = format!("/{TOP}");
+        self.note("create and remove a snapshot");
+        self.admin_until(&["snapshot", "create", &top, "rolling"], || self.exists(".snapshots/rolling"))?;
+        for file in files {
+            let via = self.via();
+            let handle = self.open(via, *file, rustix::fs::OFlags::RDWR)?;
+            self.write(&handle, offset, 50)?;
+            handle.sync_data()?;
+            self.close(handle)?;
+        }
+        self.admin_until(&["snapshot", "remove", &top, "rolling"], || !self.exists(".snapshots/rolling"))?;
+        Ok(())
+    }
+
+    /// Writes some large files whose next change needs a merge of their patches. Returns the path of the first.
+    pub(super) fn fill_stacks(&mut self) -> Result<String> {
+        let first = self.random.index(NAMES.len() - STACKED_FILES);
+        let mut files: Vec<(&str, Id)> = Vec::new();
+        for name in &NAMES[first..first + STACKED_FILES] {
+            let via = self.via();
+            let id = self.create_named(Element::Large, via, name)?;
+            // Two names may be links to one file.
+            if files.iter().all(|(_, other)| *other != id) {
+                files.push((name, id));
+            }
+        }
+        // No patch hides another, and all are in one block, so that no idle merge shortens the stack.
+        for number in 0..STACK_PATCHES {
+            self.add_patches(&files, number * 1000)?;
+        }
+        let name = self.pick(&SNAPSHOTS);
+        if self.tree.snapshots.contains(name) {
+            self.toggle_snapshot(name)?;
+        }
+        self.toggle_snapshot(name)?;
+        self.exercised(Element::Snapshots);
+        self.stacked = files.iter().map(|(_, id)| *id).collect();
+        Ok(NAMES[first].to_owned())
     }
 
     fn clone_file(&mut self) -> Result<bool> {
@@ -245,7 +297,7 @@ impl Run<'_> {
         if self.drained.is_some() {
             return self.end_drain().map(|()| true);
         }
-        let server = format!("chunkserver-{}", 1 + self.random.below(4));
+        let server = self.servers[self.random.index(self.servers.len())].clone();
         self.note(format_args!("drain {server}"));
         self.admin(&["server", "drain", &server, "--force"])?;
         self.drained = Some(server);

@@ -31,6 +31,13 @@ const HELD_MAX: usize = 8;
 /// How long an open file may show cached data after a change of leader (docs/consistency.md).
 const REVALIDATION: Duration = Duration::from_secs(15);
 
+/// The number of chunkservers with which a cluster starts.
+pub(super) const SERVERS: u32 = 4;
+
+pub(super) fn original_servers() -> Vec<String> {
+    (1..=SERVERS).map(|number| format!("chunkserver-{number}")).collect()
+}
+
 /// What the model knows of its cluster.
 pub(super) struct Setup {
     pub(super) swarm: Swarm,
@@ -49,6 +56,8 @@ pub(super) enum Weather {
     Calm,
     /// A part is slow, full or absent.
     Degraded,
+    /// All disks may be full, so that the leader purges the trash.
+    Full,
     /// The leader may change.
     Failover,
 }
@@ -63,6 +72,10 @@ pub(super) struct Run<'a> {
     pub(super) listings: Listings,
     /// The last file in the trash for each name, with its inode number.
     pub(super) trash: BTreeMap<&'static str, (Id, u64)>,
+    /// The files whose stack of patches has been filled for the next burst.
+    pub(super) stacked: Vec<Id>,
+    /// The chunkservers that belong to the cluster.
+    pub(super) servers: Vec<String>,
     pub(super) drained: Option<String>,
     pub(super) weather: Weather,
     /// The file that steps prefer for a while, so that they meet.
@@ -87,6 +100,8 @@ impl<'a> Run<'a> {
             held: Vec::new(),
             listings: Listings::default(),
             trash: BTreeMap::new(),
+            stacked: Vec::new(),
+            servers: original_servers(),
             drained: None,
             weather: Weather::Calm,
             favourite: 0,
@@ -114,7 +129,7 @@ impl<'a> Run<'a> {
         (0..logs).try_for_each(|_| self.rotate_log().map(drop))
     }
 
-    fn perform(&mut self, element: Element) -> Result<()> {
+    pub(super) fn perform(&mut self, element: Element) -> Result<()> {
         let has_file = self.tree.names.keys().any(|path| is_live(path));
         let is_done = match element {
             Element::Inline | Element::Packed | Element::Large => self.create(element),
@@ -227,10 +242,15 @@ impl<'a> Run<'a> {
         if self.has(Element::Users) { self.pick(&USERS) } else { 0 }
     }
 
+    /// Lists the files whose path is wanted.
+    pub(super) fn files(&self, is_wanted: fn(&str) -> bool) -> Vec<(String, Id)> {
+        let files = self.tree.names.iter().filter(|(path, _)| is_wanted(path));
+        files.map(|(path, id)| (path.clone(), *id)).collect()
+    }
+
     /// Picks a file among those whose path is wanted. A live one exists during every step.
     pub(super) fn file(&mut self, is_wanted: fn(&str) -> bool) -> (String, Id) {
-        let files = self.tree.names.iter().filter(|(path, _)| is_wanted(path));
-        let files: Vec<_> = files.map(|(path, id)| (path.clone(), *id)).collect();
+        let files = self.files(is_wanted);
         let favourite = files.iter().find(|(_, id)| *id == self.favourite).cloned();
         let file = favourite.clone().filter(|_| self.chance(50)).unwrap_or_else(|| self.pick(&files));
         if favourite.is_none() || self.chance(5) {

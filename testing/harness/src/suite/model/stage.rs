@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use rustix::process::Signal;
 
 use super::access::TOP;
 use super::driver::{Driver, Record, STEP_LIMIT};
 use super::run::{Setup, USERS, Weather};
 use super::swarm::{Element, Swarm};
-use crate::cluster::Options;
+use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
 use crate::random::Random;
 use crate::regions::{self, AWAY, HOME, Mirrored, Proxied, Stretched as _};
@@ -23,7 +23,7 @@ use crate::{shell, wait};
 
 /// The steps before and after the faults, and twice during each.
 const CALM_STEPS: usize = 70;
-const FAULT_STEPS: usize = 15;
+pub(super) const FAULT_STEPS: usize = 15;
 /// A slow mount alternates between these times of standing still and of running. Its leases outlast that.
 const STUTTER: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(40)];
 /// The two mounts with their settings. A mount on another machine cannot read the servers' files.
@@ -35,8 +35,7 @@ pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut
         return run_with_mirror(options, swarm, record);
     }
     let mut site = Site::start(options)?;
-    let mount = |(name, settings)| ExtraMount::start(&site.cluster, name, settings);
-    let mounts = [mount(MOUNTS[0])?, mount(MOUNTS[1])?];
+    let mounts = start_mounts(&site.cluster)?;
     let mut setup = setup(options, swarm, &mounts, site.cluster.mount_point().into());
     for user in USERS.into_iter().filter(|_| swarm.has(Element::S3)) {
         let id = user.to_string();
@@ -46,6 +45,10 @@ pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut
     }
     let script =
         swarm.has(Element::Library).then(|| Script::start(library, &site.cluster, "")).transpose()?;
+    if let Some(script) = &script {
+        // The program ends with the cluster. After a finding, it would wait for ever to save its data.
+        fs::write(options.data.join("run/library.pid"), script.pid().to_string())?;
+    }
     let driver = Driver::start(setup, script, record)?;
     let mut stage =
         Stage { swarm, random: Random::seeded(swarm.seed.rotate_left(32)), driver, site: &mut site, mounts };
@@ -55,7 +58,11 @@ pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut
     result
 }
 
-fn setup(options: &Options, swarm: &Swarm, mounts: &[ExtraMount; 2], auditor: PathBuf) -> Setup {
+pub(super) fn start_mounts(cluster: &Cluster) -> Result<Vec<ExtraMount>> {
+    MOUNTS.iter().map(|(name, settings)| ExtraMount::start(cluster, name, settings)).collect()
+}
+
+fn setup(options: &Options, swarm: &Swarm, mounts: &[ExtraMount], auditor: PathBuf) -> Setup {
     Setup {
         swarm: swarm.clone(),
         binary: options.binary.clone(),
@@ -72,7 +79,20 @@ fn endure(driver: &mut Driver<'_>, element: Element, weather: Weather) -> Result
     set_weather(driver, weather).and_then(|()| driver.steps(FAULT_STEPS))
 }
 
-fn set_weather(driver: &mut Driver<'_>, weather: Weather) -> Result<()> {
+/// Lets an operator act in another thread while the steps wait. The operator's failure explains that of the steps.
+pub(super) fn beside(
+    operator: impl FnOnce() -> Result<()> + Send,
+    steps: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(operator);
+        let result = steps();
+        thread.join().map_err(|_| anyhow!("the operator's thread panicked"))??;
+        result
+    })
+}
+
+pub(super) fn set_weather(driver: &mut Driver<'_>, weather: Weather) -> Result<()> {
     driver.perform(move |run| {
         run.end_drain()?;
         run.weather = weather;
@@ -124,12 +144,13 @@ fn audit_without_mirrored_chunks(regions: &mut Proxied, driver: &mut Driver<'_>)
     regions.wait_protected().map(drop)
 }
 
-struct Stage<'a> {
-    swarm: &'a Swarm,
-    random: Random,
-    driver: Driver<'a>,
-    site: &'a mut Site,
-    mounts: [ExtraMount; 2],
+pub(super) struct Stage<'a> {
+    pub(super) swarm: &'a Swarm,
+    pub(super) random: Random,
+    pub(super) driver: Driver<'a>,
+    pub(super) site: &'a mut Site,
+    /// The two mounts of the steps.
+    pub(super) mounts: Vec<ExtraMount>,
 }
 
 impl Stage<'_> {
@@ -146,8 +167,17 @@ impl Stage<'_> {
         for (element, fault) in faults.into_iter().filter(|(element, _)| self.swarm.has(*element)) {
             self.strike(element, fault)?;
         }
+        if self.swarm.has(Element::Outage) {
+            self.outages()?;
+        }
+        if self.swarm.has(Element::FullTrash) {
+            self.fill_disks_with_trash()?;
+        }
         self.driver.steps(CALM_STEPS)?;
         set_weather(&mut self.driver, Weather::Calm)?;
+        if self.swarm.has(Element::Adoption) {
+            self.adopt_disks()?;
+        }
         if self.swarm.has(Element::Restore) {
             return self.lose_masters();
         }
@@ -156,15 +186,28 @@ impl Stage<'_> {
         }
         self.driver.perform(|run| run.close_all())?;
         self.site.wait_healthy().context("redundancy does not return")?;
-        let mounts = self.mounts.each_ref().map(ExtraMount::point);
-        super::liveness::check(self.site, mounts, &mut self.random, self.driver.record)?;
+        // That check needs the original servers.
+        if !self.swarm.has(Element::Adoption) {
+            let mounts = [self.mounts[0].point(), self.mounts[1].point()];
+            super::liveness::check(self.site, mounts, &mut self.random, self.driver.record)?;
+        }
         self.driver.perform(|run| {
             run.audit().and_then(|_| run.remove_everything()).and_then(|()| run.await_space())
         })?;
-        let cluster = &self.site.cluster;
-        let is_empty = |number| chunk_files(&cluster.data().join(format!("chunkserver-{number}"))).is_empty();
-        wait::until(STEP_LIMIT, "the servers to delete", || Ok((1..=cluster.chunkservers()).all(is_empty)))
+        let data = self.site.cluster.data();
+        wait::until(STEP_LIMIT, "the servers to delete", || Ok(chunk_files(data).is_empty()))
             .context("space does not return")
+    }
+
+    pub(super) fn pick<T: Clone>(&mut self, among: &[T]) -> T {
+        among[self.random.index(among.len())].clone()
+    }
+
+    /// Waits until `health` has no finding after a fault.
+    pub(super) fn recover(&mut self) -> Result<()> {
+        self.driver.perform(|run| run.close_all())?;
+        self.site.wait_healthy().context("redundancy does not return")?;
+        set_weather(&mut self.driver, Weather::Calm)
     }
 
     fn slow_mount(&mut self) -> Result<()> {
@@ -193,9 +236,7 @@ impl Stage<'_> {
         case.inject(self.site, &mut || endure(driver, element, Weather::Failover))?;
         driver.record.note_step("the fault has ended");
         driver.steps(FAULT_STEPS)?;
-        driver.perform(|run| run.close_all())?;
-        self.site.wait_healthy().context("redundancy does not return")?;
-        set_weather(driver, Weather::Calm)
+        self.recover()
     }
 
     /// Takes a backup, goes on for a while, and then restores it.
@@ -249,7 +290,7 @@ impl Stage<'_> {
     }
 }
 
-/// Lists the files of chunks below a server's directory, except those in a quarantine.
+/// Lists the files of chunks below a directory, except those in a quarantine.
 pub(super) fn chunk_files(server: &Path) -> Vec<PathBuf> {
     let (mut paths, mut found) = (vec![server.to_owned()], Vec::new());
     while let Some(path) = paths.pop() {

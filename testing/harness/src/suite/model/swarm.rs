@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use anyhow::{Result, bail};
+
 use crate::random::Random;
 
 /// A call, a feature or a fault.
@@ -47,6 +49,12 @@ pub(super) enum Element {
     Full,
     KilledMount,
     SlowMount,
+    /// Several chunkservers are away for longer than `repair_delay`.
+    Outage,
+    /// All disks are full of files in the trash.
+    FullTrash,
+    /// Chunkservers die, and others adopt their disks.
+    Adoption,
     /// The run ends with the loss of all masters.
     Restore,
     /// The run ends with the loss of disks and mounts.
@@ -56,7 +64,7 @@ pub(super) enum Element {
 use Element as E;
 
 /// Each element, with the percentage of seeds that enable it and its weight among the steps.
-const ELEMENTS: [(Element, u64, usize); 35] = [
+const ELEMENTS: [(Element, u64, usize); 38] = [
     (E::Library, 50, 0),
     (E::S3, 50, 3),
     (E::Users, 40, 2),
@@ -92,10 +100,68 @@ const ELEMENTS: [(Element, u64, usize); 35] = [
     (E::SlowMount, 35, 0),
     (E::Restore, 50, 0),
     (E::Loss, 40, 0),
+    (E::Outage, 35, 0),
+    (E::FullTrash, 25, 0),
+    (E::Adoption, 30, 0),
 ];
 /// A cluster with regions has no gateway, no disks of its own, and only two servers for a cell.
-const NOT_WITH_MIRROR: [Element; 9] =
-    [E::Library, E::S3, E::Encoding, E::Drain, E::Balance, E::Full, E::Restore, E::Loss, E::SlowMount];
+const NOT_WITH_MIRROR: [Element; 12] = [
+    E::Library,
+    E::S3,
+    E::Encoding,
+    E::Drain,
+    E::Balance,
+    E::Full,
+    E::Restore,
+    E::Loss,
+    E::SlowMount,
+    E::Outage,
+    E::FullTrash,
+    E::Adoption,
+];
+/// The loss of disks ends the run, and needs the original servers.
+const NOT_WITH_LOSS: [Element; 2] = [E::Restore, E::Adoption];
+
+/// The elements that the caller has switched on or off for all seeds.
+#[derive(Default)]
+pub(super) struct Forced {
+    on: BTreeSet<Element>,
+    off: BTreeSet<Element>,
+}
+
+impl Forced {
+    /// Parses names such as `outage` and `no-restore`, in any case.
+    pub(super) fn parse(words: &[String]) -> Result<Self> {
+        let all = ELEMENTS.map(|(element, ..)| element);
+        let mut forced = Self::default();
+        for word in words {
+            let (set, name) = match word.strip_prefix("no-") {
+                Some(name) => (&mut forced.off, name),
+                None => (&mut forced.on, word.as_str()),
+            };
+            let Some(element) = all.iter().find(|element| format!("{element:?}").eq_ignore_ascii_case(name))
+            else {
+                bail!("{word} is no element: choose among {all:?}, or put no- before one");
+            };
+            set.insert(*element);
+        }
+        for element in &forced.on {
+            if let Some(other) = forced.on.iter().find(|other| conflict(*element, **other)) {
+                bail!("no seed can have both {element:?} and {other:?}");
+            }
+        }
+        Ok(forced)
+    }
+}
+
+/// Whether two elements exclude each other.
+fn conflict(one: Element, other: Element) -> bool {
+    match (one, other) {
+        (E::Mirror, element) | (element, E::Mirror) => NOT_WITH_MIRROR.contains(&element),
+        (E::Loss, element) | (element, E::Loss) => NOT_WITH_LOSS.contains(&element),
+        _ => false,
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Swarm {
@@ -104,14 +170,17 @@ pub(super) struct Swarm {
 }
 
 impl Swarm {
-    pub(super) fn draw(seed: u64) -> Self {
+    pub(super) fn draw(seed: u64, forced: &Forced) -> Self {
         let mut random = Random::seeded(seed);
         let drawn = ELEMENTS.iter().filter(|(_, percent, _)| random.below(100) < *percent);
         let mut enabled: BTreeSet<Element> = drawn.map(|(element, ..)| *element).collect();
+        enabled.retain(|element| !forced.off.contains(element));
+        enabled.retain(|element| !forced.on.iter().any(|other| conflict(*element, *other)));
+        enabled.extend(&forced.on);
         if enabled.contains(&E::Mirror) {
             enabled.retain(|element| !NOT_WITH_MIRROR.contains(element));
         }
-        if enabled.contains(&E::Restore) {
+        if NOT_WITH_LOSS.iter().any(|element| enabled.contains(element)) {
             enabled.remove(&E::Loss);
         }
         if !crate::suite::surviving_mount::can_resend() {
@@ -176,8 +245,33 @@ mod tests {
     #[test]
     fn seeds_enable_every_element_and_omit_it() {
         for (element, ..) in ELEMENTS.into_iter().filter(|it| ![E::Upgrade, E::KilledMount].contains(&it.0)) {
-            let count = (0..100).filter(|seed| Swarm::draw(*seed).has(element)).count();
+            let count = (0..100).filter(|seed| Swarm::draw(*seed, &Forced::default()).has(element)).count();
             assert!((1..100).contains(&count), "{element:?}");
         }
+    }
+
+    #[test]
+    fn fixed_seeds_have_each_ending_and_each_long_fault() {
+        let swarms = super::super::FIXED_SEEDS.map(|seed| Swarm::draw(seed, &Forced::default()));
+        for element in [E::Restore, E::Loss, E::Outage, E::Adoption, E::FullTrash] {
+            assert!(swarms.iter().any(|swarm| swarm.has(element)), "{element:?}");
+        }
+    }
+
+    #[test]
+    fn forced_elements_displace_those_that_exclude_them() {
+        let parse =
+            |words: &[&str]| Forced::parse(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let forced = parse(&["loss", "FullTrash", "no-s3"]).unwrap();
+        for seed in 0..100 {
+            let swarm = Swarm::draw(seed, &forced);
+            assert!(swarm.has(E::Loss) && swarm.has(E::FullTrash), "{swarm}");
+            assert!(
+                ![E::S3, E::Mirror, E::Restore, E::Adoption].iter().any(|other| swarm.has(*other)),
+                "{swarm}"
+            );
+        }
+        assert!(parse(&["mirror", "outage"]).is_err());
+        assert!(parse(&["outages"]).is_err());
     }
 }
