@@ -121,12 +121,16 @@ impl Service {
     pub(super) fn send_trash_claims(&mut self, groups: &Groups, now: Duration) {
         let mut cells = BTreeSet::new();
         // A master of an earlier release would never answer.
-        if groups.root().state().format_version() >= FormatVersion::SITES {
-            let reported = groups.reports().iter().map(|report| report.cell);
-            // A stale report is no reason to give up: a cell is silent while it elects a leader.
-            let may_answer =
-                |cell: &CellId| groups.reports().age(*cell, now).is_some_and(|age| age < SPACE_WAIT_MAX);
-            cells.extend(reported.filter(may_answer));
+        let root = groups.root().state();
+        if root.format_version() >= FormatVersion::SITES {
+            let uptime = now.saturating_sub(self.cluster.started);
+            for cell in root.cell_map().cells.keys().copied().chain([CellId::ROOT]) {
+                // A stale or missing report is no reason to give up: a cell is silent while it elects a leader.
+                let silence = groups.reports().age(cell, now).unwrap_or(uptime);
+                if silence < SPACE_WAIT_MAX {
+                    cells.insert(cell);
+                }
+            }
         }
         self.cluster.trash_claims.follow_cells(&cells);
         let claims = self.cluster.trash_claims.take_due(now);

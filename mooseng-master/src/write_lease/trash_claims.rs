@@ -19,7 +19,7 @@ pub(crate) struct TrashClaims {
 }
 
 impl TrashClaims {
-    /// Sets the cells whose leaders have reported recently. No writer waits for any other.
+    /// Sets the cells that have not been silent for long. No writer waits for any other.
     pub(crate) fn follow_cells(&mut self, cells: &BTreeSet<CellId>) {
         self.exhausted.retain(|cell, _| cells.contains(cell));
         for cell in cells {
