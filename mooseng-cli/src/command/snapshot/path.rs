@@ -44,9 +44,11 @@ fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
             let link = output::path(&real);
             return match (is_object, target) {
                 (true, None) => Ok(real),
-                (false, Some(target)) => Ok(target),
-                (true, Some(target)) if !has_replaced_an_object(&real, &covering, name) => Ok(target),
-                (true, Some(target)) => bail!(
+                (_, Some(target)) if !has_replaced_an_object(&real, &covering, name) => {
+                    output::note(&format!("{link} is a symbolic link: using {}", output::path(&target)));
+                    Ok(target)
+                }
+                (_, Some(target)) => bail!(
                     "{link} is a symbolic link to {}, which has such a snapshot too: give that path, or remove the link first",
                     output::path(&target)
                 ),
@@ -62,12 +64,12 @@ fn resolve(typed: &Path, name: &str) -> Result<PathBuf> {
     Ok(real)
 }
 
-/// Whether the snapshot has a file or directory in the place of a link.
+/// Whether the snapshot has a file, a directory or another link in the place of a link.
 fn has_replaced_an_object(link: &Path, covering: &Snapshot, name: &str) -> bool {
     let depth = covering.below().iter().count();
     let directory = link.ancestors().nth(depth).unwrap_or(link);
     let earlier = directory.join(".snapshots").join(name).join(covering.below());
-    earlier.symlink_metadata().is_ok_and(|stat| !stat.is_symlink())
+    earlier.symlink_metadata().is_ok() && earlier.read_link().ok() != link.read_link().ok()
 }
 
 /// Fails if a path from the file system root passes a symbolic link. `local` is its form on a temporary mount.

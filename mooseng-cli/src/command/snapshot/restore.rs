@@ -145,19 +145,28 @@ fn restore_by_calls(
     terminal: &Terminal,
 ) -> Result<(u64, String)> {
     let Mounted { local, snapshot: wanted, .. } = mounted;
-    let keep = |prefix: &str| {
-        let mut name = snapshot::dated_name(prefix, SystemClock::default().wall());
-        while Snapshot::covering(local, &name).is_ok() {
-            name.push('+');
-        }
-        masters.create_snapshot(directory.as_os_str().as_bytes(), &name, output::note)?;
-        anyhow::Ok(name)
-    };
+    let keep = |prefix: &str| take_snapshot(masters, directory, local, prefix);
     let safety = keep("before-restore-")?;
     let objects = wanted.restore(&safety, || keep("during-restore-"), terminal).with_context(|| {
         format!("the restore is incomplete, and can be repeated; snapshot {safety} has the previous state")
     })?;
     Ok((objects, safety))
+}
+
+/// Takes a snapshot of `directory` under a dated name that no other snapshot of the path `local` has.
+fn take_snapshot(masters: &Masters, directory: &Path, local: &Path, prefix: &str) -> Result<String> {
+    let directory = directory.as_os_str().as_bytes();
+    let mut name = snapshot::dated_name(prefix, SystemClock::default().wall());
+    loop {
+        if Snapshot::covering(local, &name).is_err() {
+            let Err(error) = masters.create_snapshot(directory, &name, output::note) else { return Ok(name) };
+            // The restore of another path may have taken the name just now.
+            if !Trees::new(masters.clone()).has_snapshot(directory, &name)? {
+                return Err(error.into());
+            }
+        }
+        name.push('+');
+    }
 }
 
 fn ask(args: &RestoreArgs, path: &Path, plan: Plan) -> Result<()> {

@@ -110,6 +110,7 @@ for typed in "alice/docs/report", "alice/docs/", ":/users/alice/docs/report":
 restore("alice/docs")
 sh(HOME, "rm -r alice/docs; ln -s .. alice/docs")
 refused("alice/docs", "which has such a snapshot too")
+refused("alice/docs/", "which has such a snapshot too")
 sh(HOME, "rm alice/docs; ln -s .. alice/up")
 assert diff("alice/up monday") == diff(". monday")
 sh(HOME, "rm alice/up")
@@ -164,6 +165,12 @@ sh(HOME, """for second in $(seq 0 9); do
 above = os.listdir(f"{HOME}/.snapshots")
 sh(HOME, "echo later >alice/zero")
 assert restore("alice", nearer) not in above
+
+print("restores of several files at once")
+sh(HOME, """mkdir alice/many; for n in 1 2 3 4 5 6; do echo old >alice/many/$n; done; mooseng snapshot create alice many
+    for n in 1 2 3 4 5 6; do echo new >alice/many/$n; done
+    seq 6 | xargs -P 6 -I N mooseng snapshot restore alice/many/N many --yes""")
+assert sh(HOME, "cat alice/many/*") == "old\n" * 6
 
 print("quotas")
 sh(HOME, "rm -r dave/d; echo new 1<>dave/file; sync dave/file; mooseng quota set dave --bytes 1MiB")
