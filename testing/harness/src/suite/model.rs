@@ -23,13 +23,13 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 
 use self::driver::Record;
 use self::swarm::{Coverage, Forced, Swarm};
 use super::loop_disk::LoopDisk;
-use super::steps::in_parallel;
+use super::syscall::spawn_scoped_with_own_descriptors;
 use super::{Context, Outcome, script};
 use crate::cluster::{self, Options};
 use crate::{mounts, wait};
@@ -75,11 +75,28 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         }
         Ok(())
     };
-    in_parallel(0..context.scale(1, 2), lane).into_iter().collect::<Result<()>>()?;
+    run_lanes(context.scale(1, 2), lane)?;
     println!("model: {}", coverage.lock());
     let steps = if context.steps.is_empty() { "" } else { " and the same --steps" };
     ensure!(failed.lock().is_empty(), "repeat with --rounds 1 --seed N{steps}, for N in {:?}", failed.lock());
     Ok(Outcome::Passed)
+}
+
+/// Runs several clusters at once. Each lane has its own descriptors: its model starts with a copy of them, which would
+/// otherwise keep the files of another lane open, and their space in use.
+fn run_lanes(count: u16, lane: impl Fn(u16) -> Result<()> + Sync) -> Result<()> {
+    let lane = &lane;
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for number in 0..count {
+            threads.push(spawn_scoped_with_own_descriptors(scope, move || lane(number)));
+        }
+        for thread in threads {
+            let Ok(outcome) = thread.join() else { bail!("a lane has panicked") };
+            outcome??;
+        }
+        Ok(())
+    })
 }
 
 /// Returns a server's report of a damaged copy. No fault of the test damages one, and repair would hide it.

@@ -108,6 +108,8 @@ impl Stage<'_> {
         for (name, ..) in [TINY, BULK] {
             self.site.cluster.admin(&["trash", "purge", &format!("/{name}")])?;
         }
+        // A later fault may leave too few servers for this class, and `health` would report that.
+        self.site.cluster.admin(&["class", "change", BULK.0, "--keep", "2"])?;
         self.driver.perform(|run| run.audit().map(drop))?;
         self.recover()?;
         // The leader may have purged the model's own files too.
