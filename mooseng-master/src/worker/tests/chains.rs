@@ -1,10 +1,12 @@
 //! Tests of writers that find no space, and of copies that have left a chain.
 
+use mooseng_meta::CellCommand;
 use mooseng_protocol::schema;
-use mooseng_types::{FsError, InodeId};
+use mooseng_types::{CellId, FileName, FsError, InodeId};
 use prost::Message as _;
 
 use super::*;
+use crate::group::{Proposal, Ticket};
 
 /// A file whose chunk is on servers 1 and 2, and is leased with version 2.
 struct Writer {
@@ -300,6 +302,17 @@ fn claim_of_another_cell_stays_open_while_deletions_free_space_but_not_forever()
     writer.stay_full(true);
     assert!(!writer.answers_claim(Duration::ZERO));
     assert!(writer.answers_claim(Duration::from_secs(31)));
+}
+
+#[test]
+fn writer_waits_for_a_cell_that_has_not_reported_yet_but_not_forever() {
+    let mut writer = Writer::new();
+    let path = vec![(InodeId::ROOT, FileName::parse(b"cell").unwrap())];
+    let create = CellCommand::Create { path, region: String::new(), voters: vec![2], after: CellId::ROOT };
+    writer.leader.core.groups.root_mut().enqueue(Proposal::own(create.into(), Ticket::UNAWAITED));
+    writer.stay_small();
+    assert_eq!(writer.finds_full(), Ok((2, 2)));
+    assert!(writer.retries_until(|_| false));
 }
 
 #[test]
