@@ -108,7 +108,9 @@ fn trash_of_another_cell(cluster: &Cluster, stacked: &Path) -> Result<()> {
     // A disk that is 95% full would lose its trash without any writer, so this size stays below that.
     let fill_trash = || -> Result<()> {
         write_synced(&cell.join("old"), TRASH_MIB).context("the file for the trash")?;
-        Ok(fs::remove_file(cell.join("old"))?)
+        fs::remove_file(cell.join("old"))?;
+        // The mount may defer the removal, and the file is in the trash only when the masters have it.
+        cluster.admin(&["sync", &cell.to_string_lossy()]).map(drop)
     };
 
     fill_trash()?;
