@@ -116,7 +116,7 @@ fn restore_mounted(target: &Target, args: &RestoreArgs, mounted: Mounted<'_>) ->
             }
         }
     }
-    // Whoever names a renamed directory wants its old files, and not its removal.
+    // A user who names a renamed directory wants its old files, and not its removal.
     ensure!(
         plan != Plan::Remove || trees.check_restore(&in_cell, &args.name).is_err(),
         "the snapshot has {} under another path: move it back first, or restore a directory above it",

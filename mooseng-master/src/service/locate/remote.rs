@@ -66,7 +66,11 @@ impl Locator<'_> {
         let (chunk, row) = self.state.placed_chunk(at)?;
         let readability =
             || Readability::of(chunk, self.state, &self.cluster.registry, self.ledger, self.now.mono);
-        self.state.extent_to_refetch(at).filter(|_| row.lease.is_none() || readability().needs_replacement())
+        let extent = self.state.extent_to_refetch(at)?;
+        if row.lease.is_some() && !readability().needs_replacement() {
+            return None;
+        }
+        Some(extent)
     }
 
     /// Returns the location of another cell's chunk. Its tokens fail as soon as that cell writes to it.

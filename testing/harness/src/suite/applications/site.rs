@@ -48,7 +48,7 @@ impl Site {
 
     pub(in crate::suite) fn disks_of(&self, server: &str) -> impl Iterator<Item = &LoopDisk> {
         let directory = self.cluster.data().join(server);
-        self.server_disks().filter(move |it| it.point.starts_with(&directory))
+        self.server_disks().filter(move |disk| disk.point.starts_with(&directory))
     }
 
     /// Takes all free space of a chunkserver, until [`free`](Self::free).
