@@ -1,5 +1,5 @@
-//! A local cluster of real processes: started by `mooseng up`, killed by pid, and always torn down when the guard is
-//! dropped.
+//! A local cluster of real processes: started by `mooseng up` or one by one, killed by pid, and always torn down when
+//! the guard is dropped.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
+use crate::network::Namespace;
 use crate::{mounts, shell, wait};
 
 const READY_LIMIT: Duration = Duration::from_secs(60);
@@ -39,6 +40,8 @@ pub(crate) struct Cluster {
     mount: Option<Child>,
     /// Servers that the harness killed and restarted.
     restarted: BTreeMap<String, Child>,
+    /// The daemons that have a network namespace of their own.
+    hosts: BTreeMap<String, Namespace>,
 }
 
 impl Cluster {
@@ -59,10 +62,31 @@ impl Cluster {
 
     /// Like `start_with`, but accepts a cluster that could not use FUSE.
     pub(crate) fn start_unchecked(options: &Options, flags: &[String]) -> Result<Cluster> {
-        let (options, flags) = (options.clone(), flags.to_vec());
-        let mut cluster = Cluster { options, flags, up: None, mount: None, restarted: BTreeMap::new() };
+        let mut cluster = Cluster::without_daemons(options);
+        cluster.flags = flags.to_vec();
         cluster.launch()?;
         Ok(cluster)
+    }
+
+    /// Returns a cluster without `up`. The caller configures each daemon, and starts it with [`restart`](Self::restart).
+    pub(crate) fn on_hosts(options: &Options, hosts: BTreeMap<String, Namespace>) -> Result<Cluster> {
+        for directory in ["run", "log"] {
+            fs::create_dir_all(options.data.join(directory))?;
+        }
+        let mut cluster = Cluster::without_daemons(options);
+        cluster.hosts = hosts;
+        Ok(cluster)
+    }
+
+    fn without_daemons(options: &Options) -> Cluster {
+        Cluster {
+            options: options.clone(),
+            flags: Vec::new(),
+            up: None,
+            mount: None,
+            restarted: BTreeMap::new(),
+            hosts: BTreeMap::new(),
+        }
     }
 
     /// Starts all processes again, after `stop` or `kill_all`.
@@ -127,9 +151,28 @@ impl Cluster {
 
     /// `mooseng daemon KIND --config DATA/NAME/config.toml`, as the separate daemons are started.
     pub(crate) fn daemon(&self, kind: &str, config: &Path) -> Command {
-        let mut command = Command::new(&self.options.binary);
+        let name = config.parent().and_then(Path::file_name).unwrap_or_default();
+        let mut command = self.binary_beside(&name.to_string_lossy());
         command.args(["daemon", kind, "--config"]).arg(config);
         command
+    }
+
+    /// `mooseng --data DATA … --config DATA/NAME/config.toml`, on the host of that daemon.
+    pub(crate) fn mooseng_for(&self, daemon: &str, words: &[&str]) -> Command {
+        let mut command = self.binary_beside(daemon);
+        command.arg("--data").arg(&self.options.data).args(words).arg("--config").arg(self.config(daemon));
+        command
+    }
+
+    pub(crate) fn has_own_host(&self, daemon: &str) -> bool {
+        self.hosts.contains_key(daemon)
+    }
+
+    fn binary_beside(&self, daemon: &str) -> Command {
+        match self.hosts.get(daemon) {
+            Some(host) => host.command(&self.options.binary),
+            None => Command::new(&self.options.binary),
+        }
     }
 
     /// Returns the pids of the cluster's live daemons by name: `master-1`, `chunkserver-2`, `mount`.
@@ -488,8 +531,7 @@ mod tests {
         fs::create_dir_all(data.join("run")).unwrap();
         let options =
             Options { binary: PathBuf::new(), data, mount, port_base: 0, masters: 1, chunkservers: 0 };
-        let mut cluster =
-            Cluster { options, flags: Vec::new(), up: None, mount: None, restarted: BTreeMap::new() };
+        let mut cluster = Cluster::without_daemons(&options);
         cluster.record("master-1", Command::new("sleep").arg("1000").spawn().unwrap()).unwrap();
         cluster.kill("master-1").unwrap();
         assert!(cluster.pid("master-1").is_err());

@@ -17,6 +17,7 @@ mod javascript;
 mod licences;
 mod metrics;
 mod mounts;
+mod network;
 mod random;
 mod regions;
 mod release;

@@ -60,11 +60,16 @@ impl S3 {
 
     /// `printed` is the output of [`create_key`].
     pub(crate) fn with_key(cluster: &Cluster, printed: &str) -> Result<Self> {
+        Self::at(cluster.printed_address("S3 gateway")?, printed)
+    }
+
+    /// Like `with_key`, for a gateway of its own.
+    pub(crate) fn at(address: String, printed: &str) -> Result<Self> {
         let value = |name: &str| {
             printed.lines().find_map(|line| line.strip_prefix(name)).context("no key was printed")
         };
         Ok(Self {
-            address: cluster.printed_address("S3 gateway")?,
+            address,
             access_key: value("AWS_ACCESS_KEY_ID=")?.into(),
             secret_key: value("AWS_SECRET_ACCESS_KEY=")?.into(),
             days_behind: 0,

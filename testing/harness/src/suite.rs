@@ -211,7 +211,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("kernels", Usage::AllCores, |_| minutes(180), kernels::run),
     suite("kubernetes", Usage::AllCores, |_| minutes(90), kubernetes::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
-    suite("model", Busy, |context| minutes(5 + 4 * model::rounds(context)), model::run),
+    suite("model", Busy, |context| minutes(5 + 6 * model::rounds(context)), model::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
     suite("bit_rot", Busy, |_| minutes(12), bit_rot::run),

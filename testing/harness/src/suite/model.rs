@@ -9,15 +9,19 @@ mod calls;
 mod driver;
 mod endings;
 mod features;
+mod firewall;
 mod full_trash;
+mod hosts;
 mod listings;
 mod liveness;
 mod logs;
 mod outage;
+mod paths;
 mod run;
 mod stage;
 mod state;
 mod swarm;
+mod traffic;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,12 +31,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 
 use self::driver::Record;
-use self::swarm::{Coverage, Forced, Swarm};
+use self::hosts::Hosts;
+use self::swarm::{Coverage, Element, Forced, Swarm};
 use super::loop_disk::LoopDisk;
 use super::syscall::spawn_scoped_with_own_descriptors;
 use super::{Context, Outcome, script};
 use crate::cluster::{self, Options};
-use crate::{mounts, wait};
+use crate::network::NameServer;
+use crate::{mounts, skip, wait};
 
 /// The seeds of the default run: one for each ending. Together they enable most elements.
 const FIXED_SEEDS: [u64; 3] = [20_736, 655_203, 388_442];
@@ -45,7 +51,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !LoopDisk::is_supported() {
         return Ok(Outcome::Skipped("needs root, loop devices and mkfs.ext4".into()));
     }
-    let forced = Forced::parse(&context.steps)?;
+    let mut forced = Forced::parse(&context.steps)?;
+    if let Some(reason) = Hosts::obstacle() {
+        skip::note(format!("the seeds have no hosts: {reason}"));
+        forced.forbid(Element::Hosts);
+    } else if let Some(reason) = NameServer::obstacle() {
+        skip::note(format!("the hosts have no names: {reason}"));
+        forced.forbid(Element::Names);
+    }
     fs::set_permissions(&context.scratch, Permissions::from_mode(0o755))?;
     let (first, library) = (context.seed(), script::program(context)?);
     let fixed = FIXED_SEEDS.into_iter().filter(|_| context.seed.is_none() && !context.full);

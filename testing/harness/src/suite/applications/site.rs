@@ -25,13 +25,21 @@ pub(in crate::suite) struct Site {
 
 impl Site {
     pub(in crate::suite) fn start(options: &Options) -> Result<Self> {
+        Self::start_with(options, || Cluster::start(options))
+    }
+
+    /// Mounts the disks, on which `start_cluster` then starts the daemons.
+    pub(in crate::suite) fn start_with(
+        options: &Options,
+        start_cluster: impl FnOnce() -> Result<Cluster>,
+    ) -> Result<Self> {
         let disk = |name: &str| LoopDisk::create(&options.data, name);
         let server_disks = [disk(&format!("{SERVER}/disk"))?, disk(&format!("{SERVER}/second"))?];
         // Placement follows free space, so larger disks on the other servers would take nearly all chunks.
         let others = (2..=options.chunkservers).map(|number| disk(&format!("chunkserver-{number}/disk")));
         let other_disks = others.collect::<Result<_>>()?;
         let master_disk = disk(MASTER)?;
-        let mut cluster = Cluster::start(options)?;
+        let mut cluster = start_cluster()?;
         let config = cluster.config(SERVER);
         let both = format!("disks = [{:?}, ", server_disks[1].point);
         fs::write(&config, fs::read_to_string(&config)?.replace("disks = [", &both))?;
@@ -61,7 +69,7 @@ impl Site {
     }
 
     /// Makes this master the leader.
-    pub(super) fn lead_from(&self, master: &str) -> Result<()> {
+    pub(in crate::suite) fn lead_from(&self, master: &str) -> Result<()> {
         eventually(&format!("{master} to lead"), || {
             if Status::query(self.cluster.mooseng(&[]))?.leader.as_deref() != Some(master) {
                 self.cluster.admin(&["cluster", "transfer-leader", master])?;

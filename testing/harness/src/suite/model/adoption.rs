@@ -10,11 +10,13 @@ use rustix::process::Signal;
 use super::access::{TOP, Via};
 use super::burst::{ALL_KINDS, CHANGES, WRITES};
 use super::driver::STEP_LIMIT;
+use super::hosts::Hosts;
 use super::outage::GIVEN_UP_AFTER;
 use super::run::{Run, Weather, original_servers};
 use super::stage::{FAULT_STEPS, Stage, beside, set_weather, start_mounts};
 use super::state::is_live;
 use super::swarm::Element;
+use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
 use crate::suite::applications::Site;
 use crate::suite::loop_disk::{JournalFlush, LoopDisk};
@@ -65,7 +67,7 @@ impl Run<'_> {
 }
 
 impl Stage<'_> {
-    pub(super) fn adopt_disks(&mut self) -> Result<()> {
+    pub(super) fn adopt_disks(&mut self, hosts: Option<&Hosts>) -> Result<()> {
         self.site.wait_healthy().context("redundancy does not return")?;
         let writers = self.pick(&[Writers::Running, Writers::Running, Writers::Unmounted, Writers::Killed]);
         let disks = self.pick(&[Disks::Mounted, Disks::Remounted, Disks::PowerCut]);
@@ -74,7 +76,7 @@ impl Stage<'_> {
         set_weather(&mut self.driver, Weather::Degraded)?;
         self.driver.record.note_step(&format!("fault: {dead:?} die; disks {disks:?}, mounts {writers:?}"));
         self.kill_for_good(&dead, writers, disks)?;
-        let living = self.replenish_servers(&dead)?;
+        let living = self.replenish_servers(&dead, hosts)?;
         let mut moves = Vec::new();
         for server in &dead {
             let points: Vec<PathBuf> = self.site.disks_of(server).map(|disk| disk.point.clone()).collect();
@@ -134,13 +136,13 @@ impl Stage<'_> {
     }
 
     /// Starts as many new servers as the classes need, and sometimes one more. Returns all that run.
-    fn replenish_servers(&mut self, dead: &[String]) -> Result<Vec<String>> {
+    fn replenish_servers(&mut self, dead: &[String], hosts: Option<&Hosts>) -> Result<Vec<String>> {
         let mut living = original_servers();
         living.retain(|server| !dead.contains(server));
         let needed = if self.swarm.has(Element::Encoding) { 3 } else { 2 };
         let wanted = needed + self.random.index(2);
         for number in 0..wanted.saturating_sub(living.len()) {
-            let server = start_new_server(self.site, number as u16)?;
+            let server = start_new_server(self.site, hosts, number as u16)?;
             self.driver.record.note_step(&format!("{server} is new"));
             living.push(server);
         }
@@ -159,9 +161,8 @@ impl Stage<'_> {
         let adopt = || {
             wait::sleep(delay)?;
             for (point, adopter) in moves {
-                let config = site.cluster.config(adopter);
-                let words = ["disk", "add", &point.to_string_lossy(), "--config", &config.to_string_lossy()];
-                site.cluster.admin(&words)?;
+                let words = ["disk", "add", &point.to_string_lossy()];
+                shell::stdout_within(&mut site.cluster.mooseng_for(adopter, &words), STEP_LIMIT)?;
             }
             wait::sleep(REPORT_TIME)?;
             let mut findings = String::new();
@@ -192,19 +193,27 @@ fn bad_advice(site: &Site, paths: &[String]) -> Result<Option<String>> {
     Ok(lines.find(|line| BAD_ADVICE.iter().any(|words| line.contains(words))).map(str::to_owned))
 }
 
-/// Starts a server with an empty disk, configured like the last of the original ones. Returns its name.
-fn start_new_server(site: &mut Site, number: u16) -> Result<String> {
+/// Starts a server with an empty disk. Returns its name.
+fn start_new_server(site: &mut Site, hosts: Option<&Hosts>, number: u16) -> Result<String> {
     let cluster = &mut site.cluster;
-    let template = format!("chunkserver-{}", cluster.chunkservers());
     let name = format!("chunkserver-{}", cluster.chunkservers() + 1 + u32::from(number));
     LoopDisk::create(cluster.data(), &format!("{name}/disk"))?;
+    match hosts {
+        Some(hosts) => hosts.configure_chunkserver(cluster, &name)?,
+        None => configure_on_new_port(cluster, &name, number)?,
+    }
+    cluster.restart(&name)?;
+    cluster.admin_eventually(&["disk", "list", &name])?;
+    Ok(name)
+}
+
+/// Configures a new server like the last of the original ones.
+fn configure_on_new_port(cluster: &Cluster, name: &str, number: u16) -> Result<()> {
+    let template = format!("chunkserver-{}", cluster.chunkservers());
     let text = fs::read_to_string(cluster.config(&template))?;
     let listen = text.lines().find(|line| line.starts_with("listen =")).context("no address")?;
     let old_port: u16 = listen.trim_end_matches('"').rsplit(':').next().unwrap_or_default().parse()?;
     let port = old_port + NEW_PORTS_FROM + number;
-    let text = text.replace(&template, &name).replace(&format!(":{old_port}\""), &format!(":{port}\""));
-    fs::write(cluster.config(&name), text)?;
-    cluster.restart(&name)?;
-    cluster.admin_eventually(&["disk", "list", &name])?;
-    Ok(name)
+    let text = text.replace(&template, name).replace(&format!(":{old_port}\""), &format!(":{port}\""));
+    Ok(fs::write(cluster.config(name), text)?)
 }

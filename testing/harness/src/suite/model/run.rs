@@ -27,6 +27,8 @@ use crate::wait;
 /// The names are few, so that steps meet.
 pub(super) const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 pub(super) const USERS: [u32; 3] = [0, 1001, 1002];
+/// The two mounts of the steps.
+pub(super) const MOUNT_NAMES: [&str; 2] = ["mount-a", "mount-b"];
 const HELD_MAX: usize = 8;
 /// How long an open file may show cached data after a change of leader (docs/consistency.md).
 const REVALIDATION: Duration = Duration::from_secs(15);

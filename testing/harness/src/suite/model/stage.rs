@@ -9,7 +9,9 @@ use rustix::process::Signal;
 
 use super::access::TOP;
 use super::driver::{Driver, Record, STEP_LIMIT};
-use super::run::{Setup, USERS, Weather};
+use super::hosts::{GATEWAY_ADDRESS, Hosts};
+use super::paths::Paths;
+use super::run::{MOUNT_NAMES, Setup, USERS, Weather};
 use super::swarm::{Element, Swarm};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
@@ -27,21 +29,43 @@ pub(super) const FAULT_STEPS: usize = 15;
 /// A slow mount alternates between these times of standing still and of running. Its leases outlast that.
 const STUTTER: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(40)];
 /// The two mounts with their settings. A mount on another machine cannot read the servers' files.
-const MOUNTS: [(&str, &str); 2] = [("mount-a", ""), ("mount-b", "local_reads = false")];
+const MOUNTS: [(&str, &str); 2] = [(MOUNT_NAMES[0], ""), (MOUNT_NAMES[1], "local_reads = false")];
 const RTT: Duration = Duration::from_millis(4);
 
 pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut Record) -> Result<()> {
     if swarm.has(Element::Mirror) {
         return run_with_mirror(options, swarm, record);
     }
-    let mut site = Site::start(options)?;
+    if !swarm.has(Element::Hosts) {
+        return run_on_site(Site::start(options)?, None, options, library, swarm, record);
+    }
+    let mut hosts = Hosts::create(options, swarm)?;
+    let switch = hosts.network.switch.clone();
+    switch.within(|| {
+        let site = Site::start_with(options, || hosts.start_cluster())?;
+        run_on_site(site, Some(&mut hosts), options, library, swarm, record)
+    })
+}
+
+fn run_on_site(
+    mut site: Site,
+    hosts: Option<&mut Hosts>,
+    options: &Options,
+    library: &Path,
+    swarm: &Swarm,
+    record: &mut Record,
+) -> Result<()> {
     let mounts = start_mounts(&site.cluster)?;
     let mut setup = setup(options, swarm, &mounts, site.cluster.mount_point().into());
     for user in USERS.into_iter().filter(|_| swarm.has(Element::S3)) {
         let id = user.to_string();
         let key =
             site.cluster.admin(&["s3", "key", "create", "--export", "/", "--user", &id, "--group", &id])?;
-        setup.gateways.push(S3::with_key(&site.cluster, &key)?.with_present_time()?);
+        let gateway = match hosts {
+            Some(_) => S3::at(GATEWAY_ADDRESS.to_string(), &key)?,
+            None => S3::with_key(&site.cluster, &key)?,
+        };
+        setup.gateways.push(gateway.with_present_time()?);
     }
     let script =
         swarm.has(Element::Library).then(|| Script::start(library, &site.cluster, "")).transpose()?;
@@ -52,14 +76,23 @@ pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut
     let driver = Driver::start(setup, script, record)?;
     let mut stage =
         Stage { swarm, random: Random::seeded(swarm.seed.rotate_left(32)), driver, site: &mut site, mounts };
-    let result = stage.play();
+    let result = stage.play(hosts);
     drop(stage);
     site.cluster.kill_all();
     result
 }
 
 pub(super) fn start_mounts(cluster: &Cluster) -> Result<Vec<ExtraMount>> {
-    MOUNTS.iter().map(|(name, settings)| ExtraMount::start(cluster, name, settings)).collect()
+    let mut mounts = Vec::new();
+    for (name, settings) in MOUNTS {
+        if cluster.has_own_host(name) {
+            // It has a configuration already, with the addresses that its host can reach.
+            mounts.push(ExtraMount::start_like(cluster, name, name, "", None)?);
+        } else {
+            mounts.push(ExtraMount::start(cluster, name, settings)?);
+        }
+    }
+    Ok(mounts)
 }
 
 fn setup(options: &Options, swarm: &Swarm, mounts: &[ExtraMount], auditor: PathBuf) -> Setup {
@@ -154,7 +187,7 @@ pub(super) struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    fn play(&mut self) -> Result<()> {
+    fn play(&mut self, mut hosts: Option<&mut Hosts>) -> Result<()> {
         self.driver.steps(CALM_STEPS)?;
         if self.swarm.has(Element::SlowMount) {
             self.slow_mount()?;
@@ -167,6 +200,9 @@ impl Stage<'_> {
         for (element, fault) in faults.into_iter().filter(|(element, _)| self.swarm.has(*element)) {
             self.strike(element, fault)?;
         }
+        if let Some(hosts) = &mut hosts {
+            Paths { stage: self, hosts, batches: 0 }.break_all()?;
+        }
         if self.swarm.has(Element::Outage) {
             self.outages()?;
         }
@@ -176,7 +212,7 @@ impl Stage<'_> {
         self.driver.steps(CALM_STEPS)?;
         set_weather(&mut self.driver, Weather::Calm)?;
         if self.swarm.has(Element::Adoption) {
-            self.adopt_disks()?;
+            self.adopt_disks(hosts.as_deref())?;
         }
         if self.swarm.has(Element::Restore) {
             return self.lose_masters();
@@ -252,15 +288,9 @@ impl Stage<'_> {
         let cluster = &mut self.site.cluster;
         self.mounts.iter().for_each(|mount| mount.signal(Signal::KILL));
         (1..=3).try_for_each(|number| cluster.kill(&format!("master-{number}")))?;
-        let (file, config) = (cluster.data().with_extension("backup"), cluster.config("master-1"));
-        cluster.admin(&[
-            "backup",
-            "restore",
-            &file.to_string_lossy(),
-            "--config",
-            &config.to_string_lossy(),
-            "--replace",
-        ])?;
+        let file = cluster.data().with_extension("backup");
+        let words = ["backup", "restore", &file.to_string_lossy(), "--replace"];
+        shell::stdout_within(&mut cluster.mooseng_for("master-1", &words), STEP_LIMIT)?;
         cluster.restart("master-1")?;
         self.driver.perform(|run| run.check_restore())?;
         self.site.cluster.admin_eventually(&["fsck"])?;

@@ -59,12 +59,35 @@ pub(super) enum Element {
     Restore,
     /// The run ends with the loss of disks and mounts.
     Loss,
+    // The network.
+    /// Each server and each of the two mounts has a host of its own.
+    Hosts,
+    /// The configurations have host names instead of addresses.
+    Names,
+    Ipv6,
+    StorageNetwork,
+    /// The second mount reaches the servers only at their `other_addresses`.
+    Nat,
+    // Its faults.
+    SlowLink,
+    PacketLoss,
+    SmallPackets,
+    Firewall,
+    DeadNameServer,
+    NewAddress,
+    StorageFailure,
+    // The hosts among which each of those faults chooses.
+    AtLeader,
+    AtFollower,
+    AtServer,
+    AtMount,
 }
 
 use Element as E;
 
-/// Each element, with the percentage of seeds that enable it and its weight among the steps.
-const ELEMENTS: [(Element, u64, usize); 38] = [
+/// Each element, with the percentage of seeds that enable it and its weight among the steps. New ones go to the end,
+/// so that a seed keeps its elements.
+const ELEMENTS: [(Element, u64, usize); 54] = [
     (E::Library, 50, 0),
     (E::S3, 50, 3),
     (E::Users, 40, 2),
@@ -103,9 +126,25 @@ const ELEMENTS: [(Element, u64, usize); 38] = [
     (E::Outage, 35, 0),
     (E::FullTrash, 25, 0),
     (E::Adoption, 30, 0),
+    (E::Names, 60, 0),
+    (E::Ipv6, 40, 0),
+    (E::Hosts, 45, 0),
+    (E::StorageNetwork, 50, 0),
+    (E::Nat, 35, 0),
+    (E::SlowLink, 35, 0),
+    (E::PacketLoss, 35, 0),
+    (E::SmallPackets, 45, 0),
+    (E::Firewall, 60, 0),
+    (E::DeadNameServer, 50, 0),
+    (E::NewAddress, 50, 0),
+    (E::StorageFailure, 60, 0),
+    (E::AtLeader, 80, 0),
+    (E::AtFollower, 35, 0),
+    (E::AtServer, 60, 0),
+    (E::AtMount, 60, 0),
 ];
-/// A cluster with regions has no gateway, no disks of its own, and only two servers for a cell.
-const NOT_WITH_MIRROR: [Element; 12] = [
+/// A cluster with regions has no gateway, no disks or hosts of its own, and only two servers for a cell.
+const NOT_WITH_MIRROR: [Element; 13] = [
     E::Library,
     E::S3,
     E::Encoding,
@@ -118,6 +157,7 @@ const NOT_WITH_MIRROR: [Element; 12] = [
     E::Outage,
     E::FullTrash,
     E::Adoption,
+    E::Hosts,
 ];
 /// The loss of disks ends the run, and needs the original servers.
 const NOT_WITH_LOSS: [Element; 2] = [E::Restore, E::Adoption];
@@ -145,12 +185,36 @@ impl Forced {
             };
             set.insert(*element);
         }
+        for element in forced.on.clone() {
+            forced.on.extend(prerequisites(element));
+        }
+        if let Some(element) = forced.on.intersection(&forced.off).next() {
+            bail!("{element:?} is switched off, but is also asked for or needed");
+        }
         for element in &forced.on {
             if let Some(other) = forced.on.iter().find(|other| conflict(*element, **other)) {
                 bail!("no seed can have both {element:?} and {other:?}");
             }
         }
         Ok(forced)
+    }
+
+    /// Switches off an element that this machine cannot have, with all that need it.
+    pub(super) fn forbid(&mut self, element: Element) {
+        self.on.remove(&element);
+        self.off.insert(element);
+    }
+}
+
+/// Returns the elements without which this one means nothing.
+fn prerequisites(element: Element) -> &'static [Element] {
+    match element {
+        E::DeadNameServer | E::NewAddress => &[E::Hosts, E::Names],
+        E::StorageFailure => &[E::Hosts, E::StorageNetwork],
+        E::Names | E::Ipv6 | E::StorageNetwork | E::Nat => &[E::Hosts],
+        E::SlowLink | E::PacketLoss | E::SmallPackets | E::Firewall => &[E::Hosts],
+        E::AtLeader | E::AtFollower | E::AtServer | E::AtMount => &[E::Hosts],
+        _ => &[],
     }
 }
 
@@ -180,6 +244,8 @@ impl Swarm {
         if enabled.contains(&E::Mirror) {
             enabled.retain(|element| !NOT_WITH_MIRROR.contains(element));
         }
+        let candidates = enabled.clone();
+        enabled.retain(|element| prerequisites(*element).iter().all(|needed| candidates.contains(needed)));
         if NOT_WITH_LOSS.iter().any(|element| enabled.contains(element)) {
             enabled.remove(&E::Loss);
         }
@@ -273,5 +339,18 @@ mod tests {
         }
         assert!(parse(&["mirror", "outage"]).is_err());
         assert!(parse(&["outages"]).is_err());
+    }
+
+    #[test]
+    fn fault_of_the_network_has_its_prerequisites_or_is_omitted() {
+        let mut forced = Forced::parse(&["newaddress".into()]).unwrap();
+        for seed in 0..100 {
+            let swarm = Swarm::draw(seed, &forced);
+            assert!(swarm.has(E::NewAddress) && swarm.has(E::Names) && swarm.has(E::Hosts), "{swarm}");
+        }
+        forced.forbid(E::Names);
+        assert!((0..100).all(|seed| !Swarm::draw(seed, &forced).has(E::NewAddress)));
+        assert!(Forced::parse(&["newaddress".into(), "no-names".into()]).is_err());
+        assert!(Forced::parse(&["firewall".into(), "mirror".into()]).is_err());
     }
 }
