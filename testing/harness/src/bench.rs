@@ -267,8 +267,8 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
         // These need the network of the machine.
         args.binary(root)?;
         moosefs::install()?;
-        let netns = netns::Netns::create("delayed", &[])?;
-        netns.delay("127.0.0.1", rtt)?;
+        let netns = netns::create("delayed", &[])?;
+        netns::delay(&netns, "127.0.0.1", rtt)?;
         netns.enter()?;
     }
     let mut port_base = args.port_base;

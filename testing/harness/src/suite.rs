@@ -172,7 +172,6 @@ impl Context {
         }
         crate::mounts::unmount_below(&self.scratch);
         machines::sweep(&self.scratch);
-        failover::sweep_leftovers();
     }
 }
 

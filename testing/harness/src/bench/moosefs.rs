@@ -10,8 +10,9 @@ use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 
 use super::Peer;
-use super::netns::Netns;
+use super::netns;
 use super::target::{Pids, Target};
+use crate::network::Namespace;
 use crate::{mounts, shell, wait};
 
 const ADDRESS: &str = "10.99.0.1";
@@ -32,12 +33,12 @@ pub(crate) struct MooseFs {
     chunkservers: u16,
     /// Whether metadata and data are synced, as far as MooseFS supports it.
     syncs: bool,
-    netns: Netns,
+    netns: Namespace,
 }
 
 /// Installs the packages if needed, and starts and mounts a new, empty cluster below `base`.
 pub(crate) fn start(base: &Path, chunkservers: u16, syncs: bool) -> Result<MooseFs> {
-    let netns = Netns::create(name(syncs), &[ADDRESS])?;
+    let netns = netns::create(name(syncs), &[ADDRESS])?;
     install()?;
     let peer = MooseFs {
         base: base.join("state"),
@@ -88,7 +89,7 @@ impl MooseFs {
 
     /// Puts a round-trip time between its processes.
     pub(super) fn delayed(self, rtt: Option<Duration>) -> Result<Self> {
-        rtt.map_or(Ok(()), |rtt| self.netns.delay(ADDRESS, rtt)).map(|()| self)
+        rtt.map_or(Ok(()), |rtt| netns::delay(&self.netns, ADDRESS, rtt)).map(|()| self)
     }
 
     fn configure(&self) -> Result<()> {

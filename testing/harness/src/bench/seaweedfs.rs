@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::netns::Netns;
+use super::netns;
 use super::target::{Pids, Target};
 use super::{PEER_CHUNKSERVERS, Peer};
+use crate::network::Namespace;
 use crate::{mounts, shell, wait};
 
 const PROGRAM: &str = "weed";
@@ -23,7 +24,7 @@ pub(super) struct SeaweedFs {
     mount: PathBuf,
     servers: Vec<Child>,
     client: Option<Child>,
-    netns: Netns,
+    netns: Namespace,
 }
 
 /// Starts and mounts a new, empty cluster below `base`.
@@ -32,7 +33,7 @@ pub(super) fn start(base: &Path) -> Result<SeaweedFs> {
         shell::has_program(PROGRAM),
         "{PROGRAM} is not in PATH: install SeaweedFS, for example from conda-forge"
     );
-    let netns = Netns::create(Peer::Seaweedfs.name(), &[])?;
+    let netns = netns::create(Peer::Seaweedfs.name(), &[])?;
     let mut peer = SeaweedFs {
         base: base.to_owned(),
         mount: base.join("mnt"),

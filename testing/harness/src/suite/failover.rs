@@ -8,7 +8,6 @@
 mod deployment;
 mod fault;
 mod load;
-mod net;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,11 +17,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use self::deployment::Deployment;
 use self::fault::{Fault, KINDS, Victim};
 use self::load::{Acknowledged, Load};
-use self::net::Net;
-pub(crate) use self::net::sweep_leftovers;
 use super::shared::{KernelLeases, Shared};
 use super::{Context, Outcome};
 use crate::extra_mount::NO_KERNEL_LEASES;
+use crate::network::{Family, Network};
 use crate::stall::Timeout;
 use crate::{shell, status, wait};
 
@@ -30,7 +28,6 @@ const WORKERS: usize = 8;
 const MOUNTS: usize = 4;
 /// Uncached mounts that use the same files concurrently; each must see what the other has seen.
 const UNCACHED_MOUNTS: usize = 2;
-const MASTERS: u8 = 3;
 /// Load before the fault, and after its end.
 const BEFORE: Duration = Duration::from_millis(700);
 const AFTER: Duration = Duration::from_millis(1500);
@@ -52,12 +49,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         return Ok(Outcome::Skipped("creating network namespaces needs root".to_owned()));
     }
     let options = context.options();
-    let net = match Net::make(MASTERS, &options.data, &options.mount) {
-        Ok(net) => net,
+    let network = match Network::create(Family::Ipv4) {
+        Ok(network) => network,
         Err(error) => return Ok(Outcome::Skipped(format!("no network namespaces here: {error:#}"))),
     };
     let seed = context.seed();
-    let mut deployment = Deployment::start(options, net, seed)?;
+    let mut deployment = Deployment::start(options, network, seed)?;
     let mounts = (0..MOUNTS).map(|number| deployment.mount(&format!("mount-{number}"), ""));
     let mounts: Vec<PathBuf> = mounts.collect::<Result<_>>()?;
     let exact = (0..UNCACHED_MOUNTS)

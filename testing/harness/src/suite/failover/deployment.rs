@@ -1,4 +1,4 @@
-//! The cluster of this suite: masters on hosts of their own, chunkservers and mounts on this machine.
+//! The cluster of this suite: masters on hosts of their own, chunkservers and mounts on the switch between them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 
-use super::net::Net;
 use crate::cluster::Options;
+use crate::network::{Network, Subnet};
 use crate::random::Random;
 use crate::status::{self, Status};
 use crate::{mounts, shell, wait};
@@ -25,18 +25,27 @@ const MASTER_DISK_MIB: usize = 640;
 
 pub(super) struct Deployment {
     options: Options,
-    pub(super) net: Net,
+    pub(super) network: Network,
+    /// The addresses of the masters.
+    addresses: Vec<String>,
     cluster_id: String,
     running: BTreeMap<String, Child>,
 }
 
 impl Deployment {
-    /// Starts masters and chunkservers and waits until they serve.
-    pub(super) fn start(options: Options, net: Net, seed: u64) -> Result<Deployment> {
+    /// Starts masters and chunkservers and waits until they serve. The calling thread moves to the switch.
+    pub(super) fn start(options: Options, mut network: Network, seed: u64) -> Result<Deployment> {
+        network.switch.enter()?;
+        let mut addresses = Vec::new();
+        for host in 1..=u8::try_from(options.masters)? {
+            network.add_host(&master(host), &[Subnet::Public])?;
+            addresses
+                .push(format!("{}:{MASTER_PORT}", network.host(&master(host))?.address(Subnet::Public)?));
+        }
         let mut random = Random::seeded(seed);
         let mut digits = || format!("{:016x}{:016x}", random.next(), random.next());
         let (cluster_id, secret) = (digits(), digits() + &digits());
-        let mut deployment = Deployment { options, net, cluster_id, running: BTreeMap::new() };
+        let mut deployment = Deployment { options, network, addresses, cluster_id, running: BTreeMap::new() };
         for directory in ["run", "log"] {
             fs::create_dir_all(deployment.data().join(directory))?;
         }
@@ -65,15 +74,11 @@ impl Deployment {
         &self.options.data
     }
 
-    fn addresses(&self) -> Vec<String> {
-        self.hosts().map(|host| format!("{}:{MASTER_PORT}", self.net.address(host))).collect()
-    }
-
     /// `mooseng --master …`
     pub(super) fn mooseng(&self) -> Command {
         let mut command = Command::new(&self.options.binary);
         command.arg("--key-file").arg(self.data().join("admin.key"));
-        command.arg("--master").arg(self.addresses().join(","));
+        command.arg("--master").arg(self.addresses.join(","));
         command
     }
 
@@ -104,9 +109,9 @@ impl Deployment {
         fs::create_dir_all(&disk)?;
         let size = format!("size={MASTER_DISK_MIB}m");
         shell::stdout(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&disk))?;
-        let listen = format!("{}:{MASTER_PORT}", self.net.address(host));
+        let listen = &self.addresses[usize::from(host) - 1];
         let mut text = self.head(&name) + &format!("id = {host}\ndata = {disk:?}\nlisten = {listen:?}\n");
-        for (id, address) in (1..).zip(self.addresses()) {
+        for (id, address) in (1..).zip(&self.addresses) {
             write!(text, "[[peers]]\nid = {id}\nname = \"master-{id}\"\naddress = {address:?}\n")?;
         }
         self.write_config(&name, text)
@@ -118,7 +123,7 @@ impl Deployment {
         let disk = data.join("disk");
         fs::create_dir_all(&disk)?;
         let port = u32::from(self.options.port_base) + number;
-        let (listen, masters) = (format!("127.0.0.1:{port}"), self.addresses());
+        let (listen, masters) = (format!("127.0.0.1:{port}"), &self.addresses);
         let own =
             format!("data = {data:?}\ndisks = [{disk:?}]\nlisten = {listen:?}\nmasters = {masters:?}\n");
         self.write_config(&name, self.head(&name) + &own)
@@ -128,7 +133,7 @@ impl Deployment {
     pub(super) fn mount(&mut self, name: &str, settings: &str) -> Result<PathBuf> {
         let point = self.options.mount.join(name);
         fs::create_dir_all(&point)?;
-        let (masters, cluster_id, key) = (self.addresses(), &self.cluster_id, self.data().join("client.key"));
+        let (masters, cluster_id, key) = (&self.addresses, &self.cluster_id, self.data().join("client.key"));
         let text = format!(
             "name = {name:?}\nmasters = {masters:?}\nmount_point = {point:?}\ncluster_id = {cluster_id:?}\nclient_key_file = {key:?}\n{settings}\n"
         );
@@ -155,8 +160,8 @@ impl Deployment {
     /// Starts a daemon whose configuration exists.
     pub(super) fn launch(&mut self, name: &str) -> Result<()> {
         let kind = name.split('-').next().unwrap_or(name);
-        let mut command = match host(name) {
-            Some(host) => self.net.on(host, &self.options.binary),
+        let mut command = match self.network.hosts().get(name) {
+            Some(host) => host.namespace.command(&self.options.binary),
             None => Command::new(&self.options.binary),
         };
         let log = File::options()
@@ -225,11 +230,6 @@ impl Drop for Deployment {
 }
 
 /// The name of the master on a host.
-pub(super) fn master(host: u8) -> String {
+fn master(host: u8) -> String {
     format!("master-{host}")
-}
-
-/// The host of a master.
-pub(super) fn host(name: &str) -> Option<u8> {
-    name.strip_prefix("master-")?.parse().ok()
 }

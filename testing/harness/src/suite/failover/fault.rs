@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 
-use super::deployment::{Deployment, host};
+use super::deployment::Deployment;
+use crate::network::Subnet;
 use crate::status::{self, Status};
 
 /// One kind of fault.
@@ -74,7 +75,7 @@ impl Fault {
             }
             Self::Transfer => status::transfer(deployment.mooseng()),
             Self::Freeze => deployment.signal(victim, Signal::STOP),
-            Self::Cut => deployment.net.set_link(host(victim).context("no master")?, false),
+            Self::Cut => deployment.network.unplug(victim, Subnet::Public),
             Self::FullDisk => fill(&deployment.disk(victim).join(BALLAST)),
         }
     }
@@ -85,7 +86,7 @@ impl Fault {
             Self::Kill | Self::Stop => deployment.launch(victim)?,
             Self::Transfer => {}
             Self::Freeze => deployment.signal(victim, Signal::CONT)?,
-            Self::Cut => deployment.net.set_link(host(victim).context("no master")?, true)?,
+            Self::Cut => deployment.network.plug(victim, Subnet::Public)?,
             Self::FullDisk => {
                 std::fs::remove_file(deployment.disk(victim).join(BALLAST)).context("free disk space")?;
                 let restarted = self.start_again(deployment, victim)?;
