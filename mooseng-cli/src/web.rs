@@ -47,7 +47,7 @@ pub(crate) fn run(target: &Target, args: &WebArgs) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let masters = admin::masters(target)?;
     let listener = match &args.listen {
-        Some(address) => TcpListener::bind(address.to_string())
+        Some(address) => mooseng_env::listener::bind_host(&address.to_string())
             .with_context(|| format!("cannot listen on {address}; choose another address with --listen"))?,
         None => listen_on_loopback(DEFAULT_PORT)?,
     };

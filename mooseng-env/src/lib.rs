@@ -22,6 +22,8 @@ pub mod http;
 pub mod known_masters;
 #[doc(hidden)]
 pub mod late_address;
+#[doc(hidden)]
+pub mod listener;
 pub mod metrics;
 #[doc(hidden)]
 pub mod mount_table;

@@ -1,6 +1,5 @@
 //! Starts and stops a gateway.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -45,7 +44,7 @@ impl Gateway {
         config.gateway_key()?;
         let (access_log, log_writer) =
             config.access_log.as_deref().map(AccessLog::start).transpose()?.unzip();
-        let listener = TcpListener::bind(&config.listen)
+        let listener = mooseng_env::listener::bind_host(&config.listen)
             .with_context(|| format!("cannot listen on {}", config.listen))?;
         let runtime = Builder::new_multi_thread()
             .enable_all()

@@ -338,7 +338,8 @@ fn start_pools(config: &Config) -> Result<PerDisk<IoPool>, StartError> {
 
 fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {
     let deepen = |listener| Ok(rustix::net::listen(&listener, BACKLOG).map(|()| listener)?);
-    let bound = mooseng_env::config::listen_address(address).and_then(TcpListener::bind).and_then(deepen);
+    let bound =
+        mooseng_env::config::listen_address(address).and_then(mooseng_env::listener::bind).and_then(deepen);
     let bound = bound.and_then(|listener| listener.local_addr().map(|own| (listener, own)));
     // A later attempt may succeed, so this is not a configuration error.
     bound.map_err(StartError::io(&format!(

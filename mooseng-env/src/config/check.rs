@@ -36,7 +36,7 @@ pub fn listen_address(address: &str) -> io::Result<SocketAddr> {
     // Debian maps a machine's own name to 127.0.1.1.
     if socket.ip().is_loopback() && Address::parse(address, 0).is_ok_and(|written| !written.is_loopback()) {
         super::warn(&format!(
-            "{address} is {} here, which other machines cannot reach: correct /etc/hosts, or listen on 0.0.0.0",
+            "{address} is {} here, which other machines cannot reach: correct /etc/hosts, or listen on 0.0.0.0 or [::]",
             socket.ip()
         ));
     }

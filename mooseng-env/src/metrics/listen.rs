@@ -12,7 +12,7 @@ use crate::late_address::RETRY_PAUSE;
 
 /// Starts the server, and logs its address or its failure.
 pub(super) fn serve(listen: &str, router: Router) -> Option<HttpServer> {
-    let listener = TcpListener::bind(listen).or_else(|error| {
+    let listener = crate::listener::bind_host(listen).or_else(|error| {
         tracing::warn!(%error, listen, "cannot serve metrics there, so a free port is used; set metrics_listen to another address");
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
     });

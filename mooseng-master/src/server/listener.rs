@@ -30,7 +30,9 @@ pub(super) struct Listener {
 impl Listener {
     /// Binds the socket and registers it with the poll as `token`.
     pub(super) fn bind(address: SocketAddr, registry: &Registry, token: Token) -> io::Result<Self> {
-        let mut socket = TcpListener::bind(address)?;
+        let socket = mooseng_env::listener::bind(address)?;
+        socket.set_nonblocking(true)?;
+        let mut socket = TcpListener::from_std(socket);
         rustix::net::listen(&socket, BACKLOG)?;
         registry.register(&mut socket, token, Interest::READABLE)?;
         Ok(Self { socket, has_waiting: false, waiting_since: None, failed: false })

@@ -217,7 +217,7 @@ impl Socket {
 
     /// The other side's address. Through a proxy, it is the address that was dialled.
     pub fn peer_address(&self) -> io::Result<SocketAddr> {
-        let peer = self.tcp.peer_addr()?;
+        let peer = unmapped(self.tcp.peer_addr()?);
         if route::proxy().is_some_and(|proxy| proxy.port() == peer.port()) {
             return Ok(Route::decode(self.tcp.local_addr()?, peer).map_or(peer, Route::target));
         }
@@ -226,7 +226,7 @@ impl Socket {
 
     /// This side's address.
     pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.tcp.local_addr()
+        self.tcp.local_addr().map(unmapped)
     }
 
     /// Whether reads and writes return at once with `WouldBlock` where they would wait.
@@ -402,6 +402,12 @@ impl AsFd for Socket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.tcp.as_fd()
     }
+}
+
+/// A socket that listens on `[::]` shows an IPv4 address as `::ffff:10.0.0.1`.
+fn unmapped(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 #[cfg(test)]
