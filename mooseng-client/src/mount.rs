@@ -3,8 +3,11 @@
 mod args;
 mod background;
 mod channel;
+mod cluster;
 mod control;
+mod early;
 mod hazards;
+mod kernel;
 mod memory;
 mod metrics;
 mod options;
@@ -13,6 +16,7 @@ mod point;
 mod server;
 mod setup;
 mod source;
+mod startup;
 mod stop;
 mod successor;
 mod supervisor;
@@ -20,49 +24,32 @@ mod tracer;
 
 use std::ffi::{CString, OsString};
 use std::io::{self, Write as _};
-use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
-use fuser::{MountOption, Session};
-use mooseng_env::metrics::{Daemon, Endpoint};
-use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, config, daemon};
+use mooseng_env::{config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
-use prost::Message as _;
 
 use self::args::{Args, Settings};
 pub use self::background::MOUNTED;
-use self::channel::{Channel, Kind, Message};
+use self::channel::{Channel, Kind};
+use self::cluster::{NoLeader, Target};
 pub use self::control::{
     ControlError, UnmountMode, is_on_backup_mount, mount_points, mount_source, sync_mount, sync_mount_at,
     unmount, unmount_unsynced, upgrade_mount,
 };
-use self::place::Place;
+use self::early::{EarlyMount, Search};
+use self::options::Patience;
 pub use self::point::is_dead_mount;
-use self::server::Server;
-use self::setup::Setup;
-use self::source::Source;
+use self::startup::Startup;
 pub use self::tracer::Tracer;
-use crate::config::{ClientConfig, ClientOptions, MountFlag};
-use crate::error::ClientError;
-use crate::fuse::{Adapter, Mounted};
-use crate::ledger::{Ledger, Memory};
-use crate::namespace::Namespace;
-use crate::posix::Root;
 
 /// The pause between two attempts to reach the leader.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// The first kernel whose `mount(2)` takes the option `subtype`.
-const SUBTYPE_SINCE: (u32, u32) = (5, 4);
-
-/// No leader was found while mounting.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct NoLeader(String);
 
 /// Describes the daemon's command line, for its manual page.
 #[doc(hidden)]
@@ -133,7 +120,7 @@ fn mount_and_serve(args: &Args, supervisor: Option<&Arc<Channel>>) -> ExitCode {
     daemon::raise_open_files();
     memory::shield();
     let detach = settings.detach;
-    match serve(settings, key.as_ref(), supervisor) {
+    match serve(settings, key, supervisor) {
         Ok(()) => ExitCode::SUCCESS,
         // `mooseng mount` has an exit code for it.
         Err(error) if detach && error.is::<NoLeader>() => report_error(&error, 3),
@@ -159,10 +146,11 @@ fn configure(args: &Args) -> anyhow::Result<(Settings, Option<PrincipalKey>)> {
 
 fn serve(
     settings: Settings,
-    key: Option<&PrincipalKey>,
+    key: Option<PrincipalKey>,
     supervisor: Option<&Arc<Channel>>,
 ) -> anyhow::Result<()> {
-    let Settings { client: mut options, source, log_file, mount_timeout, stop_limits, detach } = settings;
+    let Settings { client: mut options, source, log_file, patience, expects_all_squash, stop_limits, detach } =
+        settings;
     let config = &mut options.config;
     config.mount_point = point::check(&config.mount_point)?;
     config.instance = instance(&config.mount_point);
@@ -174,97 +162,31 @@ fn serve(
     if options.reexport {
         hazards::disable_file_leases()?;
     }
-    let start_endpoint = || Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
-    // The endpoint logs its address, so it waits until a log file is in use.
-    let endpoint = log.is_none().then(start_endpoint);
-    let ledger =
-        supervisor.and_then(|_| new_ledger().inspect_err(warn_of_no_successor).ok()).unwrap_or_default();
-    let namespace = connect(&options, key, mount_timeout, &ledger)?;
-    let started = source.resolve(&namespace).and_then(|root| {
-        let mounted = Mounted::new(&namespace, Root(root));
-        let server = Server::new(&namespace, mounted, supervisor)?;
-        let session = mount(&server, &source)?;
-        Ok((session.as_fd().try_clone_to_owned()?, session, server, mounted))
-    });
-    let (device, mut session, server, mounted) = started.inspect_err(|_| namespace.abort_start())?;
-    let config = namespace.config();
-    let place = Place {
-        point: config.mount_point.clone(),
-        device: mooseng_env::mount_table::at(&config.mount_point).map(|it| it.device),
-    };
-    place.device.iter().for_each(|device| point::raise_read_ahead(device, kernel_version(&kernel_release())));
-    let client_id = ledger.client_id().unwrap_or_default();
-    let bequest = supervisor.and(server.router.offer.get()).map(|offer| {
-        let protocol = offer.accepted(&options, mounted.kernel_checks)?;
-        protocol.attach(&mut session, device.as_fd())?;
-        Ok((Setup::new(&options, key, client_id, &place, mounted, protocol)?, device.as_fd()))
-    });
-    let bequest = bequest.and_then(|it| it.inspect_err(warn_of_no_successor).ok());
-    let leave = if supervisor.is_some() { background::leave_caller } else { background::detach };
-    let detached = if detach { leave() } else { Ok(()) };
-    if let Err(error) = log.as_ref().map_or(Ok(()), background::redirect_log).and(detached) {
-        tracing::error!(%error, "failed to go to the background; unmounting");
-        server.stop();
+    let target = Target { options, key, source, is_supervised: supervisor.is_some(), expects_all_squash };
+    let startup = Startup::new(&target, supervisor, log, detach, stop_limits);
+    if let Patience::Limited(timeout) = patience {
+        return startup.mount(&target.reach(timeout)?);
     }
-    let endpoint = endpoint.unwrap_or_else(start_endpoint);
-    tracing::info!(source = source.name(&config.masters), mount_point = %config.mount_point.display(), "mounted");
-    match supervisor {
-        Some(supervisor) => report_mounted(supervisor, bequest, &ledger),
-        None => daemon::notify("READY=1"),
+    let search = Search::start(target.clone())?;
+    match search.prompt_outcome()? {
+        Some(reached) => {
+            if !reached.mounted.kernel_checks && !expects_all_squash {
+                tracing::warn!(
+                    "the export squashes all users: add the option x-all-squash, which a mount needs when it starts before the masters"
+                );
+            }
+            startup.mount(&reached)
+        }
+        None => {
+            let early = EarlyMount::new(&target)?;
+            let outcome = startup.wait_for_cluster(&early, &search);
+            outcome.inspect_err(|_| stop::detach(&early.place))
+        }
     }
-    server.start(session, device.as_fd(), String::new()).inspect_err(|_| namespace.abort_start())?;
-    drop(device);
-    server.wait(place, &endpoint, stop_limits)
-}
-
-fn new_ledger() -> anyhow::Result<Ledger> {
-    let mut client_id = [0; 16];
-    SystemEntropy.fill(&mut client_id);
-    Ok(Ledger::adopt(Memory::create().context("create shared memory")?, client_id, 0)?)
 }
 
 fn warn_of_no_successor(error: &anyhow::Error) {
     tracing::warn!("{error:#}; this mount cannot be upgraded or survive a crash");
-}
-
-/// Gives the supervisor the log, the setup and the device, and the ledger if the mount can have a successor.
-fn report_mounted(supervisor: &Channel, bequest: Option<(Setup, BorrowedFd<'_>)>, ledger: &Ledger) {
-    let (log, mut message) = (io::stderr(), Message::new(Kind::Mounted, ""));
-    let mut files = vec![log.as_fd()];
-    if let Some((setup, device)) = &bequest {
-        message.setup = setup.encode_to_vec();
-        files.push(*device);
-        files.extend(ledger.files().into_iter().flatten());
-    }
-    supervisor.send(&message, &files);
-}
-
-/// Connects, and tries again until `timeout` while there is no leader.
-fn connect(
-    options: &ClientOptions,
-    key: Option<&PrincipalKey>,
-    timeout: Duration,
-    ledger: &Ledger,
-) -> anyhow::Result<Arc<Namespace>> {
-    let clock = SystemClock::default();
-    let deadline = clock.monotonic().saturating_add(timeout);
-    loop {
-        let error = match Namespace::connect_with_ledger(options.clone(), key.cloned(), ledger.clone()) {
-            Ok(namespace) => return Ok(namespace),
-            Err(error @ ClientError::Denied { .. }) => return Err(error.into()),
-            Err(error) => error,
-        };
-        let masters = options.config.masters.join(", ");
-        let message = format!("{error}; start the masters, or correct `masters` (now {masters})");
-        if !matches!(error, ClientError::GaveUp { .. }) {
-            return Err(anyhow!(message));
-        }
-        if clock.monotonic() >= deadline {
-            return Err(NoLeader(message).into());
-        }
-        tracing::warn!(%error, "found no leader; trying again");
-        clock.sleep(RECONNECT_PAUSE);
-    }
 }
 
 /// Identifies this mount point on this machine. Host names are not unique, but machine ids are.
@@ -274,81 +196,9 @@ fn instance(mount_point: &Path) -> String {
     format!("{}:{} {}", uname.nodename().to_string_lossy(), mount_point.display(), machine.trim())
 }
 
-/// Mounts, and returns a session that is not running yet.
-fn mount(server: &Server, source: &Source) -> anyhow::Result<Session<Adapter>> {
-    let (config, mut options) = (server.namespace.config(), server.session_config());
-    let is_read_only = config.read_only || server.namespace.export().is_some_and(|export| export.read_only);
-    options.mount_options = mount_options(config, is_read_only, server.router.kernel_checks);
-    options.mount_options.extend(name_options(source.name(&config.masters), &kernel_release()));
-    let wants_allow_other = config.allow_other && !rustix::process::geteuid().is_root();
-    Session::new(Adapter::new(Arc::clone(&server.router)), &config.mount_point, &options)
-        .map_err(|error| point::explain(&config.mount_point, &error, wants_allow_other))
-}
-
-fn kernel_release() -> String {
-    rustix::system::uname().release().to_string_lossy().into_owned()
-}
-
-/// Returns the first two numbers of a kernel's release.
-fn kernel_version(release: &str) -> (u32, u32) {
-    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
-}
-
-/// Returns the options that set the source and the type in the mount table.
-fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
-    if kernel_version(kernel_release) < SUBTYPE_SINCE {
-        // The type may be just `fuse`, so the source has to identify the file system.
-        return vec![MountOption::FSName("mooseng".into()), MountOption::Subtype("mooseng".into())];
-    }
-    // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use.
-    vec![MountOption::FSName(source), MountOption::CUSTOM("subtype=mooseng".into())]
-}
-
-fn mount_options(config: &ClientConfig, is_read_only: bool, kernel_checks: bool) -> Vec<MountOption> {
-    let mut options = Vec::from_iter(kernel_checks.then_some(MountOption::DefaultPermissions));
-    if is_read_only {
-        options.push(MountOption::RO);
-    }
-    let flag = |flag: &MountFlag| match flag {
-        MountFlag::Dev => Some(MountOption::Dev),
-        MountFlag::Suid => Some(MountOption::Suid),
-        MountFlag::NoExec => Some(MountOption::NoExec),
-        MountFlag::NoAtime => Some(MountOption::NoAtime),
-        // Already added above.
-        MountFlag::Ro => None,
-    };
-    options.extend(config.options.iter().filter_map(flag));
-    options
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn dev_and_suid_are_opt_in() {
-        let options = |text: &str| {
-            let config = ClientConfig::parse(text).unwrap();
-            mount_options(&config, config.read_only, true)
-        };
-        let usual = options("");
-        assert!(usual.contains(&MountOption::NoAtime) && !usual.contains(&MountOption::RO));
-        assert!(!usual.contains(&MountOption::Dev) && !usual.contains(&MountOption::Suid));
-        let all = options("options = [\"dev\", \"suid\", \"ro\", \"noexec\"]");
-        for option in [MountOption::Dev, MountOption::Suid, MountOption::RO, MountOption::NoExec] {
-            assert!(all.contains(&option), "{option:?}");
-        }
-        assert!(!all.contains(&MountOption::NoAtime));
-    }
-
-    #[test]
-    fn source_is_shown_where_the_kernel_has_subtypes() {
-        let source = |release| name_options("m1:/a".into(), release).remove(0);
-        assert_eq!(source("6.1.0-18-amd64"), MountOption::FSName("m1:/a".into()));
-        assert_eq!(source("5.10-rc1"), MountOption::FSName("m1:/a".into()));
-        assert_eq!(source("4.19.0"), MountOption::FSName("mooseng".into()));
-    }
 
     fn code(args: &[&str]) -> ExitCode {
         run(args.iter().map(OsString::from))

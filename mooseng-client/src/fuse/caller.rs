@@ -36,8 +36,13 @@ pub(super) type Ids = crate::posix::Ids<'static>;
 
 /// Returns the thread that has sent a request, or 0 if `/proc` does not show it under its number.
 pub(super) fn thread(request: &fuser::Request) -> u32 {
+    thread_with_id(request.pid())
+}
+
+/// The same for the process id in a request's header.
+pub(super) fn thread_with_id(id: u32) -> u32 {
     static IS_FOREIGN: LazyLock<bool> = LazyLock::new(|| is_from_outer_namespace(&own_status()));
-    if *IS_FOREIGN { 0 } else { request.pid() }
+    if *IS_FOREIGN { 0 } else { id }
 }
 
 /// `NSpid` lists a process's numbers from the namespace of `/proc` down to its own.
@@ -84,9 +89,14 @@ pub(super) fn is_faulting(thread: u32) -> bool {
     read(thread, "syscall").starts_with("-1 ")
 }
 
+/// Returns the first 15 bytes of the name of the thread's program.
+pub(super) fn name(thread: u32) -> String {
+    read(thread, "comm").trim_end().to_owned()
+}
+
 /// Whether the thread belongs to `umount(8)`.
 pub(super) fn is_umount(thread: u32) -> bool {
-    read(thread, "comm") == "umount\n"
+    name(thread) == "umount"
 }
 
 /// Whether the thread is known to be blocked in a system call other than `umount(2)`.

@@ -7,7 +7,7 @@ use clap::Parser;
 use mooseng_env::config::ConfigError;
 use mooseng_types::time;
 
-use super::options::Options;
+use super::options::{Options, Patience};
 use super::source::Source;
 use super::stop;
 use crate::config::discovery::{anchor_certificate, default_config, default_name, prefer_users_credentials};
@@ -51,7 +51,9 @@ pub(super) struct Settings {
     pub(super) client: ClientOptions,
     pub(super) source: Source,
     pub(super) log_file: Option<PathBuf>,
-    pub(super) mount_timeout: Duration,
+    pub(super) patience: Patience,
+    /// See [`Options::expects_all_squash`].
+    pub(super) expects_all_squash: bool,
     pub(super) stop_limits: stop::Limits,
     pub(super) detach: bool,
 }
@@ -100,7 +102,8 @@ impl Args {
         Ok(Settings {
             client,
             source,
-            mount_timeout: options.mount_timeout(),
+            patience: options.patience(),
+            expects_all_squash: options.expects_all_squash,
             log_file: options.log_file,
             stop_limits: self.stop_limits()?,
             detach: self.detach,

@@ -23,6 +23,7 @@ pub(super) enum Kind {
     /// To a new worker: mount the file system.
     Mount = 1,
     /// From that worker, with its log. The setup, the device and the ledger follow if the mount can have a successor.
+    /// A mount that waits for its cluster first sends this message with only the log and the setup.
     Mounted = 2,
     /// From the worker: a user asks for an upgrade.
     Upgrade = 3,

@@ -149,6 +149,11 @@ pub fn mount_source(path: &Path) -> Option<(OsString, PathBuf)> {
     Some((entry.source, point))
 }
 
+/// Whether a daemon answers for the mount at `path`. It does so without the masters.
+pub(super) fn is_served(path: &Path) -> bool {
+    open_path(path).and_then(|root| status(&root)).is_ok()
+}
+
 /// Moves the mount that holds `path` to the installed program, and returns the version of that.
 #[doc(hidden)]
 pub fn upgrade_mount(path: &Path) -> Result<String> {

@@ -7,8 +7,6 @@ use anyhow::{Context as _, bail};
 
 use crate::config::{ClientConfig, MountFlag};
 
-/// How long a `_netdev` mount waits for the masters, which may be booting too. systemd allows a mount 90 s.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Options for `mount(8)` itself, and those that state what always holds.
 const IGNORED: [&str; 15] = [
     "",
@@ -28,6 +26,15 @@ const IGNORED: [&str; 15] = [
     "users",
 ];
 
+/// What a new mount does while no leader answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// It begins further attempts for this long after the first, and then fails.
+    Limited(Duration),
+    /// It mounts, and programs wait.
+    Unlimited,
+}
+
 /// Parsed mount options. Of two that conflict, the later one applies.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
@@ -39,6 +46,9 @@ pub(super) struct Options {
     pub(super) relatime: Option<bool>,
     /// See [`super::stop::Limits::delay`].
     pub(super) stop_delay: Duration,
+    /// Whether the export squashes all users. The kernel is told at the mount whether to check permissions, which may
+    /// be before the masters can be asked.
+    pub(super) expects_all_squash: bool,
     mount_timeout: Option<Duration>,
     is_network_device: bool,
     is_read_only: bool,
@@ -78,6 +88,7 @@ impl Options {
             ("mount_timeout", _) => self.mount_timeout = Some(mooseng_types::time::parse(required()?)?),
             // Earlier releases ignore an option with this prefix, so a mount that has it can be downgraded.
             ("x-stop-delay", _) => self.stop_delay = mooseng_types::time::parse(required()?)?,
+            ("x-all-squash", None) => self.expects_all_squash = true,
             ("remount", _) => bail!("a running mount cannot change its options; unmount it and mount again"),
             ("hard" | "soft", _) => bail!("a mount is hard unless retry_ms=TIME makes it soft"),
             _ if IGNORED.contains(&key) || key.starts_with("x-") => {}
@@ -98,9 +109,12 @@ impl Options {
         }
     }
 
-    /// How long to begin further attempts to reach the leader, after the first.
-    pub(super) fn mount_timeout(&self) -> Duration {
-        self.mount_timeout.unwrap_or(if self.is_network_device { BOOT_TIMEOUT } else { Duration::ZERO })
+    pub(super) fn patience(&self) -> Patience {
+        match self.mount_timeout {
+            Some(timeout) => Patience::Limited(timeout),
+            None if self.is_network_device => Patience::Unlimited,
+            None => Patience::Limited(Duration::ZERO),
+        }
     }
 }
 
@@ -147,8 +161,9 @@ mod tests {
 
     #[test]
     fn boot_time_mount_waits_for_masters() {
-        let timeout = |text| parse(text).unwrap().mount_timeout();
-        assert_eq!((timeout("rw"), timeout("_netdev")), (Duration::ZERO, BOOT_TIMEOUT));
-        assert_eq!(timeout("mount_timeout=5m,_netdev"), Duration::from_secs(300));
+        let patience = |text| parse(text).unwrap().patience();
+        assert_eq!(patience("rw"), Patience::Limited(Duration::ZERO));
+        assert_eq!(patience("_netdev"), Patience::Unlimited);
+        assert_eq!(patience("mount_timeout=5m,_netdev"), Patience::Limited(Duration::from_secs(300)));
     }
 }

@@ -1,5 +1,6 @@
 //! Mount point checks, with one-line errors that include a remedy.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -8,6 +9,8 @@ use mooseng_env::mount_table;
 use rustix::fs::Access;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
+
+use super::control;
 
 /// The first kernel that is known to pass on a long `read` as one request. Earlier ones split it at their read-ahead.
 const LONG_READS_SINCE: (u32, u32) = (7, 3);
@@ -20,6 +23,12 @@ pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
         bail!("/dev/fuse is missing: load the module (modprobe fuse), or give the container the device");
     }
     let publish = path.display();
+    // The other checks would wait as long as a running mount waits for its cluster.
+    if let Some((source, _)) = control::mount_source(path)
+        && control::is_served(path)
+    {
+        return Err(in_use(path, &source));
+    }
     if is_dead_mount(path) {
         if !rustix::process::geteuid().is_root() {
             bail!("{publish} is the mount of a process that is gone: run fusermount3 -u {publish}");
@@ -35,8 +44,7 @@ pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
     }
     let resolved = path.canonicalize().with_context(|| format!("resolve {publish}"))?;
     if let Some(entry) = mount_table::at(&resolved).filter(|entry| !entry.is_automount) {
-        let source = entry.source.display();
-        bail!("{publish} is in use: {source} is mounted there; unmount it, or name another directory");
+        return Err(in_use(path, &entry.source));
     }
     if !rustix::process::geteuid().is_root() {
         if !has_fusermount() {
@@ -49,6 +57,14 @@ pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
         }
     }
     Ok(resolved)
+}
+
+fn in_use(path: &Path, source: &OsStr) -> anyhow::Error {
+    anyhow!(
+        "{} is in use: {} is mounted there; unmount it, or name another directory",
+        path.display(),
+        source.display()
+    )
 }
 
 /// Whether the path is a mount whose daemon has died.

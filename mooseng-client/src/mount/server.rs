@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use anyhow::{Context as _, Result};
-use fuser::{Session, SessionACL};
+use fuser::Session;
 use mooseng_env::Threads;
 use mooseng_env::metrics::Endpoint;
 use rustix::process::{Signal, getpid, kill_process};
@@ -13,10 +13,11 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
 use super::channel::{Channel, Kind};
-use super::hazards;
 use super::metrics::Monitor;
 use super::place::Place;
 use super::stop::{self, Event, Mount};
+use super::{hazards, kernel};
+use crate::fuse::succession::Protocol;
 use crate::fuse::{Adapter, Mounted, Router};
 use crate::namespace::Namespace;
 
@@ -49,13 +50,12 @@ impl Server {
         Ok(Self { namespace, router, supervisor: supervisor.cloned(), threads, events, received, signals })
     }
 
-    pub(super) fn session_config(&self) -> fuser::Config {
-        let (config, mut session) = (self.namespace.config(), fuser::Config::default());
-        let is_shared = rustix::process::geteuid().is_root() || config.allow_other;
-        session.acl = if is_shared { SessionACL::All } else { SessionACL::Owner };
-        // The additional thread keeps reading while all others wait for servers.
-        session.n_threads = Some(config.threads + 1);
-        session
+    /// Returns a session that continues a connection which is already initialised.
+    pub(super) fn resume(&self, protocol: Protocol, device: BorrowedFd<'_>) -> Result<Session<Adapter>> {
+        let adapter = Adapter::new(Arc::clone(&self.router));
+        let mut session = protocol.resume(adapter, kernel::session_config(self.namespace.config()))?;
+        protocol.attach(&mut session, device)?;
+        Ok(session)
     }
 
     /// Starts to read requests. `outcome` is the answer for those who asked the predecessor for an upgrade.

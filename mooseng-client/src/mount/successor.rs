@@ -10,12 +10,12 @@ use mooseng_env::{Clock as _, SystemClock, daemon, version};
 use rustix::process::{Pid, test_kill_process};
 
 use super::channel::{Channel, Kind, Message};
+use super::cluster::connect;
 use super::server::Server;
 use super::setup::Setup;
 use super::supervisor::worker::Program;
-use super::{RECONNECT_PAUSE, connect, instance, memory, stop};
+use super::{RECONNECT_PAUSE, instance, memory, stop};
 use crate::config::ClientOptions;
-use crate::fuse::Adapter;
 use crate::fuse::control::UPGRADED;
 use crate::fuse::succession::{StandIn, invalidate_inherited};
 use crate::ledger::{Ledger, Memory, Topic};
@@ -63,9 +63,7 @@ pub(super) fn run(
     let repetition = invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
     let namespace = reconnect(&setup, &options, device.as_fd(), &ledger)?;
     let server = Server::new(&namespace, setup.mounted(), Some(supervisor))?;
-    let mut session =
-        setup.protocol.resume(Adapter::new(Arc::clone(&server.router)), server.session_config())?;
-    setup.protocol.attach(&mut session, device.as_fd())?;
+    let session = server.resume(setup.protocol, device.as_fd())?;
     let version = version::text();
     server.start(
         session,

@@ -201,7 +201,8 @@ impl Supervisor {
             Setup::read(&setup).and_then(|it| it.options()).is_ok_and(|it| it.config.json_logs),
         );
         let mut files = files.into_iter();
-        let detached = if self.detach { background::detach() } else { Ok(()) };
+        // A mount that waits for its cluster reports again when it has reached it.
+        let detached = if std::mem::take(&mut self.detach) { background::detach() } else { Ok(()) };
         if let Err(error) =
             files.next().map_or(Ok(()), |log| background::redirect_log(&log.into())).and(detached)
         {

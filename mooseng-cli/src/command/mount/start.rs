@@ -36,7 +36,11 @@ certificate_file=FILE: the mount's certificate. With that of an export, SUBDIR s
 log_file=FILE: the log. The default is a file in /var/log/mooseng, or in ~/.local/state/mooseng for a user other than \
 root.
 
-mount_timeout=TIME: keep trying to reach the masters for this long. The default is 10s, or 60s with _netdev.
+_netdev: if no master answers within 3s, mount nevertheless. Programs that use the mount wait for the masters.
+
+mount_timeout=TIME: keep trying to reach the masters for this long and then fail, also with _netdev. The default is 10s.
+
+x-all-squash: states that the export squashes all users, for a _netdev mount that starts before the masters.
 
 x-stop-delay=TIME: after SIGTERM, go on serving open files and bind mounts for at most this long. The default is 0.";
 

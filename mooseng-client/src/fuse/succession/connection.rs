@@ -1,4 +1,4 @@
-//! Continues a FUSE connection that another process has initialised.
+//! Continues a FUSE connection that another process or session has initialised.
 //!
 //! A session of fuser begins with the kernel's `INIT`, which is sent only once. So the session reads a reconstructed one
 //! from a socket, and the device then takes the place of that descriptor.
@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
+use std::sync::{Arc, OnceLock};
 
 use fuser::{Config, Filesystem, InitFlags, KernelConfig, Request, Session};
 
@@ -31,13 +32,22 @@ pub(crate) struct Protocol {
 }
 
 /// A file system that only negotiates.
-struct Negotiator {
+pub(crate) struct Negotiator {
     options: ClientOptions,
     kernel_checks: bool,
+    /// What the kernel has offered.
+    pub(crate) offer: Arc<OnceLock<Protocol>>,
+}
+
+impl Negotiator {
+    pub(crate) fn new(options: &ClientOptions, kernel_checks: bool) -> Self {
+        Self { options: options.clone(), kernel_checks, offer: Arc::default() }
+    }
 }
 
 impl Filesystem for Negotiator {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.offer.get_or_init(|| Protocol::offered(config));
         Features::negotiate(&self.options, self.kernel_checks, config);
         Ok(())
     }
@@ -51,8 +61,7 @@ impl Protocol {
 
     /// Returns the part of these terms that this program accepts.
     pub(crate) fn accepted(self, options: &ClientOptions, kernel_checks: bool) -> io::Result<Self> {
-        let (_, capabilities) =
-            self.replay(Negotiator { options: options.clone(), kernel_checks }, Config::default())?;
+        let (_, capabilities) = self.replay(Negotiator::new(options, kernel_checks), Config::default())?;
         Ok(Self { capabilities, ..self })
     }
 

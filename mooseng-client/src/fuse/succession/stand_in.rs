@@ -20,13 +20,13 @@ use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, VALUE_MAX};
 use crate::fuse::features::REQUEST_MAX;
 use crate::ledger::{Ledger, Record, Risks};
 
-const FUSE_FORGET: u32 = 2;
+pub(super) const FUSE_FORGET: u32 = 2;
 const FUSE_WRITE: u32 = 16;
 const FUSE_RELEASE: u32 = 18;
-const FUSE_GETXATTR: u32 = 22;
+pub(super) const FUSE_GETXATTR: u32 = 22;
 const FUSE_FLUSH: u32 = 25;
-const FUSE_INTERRUPT: u32 = 36;
-const FUSE_BATCH_FORGET: u32 = 42;
+pub(super) const FUSE_INTERRUPT: u32 = 36;
+pub(super) const FUSE_BATCH_FORGET: u32 = 42;
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 /// Serves a mount that has no namespace yet.
@@ -37,32 +37,48 @@ pub(crate) struct StandIn<'a> {
     locked: BTreeSet<InodeId>,
 }
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
-fn encode_reply(id: u64, errno: i32, value: &[u8]) -> Vec<u8> {
+pub(super) fn encode_reply(id: u64, errno: i32, value: &[u8]) -> Vec<u8> {
     let length = 16 + value.len() as u32;
     [&length.to_ne_bytes()[..], &(-errno).to_ne_bytes(), &id.to_ne_bytes(), value].concat()
 }
 
-/// Reads requests from a device that does not block, and sends the replies that they get.
+pub(super) fn request_buffer() -> Vec<u8> {
+    vec![0; 2 * REQUEST_MAX as usize]
+}
+
+/// Waits briefly for a request on a device that does not block, and sends the reply that it gets. Fails once the file
+/// system is unmounted.
+pub(super) fn answer_next(
+    device: BorrowedFd<'_>,
+    buffer: &mut [u8],
+    reply: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+) -> io::Result<()> {
+    poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&TICK)).ok();
+    let reply = match rustix::io::read(device, &mut *buffer) {
+        Ok(length) => reply(&buffer[..length]),
+        Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => None,
+        Err(errno) => return Err(errno.into()),
+    };
+    if let Some(reply) = reply {
+        rustix::io::write(device, &reply).ok();
+    }
+    Ok(())
+}
+
 fn answer_while(
     device: BorrowedFd<'_>,
     mut goes_on: impl FnMut() -> bool,
     reply: impl Fn(&[u8]) -> Option<Vec<u8>>,
 ) {
-    let mut buffer = vec![0; 2 * REQUEST_MAX as usize];
+    let mut buffer = request_buffer();
     while goes_on() {
-        poll(&mut [PollFd::new(&device, PollFlags::IN)], Some(&TICK)).ok();
-        let reply = match rustix::io::read(device, &mut buffer[..]) {
-            Ok(length) => reply(&buffer[..length]),
-            Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => None,
+        if answer_next(device, &mut buffer, &reply).is_err() {
             // The supervisor notices an unmount.
-            Err(_) => return,
-        };
-        if let Some(reply) = reply {
-            rustix::io::write(device, &reply).ok();
+            return;
         }
     }
 }

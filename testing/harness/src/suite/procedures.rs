@@ -3,6 +3,7 @@
 //! The code here does only what the manual leaves to hands: it swaps disks and machines, and assigns addresses. With
 //! `--full` the machines boot systemd, and all reboot after each procedure.
 
+mod boot_order;
 mod checks;
 mod gateway;
 mod named_files;
@@ -19,10 +20,11 @@ use super::{Context, Outcome};
 type Procedure = fn(&mut Site<'_>) -> Result<()>;
 
 /// Any can be left out. The later ones change the addresses and machines that the earlier ones name.
-const PROCEDURES: [(&str, Procedure); 7] = [
+const PROCEDURES: [(&str, Procedure); 8] = [
     ("reinstall", reinstall),
     ("disks", change_disks),
     ("mount", upgrade_mount),
+    ("boot", boot_order::masters_boot_last),
     ("restore", restore),
     ("address", change_address),
     ("renumber", renumber),

@@ -37,6 +37,10 @@ impl<'a> Site<'a> {
         Ok(Self { context, machines, reader: Reader::new("procedures"), network: "10.0.0" })
     }
 
+    pub(super) fn has_systemd(&self) -> bool {
+        self.context.full
+    }
+
     /// Boots blank machines, and installs the package.
     pub(super) fn provide(&mut self, names: &[&str]) -> Result<()> {
         for name in names {
