@@ -9,6 +9,7 @@ pub(crate) mod disks;
 pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod gateway;
+pub(crate) mod location;
 pub(crate) mod service;
 pub(crate) mod setup;
 

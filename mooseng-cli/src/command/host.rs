@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Host subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum HostCommand {
-    /// Move this host's master, chunkserver and S3 gateway to its new address; --master names the masters if they have moved too
+    /// Move this host's master, chunkserver and S3 gateway to its new address, or change its further addresses; --master names the masters if they have moved too
     SetAddress(readdress::AddressArgs),
     /// Point this host at masters that it does not know
     SetMasters(readdress::MastersArgs),

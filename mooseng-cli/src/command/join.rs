@@ -22,7 +22,7 @@ use super::node::{self, Daemon, NodeArgs, NodeRole};
 use crate::admin;
 use crate::exit::Exit;
 use crate::machine::certificates::KeyPairs;
-use crate::machine::setup::{Membership, Node, Setup};
+use crate::machine::setup::{Membership, Node, Setup, master_addresses};
 use crate::machine::{Machine, address, gateway, service};
 use crate::{Target, output};
 
@@ -44,7 +44,7 @@ pub(crate) struct JoinArgs {
     #[arg(long, required_unless_present = "renew", value_enum, value_delimiter = ',', ignore_case = true)]
     role: Vec<NodeRole>,
     /// Replace the expired, lost or revoked certificates of a machine that has joined, for all its roles or for --role
-    #[arg(long, conflicts_with_all = ["address", "port", "disk", "label", "region"])]
+    #[arg(long, conflicts_with_all = ["address", "port", "storage_address", "other_address", "disk", "label", "region"])]
     renew: bool,
     #[command(flatten)]
     node: NodeArgs,
@@ -76,10 +76,12 @@ struct Wish {
 
 pub(crate) fn run(target: &Target, args: &JoinArgs) -> anyhow::Result<ExitCode> {
     let mut token = read_token(&args.token)?;
+    let announced = token.masters.clone();
     if !target.master.is_empty() {
         token.masters = parse_list(&target.master, MASTER_PORT)?;
     }
-    if args.renew { renew(&token, args) } else { join(target, &token, args) }.map(|()| ExitCode::SUCCESS)
+    if args.renew { renew(&token, args) } else { join(target, &token, &announced, args) }
+        .map(|()| ExitCode::SUCCESS)
 }
 
 fn check_allowed(token: &JoinToken, roles: Roles) -> anyhow::Result<()> {
@@ -91,24 +93,23 @@ fn check_allowed(token: &JoinToken, roles: Roles) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
+/// `announced` has the masters that the token named, which `--master` may have replaced.
+fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArgs) -> anyhow::Result<()> {
     let (machine, roles) = (Machine::this(), node::roles(&args.role)?);
     check_allowed(token, roles)?;
-    let node = args.node.node(&machine, roles, || address::toward(&token.masters))?;
+    let detect = || address::in_cluster(announced, &token.masters);
+    let node = args.node.node(&machine, roles, detect)?;
     let setup = Setup::open(machine.clone(), "join")?;
-    let s3 = args
-        .role
-        .contains(&NodeRole::S3)
-        .then(|| args.node.gateway(&node, || address::toward(&token.masters)))
-        .transpose()?;
-    if let Some(address) = &s3 {
-        setup.check_gateway(address)?;
+    let s3 = args.role.contains(&NodeRole::S3).then(|| args.node.gateway(&node, detect)).transpose()?;
+    if let Some(location) = &s3 {
+        setup.check_gateway(location)?;
     } else if !roles.needs_cluster_key() {
         let remedy = "it can mount the file system; `mooseng join --renew` replaces its certificate";
         setup.refuse_existing(&[machine.config(Role::Client)], remedy)?;
     }
     setup.check(&node)?;
-    let hosts: Vec<_> = node.daemons().map(|(role, address)| (role, address.to_string())).collect();
+    let hosts: Vec<_> =
+        node.daemons().map(|(role, location)| (role, location.announced.to_string())).collect();
     // A machine that takes a further role keeps its client certificate, which a mount may be using.
     let has_client = machine.config(Role::Client).exists() && machine.has_valid_certificate(Role::Client);
     let certified =
@@ -118,7 +119,12 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     if roles.has(Role::Master) {
         check_can_admit(target, &machine, &grant)?;
     }
-    let membership = membership(&grant, &node, &machine)?;
+    let mut membership = membership(&grant, &node, &machine)?;
+    if !target.master.is_empty() {
+        // From behind NAT, the masters' own addresses may lead nowhere.
+        membership.detours.clone_from(&token.masters);
+        membership.detours.retain(|address| grant.masters.iter().all(|master| master.address != *address));
+    }
     if grant.policy.is_none() || roles.has(Role::Master) {
         let key = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).context("the grant lacks a key");
         let cluster_key = roles.needs_cluster_key().then(|| key(&grant.cluster_key)).transpose()?;
@@ -128,14 +134,14 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     setup.write_granted(&keys, &grant)?;
     service::enable_renewal(&machine);
     // The files that were just written authenticate the calls, unless an administrator's certificate is given.
-    let master = grant.masters.iter().map(|master| master.address.clone()).collect();
+    let master = master_addresses(&grant.masters, &membership.detours);
     let own = Target { master, data: None, key_file: None, cell: None, ..target.clone() };
     let start = || args.node.start(&machine, &node, &admin::masters(&own)?);
     let mut daemons = roles.needs_cluster_key().then(start).transpose()?.unwrap_or_default();
-    if let Some(address) = &s3 {
+    if let Some(location) = &s3 {
         daemons.push(args.node.start_gateway(
             &machine,
-            setup.write_gateway(address, &gateway_key)?.url(),
+            setup.write_gateway(location, &gateway_key)?.url(),
             &admin::masters(&own)?,
         )?);
     }
@@ -328,7 +334,7 @@ fn membership(grant: &pb::JoinGrant, node: &Node, machine: &Machine) -> anyhow::
     let mut peers = grant.masters.clone();
     peers.sort_by_key(|peer| peer.id);
     peers.dedup_by_key(|peer| peer.id);
-    if let Some(address) = node.master.as_ref().map(ToString::to_string) {
+    if let Some(address) = node.master.as_ref().map(|master| master.announced.to_string()) {
         peers.retain(|peer| peer.id != master_id);
         if let Some(old) = peers.iter().find(|peer| peer.address == address) {
             let name = &old.name;
@@ -341,6 +347,7 @@ fn membership(grant: &pb::JoinGrant, node: &Node, machine: &Machine) -> anyhow::
     Ok(Membership {
         cluster_id: cluster_id(grant)?,
         masters: peers,
+        detours: Vec::new(),
         master_id,
         copies: None,
         rtt_max_ms: grant.rtt_max_ms,

@@ -1,6 +1,7 @@
 //! What `cluster init` and `join` share: the options of a new node, starting its daemons, and the report.
 
-use std::net::IpAddr;
+pub(crate) mod addresses;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,9 +15,11 @@ use mooseng_types::address::{Address, CHUNKSERVER_PORT, MASTER_PORT};
 use mooseng_types::region;
 use serde::Serialize;
 
+use self::addresses::{FurtherArgs, check_announced};
 use crate::admin::{self, ClusterStatus, Masters};
 use crate::exit::Exit;
 use crate::machine::Machine;
+use crate::machine::location::{FurtherAddresses, Location};
 use crate::machine::service::Service;
 use crate::machine::setup::Node;
 use crate::{output, units};
@@ -70,6 +73,8 @@ pub(crate) struct NodeArgs {
     /// Port of the daemon; with both, the chunkserver takes the next [default: 9421 and 9422]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_535))]
     port: Option<u16>,
+    #[command(flatten)]
+    further: FurtherArgs,
     /// Directory for chunks, empty or from a reinstalled server; repeat it for each disk [default: /var/lib/mooseng/chunks]
     #[arg(long, value_name = "DIR")]
     disk: Vec<PathBuf>,
@@ -93,7 +98,7 @@ impl NodeArgs {
         &self,
         machine: &Machine,
         roles: Roles,
-        detect: impl FnOnce() -> anyhow::Result<IpAddr>,
+        detect: impl FnOnce() -> anyhow::Result<Address>,
     ) -> anyhow::Result<Node> {
         if let Some(Err(error)) = self.region.as_deref().map(region::check_name) {
             return Err(usage(&format!("--region: {error}")));
@@ -104,15 +109,22 @@ impl NodeArgs {
         if !self.label.is_empty() && !roles.has(Role::Chunkserver) {
             return Err(usage("--label needs --role chunkserver"));
         }
+        let daemons: Vec<Role> = roles.iter().filter(|role| *role != Role::Client).collect();
+        self.further.check(&daemons)?;
         if !roles.needs_cluster_key() {
             return Ok(Node { region: self.region.clone(), ..Node::default() });
         }
         let (host, port) = self.host(detect)?;
         let next = port.map(|port| port.saturating_add(roles.has(Role::Master).into()));
-        let at = |role, port| roles.has(role).then(|| host.with_port(port));
+        let at = |role, port| {
+            if !roles.has(role) {
+                return Ok(None);
+            }
+            Location::new(host.with_port(port), self.further.of(role, &daemons)?).map(Some)
+        };
         Ok(Node {
-            master: at(Role::Master, port.unwrap_or(MASTER_PORT)),
-            chunkserver: at(Role::Chunkserver, next.unwrap_or(CHUNKSERVER_PORT)),
+            master: at(Role::Master, port.unwrap_or(MASTER_PORT))?,
+            chunkserver: at(Role::Chunkserver, next.unwrap_or(CHUNKSERVER_PORT))?,
             disks: self.disks(machine)?,
             labels: labels(&self.label)?,
             region: self.region.clone(),
@@ -121,27 +133,25 @@ impl NodeArgs {
 
     fn host(
         &self,
-        detect: impl FnOnce() -> anyhow::Result<IpAddr>,
+        detect: impl FnOnce() -> anyhow::Result<Address>,
     ) -> anyhow::Result<(Address, Option<u16>)> {
         let host = match &self.address {
-            Some(host) if host.is_wildcard() => return Err(usage("--address must name this machine")),
-            Some(host) => host.clone(),
-            None => Address::parse(&detect()?.to_string(), 0)?,
+            Some(host) => check_announced("--address", host).map(|()| host.clone())?,
+            None => detect()?,
         };
         let port = self.port.or(Some(host.port()).filter(|port| *port > 0));
         Ok((host, port))
     }
 
-    /// Returns the address of a gateway, whose port follows those of the node's daemons.
+    /// Returns the location of a gateway, whose port follows those of the node's daemons.
     pub(crate) fn gateway(
         &self,
         node: &Node,
-        detect: impl FnOnce() -> anyhow::Result<IpAddr>,
-    ) -> anyhow::Result<Address> {
+        detect: impl FnOnce() -> anyhow::Result<Address>,
+    ) -> anyhow::Result<Location> {
         let (host, port) = self.host(detect)?;
-        Ok(host.with_port(
-            port.map_or(mooseng_s3::PORT, |port| port.saturating_add(node.daemons().count() as u16)),
-        ))
+        let port = port.map_or(mooseng_s3::PORT, |port| port.saturating_add(node.daemons().count() as u16));
+        Location::new(host.with_port(port), FurtherAddresses::default())
     }
 
     /// Starts the gateway, and waits until the leader has heard from it.

@@ -1,117 +1,166 @@
-//! Finds the address at which other machines reach this one. Nothing is sent.
+//! Finds and checks the addresses at which other machines reach this one. Nothing is sent.
 
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+mod ipv4;
+mod ipv6;
+#[cfg(test)]
+mod tests;
 
-use anyhow::{Context as _, bail};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Returns the source address of this machine's route to one of `masters`.
-pub(crate) fn toward(masters: &[String]) -> anyhow::Result<IpAddr> {
-    let source = |master: SocketAddr| {
-        let any =
-            if master.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(master).and_then(|()| socket.local_addr()).ok()
-    };
-    let found = masters.iter().filter_map(|master| master.to_socket_addrs().ok()).flatten().find_map(source);
-    let masters = masters.join(", ");
-    found.map(|address| address.ip()).with_context(|| {
-        format!("this machine has no route to {masters}: check the network, or name a master with --master")
-    })
+use anyhow::{Context as _, bail, ensure};
+use mooseng_env::host;
+use mooseng_types::address::Address;
+
+use crate::output;
+
+/// The addresses of one family that the machine could announce.
+#[derive(Default)]
+struct Candidates {
+    all: Vec<IpAddr>,
+    /// The best of those on the device of the default route.
+    preferred: Vec<IpAddr>,
+    has_default_route: bool,
 }
 
-/// Returns the machine's main IPv4 address; the loopback address if it has no other.
-pub(crate) fn own() -> anyhow::Result<IpAddr> {
+/// Returns the address of the first machine of a cluster, without a port; the loopback address if it has no other.
+pub(crate) fn own() -> anyhow::Result<Address> {
     let read = |path| {
         std::fs::read_to_string(path)
             .with_context(|| format!("read {path} (or give the address with --address)"))
     };
-    choose(&read("/proc/net/fib_trie")?, &read("/proc/net/route")?).map(IpAddr::from)
+    let ipv4 = ipv4::candidates(&read("/proc/net/fib_trie")?, &read("/proc/net/route")?);
+    without_port(choose(ipv4, &ipv6_table("if_inet6"), &ipv6_table("ipv6_route"))?)
 }
 
-/// Chooses the only address, or else the one in the network of the default route.
-fn choose(fib_trie: &str, route_table: &str) -> anyhow::Result<Ipv4Addr> {
-    let all = local_addresses(fib_trie);
-    let routes: Vec<Route<'_>> = route_table.lines().filter_map(Route::parse).collect();
-    let uplink = routes.iter().filter(|route| route.mask == 0).min_by_key(|route| route.metric);
-    let is_on_uplink = |address: &&Ipv4Addr| {
-        let is_direct = |route: &&Route<'_>| route.mask != 0 && route.gateway == 0;
-        let holds =
-            |route: &Route<'_>| u32::from_ne_bytes(address.octets()) & route.mask == route.destination;
-        routes.iter().filter(is_direct).any(|it| uplink.is_some_and(|up| up.device == it.device) && holds(it))
-    };
-    match (&all[..], &all.iter().filter(is_on_uplink).collect::<Vec<_>>()[..]) {
-        ([], _) => Ok(Ipv4Addr::LOCALHOST),
-        (&[only], _) | (_, &[&only]) => Ok(only),
-        _ => {
+/// A kernel without IPv6 has no such tables.
+fn ipv6_table(name: &str) -> String {
+    std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default()
+}
+
+fn without_port(ip: IpAddr) -> anyhow::Result<Address> {
+    Ok(Address::parse(&ip.to_string(), 0)?)
+}
+
+/// Chooses the only address, or else the one on the default route.
+fn choose(ipv4: Candidates, ipv6_addresses: &str, ipv6_routes: &str) -> anyhow::Result<IpAddr> {
+    let assigned = ipv6::assigned(ipv6_addresses);
+    let ipv6 = ipv6::candidates(&assigned, ipv6_routes);
+    // A machine on an IPv6 network may still have IPv4 addresses, such as that of a bridge for containers.
+    let is_on_ipv6_network = !ipv4.has_default_route && ipv6.has_default_route && !ipv6.all.is_empty();
+    let family = if ipv4.all.is_empty() || is_on_ipv6_network { ipv6 } else { ipv4 };
+    match (&family.all[..], &family.preferred[..]) {
+        ([], _) => match assigned.iter().find_map(|entry| Some((entry.address, entry.flaw()?))) {
+            Some((address, flaw)) => {
+                bail!(
+                    "the address {address} is {flaw}: give this machine a lasting one, or choose one with --address"
+                )
+            }
+            None => Ok(Ipv4Addr::LOCALHOST.into()),
+        },
+        (&[only], _) | (_, &[only]) => Ok(only),
+        (all, _) => {
             let all: Vec<String> = all.iter().map(ToString::to_string).collect();
             bail!("this machine has the addresses {}: choose one with --address", all.join(", "))
         }
     }
 }
 
-/// In `/proc/net/fib_trie`, a line `/32 host LOCAL` follows each address of the machine.
-fn local_addresses(fib_trie: &str) -> Vec<Ipv4Addr> {
-    let (mut found, mut last) = (BTreeSet::new(), None);
-    for line in fib_trie.lines().map(str::trim) {
-        match line.strip_prefix("|-- ") {
-            Some(address) => last = address.parse::<Ipv4Addr>().ok(),
-            None if line == "/32 host LOCAL" => found.extend(last),
-            None => {}
+/// Returns the address of a further machine of a cluster, without a port. That is its source address toward one of
+/// `contacts` or `masters`, and a loopback address only if all of the cluster's `masters` have one.
+pub(crate) fn in_cluster(masters: &[String], contacts: &[String]) -> anyhow::Result<Address> {
+    let masters_parsed: Vec<Address> =
+        masters.iter().filter_map(|text| Address::parse(text, 0).ok()).collect();
+    let is_on_one_machine = masters_parsed.iter().all(Address::is_loopback);
+    let mut has_route = false;
+    for peer in contacts.iter().chain(masters).flat_map(|peer| host::resolve(peer).unwrap_or_default()) {
+        let Ok(source) = source_toward(peer) else { continue };
+        has_route = true;
+        let lasting = match source {
+            _ if source.is_loopback() && is_on_one_machine => Some(source),
+            _ if source.is_loopback() => None,
+            IpAddr::V4(_) => Some(source),
+            IpAddr::V6(source) => {
+                ipv6::lasting(&ipv6::assigned(&ipv6_table("if_inet6")), source).map(IpAddr::from)
+            }
+        };
+        if let Some(ip) = lasting {
+            return without_port(ip);
         }
     }
-    found.into_iter().filter(|address| !address.is_loopback() && !address.is_link_local()).collect()
+    // Debian maps a machine's own name to 127.0.1.1, but the other machines resolve it to its real address.
+    if let Some(master) = own_among(&masters_parsed) {
+        return Ok(master.with_port(0));
+    }
+    let peers = if contacts.is_empty() { masters } else { contacts }.join(", ");
+    ensure!(
+        has_route,
+        "this machine has no route to {peers}: check the network, or name a master with --master"
+    );
+    bail!(
+        "this machine reaches {peers} only from a loopback, link-local or temporary address: give its own with --address"
+    )
 }
 
-/// A line of `/proc/net/route`, which shows addresses as native-endian numbers.
-struct Route<'a> {
-    device: &'a str,
-    destination: u32,
-    gateway: u32,
-    metric: u32,
-    mask: u32,
+fn source_toward(peer: SocketAddr) -> io::Result<IpAddr> {
+    let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(peer)?;
+    Ok(socket.local_addr()?.ip().to_canonical())
 }
 
-impl<'a> Route<'a> {
-    fn parse(line: &'a str) -> Option<Self> {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let hex = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
-        let metric = fields.get(6)?.parse().ok()?;
-        Some(Self { device: fields[0], destination: hex(1)?, gateway: hex(2)?, metric, mask: hex(7)? })
-    }
+/// Returns the first of these addresses by which other machines reach this one. The kernel's tables decide, because with
+/// `ip_nonlocal_bind` a socket can be bound to any address.
+pub(crate) fn own_among(addresses: &[Address]) -> Option<&Address> {
+    let fib_trie = std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default();
+    let mut own = ipv4::candidates(&fib_trie, "").all;
+    own.extend(ipv6::assigned(&ipv6_table("if_inet6")).iter().map(|entry| IpAddr::from(entry.address)));
+    let is_own = |socket: &SocketAddr| socket.ip().is_loopback() || own.contains(&socket.ip());
+    let leads_here =
+        |address: &Address| host::resolve(&address.to_string()).unwrap_or_default().iter().any(is_own);
+    addresses.iter().find(|address| !address.is_loopback() && leads_here(address))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Fails unless an address, or one of the addresses of a name, belongs to this machine.
+pub(crate) fn check_own(address: &Address) -> anyhow::Result<()> {
+    let name = address.host();
+    let found =
+        host::resolve(&address.with_port(0).to_string()).with_context(|| format!("look up {name}"))?;
+    ensure!(
+        found.into_iter().any(|socket| UdpSocket::bind(socket).is_ok()),
+        "{name} is not an address of this machine; `ip address` lists them"
+    );
+    Ok(())
+}
 
-    fn trie(addresses: &[&str]) -> String {
-        let entry = |address| {
-            format!("  |-- {address}\n     /32 host LOCAL\n  |-- 10.9.9.255\n     /32 link BROADCAST\n")
-        };
-        addresses.iter().map(entry).collect::<String>().repeat(2)
-    }
-
-    fn route(device: &str, destination: [u8; 4], gateway: [u8; 4], mask: [u8; 4]) -> String {
-        let [destination, gateway, mask] = [destination, gateway, mask].map(u32::from_ne_bytes);
-        format!("{device}\t{destination:08X}\t{gateway:08X}\t0001\t0\t0\t0\t{mask:08X}\t0\t0\t0\n")
-    }
-
-    #[test]
-    fn address_is_the_only_one_or_that_of_the_default_route() {
-        let chosen = |addresses: &[&str], routes: &str| match choose(&trie(addresses), routes) {
-            Ok(address) => address.to_string(),
-            Err(error) => error.to_string(),
-        };
-        assert_eq!(chosen(&["127.0.0.1"], ""), "127.0.0.1");
-        assert_eq!(chosen(&["127.0.0.1", "169.254.1.1", "10.0.0.5"], ""), "10.0.0.5");
-        let direct = route("docker0", [172, 17, 0, 0], [0; 4], [255, 255, 0, 0])
-            + &route("eth0", [192, 168, 1, 0], [0; 4], [255, 255, 255, 0]);
-        let both = ["172.17.0.1", "192.168.1.7"];
-        assert!(chosen(&both, &direct).contains("172.17.0.1, 192.168.1.7: choose one with --address"));
-        assert_eq!(
-            chosen(&both, &(direct + &route("eth0", [0; 4], [192, 168, 1, 1], [0; 4]))),
-            "192.168.1.7"
+/// Refuses an address that no other machine could use, and warns of one that will not last.
+pub(crate) fn check_announced(address: &Address) -> anyhow::Result<()> {
+    ensure!(!address.is_wildcard(), "must name this machine");
+    let Some(IpAddr::V6(ip)) = address.ip() else { return Ok(()) };
+    if ip.is_unicast_link_local() {
+        ensure!(
+            address.host().contains('%'),
+            "is link-local: give a global address, or a unique local one such as fd00::1"
         );
+        output::note(&format!(
+            "only machines whose interface has the same number can reach {}",
+            address.host()
+        ));
     }
+    let table = ipv6_table("if_inet6");
+    let entry = ipv6::assigned(&table).into_iter().find(|entry| entry.address == ip);
+    if let Some(flaw) = entry.and_then(|entry| entry.flaw()) {
+        output::note(&format!("the address {ip} is {flaw}; a server needs one that lasts"));
+    }
+    Ok(())
+}
+
+/// Whether other machines may connect to this one over IPv6 when they are given this address.
+pub(crate) fn may_be_ipv6(address: &Address) -> bool {
+    if let Some(ip) = address.ip() {
+        return ip.is_ipv6();
+    }
+    // The name may resolve to a loopback address here, and to any of the machine's addresses elsewhere.
+    let has_ipv6 = !ipv6::assigned(&ipv6_table("if_inet6")).is_empty();
+    has_ipv6 || host::resolve(&address.to_string()).is_ok_and(|found| found.iter().all(SocketAddr::is_ipv6))
 }

@@ -8,7 +8,8 @@ use mooseng_types::address::{Address, CHUNKSERVER_PORT, MASTER_PORT};
 use serde::Deserialize;
 use toml::Value;
 
-use super::setup::master_list;
+use super::location::{FurtherAddresses, Location};
+use super::setup::{master_addresses, master_list};
 
 /// The keys that hold addresses, and their places.
 #[derive(Deserialize)]
@@ -16,6 +17,8 @@ struct Addresses {
     id: Option<u64>,
     listen: Option<Spanned<String>>,
     advertise: Option<Spanned<String>>,
+    storage_address: Option<Spanned<String>>,
+    other_addresses: Option<Spanned<Vec<String>>>,
     masters: Option<Spanned<Vec<String>>>,
     peers: Option<Spanned<Vec<Peer>>>,
 }
@@ -26,15 +29,6 @@ struct Peer {
     #[serde(default)]
     name: String,
     address: Spanned<String>,
-}
-
-/// Where a daemon is.
-#[derive(Clone, Debug)]
-pub(crate) struct Location {
-    /// The number of a master.
-    pub(crate) id: u64,
-    pub(crate) listen: Address,
-    pub(crate) announced: Address,
 }
 
 impl Location {
@@ -52,22 +46,14 @@ impl Location {
             (None, Some(advertise)) => Address::parse(advertise.get_ref(), listen.port())?,
             (None, None) => listen.clone(),
         };
-        Ok(Self { id, listen, announced })
-    }
-
-    /// Returns the location at another address. A daemon that listens on all addresses goes on doing so.
-    pub(crate) fn moved_to(&self, announced: Address) -> anyhow::Result<Self> {
-        let is_ipv6 = |address: &Address| address.ip().is_some_and(|ip| ip.is_ipv6());
-        let port =
-            if announced.port() == self.announced.port() { self.listen.port() } else { announced.port() };
-        let listen = match announced.ip() {
-            _ if self.listen.is_wildcard() && (is_ipv6(&self.listen) || !is_ipv6(&announced)) => {
-                self.listen.with_port(port)
-            }
-            Some(_) => announced.with_port(port),
-            None => Address::parse("0.0.0.0", port)?,
+        let storage = file.storage_address.as_ref().map(Spanned::get_ref).filter(|text| !text.is_empty());
+        let lists = file.other_addresses.iter().flat_map(Spanned::get_ref);
+        let others = lists.flat_map(|list| list.split([',', ';', ' '])).filter(|text| !text.is_empty());
+        let further = FurtherAddresses {
+            storage: storage.map(|text| Address::parse(text, 0)).transpose()?,
+            others: others.map(|text| Address::parse(text, 0)).collect::<Result<_, _>>()?,
         };
-        Ok(Self { id: self.id, listen, announced })
+        Ok(Self { id, listen, announced, further })
     }
 }
 
@@ -82,6 +68,34 @@ fn set<T>(text: &str, key: &str, place: Option<&Spanned<T>>, value: &str) -> Str
         new.insert_str(comments.map(str::len).sum(), &format!("{key} = {value}\n"));
     }
     new
+}
+
+/// Removes the key whose value is at `place`, because earlier releases refuse even an empty one. Its comment stays.
+fn remove(text: &str, place: &Spanned<Value>) -> String {
+    let line_start = text[..place.span().start].rfind('\n').map_or(0, |at| at + 1);
+    let rest = text[place.span().end..].trim_start_matches([' ', '\t', '\r']);
+    format!("{}{}", &text[..line_start], rest.strip_prefix('\n').unwrap_or(rest))
+}
+
+/// Sets or removes `storage_address` and `other_addresses`.
+pub(crate) fn with_further(text: &str, further: &FurtherAddresses) -> anyhow::Result<String> {
+    #[derive(Deserialize)]
+    struct Places {
+        storage_address: Option<Spanned<Value>>,
+        other_addresses: Option<Spanned<Value>>,
+    }
+    let mut text = text.to_owned();
+    for (key, value) in further.keys() {
+        let places: Places = config::parse(&text)?;
+        let place = if key == "storage_address" { places.storage_address } else { places.other_addresses };
+        match (value, place) {
+            (Some(value), Some(place)) if value == *place.get_ref() => {}
+            (Some(value), place) => text = set(&text, key, place.as_ref(), &value.to_string()),
+            (None, Some(place)) => text = remove(&text, &place),
+            (None, None) => {}
+        }
+    }
+    Ok(text)
 }
 
 /// Adds a key that the text lacks.
@@ -112,11 +126,16 @@ pub(crate) fn with_masters(text: &str, masters: &[String]) -> anyhow::Result<Str
 }
 
 /// Makes a role's list of masters name exactly these. Fails for `[[peers]]` tables.
-pub(crate) fn with_members(text: &str, role: Role, members: &[pb::JoinPeer]) -> anyhow::Result<String> {
+pub(crate) fn with_members(
+    text: &str,
+    role: Role,
+    members: &[pb::JoinPeer],
+    detours: &[String],
+) -> anyhow::Result<String> {
     if role != Role::Master {
-        return with_masters(text, &members.iter().map(|it| it.address.clone()).collect::<Vec<_>>());
+        return with_masters(text, &master_addresses(members, detours));
     }
-    let (place, (key, list)) = (config::parse::<Addresses>(text)?.peers, master_list(role, members));
+    let (place, (key, list)) = (config::parse::<Addresses>(text)?.peers, master_list(role, members, detours));
     let has_tables = place.as_ref().is_some_and(|it| text[it.span().start..].starts_with("[["));
     anyhow::ensure!(!has_tables, "`peers` is written as tables");
     Ok(set_list(text, key, place.as_ref(), &list))
@@ -157,7 +176,7 @@ pub(crate) fn with_peers(text: &str, wanted: &[pb::JoinPeer]) -> anyhow::Result<
             address: it.address.get_ref().clone(),
         };
         let kept: Vec<_> = place.get_ref().iter().filter(|it| !is_displaced(it)).map(peer).collect();
-        text = with_members(&text, Role::Master, &kept)
+        text = with_members(&text, Role::Master, &kept, &[])
             .context("another of the `peers` has the new address: remove that entry")?;
     }
     Ok(text)
@@ -171,15 +190,16 @@ mod tests {
     fn location_changes_and_comments_stay() {
         for (old, to, new) in [
             ("# a\nlisten = '10.0.0.1:7' # b\n", "10.0.0.2:7", "# a\nlisten = \"10.0.0.2:7\" # b\n"),
-            ("# a\n[backup]\n", "b:7", "# a\nadvertise = \"b:7\"\nlisten = \"0.0.0.0:7\"\n[backup]\n"),
+            ("# a\n[backup]\n", "10.0.0.2:7", "# a\nlisten = \"10.0.0.2:7\"\n[backup]\n"),
+            ("# a\nlisten = '*'\n", "[fd00::2]:7", "# a\nadvertise = \"[fd00::2]:7\"\nlisten = \"[::]:7\"\n"),
             (
                 "listen = '0.0.0.0:7'\nadvertise = 'a'",
                 "10.0.0.2:7",
                 "listen = \"0.0.0.0:7\"\nadvertise = \"10.0.0.2:7\"",
             ),
         ] {
-            let to =
-                Location::of(old, Role::Master).unwrap().moved_to(Address::parse(to, 0).unwrap()).unwrap();
+            let from = Location::of(old, Role::Master).unwrap();
+            let to = from.moved_to(Address::parse(to, 0).unwrap(), FurtherAddresses::default()).unwrap();
             assert_eq!(with_location(old, &to).unwrap(), new);
         }
         let masters = with_masters("masters = [\n'a', # rack 1\n] # all\n", &["b:1".into()]).unwrap();
@@ -187,11 +207,26 @@ mod tests {
     }
 
     #[test]
+    fn further_addresses_are_set_and_removed() {
+        let old = "storage_address = 'a' # kept\n'other_addresses' = [\n'b:1',\n]\nid = 1\n[backup]\n";
+        let mut further = Location::of(old, Role::Master).unwrap().further;
+        assert_eq!(with_further(old, &further).unwrap(), old);
+        let bare = with_further(old, &FurtherAddresses::default()).unwrap();
+        assert_eq!(bare, "# kept\nid = 1\n[backup]\n");
+        further.others.push(Address::parse("fd00::1", 0).unwrap());
+        for text in [old, &bare] {
+            let new = with_further(text, &further).unwrap();
+            assert_eq!(Location::of(&new, Role::Master).unwrap().further, further);
+        }
+    }
+
+    #[test]
     fn members_replace_a_list_but_no_tables() {
         let members = [pb::JoinPeer { id: 2, name: "b".into(), address: "b:1".into() }];
-        let new = with_members("peers = [{ id = 1, address = 'a' }] # all", Role::Master, &members).unwrap();
+        let new =
+            with_members("peers = [{ id = 1, address = 'a' }] # all", Role::Master, &members, &[]).unwrap();
         assert_eq!(new, "peers = [\n  { id = 2, name = \"b\", address = \"b:1\" },\n] # all");
-        with_members("[[peers]]\nid = 1\naddress = 'a'", Role::Master, &members).unwrap_err();
+        with_members("[[peers]]\nid = 1\naddress = 'a'", Role::Master, &members, &[]).unwrap_err();
     }
 
     #[test]

@@ -10,10 +10,10 @@ use mooseng_protocol::principal::Role;
 use mooseng_s3::Config;
 use mooseng_types::address::Address;
 
-use super::edit::{self, Location};
+use super::location::Location;
 use super::service::{Service, gateway_user};
-use super::setup::{Setup, listen};
-use super::{Machine, files};
+use super::setup::Setup;
+use super::{Machine, edit, files};
 use crate::output;
 
 /// The name of the daemon, its unit and its files.
@@ -41,11 +41,14 @@ impl Setup {
         self.machine.state_dir().join(NAME).join(name)
     }
 
-    pub(crate) fn check_gateway(&self, address: &Address) -> Result<()> {
+    pub(crate) fn check_gateway(&self, location: &Location) -> Result<()> {
         let config = self.machine.daemon_config(NAME);
         self.refuse_existing(std::slice::from_ref(&config), "it keeps its S3 gateway")?;
-        let bound = (!config.exists()).then(|| std::net::TcpListener::bind(listen(address))).transpose();
-        bound.map(drop).with_context(|| {
+        if config.exists() {
+            return Ok(());
+        }
+        let address = &location.announced;
+        location.check_listen().with_context(|| {
             format!("the gateway cannot listen on {address} (choose another --address or --port)")
         })
     }
@@ -112,12 +115,13 @@ impl Setup {
     }
 
     /// Writes the configuration and a self-signed certificate, unless an interrupted run has.
-    pub(crate) fn write_gateway(&self, address: &Address, gateway_key: &[u8]) -> Result<Config> {
+    pub(crate) fn write_gateway(&self, location: &Location, gateway_key: &[u8]) -> Result<Config> {
         let (path, mut config) = (self.machine.daemon_config(NAME), Config::default());
         if path.exists() {
             return Ok(Config::read(&path)?);
         }
-        (config.listen, config.advertise) = (listen(address), address.to_string());
+        config.listen = location.listen.to_string();
+        config.advertise = location.announced.to_string();
         config.client_config = Some(self.machine.config(Role::Client));
         self.create_gateway_dir()?;
         config.gateway_key_file = self.write_gateway_key(gateway_key)?;
@@ -125,7 +129,7 @@ impl Setup {
         config.client = self.share_credentials()?;
         self.resumes.then(|| fs::remove_file(path.with_extension("crt")));
         (config.tls_certificate_file, config.tls_key_file) =
-            Some(self.write_https_certificate(address)?).unzip();
+            Some(self.write_https_certificate(&location.announced)?).unzip();
         let text = format!("# The manual's s3.md describes all keys.\n{}", toml::to_string(&config)?);
         files::create(&path, &text, 0o644, None).map(|()| config)
     }

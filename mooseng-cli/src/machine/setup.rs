@@ -7,7 +7,6 @@
 mod tests;
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -17,11 +16,11 @@ use mooseng_env::secret::Secret;
 use mooseng_env::{nonce, text};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
-use mooseng_types::address::Address;
 use toml::Value;
 
 use super::Machine;
 use super::files::{self, Owner};
+use super::location::Location;
 use super::service::service_user;
 use crate::output;
 
@@ -31,10 +30,10 @@ const NO_BOOTSTRAP: &str = "bootstrap = false\n";
 /// What a machine is to run.
 #[derive(Debug, Default)]
 pub(crate) struct Node {
-    /// The address at which others reach its master, if it runs one.
-    pub(crate) master: Option<Address>,
+    /// Where its master is, if it runs one.
+    pub(crate) master: Option<Location>,
     /// The same for its chunkserver.
-    pub(crate) chunkserver: Option<Address>,
+    pub(crate) chunkserver: Option<Location>,
     pub(crate) disks: Vec<PathBuf>,
     pub(crate) labels: Vec<String>,
     pub(crate) region: Option<String>,
@@ -46,6 +45,8 @@ pub(crate) struct Membership {
     pub(crate) cluster_id: String,
     /// All masters, including this machine's.
     pub(crate) masters: Vec<pb::JoinPeer>,
+    /// Addresses other than their first at which this machine reaches masters, such as those of a NAT.
+    pub(crate) detours: Vec<String>,
     /// The number of this machine's master.
     pub(crate) master_id: u64,
     /// The default number of copies, if this machine creates the cluster.
@@ -66,9 +67,9 @@ pub(crate) struct Setup {
 
 impl Node {
     /// The daemons, in the order in which they start.
-    pub(crate) fn daemons(&self) -> impl Iterator<Item = (Role, &Address)> {
+    pub(crate) fn daemons(&self) -> impl Iterator<Item = (Role, &Location)> {
         let all = [(Role::Master, &self.master), (Role::Chunkserver, &self.chunkserver)];
-        all.into_iter().filter_map(|(role, address)| Some((role, address.as_ref()?)))
+        all.into_iter().filter_map(|(role, location)| Some((role, location.as_ref()?)))
     }
 }
 
@@ -103,7 +104,7 @@ impl Setup {
 
     /// Checks that the daemons are new and can start, before anything is changed or a token is spent.
     pub(crate) fn check(&self, node: &Node) -> anyhow::Result<()> {
-        for (role, address) in node.daemons() {
+        for (role, location) in node.daemons() {
             let config = self.machine.config(role);
             self.refuse_existing(std::slice::from_ref(&config), &format!("it keeps its {role}"))?;
             if config.exists() {
@@ -113,9 +114,14 @@ impl Setup {
                 self.check_disks(&node.disks)?;
             }
             ensure_empty(&self.machine.data(role))?;
-            TcpListener::bind(listen(address)).with_context(|| {
-                format!("the {role} cannot listen on {address} (choose another --address or --port)")
-            })?;
+            let address = &location.announced;
+            let failure =
+                || format!("the {role} cannot listen on {address} (choose another --address or --port)");
+            location.check_listen().with_context(failure)?;
+            if address.ip().is_some() {
+                location.check_first_address().with_context(failure)?;
+            }
+            location.check_storage_address()?;
         }
         Ok(())
     }
@@ -197,23 +203,23 @@ impl Setup {
                 "the disks belong to another cluster, {other}: repeat this command with other disks"
             );
         }
-        for (role, address) in
+        for (role, location) in
             [(Role::Client, None)].into_iter().chain(node.daemons().map(|(a, b)| (a, Some(b))))
         {
             let path = self.machine.config(role);
             if path.exists() {
-                if address.is_some() {
+                if location.is_some() {
                     output::note(&format!("keeping {} from the interrupted run", output::path(&path)));
                 }
                 continue;
             }
-            if address.is_some() {
+            if location.is_some() {
                 files::create_dir(&self.machine.state_dir(), 0o750, self.user)?;
                 self.directories(node, role)
                     .iter()
                     .try_for_each(|dir| super::disks::hand_over(dir, self.user))?;
             }
-            files::create(&path, &self.config_text(node, cluster, role, address)?, 0o644, None)?;
+            files::create(&path, &self.config_text(node, cluster, role, location)?, 0o644, None)?;
         }
         Ok(())
     }
@@ -223,7 +229,7 @@ impl Setup {
         node: &Node,
         cluster: &Membership,
         role: Role,
-        address: Option<&Address>,
+        location: Option<&Location>,
     ) -> anyhow::Result<String> {
         let path = |path: &Path| Value::try_from(path).with_context(|| format!("use {}", output::path(path)));
         let mut keys = vec![("cluster_id", Value::from(cluster.cluster_id.as_str()))];
@@ -232,9 +238,12 @@ impl Setup {
             keys.push((if role == Role::Client { "client_key_file" } else { "key_file" }, key_file));
         }
         keys.extend(node.region.as_deref().map(|region| ("region", region.into())));
-        if let Some(address) = address {
-            keys.extend([("data", path(&self.machine.data(role))?), ("listen", listen(address).into())]);
-            keys.extend(address.ip().is_none().then(|| ("advertise", address.to_string().into())));
+        if let Some(Location { listen, announced, further, .. }) = location {
+            keys.extend([("data", path(&self.machine.data(role))?), ("listen", listen.to_string().into())]);
+            if listen != announced {
+                keys.push(("advertise", announced.to_string().into()));
+            }
+            keys.extend(further.keys().into_iter().filter_map(|(key, value)| Some((key, value?))));
         }
         if role == Role::Chunkserver {
             let disks = node.disks.iter().map(|disk| path(disk)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -246,7 +255,7 @@ impl Setup {
             keys.extend(cluster.copies.map(|copies| ("copies", copies.into())));
             keys.extend((cluster.rtt_max_ms > 0).then(|| ("rtt_max_ms", cluster.rtt_max_ms.into())));
         }
-        let (list_key, list) = master_list(role, &cluster.masters);
+        let (list_key, list) = master_list(role, &cluster.masters, &cluster.detours);
         let lines: String = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
         let last = if role == Role::Master && cluster.copies.is_none() { NO_BOOTSTRAP } else { "" };
         Ok(format!("# The manual's config.md describes all keys.\n{lines}{list_key} = {list}\n{last}"))
@@ -265,21 +274,25 @@ impl Setup {
     }
 }
 
-/// Returns the key that lists the masters in a role's configuration, and its value.
-pub(crate) fn master_list(role: Role, masters: &[pb::JoinPeer]) -> (&'static str, String) {
+/// Returns what clients and chunkservers are to try, in order.
+pub(crate) fn master_addresses(masters: &[pb::JoinPeer], detours: &[String]) -> Vec<String> {
+    detours.iter().chain(masters.iter().map(|master| &master.address)).cloned().collect()
+}
+
+/// Returns the key that lists the masters in a role's configuration, and its value. See [`Membership::detours`].
+pub(crate) fn master_list(
+    role: Role,
+    masters: &[pb::JoinPeer],
+    detours: &[String],
+) -> (&'static str, String) {
     let text = |text: &str| Value::from(text);
     if role != Role::Master {
-        return ("masters", Value::Array(masters.iter().map(|it| text(&it.address)).collect()).to_string());
+        return ("masters", Value::from(master_addresses(masters, detours)).to_string());
     }
     let peer = |it: &pb::JoinPeer| {
         format!("  {{ id = {}, name = {}, address = {} }},\n", it.id, text(&it.name), text(&it.address))
     };
     ("peers", format!("[\n{}]", masters.iter().map(peer).collect::<String>()))
-}
-
-/// A host name may resolve to a loopback address on its own machine, so its daemon listens on all addresses.
-pub(super) fn listen(address: &Address) -> String {
-    if address.ip().is_some() { address.to_string() } else { format!("0.0.0.0:{}", address.port()) }
 }
 
 fn ensure_empty(dir: &Path) -> anyhow::Result<()> {

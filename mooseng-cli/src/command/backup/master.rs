@@ -1,11 +1,13 @@
 //! The master of an installed machine during a restore: sets it up if it is new, and starts it.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use mooseng_env::config::FILE_BYTES_MAX;
 use mooseng_env::secret::Secret;
-use mooseng_env::{Clock as _, SystemClock, host};
+use mooseng_env::{Clock as _, SystemClock, host, text};
 use mooseng_master::config::Config;
 use mooseng_master::recover;
 use mooseng_protocol::pb;
@@ -18,7 +20,9 @@ use mooseng_types::region;
 use crate::Target;
 use crate::admin::provision::{self, Choices};
 use crate::admin::{self, Masters};
+use crate::command::node::addresses::{FurtherArgs, check_announced};
 use crate::command::node::usage;
+use crate::machine::location::Location;
 use crate::machine::service::Service;
 use crate::machine::setup::{Membership, Node, Setup};
 use crate::machine::{Machine, address};
@@ -36,6 +40,8 @@ pub(super) struct NewMasterArgs {
     /// Address of a new master, as the other machines reach it [default: detected]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = |text: &str| Address::parse(text, MASTER_PORT))]
     address: Option<Address>,
+    #[command(flatten)]
+    further: FurtherArgs,
     /// Region of a new master
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
@@ -54,6 +60,20 @@ impl NewMasterArgs {
         Ok(())
     }
 
+    /// Fails if the options contradict the further addresses in an existing configuration file.
+    pub(super) fn check_further_addresses(&self, path: &Path) -> anyhow::Result<()> {
+        if self.further.is_empty() {
+            return Ok(());
+        }
+        let text = text::read(path, FILE_BYTES_MAX).with_context(|| output::path(path))?;
+        if Location::of(&text, Role::Master)?.further != self.further.of(Role::Master, &[Role::Master])? {
+            return Err(usage(
+                "the master is configured otherwise: omit --storage-address and --other-address, or edit its file",
+            ));
+        }
+        Ok(())
+    }
+
     /// Writes the keys and the configuration. The master takes the number of the one whose address it has.
     pub(super) fn set_up(
         &self,
@@ -65,26 +85,48 @@ impl NewMasterArgs {
         if let Some(Err(error)) = self.region.as_deref().map(region::check_name) {
             return Err(usage(&format!("--region: {error}")));
         }
+        self.further.check(&[Role::Master])?;
         let own = match &self.address {
-            Some(own) if own.is_wildcard() => return Err(usage("--address must name this machine")),
-            Some(own) => own.clone(),
-            None => Address::parse(
-                &address::toward(&header.servers).or_else(|_| address::own())?.to_string(),
-                MASTER_PORT,
-            )?,
+            Some(own) => check_announced("--address", own).map(|()| own.clone())?,
+            None => detect_address(header)?,
         };
         let unused = header.masters.iter().map(|it| it.id).max().unwrap_or(0) + 1;
         let id = header.masters.iter().find(|it| it.address == own.to_string()).map_or(unused, |it| it.id);
         let masters = vec![pb::JoinPeer { id, name: format!("master-{id}"), address: own.to_string() }];
-        let node = Node { master: Some(own), region: self.region.clone(), ..Node::default() };
+        let master = Location::new(own, self.further.of(Role::Master, &[Role::Master])?)?;
+        let node = Node { master: Some(master), region: self.region.clone(), ..Node::default() };
         setup.check_cluster(cluster_id)?;
         setup.check(&node)?;
         setup.write_keys(Keyring::derive(secret.bytes()).of(Role::Client).bytes(), Some(secret.bytes()))?;
-        let cluster =
-            Membership { cluster_id: cluster_id.into(), masters, master_id: id, copies: None, rtt_max_ms: 0 };
+        let cluster = Membership {
+            cluster_id: cluster_id.into(),
+            masters,
+            detours: Vec::new(),
+            master_id: id,
+            copies: None,
+            rtt_max_ms: 0,
+        };
         setup.write_configs(&node, &cluster)?;
         Ok(Config::load(&setup.machine.config(Role::Master))?)
     }
+}
+
+/// Returns the address of a lost master if this machine has it, because all hosts still look for a master there. Otherwise
+/// returns the machine's own.
+fn detect_address(header: &pb::BackupHeader) -> anyhow::Result<Address> {
+    let masters: Vec<String> = header.masters.iter().map(|master| master.address.clone()).collect();
+    let lost: Vec<Address> =
+        masters.iter().filter_map(|text| Address::parse(text, MASTER_PORT).ok()).collect();
+    if let Some(master) = address::own_among(&lost) {
+        return Ok(master.clone());
+    }
+    let own = address::in_cluster(&masters, &header.servers).or_else(|_| address::own())?;
+    if own.is_loopback() && !lost.iter().all(Address::is_loopback) {
+        return Err(usage(
+            "this machine has no address that the other hosts could reach: give it one, or use --address",
+        ));
+    }
+    Ok(own.with_port(MASTER_PORT))
 }
 
 /// Returns the address at which others reach a master.

@@ -96,8 +96,10 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
     }
     let machine = Machine::this();
     let path = args.config.clone().or_else(|| Some(machine.config(Role::Master)).filter(|it| it.exists()));
-    let config =
-        path.map(|path| Config::load(&path)).transpose().map_err(|it| Exit::Usage.error(it.into()))?;
+    let config = path.as_deref().map(Config::load).transpose().map_err(|it| Exit::Usage.error(it.into()))?;
+    if let Some(path) = &path {
+        args.new_master.check_further_addresses(path)?;
+    }
     let secret = match &config {
         Some(config) if args.key.cluster_key.is_none() => config.secret.clone(),
         _ => args.key.load(target)?,

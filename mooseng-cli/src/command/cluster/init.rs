@@ -50,7 +50,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     }
     let (machine, choices) = (Machine::this(), args.security.read()?);
     let node = args.node.node(&machine, node::roles(&args.role)?, address::own)?;
-    let own = node.master.as_ref().context("the node has no master")?;
+    let own = &node.master.as_ref().context("the node has no master")?.announced;
     let setup = Setup::open(machine.clone(), "init")?;
     let files: Vec<_> =
         Role::ALL.into_iter().flat_map(|role| [machine.config(role), machine.key(role)]).collect();
@@ -65,6 +65,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let membership = Membership {
         cluster_id: machine.configured(Role::Client)?.map_or_else(new_cluster_id, |config| config.cluster_id),
         masters: vec![pb::JoinPeer { id: 1, name: "master-1".into(), address: own.to_string() }],
+        detours: Vec::new(),
         master_id: 1,
         copies: Some(args.copies),
         rtt_max_ms: 0,

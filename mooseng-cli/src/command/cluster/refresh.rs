@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::admin::provision;
 use crate::exit::Exit;
+use crate::machine::setup::master_addresses;
 use crate::machine::{Machine, edit, files};
 use crate::{Target, admin, output};
 
@@ -46,6 +47,7 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
     let peers: Vec<_> = peers.into_values().collect();
     let machine = Machine::this();
     ensure!(machine.config(Role::Client).exists(), "this machine is not set up: see `mooseng join --help`");
+    let detours = detours(&machine.masters()?, &peers, &admin::replies(&masters)?);
     let mut changes = Vec::new();
     for role in [Role::Client, Role::Chunkserver, Role::Master] {
         let Some(config) = machine.configured(role)? else { continue };
@@ -57,13 +59,13 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
             continue;
         }
         let old = text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
-        let new = edit::with_members(&old, role, &peers)
+        let new = edit::with_members(&old, role, &peers, &detours)
             .with_context(|| format!("set the masters in {shown} by hand"))?;
         changes.extend((new != old).then_some((path, new)));
     }
     changes.iter().try_for_each(|(path, text)| files::replace(path, text))?;
     let mut changed: Vec<_> = changes.into_iter().map(|(path, _)| path).collect();
-    let addresses: Vec<_> = peers.iter().map(|peer| peer.address.clone()).collect();
+    let addresses = master_addresses(&peers, &detours);
     machine.remember(&addresses)?;
     let client = machine.configured_certificate(Role::Client)?;
     if client.exists() {
@@ -84,4 +86,45 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         output::line(&format!("this machine knows the masters {}", refreshed.masters.join(", ")));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the `configured` addresses to keep although no member has them as its first: those through which this machine
+/// reaches a member, as from behind NAT.
+fn detours(
+    configured: &[String],
+    members: &[pb::JoinPeer],
+    replies: &[(String, pb::ClusterStatusReply)],
+) -> Vec<String> {
+    let master_at = |address: &str| {
+        replies.iter().find(|(from, _)| from == address).map(|(_, reply)| reply.master_number)
+    };
+    let is_member = |id| members.iter().any(|member| member.id == id);
+    let mut detours = configured.to_vec();
+    detours.retain(|address| members.iter().all(|member| member.address != *address));
+    let has_working_detour = detours.iter().any(|address| master_at(address).is_some_and(is_member));
+    // An address without a reply is that of a former master, or the only way to one that is down.
+    let may_lack_a_path =
+        has_working_detour && members.iter().any(|member| master_at(&member.address).is_none());
+    detours.retain(|address| master_at(address).map_or(may_lack_a_path, is_member));
+    detours
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_that_may_lead_to_a_member_are_kept() {
+        let members = [1, 2].map(|id| pb::JoinPeer { id, name: String::new(), address: format!("own:{id}") });
+        let configured = ["nat:1", "nat:2", "own:1", "old:3"].map(String::from);
+        let kept = |replying: &[(&str, u64)]| {
+            let reply = |master_number| pb::ClusterStatusReply { master_number, ..Default::default() };
+            let replies: Vec<_> =
+                replying.iter().map(|(address, id)| ((*address).to_owned(), reply(*id))).collect();
+            detours(&configured, &members, &replies)
+        };
+        assert_eq!(kept(&[("nat:1", 1), ("old:3", 3)]), ["nat:1", "nat:2"]);
+        assert_eq!(kept(&[("nat:1", 1), ("own:1", 1), ("own:2", 2)]), ["nat:1"]);
+        assert!(kept(&[("own:1", 1)]).is_empty());
+    }
 }

@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use mooseng_env::config::{self, FILE_BYTES_MAX};
-use mooseng_env::{host, known_masters, text};
+use mooseng_env::{known_masters, text};
 use mooseng_protocol::health::leading_report;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -20,21 +19,34 @@ use serde::Serialize;
 
 use super::poll;
 use crate::admin::{self, Masters};
+use crate::command::node::addresses::{FurtherArgs, check_announced};
 use crate::command::node::usage;
-use crate::machine::edit::{self, Location};
+use crate::machine::location::{self, FurtherAddresses, Location};
 use crate::machine::service::Service;
 use crate::machine::setup::Setup;
-use crate::machine::{Machine, files, gateway};
+use crate::machine::{Machine, edit, files, gateway};
 use crate::{Target, output, units};
 
 #[derive(Debug, Args)]
 pub(crate) struct AddressArgs {
-    /// Address or host name at which the other machines now reach this one
-    #[arg(value_name = "HOST", value_parser = |text: &str| Address::parse(text, 0))]
-    address: Address,
+    /// Address or host name at which the other machines now reach this one [default: unchanged]
+    #[arg(
+        value_name = "HOST",
+        value_parser = |text: &str| Address::parse(text, 0),
+        required_unless_present_any = ["storage_address", "other_address", "no_storage_address", "no_other_addresses"]
+    )]
+    address: Option<Address>,
     /// Port of the daemon; with several, the chunkserver and the S3 gateway take the next [default: unchanged]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_535))]
+    #[arg(long, requires = "address", value_parser = clap::value_parser!(u16).range(1..65_535))]
     port: Option<u16>,
+    #[command(flatten)]
+    further: FurtherArgs,
+    /// Remove the storage address
+    #[arg(long, conflicts_with = "storage_address")]
+    no_storage_address: bool,
+    /// Remove the addresses of --other-address
+    #[arg(long, conflicts_with = "other_address")]
+    no_other_addresses: bool,
     #[command(flatten)]
     options: Options,
 }
@@ -80,45 +92,48 @@ struct Host {
     texts: BTreeMap<Role, String>,
     daemons: BTreeMap<Role, Location>,
     gateway: Option<Location>,
+    /// Whether the first addresses stay, so that other hosts still find its master.
+    stays: bool,
     masters: Vec<String>,
 }
 
 pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result<()> {
-    if args.address.is_wildcard() {
-        return Err(usage("HOST must name this machine"));
+    if let Some(address) = &args.address {
+        check_announced("HOST", address)?;
     }
     let named = address::parse_list(&target.master, MASTER_PORT)
         .map_err(|error| usage(&format!("--master: {error}")))?;
     let mut host = Host::open(target)?;
+    host.stays = args.address.is_none();
     let old = host.daemons.clone();
+    let roles: Vec<Role> = old.keys().copied().collect();
+    args.further.check(&roles)?;
     ensure!(
         !old.is_empty() || host.gateway.is_some() || !named.is_empty(),
         "this host runs no server, so its address may change freely; if the masters have moved, run `mooseng host set-masters`"
     );
-    let port = args.port.or(Some(args.address.port()).filter(|port| *port > 0));
+    let running: Vec<Location> = old.values().chain(&host.gateway).cloned().collect();
     for (role, location) in &mut host.daemons {
         let offset = u16::from(*role == Role::Chunkserver && old.contains_key(&Role::Master));
-        let port = port.map_or(location.announced.port(), |port| port.saturating_add(offset));
-        *location = location.moved_to(args.address.with_port(port))?;
-        if !args.options.force {
-            let is_loopback = |it: &Location| {
-                it.announced.ip().map_or(it.announced.host() == "localhost", |ip| ip.is_loopback())
-            };
-            ensure!(
-                !is_loopback(location) || is_loopback(&old[role]),
-                "no other machine can reach {}: give another address, or use --force",
-                location.announced
-            );
-            check_local(location, old.values().chain(&host.gateway)).with_context(|| format!("the {role} cannot serve on {}: give this machine the address first, or choose another --port", location.announced))?;
+        *location = args.moved(location, offset, args.further_of(*role, &roles, &location.further)?)?;
+        if args.options.force {
+            continue;
         }
+        ensure!(
+            !location.announced.is_loopback() || old[role].announced.is_loopback(),
+            "no other machine can reach {}: give another address, or use --force",
+            location.announced
+        );
+        args.check_local(role.name(), location, &running)?;
+        location.check_storage_address().context(
+            "nothing was changed; give another --storage-address, or remove it with --no-storage-address",
+        )?;
     }
     if let Some(gateway) = &mut host.gateway {
-        let port = port.map_or(gateway.announced.port(), |port| port.saturating_add(old.len() as u16));
-        let moved = gateway.moved_to(args.address.with_port(port))?;
+        *gateway = args.moved(gateway, old.len() as u16, FurtherAddresses::default())?;
         if !args.options.force {
-            check_local(&moved, old.values().chain([&*gateway])).with_context(|| format!("the gateway cannot serve on {}: give this machine the address first, or choose another --port", moved.announced))?;
+            args.check_local("gateway", gateway, &running)?;
         }
-        *gateway = moved;
     }
     if !named.is_empty() {
         host.masters = named;
@@ -140,19 +155,59 @@ pub(super) fn set_masters(target: &Target, args: &MastersArgs) -> anyhow::Result
     host.apply(target, &args.options)
 }
 
-/// Fails unless a daemon could listen at its new location once those at the `old` ones have stopped.
-fn check_local<'a>(new: &Location, mut old: impl Iterator<Item = &'a Location>) -> std::io::Result<()> {
-    match new.announced.ip() {
-        Some(ip) => drop(TcpListener::bind((ip, 0))?),
-        None => drop(host::resolve(&new.announced.to_string())?),
+impl AddressArgs {
+    /// Returns the further addresses that a daemon is to have. What the options do not mention stays.
+    fn further_of(
+        &self,
+        role: Role,
+        roles: &[Role],
+        old: &FurtherAddresses,
+    ) -> anyhow::Result<FurtherAddresses> {
+        let mut further = self.further.of(role, roles)?;
+        if further.storage.is_none() && !self.no_storage_address {
+            further.storage.clone_from(&old.storage);
+        }
+        if further.others.is_empty() && !self.no_other_addresses {
+            further.others.clone_from(&old.others);
+        }
+        Ok(further)
     }
-    let holds = |it: &Location| {
-        it.listen.port() == new.listen.port()
-            && (it.listen == new.listen || it.listen.is_wildcard() || new.listen.is_wildcard())
-    };
-    match TcpListener::bind(new.listen.to_string()) {
-        Err(error) if error.kind() == ErrorKind::AddrInUse && old.any(holds) => Ok(()),
-        bound => bound.map(drop),
+
+    /// Returns the new location of the daemon whose port is `offset` after the given one.
+    fn moved(&self, old: &Location, offset: u16, further: FurtherAddresses) -> anyhow::Result<Location> {
+        let Some(address) = &self.address else {
+            return if further == old.further {
+                Ok(old.clone())
+            } else {
+                old.moved_to(old.announced.clone(), further)
+            };
+        };
+        let port = match self.port.unwrap_or(address.port()) {
+            0 => old.announced.port(),
+            port => port.saturating_add(offset),
+        };
+        old.moved_to(address.with_port(port), further)
+    }
+
+    /// Fails unless a daemon could listen at its new location once those that are `running` have stopped.
+    fn check_local(&self, name: &str, new: &Location, running: &[Location]) -> anyhow::Result<()> {
+        let failure = || {
+            format!(
+                "the {name} cannot serve on {}: give this machine the address first, or choose another --port",
+                new.announced
+            )
+        };
+        if self.address.is_some() {
+            new.check_first_address().with_context(failure)?;
+        }
+        let holds = |old: &Location| {
+            old.listen.port() == new.listen.port()
+                && (old.listen == new.listen || old.listen.is_wildcard() || new.listen.is_wildcard())
+        };
+        match new.check_listen() {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && running.iter().any(holds) => Ok(()),
+            bound => bound.with_context(failure),
+        }
     }
 }
 
@@ -195,6 +250,7 @@ impl Host {
             texts: BTreeMap::new(),
             daemons: BTreeMap::new(),
             gateway: machine.gateway_location()?,
+            stays: false,
             masters: machine.remembered(),
         };
         for role in roles {
@@ -265,6 +321,14 @@ impl Host {
             .daemons
             .iter()
             .for_each(|(role, address)| output::line(&format!("the {role} runs on {address}")));
+        for (role, Location { further, .. }) in &self.daemons {
+            if let Some(storage) = &further.storage {
+                output::line(&format!("the {role} has the storage address {}", location::written(storage)));
+            }
+            for other in &further.others {
+                output::line(&format!("the {role} is also reached at {}", location::written(other)));
+            }
+        }
         output::line(&format!("this machine knows the masters {}", report.masters.join(", ")));
         if let Some(server) = self.daemons.get(&Role::Chunkserver).filter(|it| it.announced.ip().is_none()) {
             output::line(&format!("not checked: every other host must resolve {}", server.announced.host()));
@@ -273,7 +337,9 @@ impl Host {
             output::line(
                 "too few masters reply so far: continue on their hosts, and name all new addresses with --master",
             );
-        } else if let (Some(own), [_]) = (own, &report.masters[..]) {
+        } else if let (Some(own), [_]) = (own, &report.masters[..])
+            && !self.stays
+        {
             output::line(&format!("on every other host, run: mooseng host set-masters {own}"));
         }
         Ok(())
@@ -284,7 +350,7 @@ impl Host {
         let Some(own) = self.daemons.get(&role) else {
             return edit::with_masters(text, &self.masters);
         };
-        let text = edit::with_location(text, own)?;
+        let text = edit::with_further(&edit::with_location(text, own)?, &own.further)?;
         if role != Role::Master {
             return edit::with_masters(&text, &self.masters);
         }

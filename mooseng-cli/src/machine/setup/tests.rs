@@ -2,10 +2,13 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use mooseng_types::address::Address;
+
 use super::*;
+use crate::machine::location::FurtherAddresses;
 
 fn node(machine: &Machine) -> Node {
-    let address = |text| Address::parse(text, 0).ok();
+    let address = |text| Location::new(Address::parse(text, 0).unwrap(), FurtherAddresses::default()).ok();
     let disks = vec![machine.default_disk()];
     Node { master: address("127.0.0.1"), chunkserver: address("127.0.0.1"), disks, ..Node::default() }
 }
@@ -13,7 +16,7 @@ fn node(machine: &Machine) -> Node {
 fn membership() -> Membership {
     let peer = |id| pb::JoinPeer { id, name: format!("m\"{id}"), address: format!("10.0.0.{id}:9421") };
     let (cluster_id, masters) = ("ab".repeat(16), vec![peer(1), peer(2)]);
-    Membership { cluster_id, masters, master_id: 2, copies: None, rtt_max_ms: 0 }
+    Membership { cluster_id, masters, detours: Vec::new(), master_id: 2, copies: None, rtt_max_ms: 0 }
 }
 
 fn install(setup: &Setup, key: u8) -> anyhow::Result<()> {
