@@ -4,6 +4,7 @@
 //! validates their meaning.
 
 mod check;
+mod further;
 mod lenient;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,8 @@ pub use self::check::{
     address, advertise, check_directory, check_local, cluster_id, listen_address, masters,
     warn_if_unreachable, warn_of_unknown_hosts,
 };
+pub use self::further::FurtherAddresses;
+use self::lenient::Keys;
 pub use self::lenient::{Spanned, keys};
 use self::unit::Unit;
 #[expect(deprecated, reason = "re-exports deprecated names")]
@@ -119,7 +122,15 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
 
 /// As [`parse`], with keys and values from the command line that replace those in the text. The last one wins.
 pub fn parse_with<T: DeserializeOwned>(text: &str, overrides: &[(String, String)]) -> Result<T, ConfigError> {
-    lenient::parse(text, overrides).map_err(|error| {
+    parse_keys(text, overrides, Keys::Except(&[]))
+}
+
+fn parse_keys<T: DeserializeOwned>(
+    text: &str,
+    overrides: &[(String, String)],
+    keys: Keys,
+) -> Result<T, ConfigError> {
+    lenient::parse(text, overrides, keys).map_err(|error| {
         let problem = error.problem.replace(char::is_control, " ");
         if error.at.is_some_and(|at| at > text.len()) {
             return ConfigError::new(problem, "correct or remove the option");

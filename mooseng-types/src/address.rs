@@ -12,6 +12,9 @@ pub const MASTER_PORT: u16 = 9421;
 /// The default port of a chunkserver.
 pub const CHUNKSERVER_PORT: u16 = 9422;
 
+/// The most addresses that a server has besides its first one and that on the storage network.
+pub const OTHER_ADDRESSES_MAX: usize = 4;
+
 /// The limit of DNS on a name, and on each of its labels.
 const NAME_MAX: usize = 253;
 const LABEL_MAX: usize = 63;

@@ -56,13 +56,35 @@ impl de::Error for Error {
     }
 }
 
+/// The top-level keys of a file that a type gets.
+#[derive(Clone, Copy)]
+pub(super) enum Keys {
+    Only(&'static [&'static str]),
+    Except(&'static [&'static str]),
+}
+
+impl Keys {
+    fn include(self, written: &str) -> bool {
+        let key = written.to_ascii_lowercase().replace('-', "_");
+        match self {
+            Self::Only(keys) => keys.contains(&key.as_str()),
+            Self::Except(keys) => !keys.contains(&key.as_str()),
+        }
+    }
+}
+
 /// Parses TOML text. The offsets of the overrides lie past its end.
-pub(super) fn parse<T: DeserializeOwned>(text: &str, overrides: &[(String, String)]) -> Result<T, Error> {
+pub(super) fn parse<T: DeserializeOwned>(
+    text: &str,
+    overrides: &[(String, String)],
+    keys: Keys,
+) -> Result<T, Error> {
     let syntax = |error: toml::de::Error| Error {
         at: error.span().map(|span| span.start),
         problem: error.message().into(),
     };
-    let mut table = DeTable::parse(text).map_err(syntax)?.into_inner();
+    let written = DeTable::parse(text).map_err(syntax)?.into_inner();
+    let mut table: DeTable<'_> = written.into_iter().filter(|(key, _)| keys.include(key.get_ref())).collect();
     for (at, (key, value)) in (text.len() + 1..).zip(overrides) {
         table.remove(key.as_str());
         let value = DeValue::String(value.as_str().into());
