@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mooseng_env::config::{self, ConfigError};
+use mooseng_env::config::{self, ConfigError, FurtherAddresses};
 use mooseng_env::metrics::Daemon;
 use mooseng_env::secret::{self, Secret};
 use mooseng_types::address::CHUNKSERVER_PORT;
@@ -93,9 +93,10 @@ impl Default for Config {
 impl Config {
     /// Reads and checks a configuration.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let mut config: Self = config::parse(text)?;
+        let mut config: Self = FurtherAddresses::parse_rest(text)?;
         config.normalize()?;
         config.check()?;
+        FurtherAddresses::parse(text, &config.listen)?;
         Ok(config)
     }
 

@@ -6,7 +6,7 @@ mod peers;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mooseng_env::config::{self, ConfigError};
+use mooseng_env::config::{self, ConfigError, FurtherAddresses};
 use mooseng_env::metrics::Daemon;
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::limits::TEXT_MAX;
@@ -162,11 +162,15 @@ pub struct Config {
 impl Config {
     /// Reads and checks the file at `path`, and the key file it names.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        config::load(path, |text| ConfigFile::parse(text)?.check())
+        config::load(path, |text| {
+            let config = ConfigFile::parse(text)?.check()?;
+            FurtherAddresses::parse(text, &config.listen)?;
+            Ok(config)
+        })
     }
 
     /// As [`Config::load`], and also checks the file against this machine. Returns the effective values.
-    pub(crate) fn check(path: &Path) -> Result<ConfigFile, ConfigError> {
+    pub(crate) fn check(path: &Path) -> Result<(ConfigFile, FurtherAddresses), ConfigError> {
         config::load(path, |text| {
             let mut file = ConfigFile::parse(text)?;
             file.normalize()?;
@@ -175,7 +179,7 @@ impl Config {
             config::check_local("listen", &file.listen)?;
             config::warn_of_unknown_hosts("peers", file.peers.iter().map(|peer| &peer.address));
             checked.warn_of_addresses();
-            Ok(file)
+            Ok((file, FurtherAddresses::parse(text, &checked.listen)?))
         })
     }
 
@@ -236,7 +240,7 @@ impl ConfigFile {
     /// Parses the text of a file without validating the values. The error names the line.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         obsolete::refuse(text)?;
-        config::parse(text)
+        FurtherAddresses::parse_rest(text)
     }
 
     /// Fills in the defaults that depend on other keys, and gives addresses their canonical form.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
+use mooseng_env::config::FurtherAddresses;
 use mooseng_env::daemon::{DirLock, disable_huge_pages, notify, raise_open_files, start_logging};
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::owner::AsOwner;
@@ -48,7 +49,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     if args.check_config {
         return match Config::check(&args.config) {
-            Ok(effective) => {
+            Ok((effective, further)) => {
+                mooseng_env::config::print(&further);
                 mooseng_env::config::print(&effective);
                 ExitCode::SUCCESS
             }
@@ -62,7 +64,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     start_logging(config.json_logs);
     let config = late_address::wait(config, |it| &it.listen, || Config::load(&args.config));
     config.warn_of_addresses();
-    match serve(&config).and_then(|()| restart::finish().context("restart")) {
+    let further = match FurtherAddresses::read(&args.config, &config.listen) {
+        Ok(further) => further,
+        Err(error) => return fail(&error.into(), 2),
+    };
+    match serve(&config, &further).and_then(|()| restart::finish().context("restart")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<DamagedStore>() => fail(&error, 2),
         Err(error) => fail(&error, 1),
@@ -75,24 +81,25 @@ fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn serve(config: &Config) -> anyhow::Result<()> {
+fn serve(config: &Config, further: &FurtherAddresses) -> anyhow::Result<()> {
     let _lock = claim(&config.data)?;
     restart::enable().context("prepare for restarts")?;
     mooseng_meta::damage::set_handler(damage::on_undecodable_row);
     raise_open_files();
     disable_huge_pages();
     let endpoint = Endpoint::start(Daemon::Master, &config.name, &config.metrics_listen);
-    while serve_once(config, &endpoint)? == Ended::LostLog {
+    while serve_once(config, further, &endpoint)? == Ended::LostLog {
         tracing::warn!("restarting as a new incarnation of this master");
     }
     Ok(())
 }
 
-fn serve_once(config: &Config, endpoint: &Endpoint) -> anyhow::Result<Ended> {
+fn serve_once(config: &Config, further: &FurtherAddresses, endpoint: &Endpoint) -> anyhow::Result<Ended> {
     let signals = Signals::new(restart::SIGNALS)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let threads = Arc::new(Threads::default());
     let server = Server::open(config, clock, &threads)?;
+    server.announce(further.clone());
     endpoint.attach(server.monitor());
     let inbox = server.inbox();
     let stop_grpc = start_grpc(config, &threads, &server)?;

@@ -26,9 +26,9 @@ mod inbox;
 mod input;
 mod link;
 mod listener;
-mod lookup;
 mod maintenance;
 mod metrics;
+mod network;
 mod outgoing;
 mod pacemaker;
 mod peers;
@@ -74,6 +74,7 @@ use self::flusher::Flush;
 use self::listener::Listener;
 use self::maintenance::Maintenance;
 use self::metrics::Monitor;
+use self::network::Network;
 use self::pacemaker::Pacemaker;
 use self::peers::Peers;
 use self::remembered::Remembered;
@@ -117,6 +118,7 @@ pub struct Server {
     connections: Connections,
     security: Security,
     pacemaker: Pacemaker,
+    network: Network,
     remembered: Remembered,
     /// Until when clients wait for a lease after a long turn.
     renewing_until: Duration,
@@ -218,10 +220,11 @@ impl Server {
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
         let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
         let backups = Backups::new(config, &to_peer, now);
-        let (peers, sockets) = (Peers::new(to_peer, Arc::clone(threads)), poll.registry().try_clone()?);
-        let pacemaker = Pacemaker::start(threads, Arc::clone(&clock), peers, sockets, config.heartbeat)?;
+        let peers = Peers::new(to_peer.clone());
         Ok(Self {
             gateway: Gateway::new(relay),
+            network: Network::start(to_peer, threads, &inbox)?,
+            pacemaker: Pacemaker::start(threads, Arc::clone(&clock), peers, &poll, config.heartbeat)?,
             metrics,
             monitor: Arc::new(monitor),
             core,
@@ -230,7 +233,6 @@ impl Server {
             listener,
             connections: Connections::new(FIRST_CONNECTION, Capacity::of(open_files_limit())),
             security,
-            pacemaker,
             remembered: Remembered::new(config),
             renewing_until: Duration::ZERO,
             backlogs: Backlogs::start(threads, &inbox, config.data.clone())?,

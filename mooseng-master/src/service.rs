@@ -52,6 +52,7 @@ mod locks;
 mod metadata;
 mod outbox;
 mod overview;
+mod paths;
 mod pending;
 mod placement;
 mod protection;

@@ -12,6 +12,7 @@ mod machines;
 mod members;
 mod mirrors;
 mod nodes;
+mod paths;
 mod probes;
 mod repair;
 
@@ -133,6 +134,7 @@ pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthR
     found.extend(totals.into_iter().flat_map(repair::findings));
     found.extend(replies.chunks.into_iter().flat_map(data::clients));
     found.extend(totals.into_iter().flat_map(machines::findings));
+    found.extend(totals.into_iter().flat_map(paths::findings));
     found.extend(replies.cells.into_iter().flat_map(cells::cells));
     found.extend(
         status.security.iter().flat_map(|it| certificates::certificates(it, status.wall_ns.unwrap_or(0))),

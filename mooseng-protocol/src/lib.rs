@@ -42,6 +42,8 @@ mod hello;
 pub mod join;
 pub mod limits;
 mod net;
+#[doc(hidden)]
+pub mod paths;
 pub mod principal;
 #[doc(hidden)]
 pub mod quota;

@@ -2,6 +2,7 @@
 
 mod encryption;
 mod route;
+mod segments;
 mod socket;
 mod unsent;
 

@@ -62,6 +62,9 @@ macro_rules! with_requests {
             0x0010 JoinClusterRequest [] => JoinReply,
             0x0018 OfferPolicyRequest [] => Empty,
 
+            0x0020 ExchangePathsRequest [Client Master Chunkserver Admin] => ExchangePathsReply,
+            0x0021 CheckPathsRequest [Admin] => CheckPathsReply,
+
             0x0101 OpenSessionRequest [Client] => OpenSessionReply,
             0x0102 ResumeSessionRequest [Client] => ResumeSessionReply as operation,
             0x0103 CloseSessionRequest [Client] => Empty as operation,
@@ -155,7 +158,7 @@ macro_rules! with_requests {
             0x040d WritePackedRequest [Client Chunkserver] => WritePackedReply,
             0x040e WriteExtentsRequest [Client Chunkserver] => WriteChunkReply,
             0x040f ReadChunksRequest [Client] => ReadChunksReply,
-            0x0410 EchoRequest [Chunkserver] => EchoReply,
+            0x0410 EchoRequest [Client Master Chunkserver Admin] => EchoReply,
             0x0428 MeasureCopiesRequest [Admin] => MeasureCopiesReply,
             0x0430 ListBackupsRequest [Master Admin] => ListBackupsReply,
             0x0431 ReadBackupRequest [Master Admin] => ReadBackupReply,
@@ -248,7 +251,8 @@ macro_rules! with_requests {
 with_requests!(rpcs);
 
 /// The only requests that the administrator of an export may send, to any daemon.
-pub(crate) const PROVISIONING: [u16; 10] = [
+pub(crate) const PROVISIONING: [u16; 11] = [
+    schema::ExchangePathsRequest::KIND,
     schema::ClusterStatusRequest::KIND,
     schema::ListCellsRequest::KIND,
     schema::FindDirectoryRequest::KIND,
@@ -313,7 +317,8 @@ mod tests {
                 0x0383, 0x0384,
             ],
         );
-        assert_senders(&[Role::Chunkserver], &[0x0301, 0x0302, 0x0303, 0x040b, 0x0410]);
+        assert_senders(&[Role::Chunkserver], &[0x0301, 0x0302, 0x0303, 0x040b]);
+        assert_senders(&Role::ALL, &[0x0410]);
         assert_senders(&[Role::Client, Role::Chunkserver], &[0x0401, 0x0402, 0x0403, 0x0404, 0x040d, 0x040e]);
         assert_senders(
             &[Role::Admin],

@@ -7,8 +7,13 @@
 
 mod accept;
 mod agent;
+mod check;
 mod connect;
+mod dialler;
+mod exchange;
 mod mux;
+mod probe;
+mod prober;
 mod race;
 mod reader;
 mod stream;
@@ -19,7 +24,16 @@ mod tests;
 
 pub use accept::AcceptError;
 pub use agent::Agent;
+#[doc(hidden)]
+pub use check::{Depth, check_paths, serve_check};
+pub(crate) use dialler::{Dialler, WaitLimit};
+#[doc(hidden)]
+pub use exchange::PathExchange;
 pub use mux::{CALLS_MAX, Mux};
+#[doc(hidden)]
+pub use probe::echo;
+#[doc(hidden)]
+pub use prober::Prober;
 pub use race::prefer_responding;
 pub use reader::FrameReader;
 pub use stream::{FrameStream, greet};

@@ -13,11 +13,11 @@ use mooseng_env::{Threads, nonce};
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::grpc::is_http2;
 use mooseng_protocol::handshake::Verifier;
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::{AcceptError, FrameReader, FrameStream, Socket, greet};
+use mooseng_protocol::transport::{AcceptError, FrameReader, FrameStream, Socket, echo, greet, serve_check};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{ChunkCause, FsError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -27,7 +27,6 @@ use crate::runtime::backups::BackupService;
 use crate::runtime::copier::{self};
 use crate::runtime::credentials::Credentials;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
-use crate::runtime::peer_probes::{self};
 use crate::runtime::pending_reply::{PendingReply, check_responsive};
 use crate::runtime::trace::{Awaited, Trace};
 use crate::service::admin::{self, Admin, AdminReply};
@@ -214,8 +213,14 @@ impl Connection {
             return Ok(Err(error));
         }
         if frame.header.kind == pb::EchoRequest::KIND {
-            let reply = admin::decode(&frame.body).and_then(peer_probes::echo);
+            let reply =
+                admin::decode(&frame.body).and_then(|request| echo(request, self.service.clock.wall().raw()));
             return Ok(reply.map(|reply| self.outbox.reply(in_flight, Reply::Echo(reply))));
+        }
+        if frame.header.kind == schema::CheckPathsRequest::KIND {
+            let caller = &self.service.peer_probes.caller;
+            let reply = admin::decode(&frame.body).and_then(|request| serve_check(caller, &request));
+            return Ok(reply.map(|reply| self.outbox.reply(in_flight, Reply::Paths(reply))));
         }
         if frame.header.kind == pb::RestartRequest::KIND {
             return Ok(restart(&self.service, &self.principal, frame)

@@ -177,7 +177,7 @@ impl Transfer<'_> {
         };
         rpc_metrics.byte_counters().received(payload.len());
         let mut peers = copier.peers();
-        if peers.idle.len() < PEERS_MAX {
+        if peers.idle.len() < PEERS_MAX && !stream.socket().is_superseded() {
             peers.idle.push((address.to_owned(), clock.monotonic(), stream));
         }
         drop(peers);

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use mooseng_env::{FsDisk, Threads};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::transport::Agent;
-use mooseng_protocol::transport::{FrameStream, Mux};
+use mooseng_protocol::transport::{Agent, FrameStream, Mux, PathExchange};
 use mooseng_protocol::{pb, schema};
 use parking_lot::Mutex;
 
@@ -122,11 +121,11 @@ fn run(context: &Arc<LinkContext>, master: &str) {
     while !context.reporter.events.stopping() && context.wanted().contains(master) {
         let stated = Arc::default();
         let reason = match connect(context, master, &stated) {
-            Ok(mux) => {
+            Ok((mux, paths)) => {
                 tracing::info!(master, "connected to master");
                 logged = None;
                 let connected = clock.monotonic();
-                let ended = exchange(context, master, &mux, &stated);
+                let ended = exchange(context, master, &mux, paths.as_ref(), &stated);
                 mux.close();
                 reconnect.connection_ended(clock.monotonic().saturating_sub(connected));
                 ended
@@ -168,7 +167,7 @@ fn connect(
     context: &Arc<LinkContext>,
     master: &str,
     stated: &Arc<Mutex<StatedEpochs>>,
-) -> Result<Arc<Mux>, CallError> {
+) -> Result<(Arc<Mux>, Option<PathExchange>), CallError> {
     let (for_push, stated) = (Arc::clone(context), Arc::clone(stated));
     let on_push = move |kind: u16, body: Bytes| {
         let stated = stated.lock();
@@ -186,7 +185,7 @@ fn connect(
     if reply.regions.is_some() {
         context.dispatcher.learn_regions(reply.regions.as_ref());
     }
-    Ok(mux)
+    Ok((mux, PathExchange::with(&caller, &reply)))
 }
 
 fn send_report(
@@ -207,6 +206,7 @@ fn exchange(
     context: &LinkContext,
     master: &str,
     mux: &Mux,
+    paths: Option<&PathExchange>,
     stated: &Mutex<StatedEpochs>,
 ) -> Result<(), CallError> {
     let (mut heartbeat_state, reporter) = (HeartbeatState::default(), &context.reporter);
@@ -232,6 +232,9 @@ fn exchange(
                 request.policy = credentials.endpoint.node().policy().map(|policy| policy.version().into());
                 request.actions = audit.batch();
                 request.peers = context.dispatcher.service().peer_probes.latencies();
+                if let Some(paths) = paths {
+                    paths.send_if_due(mux);
+                }
                 sent = clock.monotonic();
                 let reply = mux.call(&request, &[], CALL_TIMEOUT)?;
                 audit.replied(request.actions.map(|batch| batch.id), &reply);

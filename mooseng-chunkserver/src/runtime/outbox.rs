@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock, Condvar};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::{self, Outcome, RpcMetrics};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameWriter;
+use mooseng_protocol::{pb, schema};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::repair::client_latency::ClientLatency;
@@ -120,8 +120,10 @@ pub(crate) enum Reply {
     Restart(pb::RestartReply),
     /// To the reads of a group.
     Group(pb::ReadChunksReply),
-    /// To a peer's probe.
-    Echo(pb::EchoReply),
+    /// To a probe.
+    Echo(schema::EchoReply),
+    /// To a check of the paths to another server.
+    Paths(schema::CheckPathsReply),
     /// To a server-side copy.
     Copy(pb::CopyRangeReply),
     /// To a disk listing.
@@ -356,6 +358,7 @@ impl Outbox {
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Group(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Echo(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::Paths(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Copy(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Backups(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::BackupData(reply) => self.lock_writer().send(header, &reply, &[]),
@@ -477,6 +480,7 @@ impl Reply {
             | Self::Restart(_)
             | Self::Copy(_)
             | Self::Echo(_)
+            | Self::Paths(_)
             | Self::Group(_)
             | Self::ShortCircuit(_)
             | Self::Read(..)

@@ -1,4 +1,4 @@
-//! Measures the links to the peers that the leader names, at the addresses that clients use. Heartbeats cannot show a
+//! Measures the links to the peers that the leader names, on the paths that replication uses. Heartbeats cannot show a
 //! slow link: they are small, and may take another route.
 
 use std::collections::BTreeMap;
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mooseng_env::Clock;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::health::ProbeSeries;
+use mooseng_protocol::limits::ECHO_BYTES_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
@@ -15,28 +16,33 @@ use parking_lot::Mutex;
 
 use crate::copy_events::CopyEvents;
 
-/// The size of a probe and of its reply: enough to show a lack of bandwidth.
-const ECHO_BYTES: usize = 128 << 10;
 /// The limit for each step of a probe. A probe that does not get through counts as this long.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between checks whether a probe is due.
 const ROUND: Duration = Duration::from_millis(250);
 
 /// The peers to probe, each with its typical time in milliseconds.
-#[derive(Debug, Default)]
-pub(crate) struct PeerProbes(Mutex<Vec<(pb::ServerAddress, u32)>>);
+#[derive(Debug)]
+pub(crate) struct PeerProbes {
+    pub(crate) caller: Caller,
+    peers: Mutex<Vec<(pb::ServerAddress, u32)>>,
+}
 
 impl PeerProbes {
+    pub(crate) fn new(caller: Caller) -> Self {
+        Self { caller, peers: Mutex::default() }
+    }
+
     /// Replaces the peers, and keeps the results of those that stay.
     pub(crate) fn set_peers(&self, peers: &[pb::ServerAddress]) {
-        let mut known = self.0.lock();
+        let mut known = self.peers.lock();
         let result = |peer| known.iter().find(|(it, _)| it == peer).map_or(0, |(_, ms)| *ms);
         *known = peers.iter().map(|peer| (peer.clone(), result(peer))).collect();
     }
 
     /// Returns the results for a heartbeat.
     pub(crate) fn latencies(&self) -> Vec<pb::PeerLatency> {
-        self.0
+        self.peers
             .lock()
             .iter()
             .map(|(peer, ms)| pb::PeerLatency { server: peer.server, probe_ms: *ms })
@@ -44,16 +50,16 @@ impl PeerProbes {
     }
 
     /// Probes the peers until shutdown.
-    pub(crate) fn run(&self, caller: &Caller, clock: &dyn Clock, events: &CopyEvents) {
-        let request = pb::EchoRequest { data: Bytes::from(vec![0; ECHO_BYTES]) };
+    pub(crate) fn run(&self, clock: &dyn Clock, events: &CopyEvents) {
+        let request = pb::EchoRequest { data: Bytes::from(vec![0; ECHO_BYTES_MAX]) };
         let mut links = BTreeMap::<String, Link>::new();
         while !events.stopping() {
-            let addresses: Vec<_> = self.0.lock().iter().map(|(peer, _)| peer.address.clone()).collect();
+            let addresses: Vec<_> = self.peers.lock().iter().map(|(peer, _)| peer.address.clone()).collect();
             links.retain(|address, _| addresses.contains(address));
             for address in addresses {
                 let link = links.entry(address.clone()).or_default();
                 if link.series.is_due(clock.monotonic()) && !events.stopping() {
-                    let took = match link.probe(&address, &request, caller, clock) {
+                    let took = match link.probe(&address, &request, &self.caller, clock) {
                         Ok(took) => took,
                         Err(CallError::Transport(_)) => TIMEOUT,
                         // A refusal is no evidence of a slow link.
@@ -61,7 +67,7 @@ impl PeerProbes {
                     };
                     link.series.record(clock.monotonic(), took);
                 }
-                for (_, ms) in self.0.lock().iter_mut().filter(|(peer, _)| peer.address == address) {
+                for (_, ms) in self.peers.lock().iter_mut().filter(|(peer, _)| peer.address == address) {
                     *ms = link.series.typical_ms();
                 }
             }
@@ -86,20 +92,12 @@ impl Link {
         clock: &dyn Clock,
     ) -> Result<Duration, CallError> {
         let mut stream = match self.stream.take() {
-            Some(stream) => stream,
-            None => FrameStream::connect(address, caller, TIMEOUT)?.0,
+            Some(stream) if !stream.socket().is_superseded() => stream,
+            _ => FrameStream::connect(address, caller, TIMEOUT)?.0,
         };
         let began = clock.monotonic();
         stream.call(request, &[], TIMEOUT)?;
         self.stream = Some(stream);
         Ok(clock.monotonic().saturating_sub(began))
     }
-}
-
-/// Answers a peer's probe.
-pub(crate) fn echo(request: pb::EchoRequest) -> Result<pb::EchoReply, CallError> {
-    if request.data.len() > ECHO_BYTES {
-        return Err(CallError::Rejected { message: format!("an echo has at most {ECHO_BYTES} bytes") });
-    }
-    Ok(pb::EchoReply { data: request.data })
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
+use mooseng_env::config::FurtherAddresses;
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::owner::AsOwner;
 use mooseng_env::{excerpt, late_address, restart};
@@ -79,6 +80,7 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
             .map_err(|error| error.in_file(&arguments.config))?;
         first_start::preview(&mooseng_env::FsDisk, &mut config)?;
         mooseng_env::config::print(&config);
+        mooseng_env::config::print(&FurtherAddresses::read(&arguments.config, &config.listen)?);
         return Ok(());
     }
     mooseng_env::daemon::start_logging(config.json_logs);
@@ -87,7 +89,8 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
     let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;
     let endpoint = Endpoint::start(Daemon::Chunkserver, &config.name, &config.metrics_listen);
-    let server = ChunkServer::start(config)?;
+    let further = FurtherAddresses::read(&arguments.config, &config.listen)?;
+    let server = ChunkServer::start_with(config, further)?;
     let monitor = server.monitor();
     endpoint.rename(&monitor.service.greeting.name);
     endpoint.attach(monitor);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use mooseng_env::config::FurtherAddresses;
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, Entropy as _, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
 use mooseng_protocol::grpc::{CHUNKSERVER_ADMIN, Gateway, Relay};
@@ -42,6 +43,7 @@ use crate::runtime::io_pool::IoPool;
 use crate::runtime::local_admin::LocalAdmin;
 use crate::runtime::master_link::{self, LinkContext};
 use crate::runtime::metrics::Monitor;
+use crate::runtime::peer_probes::PeerProbes;
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
@@ -83,7 +85,12 @@ fn load_epochs(disk: &Arc<dyn Disk>, config: &Config) -> Result<BackupService, S
 
 impl ChunkServer {
     /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
-    pub fn start(mut config: Config) -> Result<Self, StartError> {
+    pub fn start(config: Config) -> Result<Self, StartError> {
+        Self::start_with(config, FurtherAddresses::default())
+    }
+
+    /// As [`ChunkServer::start`], for a server with several addresses.
+    pub fn start_with(mut config: Config, further: FurtherAddresses) -> Result<Self, StartError> {
         config.normalize()?;
         config.check()?;
         let credentials = open_credentials(&config)?;
@@ -102,6 +109,7 @@ impl ChunkServer {
         let (hello, greeting) = introductions(&config, cluster)?;
         credentials.endpoint.node().set_cluster(cluster);
         let caller = credentials.caller(hello.clone(), Role::Chunkserver);
+        caller.announce(config.advertised(address), further.storage_address, further.other_addresses);
         let (rpc_metrics, round_trip) = (Arc::<RpcMetrics>::default(), Arc::<RoundTrip>::default());
         let service = Arc::new(Service {
             gateway: gateway(&config, &credentials, &rpc_metrics)?,
@@ -114,7 +122,7 @@ impl ChunkServer {
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
             backups: load_epochs(&disk, &config)?,
-            peer_probes: Default::default(),
+            peer_probes: PeerProbes::new(caller.clone()),
             round_trip,
             credentials,
             clock,
@@ -217,10 +225,8 @@ impl ChunkServer {
             }
         })?;
         let service = Arc::clone(&self.service);
-        let caller = service.credentials.caller(context.caller.hello.clone(), Role::Chunkserver);
-        self.threads.spawn("peer-probes", move || {
-            service.peer_probes.run(&caller, &*service.clock, &service.events)
-        })?;
+        self.threads
+            .spawn("peer-probes", move || service.peer_probes.run(&*service.clock, &service.events))?;
         if let Some(admin) = self.local_admin.clone() {
             self.threads.spawn("local-admin", move || admin.run())?;
         }

@@ -185,6 +185,13 @@ impl Outstanding {
 }
 
 impl Connected {
+    /// Whether a better path works, and no request on a new connection could overtake one on this.
+    fn can_give_way(self: &Arc<Self>) -> bool {
+        self.mux.is_superseded()
+            && Arc::strong_count(self) == 1
+            && self.outstanding.due.lock().requests.is_empty()
+    }
+
     /// Probes the server and closes the connection if it is dead.
     fn probe(&self, address: &str, caller: &Caller, clock: &dyn Clock, rtt: Duration) {
         let last_reply = &self.outstanding.last_reply_ms;
@@ -237,7 +244,10 @@ impl Link {
         rtt: Duration,
     ) -> Result<Arc<Connected>, CallError> {
         let mut slot = self.connected.lock();
-        if let Some(connected) = slot.as_ref().filter(|connected| !connected.mux.is_closed()) {
+        if let Some(connected) = slot.as_ref()
+            && !connected.mux.is_closed()
+            && !connected.can_give_way()
+        {
             return Ok(Arc::clone(connected));
         }
         let begun = to_ms(clock.monotonic());

@@ -226,6 +226,7 @@ impl KeepAlive<'_> {
         }
         for control in &mut self.controls {
             control.keep_connected(client, self.masters, self.events, now);
+            control.exchange_paths();
         }
     }
 

@@ -8,10 +8,10 @@ use mio::Token;
 use mooseng_env::nonce;
 use mooseng_protocol::frame::{FLAG_ONE_WAY, Frame};
 use mooseng_protocol::handshake::{Acceptor, OPENING_MAX, PENDING_LIMIT};
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::transport::Socket;
+use mooseng_protocol::{pb, schema};
 use prost::Message as _;
 
 use super::backups::Backups;
@@ -161,6 +161,12 @@ impl Server {
             && principal.export().is_none()
         {
             return self.backup_request(now, token, frame);
+        }
+        if header.kind == schema::EchoRequest::KIND && principal.may_send(header.kind).is_ok() {
+            return self.answer_echo(now, token, frame);
+        }
+        if header.kind == schema::CheckPathsRequest::KIND && principal.may_send(header.kind).is_ok() {
+            return self.queue_check(token, frame);
         }
         if !is_peer || header.kind != pb::RaftFrame::KIND {
             self.load.count_request(now.mono);

@@ -2,26 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mio::event::Event;
 use mio::{Registry, Token};
-use mooseng_env::Threads;
 use mooseng_protocol::frame::{self, BODY_MAX, FLAG_ERROR, FLAG_ONE_WAY, Frame, Header};
 use mooseng_protocol::handshake::{
     Admitted, AwaitingChallenge, AwaitingWelcome, Caller, CallerStep, Dial, HANDSHAKE_MAX,
 };
+use mooseng_protocol::paths::{Advice, Path, Paths};
 use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::tls::NodeTls;
-use mooseng_protocol::transport::Socket;
 use mooseng_types::{CellId, MasterId};
 use prost::Message;
 
-use super::lookup::Lookup;
 use super::stream::{READ_MAX, ReadState, Stream};
 use crate::group::{Acknowledged, PeerHello};
 use crate::multiregion::raft_multiregion::exchange_limit;
@@ -66,6 +64,7 @@ enum Stage {
 #[derive(Debug)]
 struct Connection {
     stream: Stream,
+    path: Path,
     stage: Stage,
     dial: Dial,
     /// The last entry of this master's log when it sent its last handshake frame.
@@ -79,7 +78,7 @@ pub(super) struct Link {
     pub(super) token: Token,
     /// The peer's last handshake reply, until it is taken.
     pub(super) peer_hello: Option<PeerHello>,
-    lookup: Lookup,
+    paths: Arc<Paths>,
     connection: Option<Connection>,
     /// The next attempt, if the last has failed in a way that another transport or credential may avoid.
     next_attempt: Option<Dial>,
@@ -92,13 +91,13 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(id: MasterId, address: String, token: Token) -> Self {
+    pub(super) fn new(id: MasterId, address: String, token: Token, paths: Arc<Paths>) -> Self {
         Self {
             id,
             address,
             token,
             peer_hello: None,
-            lookup: Lookup::default(),
+            paths,
             connection: None,
             next_attempt: None,
             try_again: Duration::ZERO,
@@ -117,7 +116,7 @@ impl Link {
         });
         if is_overdue {
             self.log_unreachable("the handshake timed out");
-            self.close(registry);
+            self.close_and_avoid(registry);
         }
         if self.lost {
             self.try_again = now + if std::mem::take(&mut self.is_mistaken) { DIAL_MAX } else { RETRY };
@@ -125,21 +124,19 @@ impl Link {
         std::mem::take(&mut self.lost)
     }
 
-    pub(super) fn dial_if_due(
-        &mut self,
-        now: Duration,
-        registry: &Registry,
-        caller: &Caller,
-        threads: &Arc<Threads>,
-        rtt: Duration,
-    ) {
+    pub(super) fn dial_if_due(&mut self, now: Duration, registry: &Registry, caller: &Caller, rtt: Duration) {
         if self.connection.is_some() || now < self.try_again {
             return;
         }
-        let dialled = match self.lookup.next(&self.address, now, threads) {
-            Ok(Some(address)) => self.dial(address, registry, caller, rtt),
-            Ok(None) => Ok(()),
-            Err(error) => Err(io::Error::other(error.to_string())),
+        let choices = self.paths.choose(&self.address, Role::Master);
+        let dialled = match (choices.paths.into_iter().next(), choices.error) {
+            (Some(path), _) => {
+                let socket = path.socket;
+                self.dial(path, registry, caller, rtt)
+                    .inspect_err(|_| self.paths.avoid(&self.address, socket))
+            }
+            (None, Some(error)) => Err(io::Error::other(error)),
+            (None, None) => Ok(()),
         };
         if let Err(error) = dialled {
             self.log_unreachable(&error.to_string());
@@ -147,20 +144,15 @@ impl Link {
         self.try_again = now + if self.connection.is_some() { exchange_limit(DIAL_MAX, rtt) } else { RETRY };
     }
 
-    fn dial(
-        &mut self,
-        address: SocketAddr,
-        registry: &Registry,
-        caller: &Caller,
-        rtt: Duration,
-    ) -> io::Result<()> {
+    fn dial(&mut self, path: Path, registry: &Registry, caller: &Caller, rtt: Duration) -> io::Result<()> {
         let mut dial =
             self.next_attempt.take().map_or_else(|| Dial::new(caller), Ok).map_err(io::Error::other)?;
-        let socket = Socket::dial(address)?;
+        let socket = path.dial()?;
         socket.set_user_timeout(exchange_limit(UNACKNOWLEDGED_MAX, rtt))?;
-        dial.start(&socket, address)?;
+        dial.start(&socket, path.socket)?;
         let stream = Stream::dialled(socket, registry, self.token)?;
-        self.connection = Some(Connection { stream, stage: Stage::Dialled, dial, had: BTreeMap::new() });
+        self.connection =
+            Some(Connection { stream, path, stage: Stage::Dialled, dial, had: BTreeMap::new() });
         Ok(())
     }
 
@@ -180,7 +172,7 @@ impl Link {
             if ![0, self.id.number()].contains(&reply.master_number) {
                 self.log_unreachable(&format!("master {} has that address", reply.master_number));
                 self.is_mistaken = true;
-                return self.close(registry);
+                return self.close_and_avoid(registry);
             }
             self.logged_unreachable = false;
             self.peer_hello = Some(PeerHello {
@@ -199,7 +191,7 @@ impl Link {
     }
 
     fn fail(&mut self, error: CallError, registry: &Registry) {
-        let Some(Connection { stream, stage, mut dial, .. }) = self.connection.take() else { return };
+        let Some(Connection { stream, path, stage, mut dial, .. }) = self.connection.take() else { return };
         stream.deregister(registry);
         if matches!(stage, Stage::Welcome(_)) {
             self.lost = true;
@@ -209,6 +201,7 @@ impl Link {
             Ok(()) => (self.next_attempt, self.try_again) = (Some(dial), Duration::ZERO),
             Err(error) => {
                 self.log_unreachable(&format!("{:#}", anyhow::Error::new(error)));
+                self.paths.avoid(&self.address, path.socket);
                 self.lost = true;
             }
         }
@@ -247,6 +240,25 @@ impl Link {
             tracing::info!(peer = %self.id, %refusal, "closing the connection to a master");
             self.close(registry);
         }
+    }
+
+    /// Whether the handshake has ended.
+    pub(super) fn is_connected(&self) -> bool {
+        matches!(self.connection, Some(Connection { stage: Stage::Welcome(_), .. }))
+    }
+
+    /// Whether the last probe has found a better path than that of the open connection.
+    pub(super) fn has_better_path(&self) -> bool {
+        let Some(Connection { stage: Stage::Welcome(_), path, .. }) = &self.connection else { return false };
+        self.paths.review(&self.address, path) != Advice::Keep
+    }
+
+    /// Ends a connection attempt, and begins the next with another path.
+    fn close_and_avoid(&mut self, registry: &Registry) {
+        if let Some(connection) = &self.connection {
+            self.paths.avoid(&self.address, connection.path.socket);
+        }
+        self.close(registry);
     }
 
     pub(super) fn close(&mut self, registry: &Registry) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use mio::Registry;
+use mio::Poll;
 use mooseng_env::{Clock, Threads};
 use mooseng_types::MasterId;
 use parking_lot::{Mutex, MutexGuard};
@@ -57,9 +57,10 @@ impl Pacemaker {
         threads: &Threads,
         clock: Arc<dyn Clock>,
         peers: Peers,
-        registry: Registry,
+        poll: &Poll,
         heartbeat: Duration,
     ) -> io::Result<Self> {
+        let registry = poll.registry().try_clone()?;
         let (stop, stopped) = sync_channel::<()>(0);
         let shared = Arc::new(Shared { peers: Mutex::new(peers), published: Mutex::default() });
         // The links close with the loop, and not only when this thread has ended.

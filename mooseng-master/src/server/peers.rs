@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mio::event::Event;
 use mio::{Registry, Token};
-use mooseng_env::{Threads, nonce};
+use mooseng_env::nonce;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -23,6 +23,8 @@ use crate::group::PeerHello;
 
 /// Tokens of peers begin here, far above those of accepted connections.
 const FIRST_TOKEN: usize = 1 << 48;
+/// The interval for checking whether a link has a better path.
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
 
 /// Returns the handshake identity with which incarnation `id` connects to other masters.
 pub(super) fn caller(config: &Config, id: MasterId, security: &Security) -> Caller {
@@ -47,21 +49,23 @@ pub(super) struct Peers {
     links: BTreeMap<u64, Link>,
     /// Links to claimed addresses. They end after the handshake, and carry no message.
     probes: BTreeMap<u64, Link>,
+    /// Links on better paths. Each replaces its link once it is connected, so that the change costs no election.
+    successors: BTreeMap<u64, Link>,
+    review_due: Duration,
     caller: Caller,
-    /// Runs the lookups of host names.
-    threads: Arc<Threads>,
     next_token: usize,
     /// The longest round-trip time to a peer.
     rtt: Duration,
 }
 
 impl Peers {
-    pub(super) fn new(caller: Caller, threads: Arc<Threads>) -> Self {
+    pub(super) fn new(caller: Caller) -> Self {
         Self {
             links: BTreeMap::new(),
             probes: BTreeMap::new(),
+            successors: BTreeMap::new(),
+            review_due: Duration::ZERO,
             caller,
-            threads,
             next_token: FIRST_TOKEN,
             rtt: Duration::ZERO,
         }
@@ -74,7 +78,7 @@ impl Peers {
 
     /// Keeps links to exactly these masters.
     pub(super) fn relink(&mut self, wanted: &BTreeMap<MasterId, String>, registry: &Registry) {
-        keep(&mut self.links, wanted, &mut self.next_token, registry);
+        keep(&mut self.links, wanted, &mut self.next_token, &self.caller, registry);
     }
 
     /// Tries exactly these addresses. Returns those at which the master has answered since the last call.
@@ -83,7 +87,7 @@ impl Peers {
         wanted: &BTreeMap<MasterId, String>,
         registry: &Registry,
     ) -> Vec<(MasterId, String)> {
-        keep(&mut self.probes, wanted, &mut self.next_token, registry);
+        keep(&mut self.probes, wanted, &mut self.next_token, &self.caller, registry);
         let answered = self.probes.extract_if(.., |_, link| link.peer_hello.is_some());
         answered
             .map(|(_, mut link)| {
@@ -98,25 +102,45 @@ impl Peers {
     }
 
     pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: impl Fn() -> LocalState) {
-        if let Some(link) =
-            self.links.values_mut().chain(self.probes.values_mut()).find(|link| link.token == event.token())
-        {
+        let mut links =
+            self.links.values_mut().chain(self.probes.values_mut()).chain(self.successors.values_mut());
+        if let Some(link) = links.find(|link| link.token == event.token()) {
             link.event(event, registry, &own);
         }
     }
 
     /// Dials those that are not connected; returns those that were lost since the last call.
     pub(super) fn turn(&mut self, now: Duration, registry: &Registry) -> Vec<MasterId> {
+        self.follow_paths(now, registry);
         let mut lost = Vec::new();
         for link in self.links.values_mut() {
             lost.extend(link.take_loss(now, registry).then_some(link.id));
-            link.dial_if_due(now, registry, &self.caller, &self.threads, self.rtt);
+            link.dial_if_due(now, registry, &self.caller, self.rtt);
         }
-        for probe in self.probes.values_mut() {
+        for probe in self.probes.values_mut().chain(self.successors.values_mut()) {
             probe.take_loss(now, registry);
-            probe.dial_if_due(now, registry, &self.caller, &self.threads, self.rtt);
+            probe.dial_if_due(now, registry, &self.caller, self.rtt);
         }
         lost
+    }
+
+    /// Moves the links to better paths.
+    fn follow_paths(&mut self, now: Duration, registry: &Registry) {
+        for (number, mut successor) in self.successors.extract_if(.., |_, successor| successor.is_connected())
+        {
+            if let Some(link) = self.links.get_mut(&number)
+                && (link.id, &link.address) == (successor.id, &successor.address)
+            {
+                std::mem::swap(link, &mut successor);
+            }
+            successor.close(registry);
+        }
+        if now >= self.review_due {
+            self.review_due = now + REVIEW_EVERY;
+            let outdated = self.links.values().filter(|link| link.has_better_path());
+            let wanted = outdated.map(|link| (link.id, link.address.clone())).collect();
+            keep(&mut self.successors, &wanted, &mut self.next_token, &self.caller, registry);
+        }
     }
 
     /// Returns the peers' handshake replies since the last call.
@@ -147,6 +171,7 @@ fn keep(
     links: &mut BTreeMap<u64, Link>,
     wanted: &BTreeMap<MasterId, String>,
     next_token: &mut usize,
+    caller: &Caller,
     registry: &Registry,
 ) {
     links.retain(|number, link| {
@@ -160,7 +185,7 @@ fn keep(
         let token = Token(*next_token);
         let link = links.entry(id.number()).or_insert_with(|| {
             *next_token += 1;
-            Link::new(*id, address.clone(), token)
+            Link::new(*id, address.clone(), token, caller.paths())
         });
         link.id = *id;
     }
@@ -196,8 +221,7 @@ mod tests {
         let (listener, waiting) = busy_listener();
         let mut poll = Poll::new().unwrap();
         let id = MasterId::from_raw(2);
-        let mut peers =
-            Peers::new(Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce), Arc::default());
+        let mut peers = Peers::new(Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce));
         let address = listener.local_addr().unwrap().to_string();
         peers.relink(&BTreeMap::from([(id, address)]), poll.registry());
         assert_eq!(peers.turn(Duration::ZERO, poll.registry()), []);

@@ -157,6 +157,7 @@ impl Server {
         overdue.into_iter().chain(idle).for_each(|token| self.close(token));
         self.listener.retry();
         self.report_storage();
+        self.exchange_paths(now);
         self.core.tick(now);
         self.tend_backup_views(now);
         self.check_each_second(now.mono);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mooseng_env::Entropy;
 use mooseng_meta::MetaState;
+use mooseng_protocol::paths::Board;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::Tuning;
 
@@ -28,6 +29,7 @@ pub(crate) struct Cluster {
     pub(crate) registry: Registry,
     pub(crate) versions: NodeVersions,
     pub(crate) daemons: Daemons,
+    pub(super) paths: Board,
     /// The state of the backups, from the runtime.
     pub(crate) backup: Option<mooseng_protocol::pb::BackupSummary>,
     pub(super) security: SecurityWork,
@@ -51,6 +53,7 @@ impl Cluster {
             registry: Registry::of_state(root),
             versions: NodeVersions::default(),
             daemons: Daemons::default(),
+            paths: Board::default(),
             backup: None,
             security: SecurityWork::default(),
             tokens: Tokens::new(key, root.format_version()),

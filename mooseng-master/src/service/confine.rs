@@ -181,9 +181,10 @@ fn confinement(groups: &Groups, export: ExportId, cell: CellId, now: Now) -> Res
 fn screen(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
     match call.envelope.header.kind {
         // These name no object and reveal none.
-        pb::GetExportRequest::KIND | pb::ListClassesRequest::KIND | pb::AwaitRoundRequest::KIND => {
-            call.forward(body).map(Outcome::Done)
-        }
+        pb::GetExportRequest::KIND
+        | schema::ExchangePathsRequest::KIND
+        | pb::ListClassesRequest::KIND
+        | pb::AwaitRoundRequest::KIND => call.forward(body).map(Outcome::Done),
         pb::ClusterStatusRequest::KIND => admin::cluster_status(call, body).map(Outcome::Done),
         pb::ListCellsRequest::KIND => admin::list_cells(call, body).map(Outcome::Done),
         schema::ListHistoryRequest::KIND => admin::history(call, decode(body)?).map(Outcome::Done),

@@ -234,6 +234,7 @@ pub(super) fn dispatch(
             let Service { cluster, audit, timelines, .. } = service;
             chunkserver::heartbeat(cluster, audit, timelines, groups, now, conn, decode(body)?)
         }
+        schema::ExchangePathsRequest::KIND => service.cluster.exchange_paths(from, decode(body)?, now.mono),
         pb::ChunkReportRequest::KIND => receive_report(service, groups, now, &decode(body)?),
         pb::RegisterServerRequest::KIND => {
             let it: schema::RegisterServerRequest = decode(body)?;

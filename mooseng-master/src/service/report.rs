@@ -55,6 +55,7 @@ pub(super) fn chunk_summary(view: Overview<'_>, group: &Group, now: Now) -> Opti
     let mut totals = schema::ChunkHealthReply::decode(&reply[..]).ok()?;
     totals.losses.truncate(REPORTED_LOSSES_MAX);
     totals.held.truncate(REPORTED_LOSSES_MAX);
+    totals.paths.clear();
     Some(totals.encode_to_vec().into())
 }
 

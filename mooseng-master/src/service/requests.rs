@@ -133,7 +133,11 @@ impl Service {
     fn count_operations(&mut self, envelope: Envelope<'_>, action: Option<&Action>) {
         let Envelope { from, header, cell, now, .. } = envelope;
         let count = match action {
-            _ if header.kind == pb::ResumeSessionRequest::KIND => return,
+            _ if [pb::ResumeSessionRequest::KIND, schema::ExchangePathsRequest::KIND]
+                .contains(&header.kind) =>
+            {
+                return;
+            }
             Some(Action::Await(..)) => return,
             Some(Action::Propose { context: Context::Batch(changes), .. }) => changes.len(),
             _ => 1,
@@ -252,6 +256,7 @@ impl Service {
                 .receive_claim(from, AddressClaim { address, last_index, follows, reached }, now.mono),
             Body::TrashClaim(claim) => self.answer_trash_claim(groups, from, &claim, now.mono),
             Body::TrashExhausted(answer) => self.record_trash_answer(groups, &answer, now.mono),
+            Body::Paths(request) => self.cluster.record_master_paths(request, now.mono),
             Body::Storage(report) => self.storage.record(from, report, now.mono),
             Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),
         }

@@ -1,7 +1,7 @@
 //! Blocking gRPC calls to the administration services, with the results and errors of framed calls.
 
 use std::io::{self, Read as _};
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::pb;
 use crate::principal::PrincipalKey;
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
-use crate::transport::{ALPN_GRPC, Socket, tls_error};
+use crate::transport::{ALPN_GRPC, Dialler, Socket, WaitLimit, tls_error};
 
 /// The lifetime of a call's token, and so the most that the server's clock may be ahead.
 const TOKEN_LIFETIME_S: u64 = 300;
@@ -102,9 +102,12 @@ impl Client {
         let failed = |source| io_error("connect to", address, source);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let mut dial = Dial::new(&self.caller)?;
+        let mut dialler = Dialler::new(address, &self.caller);
+        let mut limit =
+            WaitLimit { timeout: connect_timeout, slice: connect_timeout, keep_waiting: &mut || true };
         let channel = loop {
-            let (socket, peer) = connect(address, connect_timeout).map_err(failed)?;
-            match runtime.block_on(open(&mut dial, socket, peer, connect_timeout)) {
+            let (socket, path) = dialler.connect(&mut limit).map_err(failed)?;
+            match runtime.block_on(open(&mut dial, socket, path.socket, connect_timeout)) {
                 Ok(opened) => break opened,
                 Err(ClientError::Call(error)) => dial.retry(address, error)?,
                 Err(error) => return Err(error),
@@ -137,18 +140,6 @@ impl Client {
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(grpc.unary(request, path, Raw).await?.into_inner())
     }
-}
-
-/// Connects to the first address that accepts.
-fn connect(address: &str, limit: Duration) -> io::Result<(Socket, SocketAddr)> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for candidate in address.to_socket_addrs()? {
-        match Socket::connect(candidate, limit) {
-            Ok(socket) => return Ok((socket, candidate)),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }
 
 /// Makes the current attempt of `dial`, up to the point where the server has shown that it serves this connection.

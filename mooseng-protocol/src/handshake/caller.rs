@@ -7,8 +7,10 @@ use hmac::Mac as _;
 use prost::Message as _;
 
 use super::{ACCEPTOR_LABELS, CALLER_LABELS, Channel, Endpoint, Nonce, transcript};
+use crate::paths::Paths;
 use crate::pb;
 use crate::principal::{PrincipalKey, Role, finish};
+use crate::schema::ServerAddresses;
 use crate::status::CallError;
 use crate::tls::NodeTls;
 
@@ -20,7 +22,7 @@ pub struct Caller {
     pub(crate) key: Option<PrincipalKey>,
     endpoint: Option<Arc<Endpoint>>,
     /// The role that the server must have.
-    pub(super) server: Role,
+    pub(crate) server: Role,
     /// The host for the node's certificate, if it asks masters for one.
     pub(super) enrol_as: Option<String>,
     new_nonce: fn() -> Nonce,
@@ -66,6 +68,34 @@ impl Caller {
     #[must_use]
     pub fn endpoint(&self) -> Option<&Arc<Endpoint>> {
         self.endpoint.as_ref()
+    }
+
+    /// Returns its node's view of the network. A caller without an endpoint remembers nothing between connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn paths(&self) -> Arc<Paths> {
+        self.endpoint.as_ref().map(|endpoint| Arc::clone(endpoint.paths())).unwrap_or_default()
+    }
+
+    /// Makes its node a server with these addresses, which it then tells the masters.
+    #[doc(hidden)]
+    pub fn announce(&self, first: String, storage: String, others: Vec<String>) {
+        let pb::Hello { role, name, region, .. } = self.hello.clone();
+        self.paths().set_own(ServerAddresses {
+            role,
+            name,
+            region,
+            first,
+            storage,
+            others,
+            seen_at: String::new(),
+        });
+    }
+
+    /// Returns a caller that only tests the path to a server of this role: it claims no session, and asks for nothing.
+    pub(crate) fn for_probes(&self, server: Role) -> Self {
+        let hello = pb::Hello { client_id: Bytes::new(), cell: 0, wants_index: false, ..self.hello.clone() };
+        Self { hello, server, enrol_as: None, ..self.clone() }
     }
 
     pub(super) fn node(&self) -> Option<&NodeTls> {

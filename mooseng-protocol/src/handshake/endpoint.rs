@@ -1,5 +1,5 @@
-//! A node's side of all its connections: its TLS state, the connections that a new policy may close, and the signal
-//! that wakes its agent.
+//! A node's side of all its connections: its TLS state, its paths to the servers, the connections that a new policy may
+//! close, and the signal that wakes its agent.
 
 use std::net::Shutdown;
 use std::sync::{Arc, Weak};
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use crate::net::Socket;
+use crate::paths::Paths;
 use crate::pb;
 use crate::principal::Role;
 use crate::tls::{NodeTls, Peer, Policy, PolicyVersion, Refusal};
@@ -58,6 +59,7 @@ impl Admitted {
 #[derive(Debug)]
 pub struct Endpoint {
     node: Arc<NodeTls>,
+    paths: Arc<Paths>,
     open: Mutex<Open>,
     /// Whether a peer has reported a newer policy since the agent last looked.
     stale: Mutex<bool>,
@@ -74,8 +76,13 @@ impl Endpoint {
     /// Creates the endpoint of a node.
     #[must_use]
     pub fn new(node: Arc<NodeTls>) -> Arc<Self> {
-        let endpoint =
-            Arc::new(Self { node, open: Mutex::default(), stale: Mutex::default(), woken: Condvar::new() });
+        let endpoint = Arc::new(Self {
+            node,
+            paths: Arc::default(),
+            open: Mutex::default(),
+            stale: Mutex::default(),
+            woken: Condvar::new(),
+        });
         let weak = Arc::downgrade(&endpoint);
         endpoint.node.on_change(Box::new(move || weak.upgrade().inspect(|it| it.sweep()).is_some()));
         endpoint
@@ -85,6 +92,13 @@ impl Endpoint {
     #[must_use]
     pub fn node(&self) -> &Arc<NodeTls> {
         &self.node
+    }
+
+    /// Returns the node's view of the network.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn paths(&self) -> &Arc<Paths> {
+        &self.paths
     }
 
     /// Notes the policy version that an authenticated peer reports. A newer one wakes the agent.

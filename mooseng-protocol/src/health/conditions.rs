@@ -70,6 +70,30 @@ pub const CONDITIONS: &[Condition] = &[
         command: "timedatectl timesync-status",
     },
     Condition {
+        id: "PATH_BROKEN",
+        meaning: "A client or a server cannot reach another server at any of its addresses, although that server is up. It uses the other servers, and waits for data that only this one has.",
+        remedy: "Check the firewalls and routes between the two hosts. Behind NAT, give the server an address that this host can reach.",
+        command: "mooseng network check",
+    },
+    Condition {
+        id: "PATH_DROPS_LARGE_PACKETS",
+        meaning: "A path carries small packets and loses large ones. New connections on it use small packets, if those get through.",
+        remedy: "Give both hosts and every switch port, router and tunnel between them the same MTU.",
+        command: "mooseng network check --servers",
+    },
+    Condition {
+        id: "STORAGE_NETWORK_DOWN",
+        meaning: "A server cannot reach the storage address of another. Their traffic uses the clients' network until that address works again.",
+        remedy: "Check the storage network's interfaces, cables, switch and firewall.",
+        command: "mooseng network check --servers",
+    },
+    Condition {
+        id: "NAME_UNRESOLVED",
+        meaning: "Lookups of a server's host name fail or take seconds. Running daemons and mounts use the last known address, but new ones may not start.",
+        remedy: "Repair the name servers in /etc/resolv.conf of the host that reports it, or add the name to DNS or /etc/hosts.",
+        command: "mooseng network check --servers",
+    },
+    Condition {
         id: "SERVER_DOWN",
         meaning: "A chunkserver that is not in maintenance does not reply.",
         remedy: "Start it. If it stays down, its copies are re-replicated, and you can then remove it.",

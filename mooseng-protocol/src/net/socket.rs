@@ -10,6 +10,7 @@
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ use rustls::{AlertDescription, ClientConfig, ServerConfig};
 
 use super::encryption::{Channel, Encryption, Negotiation, TlsSession};
 use super::route::{self, Route};
+use super::segments::use_small_segments;
 use super::unsent::unsent_bytes;
 
 /// Idle time before the first keep-alive probe.
@@ -37,6 +39,7 @@ const UNANSWERED_MAX: u32 = 3;
 pub struct Socket {
     tcp: TcpStream,
     encryption: OnceLock<Encryption>,
+    is_superseded: AtomicBool,
 }
 
 impl Socket {
@@ -79,10 +82,24 @@ impl Socket {
     }
 
     /// As [`Socket::dial`], with `proxy` in place of the address in [`PROXY_VARIABLE`](super::PROXY_VARIABLE).
-    pub fn dial_through(proxy: Option<SocketAddr>, mut address: SocketAddr) -> io::Result<Self> {
+    pub fn dial_through(proxy: Option<SocketAddr>, address: SocketAddr) -> io::Result<Self> {
+        Self::dial_prepared(proxy, address, |_| Ok(()))
+    }
+
+    /// As [`Socket::dial`], for a path that drops large packets.
+    pub(crate) fn dial_with_small_segments(address: SocketAddr) -> io::Result<Self> {
+        Self::dial_prepared(route::proxy(), address, use_small_segments)
+    }
+
+    fn dial_prepared(
+        proxy: Option<SocketAddr>,
+        mut address: SocketAddr,
+        prepare: fn(BorrowedFd<'_>) -> io::Result<()>,
+    ) -> io::Result<Self> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(family, SocketType::STREAM, flags, None)?;
+        prepare(socket.as_fd())?;
         if let Some((source, destination)) = proxy.and_then(|proxy| Route::encode(proxy, address)) {
             rustix::net::bind(&socket, &source)?;
             address = destination;
@@ -99,7 +116,7 @@ impl Socket {
     }
 
     fn plaintext(tcp: TcpStream) -> Self {
-        Self { tcp, encryption: OnceLock::new() }
+        Self { tcp, encryption: OnceLock::new(), is_superseded: AtomicBool::new(false) }
     }
 
     /// Starts TLS as the caller and offers the application protocol `alpn`; a handshake must follow. The server name is
@@ -222,6 +239,17 @@ impl Socket {
             return Ok(Route::decode(self.tcp.local_addr()?, peer).map_or(peer, Route::target));
         }
         Ok(peer)
+    }
+
+    /// Whether a better path to the peer works, so that the owner should reconnect once nothing is in flight.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn supersede(&self) {
+        self.is_superseded.store(true, Ordering::Relaxed);
     }
 
     /// This side's address.

@@ -1,5 +1,5 @@
 //! The thread that keeps a node's certificate and security policy current. Both come with any handshake with a master,
-//! so all that it does is connect when one of them is due.
+//! so all that it does is connect when one of them is due. It also owns the node's [`Prober`].
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::FrameStream;
+use super::{FrameStream, Prober};
 use crate::handshake::{Caller, Endpoint, HANDSHAKE_MAX};
 use crate::principal::Role;
 use crate::status::CallError;
@@ -30,6 +30,7 @@ pub struct Agent {
     endpoint: Arc<Endpoint>,
     stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
+    _prober: Prober,
 }
 
 impl Agent {
@@ -37,6 +38,7 @@ impl Agent {
     pub fn start(caller: Caller, masters: impl Fn() -> Vec<String> + Send + 'static) -> io::Result<Self> {
         let endpoint =
             caller.endpoint().cloned().ok_or_else(|| io::Error::other("the caller has no endpoint"))?;
+        let prober = Prober::start(&caller)?;
         let stopping = Arc::new(AtomicBool::new(false));
         let worker = Worker {
             caller: caller.to(Role::Master),
@@ -44,7 +46,7 @@ impl Agent {
             stopping: Arc::clone(&stopping),
         };
         let thread = thread::Builder::new().name("tls-agent".into()).spawn(move || worker.run(&masters))?;
-        Ok(Self { endpoint, stopping, thread: Some(thread) })
+        Ok(Self { endpoint, stopping, thread: Some(thread), _prober: prober })
     }
 }
 

@@ -1,26 +1,22 @@
 //! Opens a blocking connection: TCP, TLS and the handshake, with the retries that [`Dial`] chooses.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::{FrameStream, Socket};
+use super::dialler::{Dialler, WaitLimit};
+use super::{FrameStream, Socket, exchange};
 use crate::handshake::{Caller, CallerStep, Dial, untrusted};
+use crate::paths::Path;
 use crate::pb;
 use crate::principal::Role;
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
 use crate::tls::{self, NodeTls};
 
-/// How long each step may take.
-struct WaitLimit<'a> {
-    timeout: Duration,
-    slice: Duration,
-    keep_waiting: &'a mut dyn FnMut() -> bool,
-}
-
 impl FrameStream {
-    /// Connects to `address` ("host:port") and authenticates both sides, with `timeout` for each step.
+    /// Connects to `address` ("host:port") and authenticates both sides, with `timeout` for each step. If the masters have
+    /// listed further addresses of that server, it uses the best one that works.
     pub fn connect(
         address: &str,
         caller: &Caller,
@@ -39,20 +35,50 @@ impl FrameStream {
         keep_waiting: &mut dyn FnMut() -> bool,
     ) -> Result<(Self, pb::HelloReply), CallError> {
         let mut limit = WaitLimit { timeout, slice, keep_waiting };
+        let mut dialler = Dialler::new(address, caller);
         let mut dial = Dial::new(caller)?;
+        let mut first_refusal = None;
         loop {
-            let failed =
-                |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
-            let (socket, resolved) = connect_socket(address, &mut limit).map_err(failed)?;
-            let opened = Self::new(socket).map_err(|source| failed(source).into()).and_then(|mut stream| {
-                let reply = stream.open(caller, &mut dial, resolved, &mut limit)?;
-                Ok((stream, reply))
-            });
-            match opened {
-                Ok(opened) => return Ok(opened),
-                Err(error) => dial.retry(address, error)?,
+            let (socket, path) = match dialler.connect(&mut limit) {
+                Ok(connected) => connected,
+                Err(source) => return Err(first_refusal.unwrap_or_else(|| connect_error(address, source))),
+            };
+            let opened = Self::open_on(socket, address, &path, caller, &mut dial, &mut limit);
+            let error = match opened {
+                Ok((mut stream, reply)) => {
+                    dialler.paths().track(address, &path, stream.writer().socket());
+                    exchange::fetch_first_list(&mut stream, caller, &reply)?;
+                    return Ok((stream, reply));
+                }
+                Err(error) => error,
+            };
+            let Err(error) = dial.retry(address, error) else { continue };
+            let has_other_path = !is_from_wanted_server(&error) && dialler.reject(&path);
+            // A frozen server is silent at all its addresses, and must not cost a timeout at each.
+            if !has_other_path || matches!(error, CallError::Transport(TransportError::TimedOut { .. })) {
+                return Err(first_refusal.unwrap_or(error));
             }
+            first_refusal.get_or_insert(error);
+            dial = Dial::new(caller)?;
         }
+    }
+
+    /// Runs one attempt on a connected socket, and checks that the path has led to the server with the address `first`.
+    pub(super) fn open_on(
+        socket: Socket,
+        first: &str,
+        path: &Path,
+        caller: &Caller,
+        dial: &mut Dial,
+        limit: &mut WaitLimit<'_>,
+    ) -> Result<(Self, pb::HelloReply), CallError> {
+        let mut stream = Self::new(socket).map_err(|source| connect_error(first, source))?;
+        let reply = stream.open(caller, dial, path.socket, limit)?;
+        if caller.paths().is_other_server(first, path, &reply.name) {
+            let problem = format!("{} is the address of {:?}", path.socket, reply.name);
+            return Err(connect_error(first, io::Error::new(io::ErrorKind::AddrInUse, problem)));
+        }
+        Ok((stream, reply))
     }
 
     /// Offers the node's policy record to a master that it has failed to connect to, and that may have been restored
@@ -83,8 +109,8 @@ impl FrameStream {
     ) -> Result<(), CallError> {
         let connect = || {
             let mut limit = WaitLimit { timeout, slice: timeout, keep_waiting: &mut || true };
-            let (socket, resolved) = connect_socket(address, &mut limit)?;
-            socket.start_tls(config, resolved, tls::ALPN_FRAMES)?;
+            let (socket, path) = Dialler::anonymous(address).connect(&mut limit)?;
+            socket.start_tls(config, path.socket, tls::ALPN_FRAMES)?;
             socket.handshake_while(timeout, timeout, &mut || true)?;
             Self::new(socket)
         };
@@ -153,14 +179,11 @@ impl FrameStream {
     }
 }
 
-/// Connects to the first of a name's addresses that accepts.
-fn connect_socket(address: &str, limit: &mut WaitLimit<'_>) -> io::Result<(Socket, SocketAddr)> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for candidate in address.to_socket_addrs()? {
-        match Socket::connect_while(candidate, limit.timeout, limit.slice, limit.keep_waiting) {
-            Ok(socket) => return Ok((socket, candidate)),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+fn connect_error(address: &str, source: io::Error) -> CallError {
+    TransportError::Io { action: "connect to", peer: address.to_owned(), source }.into()
+}
+
+/// Whether a failed handshake shows that the path leads to a server of this cluster, which is busy or refuses the caller.
+pub(super) fn is_from_wanted_server(error: &CallError) -> bool {
+    matches!(error, CallError::Unavailable { .. } | CallError::Denied { .. }) && !error.is_untrusted()
 }

@@ -212,6 +212,13 @@ impl Mux {
         self.waiting.lock().closed
     }
 
+    /// See [`Socket::is_superseded`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
+        self.socket.is_superseded()
+    }
+
     /// The other side's address.
     #[must_use]
     pub fn peer(&self) -> &str {

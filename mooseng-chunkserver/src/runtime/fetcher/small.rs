@@ -44,11 +44,13 @@ impl Sources {
         Arc::clone(connection)
     }
 
-    /// Drops the connections that are unused or have failed.
+    /// Drops the connections that are unused, superseded or have failed.
     fn prune(&self, now: Duration) -> MutexGuard<'_, BTreeMap<String, (Connection, Duration)>> {
         let mut all = self.0.lock();
         all.retain(|_, (connection, used_at)| {
-            let is_open = |it: &Result<Arc<Mux>, String>| it.as_ref().is_ok_and(|mux| !mux.is_closed());
+            let is_open = |it: &Result<Arc<Mux>, String>| {
+                it.as_ref().is_ok_and(|mux| !mux.is_closed() && !mux.is_superseded())
+            };
             now.saturating_sub(*used_at) < IDLE_MAX && connection.get().is_none_or(is_open)
         });
         all

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::Mux;
+use mooseng_protocol::transport::{Mux, PathExchange};
 use mooseng_protocol::{pb, schema};
 use prost::Message as _;
 
@@ -38,6 +38,7 @@ const SLICE: Duration = Duration::from_millis(50);
 pub(super) struct Control {
     pub(super) address: String,
     pub(super) mux: Option<Arc<Mux>>,
+    paths: Option<PathExchange>,
     /// Another thread is connecting, so a host that is down delays only that thread.
     connecting: bool,
     /// An unreachable master is not retried before this time.
@@ -51,7 +52,7 @@ pub(super) struct Control {
 /// The outcome of a connection attempt.
 #[derive(Debug)]
 pub(crate) enum Attempted {
-    Connected(Arc<Mux>),
+    Connected(Arc<Mux>, Option<PathExchange>),
     /// The master has answered, but is unavailable.
     Refused,
     Failed,
@@ -92,6 +93,7 @@ impl Control {
         Self {
             address: address.to_owned(),
             mux: None,
+            paths: None,
             connecting: false,
             retry_at: Duration::ZERO,
             timeouts: 0,
@@ -124,8 +126,16 @@ impl Control {
         self.connecting = false;
         self.refusals =
             if matches!(outcome, Attempted::Refused) { DOUBLINGS_MAX.min(self.refusals + 1) } else { 0 };
-        if let Attempted::Connected(mux) = outcome {
+        if let Attempted::Connected(mux, paths) = outcome {
             self.mux = Some(mux);
+            self.paths = paths;
+        }
+    }
+
+    /// Tells the master of broken paths, and asks it for the servers' addresses, if that is due.
+    pub(super) fn exchange_paths(&self) {
+        if let (Some(mux), Some(paths)) = (&self.mux, &self.paths) {
+            paths.send_if_due(mux);
         }
     }
 
@@ -226,7 +236,9 @@ fn connect(
             channel.connect(&mux);
             masters.watch().add_link(address, &mux);
             masters.reached(address, &reply, masters.now().saturating_sub(begun));
-            Attempted::Connected(mux)
+            // All cells share one view of the network.
+            let is_root = caller.hello.cell == 0;
+            Attempted::Connected(mux, if is_root { PathExchange::with(&caller, &reply) } else { None })
         }
         Err(error) => {
             tracing::debug!(address, %error, "no control connection");

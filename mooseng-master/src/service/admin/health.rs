@@ -85,6 +85,7 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.stuck = stuck(ledger);
     if group.cell() == CellId::ROOT {
         reply.clones = view.cluster.registry.iter().flat_map(|(_, server)| clones(server, now)).collect();
+        view.cluster.add_path_reports(&mut reply, now);
     }
     respond(&reply)
 }

@@ -1,0 +1,58 @@
+//! Keeps the master's board of addresses and broken paths. Clients and chunkservers call every master, and the masters
+//! send each other cell messages.
+
+use std::time::Duration;
+
+use mooseng_protocol::paths::Reporter;
+use mooseng_protocol::principal::{Principal, Role};
+use mooseng_protocol::schema::cell_message::Body;
+use mooseng_protocol::schema::{ChunkHealthReply, ExchangePathsReply, ExchangePathsRequest};
+use mooseng_protocol::status::CallError;
+
+use super::cluster::Cluster;
+use super::dispatch::{Action, respond};
+use super::{Recipient, Service};
+use crate::registry::sessions::display_name;
+
+/// The nodes whose problems one reply lists.
+const REPORTS_MAX: usize = 32;
+
+impl Service {
+    /// Sends this master's own request to all masters, and answers it from the board.
+    pub(crate) fn exchange_own_paths(
+        &mut self,
+        request: ExchangePathsRequest,
+        now: Duration,
+    ) -> ExchangePathsReply {
+        let reply = self.cluster.paths.servers_since(request.known_version, now);
+        self.cell_messages.send(Recipient::All, Body::Paths(request));
+        reply
+    }
+}
+
+impl Cluster {
+    pub(super) fn exchange_paths(
+        &mut self,
+        from: &Principal,
+        request: ExchangePathsRequest,
+        now: Duration,
+    ) -> Result<Action, CallError> {
+        let name = display_name(&from.name).to_owned();
+        let reporter = Reporter { role: from.role, name, address: from.credential.address };
+        respond(&self.paths.exchange(reporter, request, now)?)
+    }
+
+    pub(super) fn record_master_paths(&mut self, request: ExchangePathsRequest, now: Duration) {
+        let name = request.own.as_ref().map(|own| own.name.clone()).unwrap_or_default();
+        let reporter = Reporter { role: Role::Master, name, address: None };
+        if let Err(error) = self.paths.record(reporter, request, now) {
+            tracing::debug!(%error, "ignoring a master's addresses");
+        }
+    }
+
+    pub(super) fn add_path_reports(&self, reply: &mut ChunkHealthReply, now: Duration) {
+        reply.paths = self.paths.reports(now);
+        reply.further_path_reports = reply.paths.len().saturating_sub(REPORTS_MAX) as u64;
+        reply.paths.truncate(REPORTS_MAX);
+    }
+}

@@ -1,0 +1,58 @@
+//! When a node tells a master its addresses and problems, and asks for the others' addresses. Pure.
+
+use std::time::Duration;
+
+use super::names::Resolver;
+use super::table::PathTable;
+use crate::schema::{ExchangePathsReply, ExchangePathsRequest};
+
+/// The interval of a server, and of a client with problems.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The interval of a client without problems.
+const QUIET_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The exchange with one master, on one connection.
+#[derive(Debug, Default)]
+pub struct Exchange {
+    known_version: u64,
+    /// When to look for something to report.
+    check_due: Duration,
+    /// When to send a request in any case.
+    request_due: Duration,
+    /// Whether the master holds problems that this node must withdraw.
+    has_reported: bool,
+    awaits_reply: bool,
+}
+
+impl Exchange {
+    /// Returns the request that is due. [`Exchange::receive`] must follow.
+    pub fn request(
+        &mut self,
+        table: &PathTable,
+        resolver: &mut dyn Resolver,
+        now: Duration,
+    ) -> Option<ExchangePathsRequest> {
+        let is_server = table.own.is_some();
+        if self.awaits_reply || now < self.check_due || !(is_server || table.uses_network) {
+            return None;
+        }
+        self.check_due = now + INTERVAL;
+        let problems = table.problems(resolver, now);
+        if !is_server && problems.is_empty() && !self.has_reported && now < self.request_due {
+            return None;
+        }
+        self.request_due = now + QUIET_INTERVAL;
+        self.has_reported = !problems.is_empty();
+        self.awaits_reply = true;
+        Some(ExchangePathsRequest { own: table.own.clone(), problems, known_version: self.known_version })
+    }
+
+    /// Takes the reply; `None` if the request has failed.
+    pub fn receive(&mut self, table: &mut PathTable, reply: Option<ExchangePathsReply>, now: Duration) {
+        self.awaits_reply = false;
+        if let Some(reply) = reply {
+            self.known_version = reply.version;
+            table.learn(reply.servers, now);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Derives the problems that a node reports to the masters from its probes and lookups. Pure.
+
+use std::time::Duration;
+
+use super::names::Resolver;
+use super::path::AddressKind;
+use super::table::{Called, PathTable};
+use crate::schema::{AddressFault, PathFault, PathProblem, PathProblemKind};
+
+/// The most problems that a node reports.
+pub(super) const PROBLEMS_MAX: usize = 32;
+/// A server looks up its own name this often. All others depend on that name, and notice nothing while they are connected.
+const OWN_NAME_AGE_MAX: Duration = Duration::from_secs(5);
+/// A fault of a name is reported after this time. A single lost query delays a lookup by 5 s.
+const NAME_FAULT_MIN: Duration = Duration::from_secs(9);
+
+impl PathTable {
+    /// Returns this node's problems.
+    pub fn problems(&self, resolver: &mut dyn Resolver, now: Duration) -> Vec<PathProblem> {
+        let mut problems = Vec::new();
+        let own = self.own.as_ref().map(|own| own.first.as_str());
+        if let Some(own) = own {
+            problems.extend(name_problem(own, own, resolver, OWN_NAME_AGE_MAX, now));
+        }
+        for (first, called) in &self.called {
+            if own != Some(first) {
+                problems.extend(self.problem_with(first, called, resolver, now));
+            }
+        }
+        problems.sort_by_key(|problem| problem.kind);
+        problems.truncate(PROBLEMS_MAX);
+        problems
+    }
+
+    fn problem_with(
+        &self,
+        first: &str,
+        called: &Called,
+        resolver: &mut dyn Resolver,
+        now: Duration,
+    ) -> Option<PathProblem> {
+        let probed = called.probed?;
+        let paths = self.resolve(first, resolver, Duration::MAX, now).paths;
+        // The faults of the addresses that this node prefers to the one that it uses, and that one's.
+        let mut faults = Vec::new();
+        let mut used = None;
+        for (kind, address) in self.addresses(first) {
+            let of_address = paths.iter().filter(|path| path.address == address);
+            let results = of_address.filter_map(|path| called.diagnosis.get(&path.socket).copied());
+            let fault = match results.max_by_key(|fault| fault.is_usable()) {
+                Some(fault) => fault,
+                None => resolver.known(&address, Duration::MAX, now).fault(),
+            };
+            if fault != PathFault::None {
+                faults.push((kind, AddressFault { address: address.clone(), fault: fault.into() }));
+            }
+            if fault.is_usable() {
+                used = Some(address);
+                break;
+            }
+        }
+        let has = |fault: PathFault| faults.iter().any(|(_, found)| found.fault() == fault);
+        let storage = faults.first().filter(|(kind, _)| *kind == AddressKind::Storage);
+        let Some(began) = called.faulty_since else {
+            let address = storage.map_or(used?, |(_, storage)| storage.address.clone());
+            return name_problem(first, &address, resolver, Duration::MAX, now);
+        };
+        let kind = if used.is_some() && storage.is_some_and(|(_, storage)| !storage.fault().is_usable()) {
+            PathProblemKind::StorageDown
+        } else if has(PathFault::NeedsSmallSegments) || has(PathFault::Stalls) {
+            PathProblemKind::LargePackets
+        } else if used.is_none() {
+            PathProblemKind::Broken
+        } else {
+            return None;
+        };
+        Some(PathProblem {
+            kind: kind.into(),
+            server: first.to_owned(),
+            faults: faults.into_iter().map(|(_, fault)| fault).collect(),
+            began_ms: age_ms(began, now),
+            confirmed_ms: age_ms(probed, now),
+            ..PathProblem::default()
+        })
+    }
+}
+
+fn name_problem(
+    first: &str,
+    address: &str,
+    resolver: &mut dyn Resolver,
+    max_age: Duration,
+    now: Duration,
+) -> Option<PathProblem> {
+    let lookup = resolver.known(address, max_age, now);
+    let began = lookup.faulty_since?;
+    if now.saturating_sub(began) < NAME_FAULT_MIN {
+        return None;
+    }
+    Some(PathProblem {
+        kind: PathProblemKind::Name.into(),
+        server: first.to_owned(),
+        faults: vec![AddressFault { address: address.to_owned(), fault: lookup.fault().into() }],
+        began_ms: age_ms(began, now),
+        ..PathProblem::default()
+    })
+}
+
+fn age_ms(time: Duration, now: Duration) -> u64 {
+    u64::try_from(now.saturating_sub(time).as_millis()).unwrap_or(u64::MAX)
+}
