@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::handshake::Caller;
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::transport::prefer_responding;
+use mooseng_protocol::transport::{Depth, check_paths, prefer_responding};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::CellId;
 
 use crate::credentials::{Credentials, Enrolment};
@@ -145,6 +145,13 @@ impl Masters {
     /// Sends a request to the master at this address.
     pub fn call<R: Rpc>(&self, address: &str, request: &R, timeout: Duration) -> Result<R::Reply, CallError> {
         self.call_node(Role::Master, address, request, timeout)
+    }
+
+    /// Tests this machine's paths to the server with this first address.
+    #[doc(hidden)]
+    pub fn check_paths(&self, role: Role, address: &str, depth: Depth) -> Vec<schema::PathCheck> {
+        self.enrolment.prepare(&self.caller, &self.addresses, role == Role::Chunkserver);
+        check_paths(&self.caller, address, role, depth)
     }
 
     /// Sends a request to the daemon at this address, which must have this role.

@@ -32,6 +32,7 @@ pub(crate) mod lock;
 pub(crate) mod manual;
 pub(crate) mod mirror;
 pub(crate) mod mount;
+pub(crate) mod network;
 mod node;
 pub(crate) mod quota;
 pub(crate) mod region;

@@ -99,6 +99,9 @@ enum Command {
     Link(command::link::LinkCommand),
     /// Report problems and their remedies; exit with 4 for warnings, 5 for errors
     Health(command::health::HealthArgs),
+    /// Find faults of the network: names, firewalls, packet sizes, speed and clocks
+    #[command(subcommand)]
+    Network(command::network::NetworkCommand),
     /// Show what has happened to the cluster, or follow it
     Events(command::events::EventsArgs),
     /// Show who has created, removed or renamed something or changed its permissions, or follow that
@@ -282,6 +285,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Cell(command) => command::cell::run(&cli.target, &command),
         Command::Link(command) => command::link::run(&cli.target, &command),
         Command::Health(args) => command::health::run(&cli.target, &args),
+        Command::Network(command) => command::network::run(&cli.target, &command),
         Command::Events(args) => command::events::run(&cli.target, &args),
         Command::Changes(args) => command::changes::run(&cli.target, &args),
         Command::Trace(args) => command::trace::run(&args),

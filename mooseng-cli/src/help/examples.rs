@@ -28,6 +28,8 @@ pub(super) const ALL: &[Example] = &[
     ("Save a mount's data, and unmount it", &["umount /mnt/mooseng"]),
     ("Check a cluster from another machine", &["status --master 10.0.0.1 --key-file admin.key"]),
     ("Read about a problem", &["health explain CHUNKS_MISSING"]),
+    ("Test this machine's paths to all servers", &["network check"]),
+    ("Test the paths between the servers, without load", &["network check --servers --quick"]),
     ("Print one screen of servers and clients", &["top --once"]),
     ("Show the clients", &["session list"]),
     ("Show the events of the last two days", &["events --since 2d"]),

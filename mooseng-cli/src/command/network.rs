@@ -1,0 +1,172 @@
+//! `mooseng network check`: tests the paths from this machine to all servers, or those between the servers.
+
+mod report;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::{Args, Subcommand};
+use mooseng_protocol::principal::Role;
+use mooseng_protocol::schema::CheckPathsRequest;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::Depth;
+
+use self::report::{Report, Row};
+use crate::Target;
+use crate::admin::{self, ClusterStatus, Masters, in_parallel};
+use crate::exit::Exit;
+use crate::output::{self, Progress};
+
+/// Enough for a server whose six addresses all time out, each after a dead name server.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NetworkCommand {
+    /// Test names, reachability, large packets, latency, throughput and clocks; exit with 4 if there is a problem
+    Check(CheckArgs),
+}
+
+/// Arguments of `network check`.
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// Test only the paths to these masters and chunkservers, by name or address [default: all]
+    #[arg(value_name = "SERVER")]
+    names: Vec<String>,
+    /// Test the paths between the servers, instead of those from this machine
+    #[arg(long)]
+    servers: bool,
+    /// Do not measure the throughput, and test many paths at once
+    #[arg(long)]
+    quick: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// A master or a chunkserver.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Member {
+    role: Role,
+    name: String,
+    address: String,
+}
+
+pub(crate) fn run(target: &Target, command: &NetworkCommand) -> anyhow::Result<ExitCode> {
+    let NetworkCommand::Check(args) = command;
+    let masters = admin::masters(target)?;
+    let depth = if args.quick { Depth::Quick } else { Depth::Full };
+    let members = match admin::cluster_status(&masters) {
+        Ok(status) => members(&status),
+        // The reason why no master answers is what the administrator is looking for.
+        Err(error) if !args.servers => {
+            output::note(&format!(
+                "testing only the masters, because none lists the other servers: {error:#}"
+            ));
+            let master = |address: &String| Member {
+                role: Role::Master,
+                name: address.clone(),
+                address: address.clone(),
+            };
+            masters.addresses.iter().map(master).collect()
+        }
+        Err(error) => return Err(error),
+    };
+    let targets = select(&members, &args.names)?;
+    let rows = if args.servers {
+        anyhow::ensure!(
+            masters.is_administrator(),
+            "--servers needs an administrator: run this command on a master"
+        );
+        between_servers(&masters, &members, &targets, depth)
+    } else {
+        from_here(&masters, &targets, depth)
+    };
+    let report = Report::of(rows);
+    if args.json {
+        output::json(&report)?;
+    } else {
+        report.print();
+    }
+    Ok(if report.problems.is_empty() { Exit::Done } else { Exit::Warnings }.into())
+}
+
+/// Runs the quick check for a machine that has just joined, and warns of its problems.
+pub(crate) fn warn_of_problems(masters: &Masters) {
+    let Ok(status) = admin::quick_status(masters) else { return };
+    let mut members = members(&status);
+    members.retain(|member| {
+        !status.servers.iter().any(|server| server.address == member.address && server.state != "up")
+    });
+    for problem in Report::of(from_here(masters, &members, Depth::Quick)).problems {
+        output::note(&format!("warning: {}. {}", problem.message, problem.action));
+    }
+}
+
+fn members(status: &ClusterStatus) -> Vec<Member> {
+    let member =
+        |role, name: &String, address: &String| Member { role, name: name.clone(), address: address.clone() };
+    let masters = status.masters.iter().map(|master| member(Role::Master, &master.name, &master.address));
+    let servers =
+        status.servers.iter().map(|server| member(Role::Chunkserver, &server.name, &server.address));
+    masters.chain(servers).filter(|member| !member.address.is_empty()).collect()
+}
+
+fn select(members: &[Member], names: &[String]) -> anyhow::Result<Vec<Member>> {
+    let is_named = |member: &Member, name: &String| {
+        let host = member.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+        [&member.name, &member.address, host].iter().any(|text| text.eq_ignore_ascii_case(name.trim()))
+    };
+    if let Some(unknown) = names.iter().find(|name| !members.iter().any(|member| is_named(member, name))) {
+        let unknown = output::name(unknown);
+        return Err(Exit::Usage.error(anyhow!(
+            "{unknown} is not a server of this cluster: `mooseng cluster status` lists them"
+        )));
+    }
+    let is_wanted = |member: &&Member| names.is_empty() || names.iter().any(|name| is_named(member, name));
+    Ok(members.iter().filter(is_wanted).cloned().collect())
+}
+
+/// Runs the checks. One that measures the throughput runs alone, which bounds the load and keeps the figure true.
+fn run_checks<T: Sync>(checks: &[T], depth: Depth, check: impl Fn(&T) -> Vec<Row> + Sync) -> Vec<Row> {
+    match depth {
+        Depth::Quick => in_parallel(checks, check).into_iter().flatten().collect(),
+        Depth::Full => checks.iter().flat_map(check).collect(),
+    }
+}
+
+fn from_here(masters: &Masters, targets: &[Member], depth: Depth) -> Vec<Row> {
+    let _progress = Progress::new("testing the paths", "");
+    run_checks(targets, depth, |target| {
+        Row::all(None, target, masters.check_paths(target.role, &target.address, depth))
+    })
+}
+
+fn between_servers(masters: &Masters, members: &[Member], targets: &[Member], depth: Depth) -> Vec<Row> {
+    let _progress = Progress::new("testing the paths", "");
+    run_checks(members, depth, |source| {
+        let mut rows = Vec::new();
+        for target in targets.iter().filter(|target| *target != source) {
+            let request = CheckPathsRequest {
+                server: target.address.clone(),
+                measures_throughput: depth == Depth::Full,
+            };
+            match masters.call_node(source.role, &source.address, &request, CHECK_TIMEOUT) {
+                Ok(reply) => rows.extend(Row::all(Some(source), target, reply.paths)),
+                Err(CallError::Rejected { message }) => {
+                    rows.push(Row::untested(source, Some(target), message))
+                }
+                // This source would fail in the same way for every target.
+                Err(error) => {
+                    let reason = match error {
+                        CallError::Forbidden { .. } => "it runs an earlier release".to_owned(),
+                        error => format!("{:#}", anyhow::Error::new(error)),
+                    };
+                    rows.push(Row::untested(source, None, reason));
+                    break;
+                }
+            }
+        }
+        rows
+    })
+}
