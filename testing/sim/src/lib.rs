@@ -4,7 +4,7 @@
 //! In reading order: [`world`] is the event loop and owns everything; `master` and `server` are machines that can
 //! crash; `link` connects them; `client` is the workload; [`oracle`] tracks what each reply implies; [`invariants`] has
 //! one invariant per file; [`bug`] injects bugs to show that violations are detected, each in a [`Scenario`].
-//! [`shared`] is a separate, lighter simulation of shared directories.
+//! [`shared`] is a separate, lighter simulation of shared directories, and [`paths`] one of the choice of addresses.
 
 pub mod bug;
 mod client;
@@ -18,6 +18,7 @@ mod link;
 mod master;
 mod net;
 pub mod oracle;
+pub mod paths;
 mod rows;
 mod server;
 pub mod shared;

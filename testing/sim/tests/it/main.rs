@@ -5,6 +5,7 @@ mod bugs;
 mod delegated_ops;
 mod determinism;
 mod leases;
+mod paths;
 mod seeds;
 mod shared_dirs;
 mod worlds;
