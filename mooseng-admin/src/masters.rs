@@ -1,7 +1,7 @@
 //! Calls to the masters of one cell, which follow its leader.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::{Clock as _, SystemClock};
@@ -38,6 +38,8 @@ pub struct Masters {
     pub addresses: Vec<String>,
     caller: Caller,
     enrolment: Arc<Enrolment>,
+    /// The master that last replied as leader. It is tried first, because each silent address costs a timeout.
+    last_leader: Arc<Mutex<Option<String>>>,
     transport: Transport,
     is_background: bool,
     begin_wait: fn() -> Box<dyn Any>,
@@ -53,6 +55,7 @@ impl Masters {
             addresses,
             caller: credentials.0,
             enrolment: Arc::default(),
+            last_leader: Arc::default(),
             transport: Transport::default(),
             is_background: false,
             begin_wait: || Box::new(()),
@@ -80,7 +83,7 @@ impl Masters {
     pub fn with_cell(&self, cell: CellId) -> Self {
         let caller =
             self.caller.with_hello(pb::Hello { cell: cell.raw().into(), ..self.caller.hello.clone() });
-        Self { caller, junction: Vec::new(), ..self.clone() }
+        Self { caller, junction: Vec::new(), last_leader: Arc::default(), ..self.clone() }
     }
 
     /// The cell to which the calls go.
@@ -130,11 +133,20 @@ impl Masters {
     pub fn call_leader_within<R: Rpc>(&self, request: &R, timeout: Duration) -> Result<R::Reply> {
         let mut search = LeaderSearch::new(self);
         loop {
-            match self.call(&search.next_address()?, request, timeout) {
+            let address = search.next_address()?;
+            match self.call(&address, request, timeout) {
                 Err(error) if error.is_retryable() => search.record(error),
-                result => return Ok(result?),
+                Err(error) => return Err(error.into()),
+                Ok(reply) => {
+                    *self.last_leader() = Some(address);
+                    return Ok(reply);
+                }
             }
         }
+    }
+
+    fn last_leader(&self) -> MutexGuard<'_, Option<String>> {
+        self.last_leader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request to the chunkserver at this address.
@@ -186,7 +198,10 @@ struct LeaderSearch<'a> {
 
 impl<'a> LeaderSearch<'a> {
     fn new(masters: &'a Masters) -> Self {
-        let addresses = masters.addresses.clone();
+        let mut addresses = masters.addresses.clone();
+        if let Some(leader) = masters.last_leader().as_ref() {
+            addresses.sort_by_key(|address| address != leader);
+        }
         Self { masters, clock: SystemClock::default(), addresses, tried: 0, last_error: None, wait: None }
     }
 
@@ -209,6 +224,7 @@ impl<'a> LeaderSearch<'a> {
     fn record(&mut self, error: CallError) {
         if let CallError::NotLeader { leader: Some(leader) } = &error {
             add_address(&mut self.addresses, leader);
+            self.addresses[self.tried..].sort_by_key(|address| address != leader);
             if self.last_error.as_ref().is_some_and(|(sender, _)| self.addresses[*sender] == *leader) {
                 return;
             }
@@ -266,6 +282,19 @@ pub(crate) mod tests {
         };
         assert!(reason_after(hint("a")).contains("overloaded"));
         assert!(!reason_after(hint("c")).contains("overloaded"));
+    }
+
+    #[test]
+    fn hinted_or_remembered_leader_is_tried_before_silent_masters() {
+        let masters = Masters { addresses: ["a", "silent", "c"].map(String::from).into(), ..masters() };
+        let mut search = LeaderSearch::new(&masters);
+        assert_eq!(search.next_address().unwrap(), "a");
+        search.record(CallError::NotLeader { leader: Some("c".into()) });
+        assert_eq!(search.next_address().unwrap(), "c");
+
+        *masters.last_leader() = Some("c".into());
+        assert_eq!(LeaderSearch::new(&masters).addresses, ["c", "a", "silent"]);
+        assert_eq!(LeaderSearch::new(&masters.with_cell(CellId::from_raw(1))).addresses, masters.addresses);
     }
 
     #[test]
