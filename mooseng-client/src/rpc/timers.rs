@@ -83,6 +83,12 @@ impl Timers {
         self.plus(500, 3)
     }
 
+    /// Returns how long a master's kernel may leave data unacknowledged before the control connection is replaced. A slow
+    /// link or a busy master still acknowledges, and the session outlasts this time.
+    pub(crate) fn unacknowledged_control(self) -> Duration {
+        self.plus(6000, 4)
+    }
+
     /// Returns the timeout for a follower read, during which the follower may wait to catch up.
     pub(crate) fn follower_read(self) -> Duration {
         self.plus(1000, 3)

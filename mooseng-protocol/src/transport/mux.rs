@@ -232,6 +232,12 @@ impl Mux {
         fail_all(&self.waiting, &self.peer);
     }
 
+    /// Makes the connection end if the peer's kernel leaves sent data unacknowledged for `timeout`.
+    #[doc(hidden)]
+    pub fn set_user_timeout(&self, timeout: Duration) -> std::io::Result<()> {
+        self.socket.set_user_timeout(timeout)
+    }
+
     fn start_raw<R: Rpc>(&self, request: &R, payload: &[IoSlice<'_>], done: Done) -> u64 {
         let id = self.next_request.fetch_add(1, Ordering::Relaxed);
         {

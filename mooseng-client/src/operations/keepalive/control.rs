@@ -233,6 +233,10 @@ fn connect(
             Attempted::Failed
         }
         Ok((mux, reply)) => {
+            // After a firewall has opened again, TCP may wait for minutes before it retransmits.
+            if let Err(error) = mux.set_user_timeout(masters.timers().unacknowledged_control()) {
+                tracing::debug!(address, %error, "failed to limit the retransmissions of a control connection");
+            }
             channel.connect(&mux);
             masters.watch().add_link(address, &mux);
             masters.reached(address, &reply, masters.now().saturating_sub(begun));
