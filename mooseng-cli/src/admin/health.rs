@@ -12,6 +12,8 @@ use crate::output;
 
 /// How long a master that has just replied may take when there is no leader.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A master that has lacked an entry for longer, and does not reply to the leader, is not merely restarting.
+const ISOLATED_AFTER_MS: u64 = 10_000;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -68,10 +70,13 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         regions = reachable
             .find_map(|it| masters.call(&it.address, &pb::ListRegionsRequest {}, FOLLOWER_TIMEOUT).ok());
     }
-    // Each master knows its own role best.
+    // Each master knows its own role best, but one that this machine reaches and the leader does not is of no use.
     let mut reply = status.reply.clone();
     for (member, merged) in reply.masters.iter_mut().zip(&status.masters) {
-        member.role.clone_from(&merged.role);
+        let is_isolated = member.role == "unreachable" && member.lag_ms > ISOLATED_AFTER_MS;
+        if !is_isolated {
+            member.role.clone_from(&merged.role);
+        }
     }
     // Without a leader, that finding matters more than a failure to get the map.
     let cells = match super::map_after(masters, status) {
