@@ -34,6 +34,13 @@ groups:
         annotations:
           summary: "A master lags behind the leader."
           runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGMasterCannotServe
+        expr: max by (cluster) (mooseng_health_conditions{id="MASTER_CANNOT_SERVE"}) > 0
+        for: 2m
+        labels: {severity: warning, health_id: MASTER_CANNOT_SERVE}
+        annotations:
+          summary: "A master cannot serve clients or chunkservers, because of its network or its clock."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - alert: MooseNGMetadataDiskFull
         expr: max by (cluster) (mooseng_health_conditions{id="METADATA_DISK_FULL", severity="warning"}) > 0
         for: 10m

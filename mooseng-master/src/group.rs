@@ -12,6 +12,7 @@ mod dependencies;
 mod divergence;
 mod effect;
 mod event;
+mod fitness;
 mod flush;
 mod groups;
 mod install;

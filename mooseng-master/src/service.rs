@@ -23,7 +23,7 @@
 //! - `protection`: the rule of regions for write grants.
 //! - `snapshots`: cuts, and clones of pinned chunks.
 //! - `restore`: detects that a cell is behind the chunkservers.
-//! - `storage`: the masters' full disks and damaged stores.
+//! - `storage`: the masters' full disks and damaged stores; `fitness`: the masters that cannot serve.
 //! - `report`: the state that monitoring exports; `trace`: spans, and warnings about slow requests.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
@@ -43,6 +43,7 @@ mod dispatch;
 mod effect;
 mod events;
 mod eviction;
+mod fitness;
 mod follower_reads;
 mod join;
 mod last_copy;

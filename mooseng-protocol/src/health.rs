@@ -15,6 +15,7 @@ mod nodes;
 mod paths;
 mod probes;
 mod repair;
+mod unfit;
 
 pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
 #[doc(hidden)]
@@ -135,6 +136,7 @@ pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthR
     found.extend(replies.chunks.into_iter().flat_map(data::clients));
     found.extend(totals.into_iter().flat_map(machines::findings));
     found.extend(totals.into_iter().flat_map(paths::findings));
+    found.extend(totals.into_iter().flat_map(unfit::findings));
     found.extend(replies.cells.into_iter().flat_map(cells::cells));
     found.extend(
         status.security.iter().flat_map(|it| certificates::certificates(it, status.wall_ns.unwrap_or(0))),

@@ -75,6 +75,7 @@ impl MasterCore {
     /// Records the verified sender of a connection, and its certificate, until [`MasterCore::closed`].
     pub fn admitted(&mut self, conn: ConnId, from: &Principal) {
         service::security::admitted(&mut self.service.cluster, self.groups.root().state(), conn, from);
+        self.service.record_handshake(conn, from);
     }
 
     /// Notes a certificate that this master has issued. The leader records it soon afterwards.

@@ -146,8 +146,8 @@ impl Group {
         };
         let ready =
             self.node.voters().into_iter().filter(|id| *id != self.config.id && self.node.has_caught_up(*id));
-        let others: Vec<Candidate<'_>> =
-            ready.filter(|id| !self.node.impaired.contains(id)).map(candidate).collect();
+        let is_sound = |id: &MasterId| !self.node.impaired.contains(id) && !self.node.unfit.contains(id);
+        let others: Vec<Candidate<'_>> = ready.filter(is_sound).map(candidate).collect();
         if let Some(to) = placement.decide(now, regions, candidate(self.config.id), &others) {
             tracing::info!(%to, region = regions.of_master(to.number()), "transferring leadership to a better-placed master");
             self.hand_over_to(now, to);

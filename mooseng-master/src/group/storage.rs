@@ -58,7 +58,7 @@ impl Storage {
         self.rebuilds.entry(to).and_modify(|rebuild| rebuild.is_sending = false);
     }
 
-    fn is_damaged(&self, id: MasterId) -> bool {
+    pub(super) fn is_damaged(&self, id: MasterId) -> bool {
         self.impaired.get(&id).is_some_and(|it| it.is_damaged)
     }
 }
@@ -91,12 +91,12 @@ impl Group {
         }
     }
 
-    /// Returns an active voter whose storage is better than this master's.
+    /// Returns an active voter that can serve, and whose storage is better than this master's.
     fn sounder_voter(&self) -> Option<MasterId> {
         let harm = |id: &MasterId| self.storage.impaired.get(id).map(|it| it.is_damaged);
         let active = self.node.voters().into_iter().filter(|id| self.node.is_active(*id));
         active
-            .filter(|id| harm(id) < harm(&self.config.id))
+            .filter(|id| harm(id) < harm(&self.config.id) && !self.node.unfit.contains(id))
             .min_by_key(|id| (harm(id), !self.node.has_caught_up(*id)))
     }
 

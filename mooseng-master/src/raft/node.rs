@@ -127,6 +127,8 @@ pub struct Node {
     handed_over: Option<u64>,
     /// The members whose storage is full or damaged. They are the last choice as successors.
     pub(crate) impaired: BTreeSet<MasterId>,
+    /// The members that cannot serve clients or chunkservers. They rank even lower.
+    pub(crate) unfit: BTreeSet<MasterId>,
     election_timeout_ticks: usize,
     /// The numbers of the last output that needed persisting, and of the last output of any kind.
     submitted: u64,
@@ -211,6 +213,7 @@ impl Node {
             last_contact: BTreeMap::new(),
             handed_over: None,
             impaired: BTreeSet::new(),
+            unfit: BTreeSet::new(),
             election_timeout_ticks: 0,
             submitted: 0,
             last_number: 0,

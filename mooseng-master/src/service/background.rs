@@ -16,9 +16,10 @@ use crate::registry::log_probes::LogProbes;
 use crate::worker::{LocalRoot, Supervisor, Work, WorkerContext, WorkerId};
 
 impl Service {
-    /// Sends this master's reports on its storage and on the cells that it leads, if they are due.
+    /// Sends this master's reports on its storage, its fitness and the cells that it leads, if they are due.
     pub(crate) fn send_reports(&mut self, groups: &mut Groups, now: Now) {
         self.storage.tick(&mut self.cells, &mut self.cell_messages, groups, now.mono);
+        self.poll_fitness(groups, now);
         self.send_trash_claims(groups, now.mono);
         if !groups.root().state().cell_map().is_empty() {
             let Self { cluster, cells, timelines, inheritance, .. } = self;

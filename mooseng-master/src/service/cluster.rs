@@ -11,6 +11,7 @@ use mooseng_types::Tuning;
 
 use super::ServiceConfig;
 use super::daemons::Daemons;
+use super::fitness::Fitness;
 use super::security::SecurityWork;
 use super::tokens::Tokens;
 use crate::conn::ConnId;
@@ -32,6 +33,7 @@ pub(crate) struct Cluster {
     pub(super) paths: Board,
     /// The state of the backups, from the runtime.
     pub(crate) backup: Option<mooseng_protocol::pb::BackupSummary>,
+    pub(super) fitness: Fitness,
     pub(super) security: SecurityWork,
     pub(super) tokens: Tokens,
     pub(super) trash_claims: TrashClaims,
@@ -55,6 +57,7 @@ impl Cluster {
             daemons: Daemons::default(),
             paths: Board::default(),
             backup: None,
+            fitness: Fitness::default(),
             security: SecurityWork::default(),
             tokens: Tokens::new(key, root.format_version()),
             trash_claims: TrashClaims::default(),

@@ -51,6 +51,7 @@ impl Service {
         let span = request_span(envelope).entered();
         let result = self.decide(groups, envelope, &body);
         self.count_operations(envelope, result.as_ref().ok());
+        self.record_contact(groups, envelope, result.as_ref().err());
         if let Ok(
             Action::Await(cell, _) | Action::Propose { cell, .. } | Action::MembershipChange(cell, ..),
         ) = &result
@@ -258,6 +259,8 @@ impl Service {
             Body::TrashExhausted(answer) => self.record_trash_answer(groups, &answer, now.mono),
             Body::Paths(request) => self.cluster.record_master_paths(request, now.mono),
             Body::Storage(report) => self.storage.record(from, report, now.mono),
+            Body::Fitness(report) => self.cluster.fitness.reports.record(from, report, now.mono),
+            Body::Padding(_) => self.cluster.fitness.reports.record_padding(from, now.mono),
             Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),
         }
     }

@@ -30,13 +30,19 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "MASTER_DOWN",
         meaning: "A voting master does not reply. This is an error if one more failure would stop the cluster.",
-        remedy: "Start it, or replace it.",
+        remedy: "Start it, or replace it. If it runs, check its firewall, its clock, and the MTU of its interface and its switch port.",
         command: "mooseng cluster status",
     },
     Condition {
         id: "MASTER_LAGGING",
         meaning: "A master has lacked a committed log entry for more than 10 s, or stores entries far more slowly than the others. It cannot take over until it has caught up.",
         remedy: "Wait if it has just started or is receiving a snapshot. Otherwise check its process, its disk and its network link.",
+        command: "mooseng cluster status",
+    },
+    Condition {
+        id: "MASTER_CANNOT_SERVE",
+        meaning: "A master replies to the other masters, but most clients or chunkservers do not reach it, its large packets are lost, or its clock is too wrong to verify certificates. It passes the leadership to a master that can serve, and is the last choice as a successor.",
+        remedy: "Open its port to all clients and chunkservers, give its interface and its switch port the same MTU, or correct its clock. The finding ends once the nodes reach it again.",
         command: "mooseng cluster status",
     },
     Condition {

@@ -36,6 +36,26 @@ fn master_that_replies_but_gets_no_entries_lags() {
 }
 
 #[test]
+fn leader_whose_clock_rejects_certificates_gives_way_until_it_is_corrected() {
+    let mut wan = Wan::stretched();
+    let before = wan.health();
+    wan.ahead_s[0] = 86_400;
+    wan.pass(10 * SECOND);
+    assert_eq!(wan.serving(), Some(0), "a day does no harm");
+    for error_s in [YEAR, -YEAR / 2] {
+        wan.ahead_s[0] = error_s;
+        wan.pass(10 * SECOND);
+        let term = wan.term();
+        wan.pass(2 * PREFER_AFTER);
+        assert!(wan.serving() != Some(0) && wan.term() == term, "its region is preferred");
+        assert_provoked("MASTER_CANNOT_SERVE", &before, &wan.health());
+        wan.ahead_s[0] = 0;
+        wan.pass(3 * PREFER_AFTER);
+        assert_eq!((wan.serving(), wan.health()), (Some(0), before.clone()));
+    }
+}
+
+#[test]
 fn leader_knows_the_disks_of_followers() {
     let mut wan = Wan::new(20, 0);
     let before = wan.health();

@@ -16,6 +16,8 @@ use crate::raft::LogEntry;
 
 /// A leader whose disk has been busy with one batch for this many election timeouts gives up leadership.
 const STALL_ELECTIONS: u32 = 2;
+/// The shortest election timeouts for which a leader that has resigned neither stands nor votes: three elections.
+const RESIGNED_ELECTIONS: u32 = 6;
 /// Entries that a member may lack and still count as caught up.
 const CATCH_UP_LAG: u64 = 64;
 
@@ -188,14 +190,13 @@ impl Node {
         }
     }
 
-    /// Returns the best successor: an active voter with sound storage and the most complete log.
+    /// Returns the best successor: an active voter that can serve, with sound storage and the most complete log.
     #[must_use]
     pub fn successor(&self) -> Option<MasterId> {
         let ready = |id: &MasterId| id.raw() != self.raw.raft.id && self.is_active(*id);
-        self.voters()
-            .into_iter()
-            .filter(ready)
-            .max_by_key(|id| (!self.impaired.contains(id), self.matched(*id), u64::MAX - id.raw()))
+        self.voters().into_iter().filter(ready).max_by_key(|id| {
+            (!self.unfit.contains(id), !self.impaired.contains(id), self.matched(*id), u64::MAX - id.raw())
+        })
     }
 
     /// Asks `peer` to take over. Nothing is proposed meanwhile; within an election timeout either another master leads,
@@ -205,6 +206,12 @@ impl Node {
             self.handed_over = Some(self.term());
             self.raw.transfer_leader(peer.raw());
         }
+    }
+
+    /// Steps down without a successor, and stays out of the election that follows, which its longer log would win.
+    pub(crate) fn resign(&mut self, now: Duration) {
+        self.step_down(self.term());
+        self.silent_until = now + self.timers.election * RESIGNED_ELECTIONS;
     }
 
     /// Whether this leader waits for another to take over.

@@ -86,6 +86,7 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     if group.cell() == CellId::ROOT {
         reply.clones = view.cluster.registry.iter().flat_map(|(_, server)| clones(server, now)).collect();
         view.cluster.add_path_reports(&mut reply, now);
+        reply.unfit_masters = view.cluster.fitness.reports.unfit_masters(&group.members().members, now);
     }
     respond(&reply)
 }

@@ -61,6 +61,7 @@ fn check(doctor: &mut Doctor) -> Result<()> {
     doctor.wait_healthy()?;
     check_capacity(doctor)?;
     clocks::skew_client(doctor)?;
+    clocks::step_leader(doctor)?;
     certificates::audit_a_chunkserver(doctor)?;
     certificates::let_one_expire(doctor)?;
     // Three copies put one on every server.

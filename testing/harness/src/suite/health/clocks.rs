@@ -1,4 +1,4 @@
-//! Restarts chunkservers and masters with their clocks 61 days ahead, which is more than two scrub periods.
+//! Gives daemons wrong clocks: most of them 61 days ahead, which is more than two scrub periods.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -50,6 +50,35 @@ pub(super) fn skew_client(doctor: &mut Doctor) -> Result<()> {
     let mount = ExtraMount::start_with_environment(&doctor.cluster, "hasty", &environment)?;
     doctor.expect("CLOCK_SKEW", "mnt.hasty")?;
     mount.stop()?;
+    doctor.wait_healthy()
+}
+
+/// A leader whose clock jumps past the expiry of all certificates gives way, and is named until the clock is corrected.
+pub(super) fn step_leader(doctor: &mut Doctor) -> Result<()> {
+    const MASTER: &str = "master-2";
+    let offset = doctor.cluster.data().with_extension("offset");
+    fs::write(&offset, "+0")?;
+    let library = faketime_library()?;
+    let offset_path = offset.to_string_lossy();
+    let environment = [
+        ("LD_PRELOAD", &*library),
+        ("FAKETIME_TIMESTAMP_FILE", &*offset_path),
+        ("FAKETIME_CACHE_DURATION", "1"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ];
+    doctor.cluster.stop_one(MASTER)?;
+    doctor.cluster.restart_with(MASTER, &environment)?;
+    doctor.wait_healthy()?;
+    wait::until(LIMIT, "the transfer", || Ok(doctor.run(&["cluster", "transfer-leader", MASTER]).is_ok()))?;
+
+    fs::write(&offset, "+200d")?;
+    doctor.expect("MASTER_CANNOT_SERVE", MASTER)?;
+    wait::until(LIMIT, "another master to lead", || {
+        let status = doctor.json(&["cluster", "status"]).unwrap_or_default();
+        Ok(status["leader"].as_str().is_some_and(|leader| leader != MASTER))
+    })?;
+    write(&doctor.cluster.mount_point().join("after-step"))?;
+    fs::write(&offset, "+0")?;
     doctor.wait_healthy()
 }
 

@@ -1,0 +1,57 @@
+//! The clients that failed to reach this master while it led. Pure.
+//!
+//! Clients send a follower nothing while they have a leader, so its fault would no longer show. The master therefore
+//! counts as unfit until half as many machines have reached it anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::contacts::{ClientHash, Contact, Machine};
+
+/// The witnesses of a fault; none if there is no fault.
+#[derive(Debug, Default)]
+pub(super) struct Unreached {
+    witnesses: BTreeSet<ClientHash>,
+    /// Whether their keep-alives were missing, or only their requests.
+    missing: Option<Contact>,
+    /// The machines that reached this master despite the fault. A client elsewhere may be a witness that has restarted.
+    unaffected: BTreeSet<Machine>,
+    returned: BTreeSet<Machine>,
+}
+
+impl Unreached {
+    pub(super) fn new(stranded: &BTreeMap<ClientHash, Contact>, unaffected: BTreeSet<Machine>) -> Self {
+        Self {
+            witnesses: stranded.keys().copied().collect(),
+            missing: stranded.values().copied().max(),
+            unaffected,
+            returned: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the number of machines that have yet to return.
+    pub(super) fn len(&self) -> usize {
+        self.witnesses.len() - self.returned.len()
+    }
+
+    pub(super) fn contains(&self, hash: ClientHash) -> bool {
+        self.witnesses.contains(&hash)
+    }
+
+    /// Records that a client's message has arrived. `machine` is called only if that matters.
+    pub(super) fn reached(&mut self, hash: ClientHash, contact: Contact, machine: impl FnOnce() -> Machine) {
+        if self.len() == 0 || self.missing.is_some_and(|missing| contact < missing) {
+            return;
+        }
+        let machine = machine();
+        if self.witnesses.contains(&hash) || !self.unaffected.contains(&machine) {
+            self.returned.insert(machine);
+        }
+    }
+
+    /// Ends the fault if enough machines have returned. `sessions` counts the cell's clients, which may be fewer by now.
+    pub(super) fn end_if_mended(&mut self, sessions: impl FnOnce() -> usize) {
+        if !self.returned.is_empty() && 2 * self.returned.len() >= self.witnesses.len().min(sessions()) {
+            *self = Self::default();
+        }
+    }
+}
