@@ -6,6 +6,10 @@ mod wan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
+use prost::Message as _;
+
 use crate::entropy::Rng;
 pub(crate) use wan::{Geography, REGIONS, Wan, region_name};
 
@@ -28,6 +32,19 @@ impl NodeAddr {
     }
 }
 
+/// What follows when a master's port loses large packets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LargePackets {
+    /// Of the clients' messages, only keep-alives pass. A large frame blocks a link between masters for good, because a
+    /// new handshake is large too.
+    StallConnection,
+    /// Only the frames between masters that are large or carry log entries are lost.
+    LoseEntries,
+}
+
+/// The largest frame that fits a small packet.
+const SMALL_FRAME_MAX: usize = 1400;
+
 /// The network's present state.
 #[derive(Debug)]
 pub(crate) struct Net {
@@ -40,6 +57,8 @@ pub(crate) struct Net {
     pub(crate) delayed: u64,
     /// The maximum latency of a message.
     pub(crate) slowest: Duration,
+    /// A master whose port loses large packets.
+    pub(crate) large_packets: Option<(u64, LargePackets)>,
     /// The links between regions, in a stretched cluster.
     pub(crate) wan: Option<Wan>,
     last_arrival: BTreeMap<(NodeAddr, NodeAddr), Duration>,
@@ -59,6 +78,7 @@ impl Net {
             duplication: 0,
             delayed: 0,
             slowest,
+            large_packets: None,
             wan: None,
             last_arrival: BTreeMap::new(),
         }
@@ -82,10 +102,46 @@ impl Net {
     /// Clears all network faults, except cuts between regions.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
+        self.large_packets = None;
         self.loss = 0;
         self.duplication = 0;
         self.delayed = 0;
         self.slowest = Duration::from_millis(3);
+    }
+
+    /// Returns whether a frame between two masters is lost for its size, and blocks their link if that follows.
+    pub(crate) fn loses_frame(&mut self, from: u64, to: u64, frame: &pb::RaftFrame) -> bool {
+        let Some((master, effect)) = self.large_packets else { return false };
+        if master != from && master != to {
+            return false;
+        }
+        let is_large = frame.encoded_len() > SMALL_FRAME_MAX;
+        match effect {
+            LargePackets::StallConnection => {
+                if is_large {
+                    self.cut(NodeAddr::Master(from), NodeAddr::Master(to));
+                }
+                is_large
+            }
+            LargePackets::LoseEntries => {
+                let mut messages = frame.groups.iter().flat_map(|group| &group.messages);
+                is_large || messages.any(|message| !message.entries.is_empty())
+            }
+        }
+    }
+
+    /// Whether a request to a master is lost for the size of its connection's packets.
+    pub(crate) fn loses_request(&self, from: NodeAddr, master: u64, kind: u16) -> bool {
+        self.large_packets == Some((master, LargePackets::StallConnection))
+            && matches!(from, NodeAddr::Client(_))
+            && kind != pb::ResumeSessionRequest::KIND
+    }
+
+    /// Whether a client can open a connection to a master.
+    pub(crate) fn passes_handshake(&self, now: Duration, client: NodeAddr, master: u64) -> bool {
+        self.earliest(now, client, NodeAddr::Master(master)).is_some()
+            && self.earliest(now, NodeAddr::Master(master), client).is_some()
+            && !self.loses_request(client, master, pb::Hello::KIND)
     }
 
     /// Returns the earliest arrival of data sent at `now`, or `None` if the way is blocked.

@@ -105,6 +105,8 @@ struct Slot {
     cell: CellId,
     /// The format versions of the release that its process runs.
     levels: FormatVersions,
+    /// The id under which it opens sessions, if it is a client.
+    client_id: Option<[u8; 16]>,
 }
 
 /// The state of the simulated cluster.
@@ -374,7 +376,7 @@ impl World {
         let task = self.next_task;
         let port = Port::new(self.rng.fork(), self.stretched.rtt_max, self.detail);
         let levels = self.release(addr);
-        self.tasks.insert(task, Slot { task: body(port), addr, cell, levels });
+        self.tasks.insert(task, Slot { task: body(port), addr, cell, levels, client_id: None });
         self.after(Duration::ZERO, Event::Poll { task });
         task
     }

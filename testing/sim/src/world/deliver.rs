@@ -9,6 +9,7 @@ use mooseng_master::group::PeerMessages;
 use mooseng_master::{group, service, wire};
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_PUSH, Header};
 use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_types::{CellId, ServerId};
 use prost::Message as _;
@@ -26,6 +27,8 @@ use crate::task::{ChunkRequest, Reply, TaskCommand};
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Extra timeout per further server in the chain, so that the predecessor of an unresponsive server reports first.
 const FORWARD_TIMEOUT_BEHIND: Duration = Duration::from_millis(250);
+/// The interval between a client's attempts to open a control connection.
+const GREET_EVERY: Duration = Duration::from_secs(2);
 
 impl World {
     /// Runs `dispatch` on a master's core, if its process is running, and performs the effects.
@@ -113,6 +116,9 @@ impl World {
     pub(super) fn send(&mut self, from: u64, to: u64, messages: Vec<PeerMessages>) {
         let Some((conn, open)) = self.connection_to_peer(from, to) else { return };
         for frame in wire::frames(messages) {
+            if self.net.loses_frame(from, to, &frame) {
+                continue;
+            }
             for time in self.net.message(self.time, NodeAddr::Master(from), NodeAddr::Master(to)) {
                 self.at(time.max(open), Event::Raft { to, conn, frame: frame.clone() });
             }
@@ -163,6 +169,9 @@ impl World {
             core.catch_up(now);
         });
         self.tend_backlogs(id, incarnation);
+        if self.time.as_millis() % GREET_EVERY.as_millis() < TICK.as_millis() {
+            self.greet_clients(id);
+        }
         self.after(TICK, Event::Tick { master: id, incarnation });
     }
 
@@ -220,7 +229,7 @@ impl World {
             return self.refuse(conn, header.request, why);
         }
         self.observe_served(conn);
-        let from = principal(addr);
+        let from = Principal { client: self.client_id(task), ..principal(addr) };
         self.with_core(id, |core, now| core.request(now, &from, framed(conn), header, body));
     }
 
@@ -285,8 +294,10 @@ impl World {
             TaskCommand::CopyEvent(event) => self.check_copy_event(addr, &event),
             TaskCommand::HangUp(master) => self.hang_up(task, addr, master),
             TaskCommand::ToMaster { call, master, kind, body } => {
+                self.learn_client_id(task, kind, &body);
                 let Some(conn) = self.conn(task, master) else { return };
-                if self.conns.get(&conn).is_none_or(|conn| conn.broken) {
+                let is_broken = self.conns.get(&conn).is_none_or(|conn| conn.broken);
+                if is_broken || self.net.loses_request(addr, master, kind) {
                     return;
                 }
                 let header = Header { kind, request: call, ..Header::default() };

@@ -2,13 +2,16 @@
 //! or disconnected finds its connection closed and retries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_types::FormatVersions;
 use mooseng_types::format_version::SUPPORTED;
+use prost::Message as _;
 
 use super::deliver::framed;
 use super::{CountedEvent, Event, World};
@@ -18,6 +21,8 @@ use crate::net::{NodeAddr, region_name};
 
 /// Interval between a master's attempts to reach another.
 const RETRY: Duration = Duration::from_millis(100);
+/// The address of client 0. Masters tell the machines of clients by their addresses.
+const CLIENT_NETWORK: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 0);
 
 /// A Hello in flight between masters.
 #[derive(Debug)]
@@ -142,6 +147,20 @@ impl World {
         }
     }
 
+    /// Takes a client's id from its request for a session. A real client proves it in each handshake.
+    pub(super) fn learn_client_id(&mut self, task: u64, kind: u16, body: &[u8]) {
+        if kind == pb::OpenSessionRequest::KIND
+            && let Ok(request) = pb::OpenSessionRequest::decode(body)
+            && let Some(slot) = self.tasks.get_mut(&task)
+        {
+            slot.client_id = request.client_id[..].try_into().ok();
+        }
+    }
+
+    pub(super) fn client_id(&self, task: u64) -> Option<[u8; 16]> {
+        self.tasks.get(&task)?.client_id
+    }
+
     /// Admits or refuses the node on a connection. Its Hello accompanies its first request.
     pub(super) fn admit(&mut self, conn: u64) -> Result<(), CallError> {
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.greeted) else {
@@ -160,10 +179,37 @@ impl World {
         let mut welcome = Ok(());
         self.with_core(known.master, |core, _| welcome = core.welcome(framed(conn), &hello).map(drop));
         welcome?;
+        if let NodeAddr::Client(number) = known.addr {
+            self.with_core(known.master, |core, _| core.located(framed(conn), client_address(number)));
+        }
         if let Some(known) = self.conns.get_mut(&conn) {
             known.greeted = true;
         }
         Ok(())
+    }
+
+    /// Lets each client that reaches a master complete a handshake with it. This stands for the control connections, which
+    /// a real client keeps trying to open to every master.
+    pub(super) fn greet_clients(&mut self, master: u64) {
+        for (number, task) in self.clients.clone() {
+            let addr = NodeAddr::Client(number as u64);
+            let Some(slot) = self.tasks.get(&task) else { continue };
+            if self.is_frozen(addr) || !self.net.passes_handshake(self.time, addr, master) {
+                continue;
+            }
+            let from = Principal { client: slot.client_id, ..principal(addr) };
+            let hello = pb::Hello::new(pb::Role::Client, &from.name, Some(CLUSTER), slot.levels);
+            let hello = pb::Hello { cell: slot.cell.raw().into(), ..hello };
+            self.next_conn += 1;
+            let conn = framed(self.next_conn);
+            self.with_core(master, |core, now| {
+                if core.welcome(conn, &hello).is_ok() {
+                    core.located(conn, client_address(number as u64));
+                    core.admitted(conn, &from);
+                    core.closed(now, conn);
+                }
+            });
+        }
     }
 
     /// Refuses the sender of a request: replies with the reason and closes the connection.
@@ -194,6 +240,10 @@ impl World {
         let Some(incarnation) = self.masters.get(&master).map(|master| master.incarnation) else { return };
         self.after(Duration::ZERO, Event::Closed { conn, master, incarnation });
     }
+}
+
+fn client_address(number: u64) -> IpAddr {
+    Ipv4Addr::from_bits(CLIENT_NETWORK.to_bits() + number as u32).into()
 }
 
 /// Returns a machine's principal. The simulator has no keys and so skips authentication.

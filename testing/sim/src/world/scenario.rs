@@ -9,6 +9,7 @@ mod chains;
 mod consistency;
 mod data;
 mod driver;
+mod fitness;
 mod leases;
 mod liveness;
 mod locks;
@@ -65,6 +66,7 @@ impl Scenario {
             quotas::ALL,
             restores::ALL,
             raft::ALL,
+            fitness::ALL,
         ]
         .into_iter()
         .flatten()

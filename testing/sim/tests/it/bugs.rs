@@ -244,6 +244,22 @@ fn pulses_and_backlogs_keep_a_group_going() {
 }
 
 #[test]
+fn leader_that_cannot_serve_gives_way() {
+    assert_passes("leader-behind-firewall");
+    assert_passes("leader-admits-no-client");
+    assert_passes("leader-loses-large-packets");
+    assert_passes("leader-loses-entries");
+    assert_passes("preferred-master-cannot-serve");
+}
+
+#[test]
+fn leader_stays_unless_another_would_do_better() {
+    assert_passes("one-client-with-bad-link");
+    assert_passes("every-master-has-a-fault");
+    assert_passes("all-chunkservers-down");
+}
+
+#[test]
 fn every_bug_has_a_scenario() {
     let missing: Vec<_> = Bug::ALL.into_iter().filter(|bug| !COVERED.contains(bug)).collect();
     assert!(missing.is_empty(), "{missing:?}");
