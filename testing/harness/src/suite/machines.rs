@@ -77,6 +77,21 @@ impl Machines {
         self.boot(name, root, init)
     }
 
+    /// Gives a machine the interface `eth1` with this address and prefix length.
+    pub(super) fn connect_to_second_switch(&self, name: &str, address: &str) -> Result<()> {
+        let script = format!(
+            "ip link add second-{name} up master second type veth peer name eth1 netns {name}
+             ip -n {name} address add {address} dev eth1; ip -n {name} link set eth1 up"
+        );
+        shell::stdout(&mut self.in_rack(&self.scratch, &script)).map(drop)
+    }
+
+    /// Sets a file below `/proc/sys/net` of a machine, which `systemd-nspawn` shows it read-only.
+    pub(super) fn set_network_sysctl(&self, name: &str, key: &str, value: u32) -> Result<()> {
+        let script = format!("nsenter --net=/run/netns/{name} sh -c 'echo {value} >/proc/sys/net/{key}'");
+        shell::stdout(&mut self.in_rack(&self.scratch, &script)).map(drop)
+    }
+
     /// Cuts a machine's power for good.
     pub(super) fn destroy(&mut self, name: &str) -> Result<()> {
         let Some(machine) = self.all.remove(name) else { return Ok(()) };

@@ -7,6 +7,7 @@ mod boot_order;
 mod checks;
 mod gateway;
 mod named_files;
+mod network;
 mod site;
 
 use std::time::Instant;
@@ -20,19 +21,23 @@ use super::{Context, Outcome};
 type Procedure = fn(&mut Site<'_>) -> Result<()>;
 
 /// Any can be left out. The later ones change the addresses and machines that the earlier ones name.
-const PROCEDURES: [(&str, Procedure); 8] = [
+const PROCEDURES: [(&str, Procedure); 9] = [
     ("reinstall", reinstall),
     ("disks", change_disks),
     ("mount", upgrade_mount),
     ("boot", boot_order::masters_boot_last),
+    ("storage", network::storage_network),
     ("restore", restore),
     ("address", change_address),
     ("renumber", renumber),
     ("hosts", replace_hosts),
 ];
+/// The last step, which sets up another cluster.
+const IPV6: &str = "ipv6";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let is_selected = context.step_filter(&PROCEDURES.map(|(name, _)| name))?;
+    let steps = [&PROCEDURES.map(|(name, _)| name)[..], &[IPV6]].concat();
+    let is_selected = context.step_filter(&steps)?;
     if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
     }
@@ -49,6 +54,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     gateway::check(site.machines.get("moose1")?).with_context(|| site.machines.log_tails())?;
     named_files::check(site.machines.get("moose1")?)?;
+    if is_selected(IPV6) {
+        network::only_ipv6(&mut site).with_context(|| format!("{}step {IPV6}", site.machines.log_tails()))?;
+    }
     Ok(Outcome::Passed)
 }
 

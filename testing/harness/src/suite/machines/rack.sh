@@ -8,5 +8,6 @@ mount -n -t tmpfs -o mode=755 tmpfs /run
 # The mode that distributions give the device, and that containers often lack.
 mknod -m 666 /run/fuse c 10 229
 ip link add switch up type bridge
+ip link add second up type bridge
 echo ready
 cat >/dev/null
