@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use mooseng_protocol::principal::Role;
-use mooseng_types::address::Address;
+use mooseng_types::address::{Address, OTHER_ADDRESSES_MAX};
 
 use super::usage;
 use crate::machine::address;
@@ -94,6 +94,9 @@ impl FurtherArgs {
                 others.push(address);
             }
         }
+        if others.len() > OTHER_ADDRESSES_MAX {
+            return Err(usage(&format!("--other-address: give the {role} at most {OTHER_ADDRESSES_MAX}")));
+        }
         Ok(FurtherAddresses { storage: self.storage_address.clone(), others })
     }
 }
@@ -132,6 +135,7 @@ mod tests {
             assert!(error.contains(cause), "{error}");
         }
         OtherAddress::parse("client=a").unwrap_err();
+        args(&["a", "b", "c", "d", "e"]).of(Role::Master, &BOTH).unwrap_err();
         storage_address("a:7").unwrap_err();
         args(&["a:65535"]).of(Role::Chunkserver, &BOTH).unwrap_err();
     }
