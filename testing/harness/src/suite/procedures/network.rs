@@ -29,6 +29,7 @@ pub(super) fn storage_network(site: &mut Site<'_>) -> Result<()> {
         site.reboot()?;
     }
     checks::all(&site.machines)?;
+    site.follow_section(PAGE, "Checking the network")?;
     let before = second_network_bytes(site)?;
     site.run(
         CLIENT,
