@@ -32,7 +32,7 @@ pub const FLAG_REPLY: u16 = 1;
 pub const FLAG_ERROR: u16 = 2;
 /// No reply is wanted.
 pub const FLAG_ONE_WAY: u16 = 4;
-/// The frame is an unsolicited message from a server.
+/// The frame is an unsolicited message from a server. With the number of a request, it is a progress report.
 pub const FLAG_PUSH: u16 = 8;
 
 /// A frame's header without magic, lengths and checksum, which the codec fills in.

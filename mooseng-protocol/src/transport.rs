@@ -14,6 +14,7 @@ mod exchange;
 mod mux;
 mod probe;
 mod prober;
+mod progress;
 mod race;
 mod reader;
 mod stream;
@@ -34,11 +35,15 @@ pub use mux::{CALLS_MAX, Mux};
 pub use probe::echo;
 #[doc(hidden)]
 pub use prober::Prober;
+#[doc(hidden)]
+pub use progress::Progress;
 pub use race::prefer_responding;
 pub use reader::FrameReader;
 pub use stream::{FrameStream, greet};
 pub use writer::FrameWriter;
 
+#[doc(hidden)]
+pub use crate::net::Traffic;
 pub use crate::net::{
     ALPN_FRAMES, ALPN_GRPC, PROXY_VARIABLE, Route, Socket, TlsSession, bad_tls_records, tls_error,
 };

@@ -24,6 +24,7 @@ use rustls::{AlertDescription, ClientConfig, ServerConfig};
 use super::encryption::{Channel, Encryption, Negotiation, TlsSession};
 use super::route::{self, Route};
 use super::segments::use_small_segments;
+use super::traffic::{Traffic, traffic};
 use super::unsent::unsent_bytes;
 
 /// Idle time before the first keep-alive probe.
@@ -353,6 +354,23 @@ impl Socket {
     #[must_use]
     pub fn unsent_bytes(&self) -> u64 {
         unsent_bytes(self.tcp.as_fd())
+    }
+
+    /// Returns what the connection has moved so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        traffic(self.tcp.as_fd())
+    }
+
+    /// Waits up to `timeout` for room in the send buffer. Returns how many bytes a write then takes without blocking.
+    #[doc(hidden)]
+    pub fn wait_for_room(&self, timeout: Duration) -> io::Result<usize> {
+        if !self.wait_writable(timeout)? {
+            return Ok(0);
+        }
+        // A third is free, and the kernel's bookkeeping takes some of it.
+        Ok(sockopt::socket_send_buffer_size(&self.tcp)? / 4)
     }
 
     /// Sends as much of `slices` as the socket takes without waiting (`sendmsg(2)`). Returns how many bytes that were, perhaps none.

@@ -12,9 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::Socket;
 use super::stream::decode_reply;
-use super::{FrameReader, FrameStream, FrameWriter};
+use super::{FrameReader, FrameStream, FrameWriter, Socket, Traffic};
 use crate::frame::{FLAG_ONE_WAY, FLAG_REPLY, Frame, Header};
 use crate::handshake::Caller;
 use crate::pb;
@@ -24,7 +23,7 @@ use crate::status::{CallError, TransportError};
 /// Maximum requests in flight per connection; further ones fail as unavailable.
 pub const CALLS_MAX: usize = 4096;
 
-/// How often the timeout of a reply with a payload is renewed, so that a stuck request on a busy connection ends too.
+/// How often a timeout is renewed, so that a stuck request on a busy connection ends too.
 const RENEWALS_MAX: u32 = 30;
 
 /// A reply and its payload.
@@ -51,8 +50,6 @@ pub struct Mux {
 #[derive(Default)]
 struct Waiting {
     calls: HashMap<u64, Done>,
-    /// The number of replies so far.
-    replies: u64,
     closed: bool,
 }
 
@@ -114,19 +111,22 @@ impl Mux {
         );
     }
 
-    /// Sends `request` and waits for its reply, at most `timeout`. On a time-out it is not known whether the request
-    /// was done; the connection stays usable.
+    /// Sends `request` and waits for its reply, at most `timeout` unless a slow link is still carrying requests then. On
+    /// a time-out it is not known whether the request was done; the connection stays usable.
     pub fn call<R: Rpc>(
         &self,
         request: &R,
         payload: &[IoSlice<'_>],
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        decode_reply::<R>(&self.wait(self.begin(request, payload), timeout, 0)?.0, &self.peer)
+        let is_sending = |before: &Traffic, after: &Traffic| {
+            after.acknowledged_bytes > before.acknowledged_bytes && after.is_backlogged()
+        };
+        decode_reply::<R>(&self.wait(self.begin(request, payload), timeout, is_sending)?.0, &self.peer)
     }
 
     /// Like [`Self::call`], for a request whose reply has a payload. Payloads queue on a slow link, so the timeout is
-    /// renewed while other replies arrive.
+    /// renewed while data arrives.
     pub fn call_for_payload<R: Rpc>(
         &self,
         request: &R,
@@ -159,7 +159,8 @@ impl Mux {
         call: Call,
         timeout: Duration,
     ) -> Result<(R::Reply, Vec<u8>), CallError> {
-        let (frame, payload) = self.wait(call, timeout, RENEWALS_MAX)?;
+        let is_receiving = |before: &Traffic, after: &Traffic| after.received_bytes > before.received_bytes;
+        let (frame, payload) = self.wait(call, timeout, is_receiving)?;
         Ok((decode_reply::<R>(&frame, &self.peer)?, payload))
     }
 
@@ -172,17 +173,18 @@ impl Mux {
         (self.start_raw(request, payload, done), receiver)
     }
 
+    /// Waits for a reply. The timeout is renewed if `has_progressed`, given the counters at its start and at its end.
     fn wait(
         &self,
         (id, receiver): Call,
         timeout: Duration,
-        renewals: u32,
+        has_progressed: impl Fn(&Traffic, &Traffic) -> bool,
     ) -> Result<(Frame, Vec<u8>), CallError> {
         let mut received = Err(RecvTimeoutError::Timeout);
-        for _ in 0..=renewals {
-            let replies = self.waiting.lock().replies;
+        for _ in 0..=RENEWALS_MAX {
+            let before = self.traffic();
             received = receiver.recv_timeout(timeout);
-            if received.is_ok() || self.waiting.lock().replies == replies {
+            if received.is_ok() || !has_progressed(&before, &self.traffic()) {
                 break;
             }
         }
@@ -217,6 +219,13 @@ impl Mux {
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         self.socket.is_superseded()
+    }
+
+    /// Returns what the connection has moved so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.socket.traffic()
     }
 
     /// The other side's address.
@@ -289,7 +298,6 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
         if let Err(error) = reader.read_payload(&mut payload) {
             break error;
         }
-        waiting.lock().replies += 1;
         if let Some(done) = { waiting.lock().calls.remove(&frame.header.request) } {
             done(Ok((frame, payload)));
         }

@@ -6,12 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
-use super::Socket;
+use super::{Progress, Socket};
 use crate::frame::{self, BODY_MAX, Frame, FrameError};
 use crate::status::TransportError;
 
 /// Bytes read from the socket at once while looking for a header.
 const READ_AHEAD: usize = 16 << 10;
+/// A long timeout is divided into slices of at least this length, after each of which progress is sampled.
+const SLICE_MIN: Duration = Duration::from_millis(500);
+const SLICES_MAX: u32 = 8;
 
 /// The receiving half.
 #[derive(Debug)]
@@ -54,6 +57,31 @@ impl FrameReader {
         }
     }
 
+    /// Receives the next frame, and times out once no data has moved in either direction for `timeout`. On a slow link,
+    /// a request may stay in the send buffer for longer than that. `timeout` then applies to each read.
+    #[doc(hidden)]
+    pub fn receive_unless_idle(&mut self, timeout: Duration) -> Result<Frame, TransportError> {
+        let slices = (timeout.div_duration_f32(SLICE_MIN) as u32).clamp(1, SLICES_MAX);
+        let slice = timeout / slices;
+        self.set_timeout(Some(slice))?;
+        let mut progress = Progress::default();
+        let mut waited = Duration::ZERO;
+        let received = loop {
+            match self.receive() {
+                Err(TransportError::TimedOut { .. }) => waited += slice,
+                received => break received,
+            }
+            progress.observe(self.socket.traffic(), waited);
+            // The slice before a sample counts too.
+            if progress.idle(waited) >= slice * (slices - 1) {
+                let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+                break Err(TransportError::TimedOut { peer: self.peer.to_string(), deadline_ms });
+            }
+        };
+        self.set_timeout(Some(timeout))?;
+        received
+    }
+
     fn decode(&mut self) -> Result<Option<Frame>, TransportError> {
         let decoded =
             frame::decode_up_to(&mut self.input, self.body_max).map_err(|source| self.bad_frame(source))?;
@@ -63,7 +91,7 @@ impl FrameReader {
         Ok(decoded)
     }
 
-    /// Receives the next frame within `total`, however many reads it takes.
+    /// Receives the next frame within `total`, however many reads it takes. It can be called again after a timeout.
     pub fn receive_within(&mut self, total: Duration) -> Result<Frame, TransportError> {
         let started = Instant::now();
         loop {
@@ -73,6 +101,7 @@ impl FrameReader {
                 return Err(TransportError::TimedOut { peer: self.peer.to_string(), deadline_ms });
             }
             self.set_timeout(Some(left))?;
+            self.discard_buffered_payload();
             if let Some(frame) = self.decode()? {
                 return Ok(frame);
             }
@@ -153,11 +182,15 @@ impl FrameReader {
             if self.input.is_empty() {
                 self.fill(self.payload_left.min(READ_AHEAD))?;
             }
-            let skipped = self.input.len().min(self.payload_left);
-            drop(self.input.split_to(skipped));
-            self.payload_left -= skipped;
+            self.discard_buffered_payload();
         }
         Ok(())
+    }
+
+    fn discard_buffered_payload(&mut self) {
+        let skipped = self.input.len().min(self.payload_left);
+        drop(self.input.split_to(skipped));
+        self.payload_left -= skipped;
     }
 
     fn fill(&mut self, want: usize) -> Result<(), TransportError> {

@@ -10,7 +10,7 @@ use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{FormatVersion, FormatVersions};
 
 use super::{FrameReader, FrameWriter, Socket};
-use crate::frame::{FLAG_ERROR, FLAG_ONE_WAY, FLAG_REPLY, Frame, Header};
+use crate::frame::{FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, FLAG_REPLY, Frame, Header};
 use crate::pb;
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
@@ -41,8 +41,8 @@ impl FrameStream {
         })
     }
 
-    /// Sends `request` and waits for its reply, with `timeout` for each read. Read any reply payload next, with
-    /// [`FrameReader::read_payload`] on [`FrameStream::reader`]. The stream is unusable after a transport error.
+    /// Sends `request` and waits for its reply, until no data has moved for `timeout`. Read any reply payload next,
+    /// with [`FrameReader::read_payload`] on [`FrameStream::reader`]. The stream is unusable after a transport error.
     pub fn call<R: Rpc>(
         &mut self,
         request: &R,
@@ -68,7 +68,8 @@ impl FrameStream {
     }
 
     /// Like [`FrameStream::send`], for a slow peer. After each write timeout without progress, `keep_trying` decides
-    /// whether to continue. An abandoned request is reported as timed out.
+    /// whether to continue. It is also called after a timeout with progress, but cannot end the write then. An abandoned
+    /// request is reported as timed out.
     pub fn send_while<R: Rpc>(
         &mut self,
         request: &R,
@@ -96,8 +97,11 @@ impl FrameStream {
 
     /// Waits for the reply to request `id`, which must be the next one to come.
     pub fn receive_reply<R: Rpc>(&mut self, id: u64, timeout: Duration) -> Result<R::Reply, CallError> {
-        self.reader.set_timeout(Some(timeout))?;
-        let frame = self.reader.receive()?;
+        let mut frame = self.reader.receive_unless_idle(timeout)?;
+        // A server reports progress while it passes the request on over a slow link.
+        while frame.header.flags == FLAG_PUSH && frame.header.request == id {
+            frame = self.reader.receive_unless_idle(timeout)?;
+        }
         if frame.header.flags & FLAG_REPLY == 0 || frame.header.request != id {
             let what = format!("frame of kind {:#x} instead of a reply to {}", frame.header.kind, R::NAME);
             return Err(TransportError::Unexpected { peer: self.reader.peer().to_owned(), what }.into());

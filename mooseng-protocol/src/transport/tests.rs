@@ -225,3 +225,31 @@ fn unauthenticated_peer_is_limited_to_hello_size() {
     );
     assert!(!has_timed_out, "the rest of the body was awaited");
 }
+
+#[test]
+fn call_outlasts_its_timeout_while_the_request_is_being_received() {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const STEPS: u32 = 32;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    // The whole request fits into the send buffer, so the caller waits for the reply from the start.
+    rustix::net::sockopt::set_socket_send_buffer_size(&socket, 200_000).unwrap();
+    let mut stream = FrameStream::new(Socket::accepted(socket)).unwrap();
+    let mut server = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap();
+    let payload = vec![1; STEPS as usize * 5000];
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let frame = server.reader().receive().unwrap();
+            for _ in 0..STEPS {
+                std::thread::park_timeout(2 * TIMEOUT / STEPS);
+                server.reader().read_payload(&mut [0; 5000]).unwrap();
+            }
+            server.writer().send_progress_report(frame.header).unwrap();
+            reply(&mut server, frame.header, 0, &pb::WriteChunkReply {}, &[]);
+        });
+        stream.call(&pb::WriteChunkRequest::default(), &[IoSlice::new(&payload)], TIMEOUT).unwrap();
+    });
+    let unanswered = stream.call(&pb::WriteChunkRequest::default(), &[], TIMEOUT / 2);
+    assert!(matches!(unanswered, Err(CallError::Transport(crate::status::TransportError::TimedOut { .. }))));
+}

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::Socket;
-use crate::frame::{self, Header};
+use crate::frame::{self, FLAG_PUSH, Header};
+use crate::pb;
 use crate::status::TransportError;
 
 /// The sending half.
@@ -32,6 +33,12 @@ impl FrameWriter {
         let length = payload.iter().map(|slice| slice.len()).sum();
         self.send_head(header, body, length)?;
         if payload.is_empty() { self.flush_head() } else { self.flush_with(payload, &mut || false) }
+    }
+
+    /// Tells the sender of `request` that it is progressing, which restarts the sender's timeout.
+    #[doc(hidden)]
+    pub fn send_progress_report(&mut self, request: Header) -> Result<(), TransportError> {
+        self.send(Header { flags: FLAG_PUSH, deadline_ms: 0, ..request }, &pb::Empty {}, &[])
     }
 
     /// Sends as much of a frame as possible without blocking. If incomplete, returns the payload bytes sent, and
@@ -108,7 +115,13 @@ impl FrameWriter {
         while !rest.is_empty() {
             match socket.write_vectored(rest) {
                 Ok(0) => return Err(TransportError::Closed { peer: self.peer.to_string() }),
-                Ok(sent) => IoSlice::advance_slices(&mut rest, sent),
+                Ok(sent) => {
+                    IoSlice::advance_slices(&mut rest, sent);
+                    if !rest.is_empty() {
+                        // A short write has waited for the timeout too. The caller may sample its progress.
+                        keep_trying();
+                    }
+                }
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && keep_trying() => {}
                 Err(source) => return Err(self.io(source)),
