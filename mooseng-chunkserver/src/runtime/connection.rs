@@ -3,6 +3,7 @@
 //! other disk I/O. Request semantics are in `service/request.rs`.
 
 mod group;
+mod payload;
 mod service;
 
 use std::cell::Cell;
@@ -259,14 +260,13 @@ impl Connection {
             Ok((request, Work::Change(change), next)) => (request, change, next),
             Err(error) => return Ok(Err(error)),
         };
-        self.change(in_flight, frame, reader, &request, change, next)
+        self.change(in_flight, reader, &request, change, next)
     }
 
     /// Receives the payload of a change, queues the change for its disk, and forwards it to the `next` server.
     fn change(
         &self,
         in_flight: InFlight,
-        frame: &Frame,
         reader: &mut FrameReader,
         request: &Request,
         change: Change,
@@ -279,8 +279,7 @@ impl Connection {
             return Ok(Err(error));
         }
         let payload = if request.has_payload() {
-            let mut buffer = pool.write_buffers.take(frame.payload_length);
-            reader.read_payload(&mut buffer)?;
+            let buffer = payload::receive(reader, &pool.write_buffers)?;
             self.service.rpc_metrics.byte_counters().received(buffer.len());
             Some(Arc::new(buffer))
         } else {
@@ -307,7 +306,9 @@ impl Connection {
             let slices = payload.as_deref().map(|bytes| [IoSlice::new(bytes)]);
             let slices = slices.as_ref().map_or(&[][..], |slices| slices);
             let (wait, awaited) = (self.trace.wait(), Awaited::NextServer(next.server));
-            self.service.chain.forward(&next, request, slices, move |done| {
+            let reporting = Arc::clone(&completion);
+            let report = Arc::new(move || reporting.report_progress());
+            self.service.chain.forward(&next, request, slices, report, move |done| {
                 wait.end(awaited);
                 completion.finish_downstream(done);
             });
@@ -324,7 +325,9 @@ impl Connection {
 
     fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
         let (request, wait) = (admin::decode(&frame.body)?, self.trace.wait());
-        let reply = wait.run(Awaited::Copy, || copier::copy(&self.service, &mut self.tokens, request))?;
+        let report = || self.outbox.report_progress(in_flight);
+        let reply =
+            wait.run(Awaited::Copy, || copier::copy(&self.service, &mut self.tokens, request, &report))?;
         self.outbox.reply(in_flight, Reply::Copy(reply));
         Ok(())
     }

@@ -3,7 +3,8 @@
 
 use std::io::IoSlice;
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use mooseng_env::{Buffer, BufferPool};
@@ -28,8 +29,10 @@ const MEMORY_POLL: Duration = Duration::from_millis(5);
 const READ_WINDOW: Duration = Duration::from_secs(4);
 /// A source that is silent for this long has failed. The next one, or the client, takes over.
 const SOURCE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Above the timeouts of a chain.
+/// How long the writes may make no progress. It is above the timeouts of a chain.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the progress of the writes is checked.
+const PROGRESS_POLL: Duration = Duration::from_millis(500);
 /// How long a failed source is asked last, and how long an unused connection is kept.
 const REMEMBERED: Duration = Duration::from_secs(10);
 /// Maximum number of failed sources, and of unused connections.
@@ -68,15 +71,17 @@ impl Copier {
     }
 }
 
-/// Serves a request. Blocks until all writes have ended.
+/// Serves a request. Blocks until all writes have ended, and calls `report` while they cross a slow link.
 pub(crate) fn copy(
     service: &Arc<Service>,
     tokens: &mut Tokens,
     request: pb::CopyRangeRequest,
+    report: &dyn Fn(),
 ) -> Result<pb::CopyRangeReply, CallError> {
     let copy = RangeCopy::admit(request, tokens, service.now().unix_s)?;
     let until = service.clock.monotonic() + READ_WINDOW;
-    let mut transfer = Transfer { service, tokens, local: copy.server, until };
+    let mut transfer =
+        Transfer { service, tokens, local: copy.server, until, report, has_progressed: Arc::default() };
     let read = transfer.reserve(copy.length).and_then(|mut data| {
         copy.read(&mut transfer, &mut data)?;
         Ok(Arc::new(data))
@@ -99,6 +104,10 @@ struct Transfer<'a> {
     local: u32,
     /// The end of [`READ_WINDOW`].
     until: Duration,
+    /// Tells the client that the copy is progressing.
+    report: &'a dyn Fn(),
+    /// Set by the chains of the writes.
+    has_progressed: Arc<AtomicBool>,
 }
 
 type Done = SyncSender<Result<(), CallError>>;
@@ -186,7 +195,7 @@ impl Transfer<'_> {
 
     /// Starts all writes and waits for them. Returns the first error.
     fn write_all(&mut self, writes: Vec<Write>, data: &Arc<Buffer>) -> Result<(), CallError> {
-        let until = self.service.clock.monotonic() + WRITE_TIMEOUT;
+        let mut until = self.service.clock.monotonic() + WRITE_TIMEOUT;
         // A write has up to two results: this server's, and that of the rest of its chain.
         let (done, results) = sync_channel(2 * writes.len());
         let (mut outcome, mut started) = (Ok(()), 0);
@@ -194,10 +203,29 @@ impl Transfer<'_> {
             outcome = outcome.and_then(|()| self.start(write, data, &done).map(|count| started += count));
         }
         for _ in 0..started {
-            let result = results.recv_timeout(until.saturating_sub(self.service.clock.monotonic()));
-            outcome = outcome.and(result.unwrap_or_else(|_| Err(late("a write"))));
+            outcome = outcome.and(self.next_result(&results, &mut until));
         }
         outcome
+    }
+
+    /// Waits for the result of a write. Progress moves the deadline `until`.
+    fn next_result(
+        &self,
+        results: &Receiver<Result<(), CallError>>,
+        until: &mut Duration,
+    ) -> Result<(), CallError> {
+        loop {
+            if let Ok(result) = results.recv_timeout(PROGRESS_POLL) {
+                return result;
+            }
+            let now = self.service.clock.monotonic();
+            if self.has_progressed.swap(false, Ordering::AcqRel) {
+                *until = now + WRITE_TIMEOUT;
+                (self.report)();
+            } else if now >= *until {
+                return Err(late("a write"));
+            }
+        }
     }
 
     /// Starts a write, and returns the number of results that it will send.
@@ -218,8 +246,10 @@ impl Transfer<'_> {
         }
         if let Some(next) = &next {
             let done = done.clone();
-            let report = move |result| drop(done.send(result));
-            self.service.chain.forward(next, &request, &[IoSlice::new(&payload)], report);
+            let finish = move |result| drop(done.send(result));
+            let has_progressed = Arc::clone(&self.has_progressed);
+            let report = Arc::new(move || has_progressed.store(true, Ordering::Release));
+            self.service.chain.forward(next, &request, &[IoSlice::new(&payload)], report, finish);
         }
         Ok(usize::from(is_local) + usize::from(next.is_some()))
     }

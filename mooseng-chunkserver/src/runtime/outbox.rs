@@ -6,30 +6,34 @@
 //! read permit is therefore held until the receiver has consumed the bytes: it sends its next request, or its machine
 //! has acknowledged them and had [`CONSUMED_AFTER`] to copy them. Data that a local receiver has not read by then may
 //! still change; it detects that by checksum and retries with server-side verification. An encrypted
-//! connection copies the data instead, and releases the permit at once.
+//! connection copies the data instead, and releases the permit at once. A slow receiver gets the rest of its reply from
+//! memory, because a writer that waits for the permit would drop this server's copy.
+
+mod file_payload;
+mod reply;
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Write as _};
 use std::net::Shutdown;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock, Condvar};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
+use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::{self, Outcome, RpcMetrics};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameWriter;
-use mooseng_protocol::{pb, schema};
 use parking_lot::{Mutex, MutexGuard};
 
+pub(crate) use self::reply::Reply;
 use crate::repair::client_latency::ClientLatency;
 use crate::store::{FileBytes, StoreError};
-use crate::zero_copy::{COPIED_MAX, Failed, send_file};
-use mooseng_env::{Buffer, BufferPool};
+use crate::zero_copy::{COPIED_MAX, Failed};
+use mooseng_env::BufferPool;
 
 /// Maximum requests in flight per connection. At the limit the next request is not read.
 const IN_FLIGHT_MAX: usize = 256;
@@ -39,8 +43,8 @@ const READS_IN_FLIGHT_MAX: usize = 16;
 const FILES_PENDING_MAX: usize = 4;
 /// A receiver whose machine has acknowledged the bytes has read them after this long.
 const CONSUMED_AFTER: Duration = Duration::from_millis(20);
-/// A receiver that has not consumed its bytes after this long no longer blocks writers.
-const CONSUME_TIMEOUT: Duration = Duration::from_secs(5);
+/// A receiver that has not consumed its bytes after this long no longer blocks writers, which wait for 2 s.
+const CONSUME_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of sent but unconsumed replies.
 const UNCONSUMED_MAX: usize = 256;
 
@@ -93,51 +97,6 @@ struct Unconsumed {
     /// The stream position of its end.
     end: u64,
     sent: Instant,
-}
-
-/// A reply.
-#[derive(Debug)]
-pub(crate) enum Reply {
-    /// To a write.
-    Write,
-    /// To a packed write.
-    Packed,
-    /// To a sync.
-    Sync,
-    /// To a truncate.
-    Truncate,
-    /// To an admin request without a result.
-    Done,
-    /// To a quarantine listing.
-    Quarantine(pb::ListQuarantineReply),
-    /// To a measurement of copies.
-    Measured(pb::MeasureCopiesReply),
-    /// To a listing of metadata archives.
-    Backups(pb::ListBackupsReply),
-    /// To a read of one.
-    BackupData(pb::ReadBackupReply),
-    /// To a restart request.
-    Restart(pb::RestartReply),
-    /// To the reads of a group.
-    Group(pb::ReadChunksReply),
-    /// To a probe.
-    Echo(schema::EchoReply),
-    /// To a check of the paths to another server.
-    Paths(schema::CheckPathsReply),
-    /// To a server-side copy.
-    Copy(pb::CopyRangeReply),
-    /// To a disk listing.
-    Disks(pb::ListDisksReply),
-    /// To a request for a short-circuit descriptor.
-    ShortCircuit(pb::LendCopyReply),
-    /// To a read: this range of the buffer is the payload.
-    Read(pb::ReadChunkReply, Option<(Buffer, usize, usize)>),
-    /// The remainder of a read reply that did not fit in the socket buffer.
-    Remainder(Buffer, Range<usize>),
-    /// To a read: these bytes of a file are the payload.
-    File(pb::ReadChunkReply, FileBytes),
-    /// An error reply.
-    Error(pb::ErrorReply),
 }
 
 impl Outbox {
@@ -215,6 +174,20 @@ impl Outbox {
         state.busy = true;
         drop(state);
         self.send_pending(true);
+    }
+
+    /// Tells the peer that `request` is progressing, if that is possible without waiting. Otherwise the peer is receiving
+    /// replies, or has yet to read the earlier reports.
+    pub(crate) fn report_progress(&self, request: InFlight) {
+        let state = self.lock();
+        if state.busy || state.broken || !state.pending.is_empty() {
+            return;
+        }
+        let mut writer = self.lock_writer();
+        if writer.socket().wait_writable(Duration::ZERO).unwrap_or(false) {
+            // The reply will find a broken connection too.
+            drop(writer.send_progress_report(request.header));
+        }
     }
 
     /// Sends an error in place of a reply.
@@ -386,16 +359,26 @@ impl Outbox {
     ) -> Result<(), TransportError> {
         let (mut writer, length) = (self.lock_writer(), bytes.length);
         writer.send_before_payload(header, reply, length)?;
-        let sent = send_file(writer.socket(), &*bytes.file, bytes.offset, length);
+        let sent = file_payload::send_briefly(writer.socket(), &bytes);
+        let socket = Arc::clone(writer.socket());
         let peer = writer.peer().to_owned();
         drop(writer);
         // A partial payload cannot be retracted, so a failure closes the connection and the client retries.
         let source = match sent {
-            Ok(()) if self.encrypted => {
+            Ok(rest) if !rest.is_empty() => {
+                let unconsumed = std::mem::take(&mut self.lock().unconsumed);
+                drop((unconsumed, bytes));
+                self.rpc_metrics.byte_counters().sent(length);
+                match (&*socket).write_all(&rest) {
+                    Ok(()) => return Ok(()),
+                    Err(source) => source,
+                }
+            }
+            Ok(_) if self.encrypted => {
                 self.rpc_metrics.byte_counters().sent(length);
                 return Ok(());
             }
-            Ok(()) => {
+            Ok(_) => {
                 self.rpc_metrics.byte_counters().sent(length);
                 self.rpc_metrics.byte_counters().zero_copy(length);
                 let mut state = self.lock();
@@ -460,33 +443,6 @@ impl State {
         debug_assert!(self.in_flight > 0, "a request gets exactly one reply");
         self.in_flight = self.in_flight.saturating_sub(1);
         self.reads_in_flight = self.reads_in_flight.saturating_sub(usize::from(is_read(request)));
-    }
-}
-
-impl Reply {
-    fn outcome(&self) -> Outcome {
-        match self {
-            Self::Error(error) => Outcome::of_reply(error),
-            Self::Write
-            | Self::Packed
-            | Self::Sync
-            | Self::Truncate
-            | Self::Done
-            | Self::Measured(_)
-            | Self::Quarantine(_)
-            | Self::Disks(_)
-            | Self::Backups(_)
-            | Self::BackupData(_)
-            | Self::Restart(_)
-            | Self::Copy(_)
-            | Self::Echo(_)
-            | Self::Paths(_)
-            | Self::Group(_)
-            | Self::ShortCircuit(_)
-            | Self::Read(..)
-            | Self::Remainder(..)
-            | Self::File(..) => Outcome::Done,
-        }
     }
 }
 

@@ -45,6 +45,14 @@ impl PendingReply {
         self.finish(|completion| completion.finish_downstream(result));
     }
 
+    /// Tells the sender that the request is progressing. The lock keeps the report from following the reply.
+    pub(super) fn report_progress(&self) {
+        let state = self.state.lock();
+        if state.1.is_some() {
+            self.outbox.report_progress(self.in_flight);
+        }
+    }
+
     fn finish(&self, update: impl FnOnce(&mut Completion) -> Option<Result<(), CallError>>) {
         let mut state = self.state.lock();
         let outcome = update(&mut state.0);

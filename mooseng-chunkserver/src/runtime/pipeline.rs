@@ -13,6 +13,7 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use prost::Message;
 
+/// How long a request may make no progress.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pieces requested ahead before the length of the source's copy is known.
 const FIRST_AHEAD: usize = 16;
@@ -144,8 +145,7 @@ impl Pipeline {
     }
 
     fn receive(&mut self) -> Result<Frame, TransportError> {
-        self.stream.reader().set_timeout(Some(CALL_TIMEOUT))?;
-        self.stream.reader().receive()
+        self.stream.reader().receive_unless_idle(CALL_TIMEOUT)
     }
 
     /// Decodes a reply, or the error in its place.

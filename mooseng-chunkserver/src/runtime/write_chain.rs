@@ -9,8 +9,14 @@
 //! 60 s for a sync). The limit grows with the number of downstream servers, so the one just before the hung server
 //! reports first.
 //!
+//! A slow link is no fault either. While it is backlogged and moving, or the next server reports that of its own link,
+//! no request times out, and each is reported upstream as progressing. A path that delivers nothing for
+//! [`UNACKNOWLEDGED_MAX`] is broken, even if it passes the small packets of a probe.
+//!
 //! With regions, both probe times grow with the longest round trip, and a connection that the next server has closed as
 //! idle is opened again, because a write would wait three round trips for it.
+
+mod timeouts;
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -23,10 +29,11 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::{FrameStream, Mux};
+use mooseng_protocol::transport::{FrameStream, Mux, Progress};
 use mooseng_types::{ChunkCause, ServerId};
 use parking_lot::Mutex;
 
+use self::timeouts::Timeouts;
 use crate::runtime::round_trip::RoundTrip;
 use crate::service::completion::{blame, fault};
 use crate::service::request::Request;
@@ -40,46 +47,15 @@ const RETRY_AFTER: Duration = Duration::from_millis(10);
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// How long a server has to answer the hello of a new connection.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long sent data may stay unacknowledged. TCP has sent it four times by then.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
+/// A backlogged link that moves less than this between two checks is slow.
+const SLOW_BYTES_MAX: u64 = 1 << 20;
+/// The queueing delay that is assumed of all links while one is slow, and for how long. This server's own link may be the
+/// full one, on which probes are late or lost.
+const SLOW_DELAY: Duration = Duration::from_secs(1);
 /// With regions, a connection is kept open for this long after its last use.
 const KEEP_WARM: Duration = Duration::from_secs(600);
-
-/// The request timeout for a live server.
-struct Timeouts {
-    base: Duration,
-    /// Added per server after the next one.
-    per_downstream: Duration,
-    max: Duration,
-}
-
-const WRITE_TIMEOUTS: Timeouts = Timeouts {
-    base: Duration::from_secs(7),
-    per_downstream: Duration::from_millis(500),
-    max: Duration::from_secs(9),
-};
-const SYNC_TIMEOUTS: Timeouts = Timeouts {
-    base: Duration::from_secs(45),
-    per_downstream: Duration::from_secs(1),
-    max: Duration::from_secs(55),
-};
-
-impl Timeouts {
-    fn of(request: &Request) -> Duration {
-        let limits = match request {
-            Request::Write(it) if !it.sync => WRITE_TIMEOUTS,
-            Request::Extents(it) if !it.sync => WRITE_TIMEOUTS,
-            Request::Read(_) => WRITE_TIMEOUTS,
-            // A truncation is synced before it is acknowledged.
-            Request::Write(_)
-            | Request::Sync(_)
-            | Request::Truncate(_)
-            | Request::Deliver(_)
-            | Request::Extents(_)
-            | Request::Packed(_) => SYNC_TIMEOUTS,
-        };
-        let downstream = u32::try_from(request.downstream_count()).unwrap_or(u32::MAX);
-        (limits.base + limits.per_downstream * downstream).min(limits.max)
-    }
-}
 
 /// The connections to downstream servers.
 #[derive(Debug)]
@@ -88,6 +64,8 @@ pub(crate) struct WriteChain {
     caller: Caller,
     clock: Arc<dyn Clock>,
     round_trip: Arc<RoundTrip>,
+    /// Until when a link counts as slow, in ms of the monotonic clock.
+    slow_until_ms: AtomicU64,
     /// The liveness probe threads.
     probing: Threads,
 }
@@ -103,6 +81,9 @@ struct Link {
 
 type Callback = Box<dyn FnOnce(Result<(), CallError>) + Send>;
 
+/// Tells the sender of a request that it is progressing. It must not block.
+pub(crate) type Reporter = Arc<dyn Fn() + Send + Sync>;
+
 /// A connection and its outstanding requests.
 #[derive(Debug)]
 struct Connected {
@@ -117,15 +98,28 @@ struct Outstanding {
     last_reply_ms: AtomicU64,
     /// A probe is in progress.
     probing: AtomicBool,
+    /// The next server has reported progress since the last check.
+    has_report: AtomicBool,
 }
 
 #[derive(Default)]
 struct Deadlines {
     next: u64,
-    /// The deadline and callback of each request.
-    requests: HashMap<u64, (u64, Callback)>,
+    requests: HashMap<u64, Forwarded>,
+    progress: Progress,
+    /// The connection's counter at the last check.
+    acknowledged_bytes: u64,
     /// The server is silent, and outstanding requests fail with that cause.
     silent: bool,
+}
+
+/// An outstanding request.
+struct Forwarded {
+    /// When it began or last progressed, in ms of the monotonic clock.
+    since_ms: u64,
+    timeout_ms: u64,
+    report: Reporter,
+    done: Callback,
 }
 
 impl std::fmt::Debug for Outstanding {
@@ -136,18 +130,24 @@ impl std::fmt::Debug for Outstanding {
 
 impl Outstanding {
     fn new(now_ms: u64) -> Self {
-        Self { due: Mutex::default(), last_reply_ms: AtomicU64::new(now_ms), probing: AtomicBool::new(false) }
+        Self {
+            due: Mutex::default(),
+            last_reply_ms: AtomicU64::new(now_ms),
+            probing: AtomicBool::new(false),
+            has_report: AtomicBool::new(false),
+        }
     }
 
-    /// Registers a request that times out at `until_ms`.
-    fn begin(&self, now_ms: u64, until_ms: u64, done: Callback) -> u64 {
+    /// Registers a request.
+    fn begin(&self, request: Forwarded) -> u64 {
         let mut due = self.due.lock();
         if due.requests.is_empty() {
-            self.last_reply_ms.store(now_ms, Ordering::Release);
+            self.last_reply_ms.store(request.since_ms, Ordering::Release);
+            due.progress = Progress::default();
         }
         due.next += 1;
         let id = due.next;
-        due.requests.insert(id, (until_ms, done));
+        due.requests.insert(id, request);
         id
     }
 
@@ -158,7 +158,7 @@ impl Outstanding {
             self.last_reply_ms.store(now_ms, Ordering::Release);
         }
         let silent = due.silent;
-        let Some((_, done)) = due.requests.remove(&id) else { return };
+        let Some(Forwarded { done, .. }) = due.requests.remove(&id) else { return };
         drop(due);
         done(match result {
             Err(CallError::Transport(_)) if silent => Err(silent_error("the server has stopped responding")),
@@ -168,11 +168,10 @@ impl Outstanding {
 
     fn fail_overdue(&self, now_ms: u64) {
         let mut due = self.due.lock();
-        let overdue: Vec<u64> =
-            due.requests.iter().filter(|(_, (until, _))| *until <= now_ms).map(|(id, _)| *id).collect();
-        let expired: Vec<_> = overdue.iter().filter_map(|id| due.requests.remove(id)).collect();
+        let is_overdue = |_: &u64, request: &mut Forwarded| request.since_ms + request.timeout_ms <= now_ms;
+        let expired: Vec<_> = due.requests.extract_if(is_overdue).collect();
         drop(due);
-        for (_, done) in expired {
+        for (_, Forwarded { done, .. }) in expired {
             done(Err(silent_error("the server is alive, but the request timed out")));
         }
     }
@@ -190,6 +189,42 @@ impl Connected {
         self.mux.is_superseded()
             && Arc::strong_count(self) == 1
             && self.outstanding.due.lock().requests.is_empty()
+    }
+
+    /// Restarts the timeouts while a slow link is moving, and closes the connection if its path is broken. Returns whether
+    /// the link is slow.
+    fn check_progress(&self, now: Duration, rtt: Duration) -> bool {
+        let has_report = self.outstanding.has_report.swap(false, Ordering::AcqRel);
+        let mut due = self.outstanding.due.lock();
+        if due.requests.is_empty() {
+            return false;
+        }
+        let traffic = self.mux.traffic();
+        // Without a backlog, acknowledgements prove nothing: the kernel of a frozen server sends them too.
+        let is_crossing = due.progress.observe(traffic, now) && traffic.is_backlogged();
+        let moved_bytes = traffic.acknowledged_bytes.saturating_sub(due.acknowledged_bytes);
+        due.acknowledged_bytes = traffic.acknowledged_bytes;
+        if is_crossing || has_report {
+            self.outstanding.last_reply_ms.store(to_ms(now), Ordering::Release);
+            let mut reporters = Vec::with_capacity(due.requests.len());
+            for request in due.requests.values_mut() {
+                request.since_ms = to_ms(now);
+                reporters.push(Arc::clone(&request.report));
+            }
+            drop(due);
+            for report in reporters {
+                report();
+            }
+        } else if due.progress.is_path_broken(now, UNACKNOWLEDGED_MAX + 16 * rtt) {
+            due.silent = true;
+            drop(due);
+            tracing::warn!(
+                peer = self.mux.peer(),
+                "the network delivers no data to the next server in a write chain; closing the connection"
+            );
+            self.mux.close();
+        }
+        is_crossing && moved_bytes < SLOW_BYTES_MAX
     }
 
     /// Probes the server and closes the connection if it is dead.
@@ -254,9 +289,12 @@ impl Link {
         if begun < self.not_before_ms.load(Ordering::Acquire) {
             return Err(fault(ChunkCause::Unreachable, "a recent connection attempt failed"));
         }
-        match Mux::connect(address, caller, PROBE_TIMEOUT + rtt, |_, _| {}) {
+        let outstanding = Arc::new(Outstanding::new(begun));
+        let reported = Arc::clone(&outstanding);
+        // A chunkserver pushes only progress reports. Kind 0 is the end of the connection.
+        let on_push = move |kind, _| reported.has_report.store(kind != 0, Ordering::Release);
+        match Mux::connect(address, caller, PROBE_TIMEOUT + rtt, on_push) {
             Ok((mux, _)) => {
-                let outstanding = Arc::new(Outstanding::new(to_ms(clock.monotonic())));
                 let connected = Arc::new(Connected { mux, outstanding });
                 *slot = Some(Arc::clone(&connected));
                 Ok(connected)
@@ -284,7 +322,14 @@ impl Link {
 impl WriteChain {
     /// Creates a chain without connections.
     pub(crate) fn new(caller: Caller, clock: Arc<dyn Clock>, round_trip: Arc<RoundTrip>) -> Self {
-        Self { links: Mutex::default(), caller, clock, round_trip, probing: Threads::default() }
+        Self {
+            links: Mutex::default(),
+            caller,
+            clock,
+            round_trip,
+            slow_until_ms: AtomicU64::new(0),
+            probing: Threads::default(),
+        }
     }
 
     /// Forwards `request` to `next`. `done` is called once, must not block, and gets an error that names the server at
@@ -294,19 +339,20 @@ impl WriteChain {
         next: &pb::ServerAddress,
         request: &Request,
         payload: &[IoSlice<'_>],
+        report: Reporter,
         done: impl FnOnce(Result<(), CallError>) + Send + 'static,
     ) {
         let server = ServerId::from_raw(next.server);
         let done: Callback = Box::new(move |result| done(result.map_err(|error| blame(server, error))));
         let link = self.link(&next.address);
-        let connected = match link.connected(&next.address, &self.caller, &*self.clock, self.round_trip.get())
-        {
+        let connected = match link.connected(&next.address, &self.caller, &*self.clock, self.delay()) {
             Ok(connected) => connected,
             Err(error) => return done(Err(error)),
         };
         let now = self.now_ms();
         link.used_ms.store(now, Ordering::Release);
-        let id = connected.outstanding.begin(now, now + to_ms(Timeouts::of(request)), done);
+        let timeout_ms = to_ms(Timeouts::of(request));
+        let id = connected.outstanding.begin(Forwarded { since_ms: now, timeout_ms, report, done });
         match request {
             Request::Write(it) => self.start(&connected, id, it, payload),
             Request::Deliver(it) => self.start(&connected, id, it, payload),
@@ -327,16 +373,19 @@ impl WriteChain {
 
     /// Times out hung requests and probes quiet servers. Call every quarter of a second; never blocks.
     pub(crate) fn check_health(&self) {
-        let (now, rtt) = (self.now_ms(), self.round_trip.get());
+        let (now, rtt) = (self.now_ms(), self.delay());
         let links: Vec<_> =
             self.links.lock().iter().map(|(to, link)| (to.clone(), Arc::clone(link))).collect();
         for (address, link) in links {
             // A locked link is reconnecting.
             let connected = link.connected.try_lock().and_then(|slot| slot.clone());
             let Some(connected) = connected else { continue };
+            if connected.check_progress(Duration::from_millis(now), rtt) {
+                self.slow_until_ms.store(now + to_ms(SLOW_DELAY), Ordering::Release);
+            }
             connected.outstanding.fail_overdue(now);
             let is_recent = now.saturating_sub(link.used_ms.load(Ordering::Acquire)) < to_ms(KEEP_WARM);
-            let is_cold = !rtt.is_zero() && is_recent && connected.mux.is_closed();
+            let is_cold = !self.round_trip.get().is_zero() && is_recent && connected.mux.is_closed();
             if !(is_cold || connected.outstanding.is_quiet(now, rtt))
                 || connected.outstanding.probing.swap(true, Ordering::AcqRel)
             {
@@ -388,6 +437,12 @@ impl WriteChain {
         link
     }
 
+    /// Returns the longest round trip that a live server may need.
+    fn delay(&self) -> Duration {
+        let is_slow = self.now_ms() < self.slow_until_ms.load(Ordering::Acquire);
+        self.round_trip.get() + if is_slow { SLOW_DELAY } else { Duration::ZERO }
+    }
+
     fn now_ms(&self) -> u64 {
         to_ms(self.clock.monotonic())
     }
@@ -399,36 +454,4 @@ fn silent_error(message: &str) -> CallError {
 
 fn to_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn timeouts_grow_upstream_and_stay_below_client_timeouts() {
-        let limit = |sync, downstream| {
-            let chain = vec![pb::ServerAddress::default(); downstream];
-            Timeouts::of(&Request::Write(pb::WriteChunkRequest { sync, chain, ..Default::default() }))
-        };
-        for downstream in 0..4 {
-            assert!(limit(false, downstream) < limit(false, downstream + 1));
-            assert!(limit(true, downstream) < limit(true, downstream + 1));
-        }
-        assert!(limit(false, 15) < Duration::from_secs(10));
-        assert!(limit(true, 15) < Duration::from_secs(60));
-        assert!(PROBE_AFTER + PROBE_TIMEOUT < WRITE_TIMEOUTS.base);
-    }
-
-    #[test]
-    fn truncate_and_synced_write_use_sync_timeout() {
-        let write = |sync| Request::Write(pb::WriteChunkRequest { sync, ..Default::default() });
-        let cut = Request::Truncate(pb::TruncateChunkRequest::default());
-        assert!(
-            Timeouts::of(&write(false)) < Timeouts::of(&cut),
-            "a slow disk must not count as a silent server"
-        );
-        assert_eq!(Timeouts::of(&cut), Timeouts::of(&write(true)));
-        assert_eq!(Timeouts::of(&cut), Timeouts::of(&Request::Sync(pb::SyncChunkRequest::default())));
-    }
 }

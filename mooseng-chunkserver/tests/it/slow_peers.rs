@@ -1,16 +1,17 @@
 //! Servers that hang, and servers that are only slow.
 
+use std::io::IoSlice;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mooseng_protocol::frame::{FLAG_REPLY, Header};
+use mooseng_protocol::frame::{FLAG_PUSH, FLAG_REPLY, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::ChunkCause;
 
-use crate::support::{cluster, fault, keys, pattern, start, token, write, write_request};
+use crate::support::{TIMEOUT, cluster, fault, keys, pattern, start, token, write, write_request};
 
 /// A downstream server that hangs on demand, and otherwise replies after `delay_ms`.
 struct Next {
@@ -107,6 +108,30 @@ fn hung_server_is_named_before_client_timeout() {
 }
 
 #[test]
+fn progress_of_a_later_link_is_reported_upstream() {
+    let first = start(vec![]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let chain = [pb::ServerAddress { server: 2, address, region: String::new() }];
+    let mut client = first.connect();
+    let request = write_request(&token(7, 1, 1, true), 7, 0, b"x", &chain);
+    let id = client.send(&request, &[IoSlice::new(b"x")], TIMEOUT).unwrap();
+    let mut next = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap();
+    let hello = pb::HelloReply { cluster_id: cluster().into(), ..Default::default() };
+    next.welcome(&keys(), mooseng_env::nonce(), |_| Ok(hello)).unwrap();
+    let forwarded = next.reader().receive().unwrap().header;
+    client.reader().set_timeout(Some(TIMEOUT)).unwrap();
+    // A report is passed on in each check, four times a second. Nobody answers a probe here.
+    for _ in 0..12 {
+        next.writer().send_progress_report(forwarded).unwrap();
+        let report = client.reader().receive().unwrap().header;
+        assert_eq!((report.flags, report.request), (FLAG_PUSH, id));
+    }
+    next.writer().send(Header { flags: FLAG_REPLY, ..forwarded }, &pb::WriteChunkReply {}, &[]).unwrap();
+    client.receive_reply::<pb::WriteChunkRequest>(id, TIMEOUT).unwrap();
+}
+
+#[test]
 fn slow_sync_is_not_reported_as_silent() {
     let log = tempfile::NamedTempFile::new().unwrap();
     tracing_subscriber::fmt()
@@ -120,7 +145,7 @@ fn slow_sync_is_not_reported_as_silent() {
     write(&mut client, &write_request(&lease, 7, 0, b"x", &next.chain()), b"x").unwrap();
     next.delay_ms.store(5000, Ordering::Relaxed);
     let sync = pb::SyncChunkRequest { token: lease, chunk: 7, version: 1, chain: next.chain(), part: 0 };
-    client.call(&sync, &[], crate::support::TIMEOUT).unwrap();
+    client.call(&sync, &[], TIMEOUT).unwrap();
     let log = std::fs::read_to_string(log.path()).unwrap();
     // On a busy machine, a warning about the disk may come first and suppress the other.
     assert!(log.contains("waited_for=next server 2") || log.contains("waited_for=disk"), "{log}");

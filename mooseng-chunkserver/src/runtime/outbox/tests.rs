@@ -12,7 +12,7 @@ use mooseng_types::{ChunkId, ChunkVersion, ClusterId, ReplicaId, SessionId};
 
 use super::*;
 use crate::identity::mark_disk;
-use crate::store::{ReadBytes, ReadRequest, Store, WriteDependency};
+use crate::store::{Chunk, ReadBytes, ReadRequest, Store, WriteDependency};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
@@ -31,6 +31,10 @@ fn token() -> Token {
 
 /// The bytes of a copy on a real disk, to be sent from its file.
 fn file_bytes(root: &Path) -> FileBytes {
+    chunk_and_file_bytes(root).1
+}
+
+fn chunk_and_file_bytes(root: &Path) -> (Arc<Chunk>, FileBytes) {
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     mark_disk(&*disk, &SystemEntropy, root, CLUSTER, CLUSTER).unwrap();
     let store = Store::open(vec![(disk, root.to_owned())], CLUSTER, 0, Arc::default()).unwrap();
@@ -47,7 +51,7 @@ fn file_bytes(root: &Path) -> FileBytes {
         not_in_doubt: false,
     };
     match chunk.read(begun * 10, &request, &BufferPool::new(0)).unwrap().bytes {
-        ReadBytes::File(bytes) => bytes,
+        ReadBytes::File(bytes) => (chunk, bytes),
         other => panic!("{other:?}"),
     }
 }
@@ -92,6 +96,34 @@ fn file_bytes_are_held_until_next_request_or_tcp_ack() {
     assert!(sent.elapsed() >= CONSUMED_AFTER);
     let passed = &rpc_metrics.snapshot().requests[0];
     assert_eq!((passed.requests, passed.in_flight(), passed.errors()), (2, 0, 0));
+}
+
+#[test]
+fn slow_receiver_does_not_block_writers() {
+    let dir = tempfile::tempdir().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    rustix::net::sockopt::set_socket_send_buffer_size(&socket, 4096).unwrap();
+    let mut receiver = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap();
+    let (_, writer) = FrameStream::new(Socket::accepted(socket)).unwrap().split();
+    let clock = Arc::new(SystemClock::default());
+    let outbox = Outbox::new(writer, Arc::default(), clock, (Arc::default(), Role::Client));
+    let (chunk, bytes) = chunk_and_file_bytes(dir.path());
+    let read = outbox.begin_request(Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() });
+    outbox.reply(read, Reply::File(pb::ReadChunkReply::default(), bytes));
+    outbox.close();
+    std::thread::scope(|scope| {
+        scope.spawn(|| outbox.send_until_closed());
+        receiver.reader().receive().unwrap();
+        let sums = checksum::of_range(chunk.id(), 0, &[7]);
+        let written =
+            chunk.write(Duration::from_secs(20), &token(), WriteDependency::Nothing, 0, &[7], &sums);
+        let mut payload = vec![0; 100_000];
+        receiver.reader().read_payload(&mut payload).unwrap();
+        assert!(payload.iter().all(|byte| *byte == 7));
+        written.unwrap();
+    });
 }
 
 #[test]
