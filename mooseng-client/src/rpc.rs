@@ -1,7 +1,8 @@
-//! RPC policy without sockets, threads or clocks: request numbers, the leader hint, retries, server liveness, timers and
-//! the choice of a master for follower reads.
+//! RPC policy without sockets, threads or clocks: request numbers, the leader hint, retries, server liveness,
+//! congestion, timers and the choice of a master for follower reads.
 
 mod backoff;
+pub(crate) mod congestion;
 mod ids;
 mod leader;
 pub(crate) mod liveness;

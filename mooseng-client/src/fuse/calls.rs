@@ -266,6 +266,11 @@ impl Calls {
         }
     }
 
+    /// Lets read-ahead take longer, because its data would be fetched again after a failure. Call it on each tick.
+    pub(super) fn set_link_allowance(&self, allowance: Duration) {
+        self.state.lock().table.link_allowance = allowance;
+    }
+
     /// Returns the error of a cancelled request. Programs would repeat a call after `EINTR`.
     fn cancellation(&self) -> Errno {
         if self.state.lock().is_locked_out { Errno::EACCES } else { Errno::EINTR }

@@ -144,6 +144,8 @@ impl Router {
         self.calls.monitor(self.namespace.options().intr, || {
             self.calls
                 .set_locked_out(self.namespace.resources().identity.credentials.lockout.check().is_err());
+            let allowance = self.cells.all().iter().map(|fs| fs.client.chunks.link_allowance()).max();
+            self.calls.set_link_allowance(allowance.unwrap_or_default());
             self.junctions.follow_map();
             self.follow_root();
             self.trace.expire();

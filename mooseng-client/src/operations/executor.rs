@@ -173,7 +173,11 @@ impl Executor {
             Action::Grant(key, params) => {
                 let report = self.inodes.get(inode).map(|it| it.lock().file.chain_report(key));
                 let report = report.unwrap_or_default();
-                Event::Granted(key, self.masters.grant_write(inode, key.index, &params, &report))
+                let mut granted = self.masters.grant_write(inode, key.index, &params, &report);
+                if let Ok(granted) = &mut granted {
+                    self.chunks.order_chain(&mut granted.grant);
+                }
+                Event::Granted(key, granted)
             }
             Action::Prepare(key, grant, step) => {
                 let done = match &step {

@@ -11,6 +11,8 @@ use super::Timers;
 /// For this long after it was found silent, a server must answer a probe before it gets requests. The masters take as
 /// long to notice, and may assign it new chunks until then.
 const REMEMBERED: Duration = Duration::from_secs(3);
+/// For this long after this client has failed to reach a server, it asks other servers to forward its writes there.
+const UNREACHABLE_FOR: Duration = Duration::from_secs(60);
 
 /// The next step of a caller that waits for a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub(crate) struct Liveness {
     /// When it was found silent, unless it has responded since.
     found: Option<Duration>,
     is_probing: bool,
+    /// Until when the path from this client counts as broken. Other servers may still reach the server.
+    unreachable_until: Duration,
 }
 
 impl Liveness {
@@ -52,9 +56,32 @@ impl Liveness {
         if is_alive { self.responded(now) } else { self.found_silent(now) }
     }
 
-    /// Records that its predecessor in a chain found it silent.
+    /// Records that a request has found it silent.
     pub(crate) fn found_silent(&mut self, now: Duration) {
         self.found = Some(now);
+    }
+
+    /// Records that a probe before a request has failed. That is expected while this client's path is broken, and must
+    /// not keep the server out of chains for good.
+    pub(crate) fn still_silent(&mut self, now: Duration) {
+        if !self.is_unreachable(now) {
+            self.found_silent(now);
+        }
+    }
+
+    /// Records that a request did not get from this client to the server.
+    pub(crate) fn path_failed(&mut self, now: Duration) {
+        self.unreachable_until = now + UNREACHABLE_FOR;
+    }
+
+    /// Whether it should not be the first of a chain.
+    pub(crate) fn is_unreachable(&self, now: Duration) -> bool {
+        now < self.unreachable_until
+    }
+
+    /// Whether it has responded after `time`.
+    pub(crate) fn has_responded_since(&self, time: Duration) -> bool {
+        self.responded > time
     }
 
     /// Records a response.
@@ -97,6 +124,18 @@ mod tests {
             ProbeStep::Wait,
             "later requests are judged separately"
         );
+    }
+
+    #[test]
+    fn server_behind_a_broken_path_returns_to_chains() {
+        let mut liveness = Liveness::default();
+        liveness.found_silent(ms(1000));
+        liveness.still_silent(ms(3000));
+        assert!(liveness.is_recent(ms(5000)), "a dead server stays out");
+        liveness.path_failed(ms(3000));
+        liveness.still_silent(ms(5000));
+        assert!(!liveness.is_recent(ms(6000)) && liveness.is_unreachable(ms(6000)));
+        assert!(!liveness.is_unreachable(ms(3000) + UNREACHABLE_FOR));
     }
 
     #[test]

@@ -109,6 +109,12 @@ impl Timers {
         self.plus(1500, 1)
     }
 
+    /// Returns how long sent data may stay unacknowledged before the path counts as broken. TCP has sent it four times by
+    /// then.
+    pub(crate) fn unacknowledged(self) -> Duration {
+        self.plus(3000, 16)
+    }
+
     /// Returns how long an unreachable server stays in a chain, so that one failed connection costs no copy. A dead
     /// process is not waited for; its copy is re-replicated.
     pub(crate) fn unreachable_grace(self) -> Duration {

@@ -4,11 +4,13 @@
 //! reply passes through another thread.
 
 pub(crate) mod copy;
+mod dial;
 mod gathered;
 mod group;
 pub(crate) mod pool;
 pub(crate) mod read;
 pub(crate) mod short_circuit;
+mod wait;
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -16,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mooseng_env::{Buffer, BufferPool, Clock, waits};
+use mooseng_env::{Buffer, BufferPool, Clock};
+use mooseng_protocol::handshake::HANDSHAKE_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
@@ -26,6 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::pool::ServerConnections;
 use self::short_circuit::LocalCopies;
+use self::wait::Wait;
 use super::messages::WriteOptions;
 use super::metrics::RpcMetrics;
 use super::timers::SharedTimers;
@@ -34,11 +38,10 @@ use super::{messages, wire};
 use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
 use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
-use crate::interrupt::POLL_INTERVAL;
 use crate::rpc::Timers;
-use crate::rpc::liveness::ProbeStep;
+use crate::rpc::congestion::BULK_BYTES;
 
-/// A piece has to pass every server of the chain; one that is silent is cut off by the server before it.
+/// How long a write may make no progress. A silent server of the chain is cut off sooner, by the server before it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A sync waits for the slowest disk of the chain.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,8 +50,8 @@ const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(50);
 /// Servers remembered; more addresses than any cluster has, in case they keep changing.
 const SERVERS_MAX: usize = 4096;
 
-/// A request awaiting its reply, and its connection.
-type Sent<'a> = (wire::Sent<'a>, FrameStream);
+/// A request awaiting its reply, or the failure to send it, and its connection.
+type Sent<'a> = (Result<wire::Sent<'a>, CallError>, FrameStream);
 
 /// The client of all chunkservers, shared by all threads.
 #[derive(Debug)]
@@ -125,7 +128,9 @@ impl ChunkClient {
         if is_far() {
             return None;
         }
-        let mut stream = server.take_idle().or_else(|| self.dial(placement, DESCRIPTOR_TIMEOUT).ok())?;
+        let mut stream = server
+            .take_idle()
+            .or_else(|| self.dial_once(placement, DESCRIPTOR_TIMEOUT, &mut || true).ok())?;
         if is_far() {
             server.release(stream);
             return None;
@@ -190,17 +195,28 @@ impl ChunkClient {
         timeout: Duration,
     ) -> Result<(), Fault> {
         self.ensure_responsive(grant)?;
-        let sent: Vec<Option<Sent<'_>>> = requests
-            .iter()
-            .map(|(at, request, payload)| {
-                let mut stream = self.server(&at.address).take_idle()?;
-                Some((wire::Sent::send(&self.metrics, &mut stream, request, payload).ok()?, stream))
-            })
-            .collect();
+        let mut started = Vec::with_capacity(requests.len());
+        for (at, request, payload) in &requests {
+            let mut wait = Wait::new(self, at, timeout);
+            let sent = self.server(&at.address).take_idle().map(|mut stream| {
+                let socket = Arc::clone(stream.writer().socket());
+                let keep_waiting = || wait.goes_on(&socket);
+                let sent = wire::Sent::send_while(
+                    &self.metrics,
+                    &mut stream,
+                    &at.address,
+                    request,
+                    payload,
+                    keep_waiting,
+                );
+                (sent, stream)
+            });
+            started.push((wait, sent));
+        }
         // Receive all replies even after a failure, and return the first fault.
         let mut outcome = Ok(());
-        for ((at, request, payload), sent) in requests.iter().zip(sent) {
-            let done = self.call(grant, at, request, payload, timeout, sent);
+        for ((at, request, payload), (wait, sent)) in requests.iter().zip(started) {
+            let done = self.call(grant, request, payload, wait, sent);
             outcome = outcome.and(done.map_err(|fault| fault.or_of(at.server)));
         }
         outcome
@@ -263,52 +279,49 @@ impl ChunkClient {
             return Err(Fault { server: None, cause: ChunkCause::NoCopy });
         };
         self.ensure_responsive(grant)?;
-        self.call(grant, first, request, payload, timeout, None)
+        self.call(grant, request, payload, Wait::new(self, first, timeout), None)
     }
 
     /// Calls the first server of a chain, or a shard's server. The request may already have been `sent`.
     fn call<R: Rpc>(
         &self,
         grant: &Grant,
-        first: &Placement,
         request: &R,
         payload: &[IoSlice<'_>],
-        timeout: Duration,
+        mut wait: Wait<'_>,
         sent: Option<Sent<'_>>,
     ) -> Result<(), Fault> {
-        let begun = self.clock.monotonic();
-        let in_time = || self.clock.monotonic() < begun + timeout;
-        let mut keep_waiting = || in_time() && self.may_wait(first, begun);
-        let after = |error| after(error, self.clock.monotonic().saturating_sub(begun));
-        let responded = sent.and_then(|sent| self.receive_reply::<R>(first, sent, &mut keep_waiting));
-        let result = responded.map(|responded| responded.map_err(after)).unwrap_or_else(|| {
+        let first = wait.at;
+        let responded = sent.and_then(|sent| self.receive_reply::<R>(sent, &mut wait));
+        let result = responded.unwrap_or_else(|| {
             self.with_stream(first, |stream| {
+                wait.restart();
+                let socket = Arc::clone(stream.writer().socket());
                 let slice = self.timers.get().probe_after();
-                wire::call_while(
-                    &self.metrics,
-                    stream,
-                    &first.address,
-                    request,
-                    payload,
-                    slice,
-                    &mut keep_waiting,
-                )
-                .map_err(after)
+                let keep_waiting = || wait.goes_on(&socket);
+                wire::call_while(&self.metrics, stream, &first.address, request, payload, slice, keep_waiting)
+                    .map_err(|error| self.with_total_wait(error, &wait))
             })
         });
+        let now = self.clock.monotonic();
         let Err(error) = result else {
-            self.server(&first.address).liveness.lock().responded(self.clock.monotonic());
+            self.server(&first.address).liveness.lock().responded(now);
+            self.note_transfer(first.server, payload.iter().map(|slice| slice.len()).sum(), wait.begun);
             return Ok(());
         };
-        if !in_time() {
+        if wait.has_timed_out {
             tracing::warn!(kind = R::NAME, server = first.address, "a request timed out");
+        } else if matches!(error, CallError::Transport(_)) {
+            self.server(&first.address).liveness.lock().path_failed(now);
         }
         let mut fault = Fault::of(&error);
         if fault.cause == ChunkCause::Silent {
             // After the full timeout, any server of the chain may be the cause.
-            fault.server = fault.server.or(in_time().then_some(first.server));
+            if !wait.has_timed_out {
+                fault = fault.or_of(first.server);
+            }
             if let Some(at) = grant.servers.iter().find(|at| Some(at.server) == fault.server) {
-                self.server(&at.address).liveness.lock().found_silent(self.clock.monotonic());
+                self.server(&at.address).liveness.lock().found_silent(now);
             }
         }
         let chunk = &grant.chunk;
@@ -322,12 +335,16 @@ impl ChunkClient {
     /// Receives the reply to a sent request. Returns `None` if the connection was closed, as an idle one may be.
     fn receive_reply<R: Rpc>(
         &self,
-        at: &Placement,
         sent: Sent<'_>,
-        keep_waiting: impl FnMut() -> bool,
+        wait: &mut Wait<'_>,
     ) -> Option<Result<R::Reply, CallError>> {
         let (request, mut stream) = sent;
-        let result = request.receive::<R>(&mut stream, self.timers.get().probe_after(), keep_waiting, drop);
+        let at = wait.at;
+        let socket = Arc::clone(stream.writer().socket());
+        let slice = self.timers.get().probe_after();
+        let result = request
+            .and_then(|request| request.receive::<R>(&mut stream, slice, || wait.goes_on(&socket), drop))
+            .map_err(|error| self.with_total_wait(error, wait));
         let server = self.server(&at.address);
         match result {
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. })) => {
@@ -342,6 +359,39 @@ impl ChunkClient {
         }
     }
 
+    /// Sets a timeout error's duration to the total wait instead of the last interval.
+    fn with_total_wait(&self, mut error: CallError, wait: &Wait<'_>) -> CallError {
+        if let CallError::Transport(TransportError::TimedOut { deadline_ms, .. }) = &mut error {
+            let waited = self.clock.monotonic().saturating_sub(wait.begun);
+            *deadline_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
+        }
+        error
+    }
+
+    /// Records a complete transfer, which may show that the link is fast.
+    fn note_transfer(&self, server: ServerId, bytes: usize, begun: Duration) {
+        if bytes >= BULK_BYTES {
+            let now = self.clock.monotonic();
+            self.hedging().congestion.completed(server, bytes, now.saturating_sub(begun), now);
+        }
+    }
+
+    /// Returns how much longer than usual a request may wait, because this client's link is slow.
+    pub(crate) fn link_allowance(&self) -> Duration {
+        let now = self.clock.monotonic();
+        self.hedging().congestion.link_allowance(now)
+    }
+
+    /// Moves the servers that this client cannot reach to the end of a new chain, where they keep their copies.
+    pub(crate) fn order_chain(&self, grant: &mut Grant) {
+        if grant.parts.is_none() {
+            let now = self.clock.monotonic();
+            grant
+                .servers
+                .sort_by_cached_key(|at| self.server(&at.address).liveness.lock().is_unreachable(now));
+        }
+    }
+
     fn ensure_responsive(&self, grant: &Grant) -> Result<(), Fault> {
         let silent = self.still_silent(grant);
         silent.map_or(Ok(()), |silent| Err(Fault { server: Some(silent), cause: ChunkCause::Silent }))
@@ -353,37 +403,19 @@ impl ChunkClient {
             return None;
         }
         let now = self.clock.monotonic();
-        let is_recent = |at: &&Placement| self.server(&at.address).liveness.lock().is_recent(now);
-        let mut recent = grant.servers.iter().filter(is_recent);
-        recent.find(|at| !self.is_alive(at, self.timers.get().brief_connect())).map(|at| at.server)
-    }
-
-    /// Whether to keep waiting for a reply that is outstanding since `since`: both the client and the server are alive.
-    fn may_wait(&self, placement: &Placement, since: Duration) -> bool {
-        let (now, timers) = (self.clock.monotonic(), self.timers.get());
-        let next_step = self.server(&placement.address).liveness.lock().next_step(since, now, timers);
-        match next_step {
-            _ if self.identity.failure.has_occurred() => false,
-            ProbeStep::Wait => true,
-            ProbeStep::Probe => self.is_alive(placement, timers.probe()),
-            ProbeStep::Silent => false,
-        }
-    }
-
-    /// Probes a server on a new connection. A refusal also counts as a response.
-    fn is_alive(&self, placement: &Placement, timeout: Duration) -> bool {
-        use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        let server = self.server(&placement.address);
-        let is_alive = match self.dial(placement, timeout) {
-            Ok(_) => true,
-            Err(CallError::Transport(TransportError::TimedOut { .. })) => false,
-            Err(CallError::Transport(TransportError::Io { source, .. })) => {
-                !matches!(source.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+        for at in &grant.servers {
+            let server = self.server(&at.address);
+            if !server.liveness.lock().is_recent(now) {
+                continue;
             }
-            Err(_) => true,
-        };
-        server.liveness.lock().probed(is_alive, self.clock.monotonic());
-        is_alive
+            let timeout = self.timers.get().brief_connect() + self.link_allowance().min(HANDSHAKE_MAX);
+            if !self.answers_probe(at, timeout) {
+                server.liveness.lock().still_silent(self.clock.monotonic());
+                return Some(at.server);
+            }
+            server.liveness.lock().responded(self.clock.monotonic());
+        }
+        None
     }
 
     /// Runs `exchange` on a connection. One that was closed while idle is replaced once.
@@ -423,38 +455,4 @@ impl ChunkClient {
         self.hedging().lost(placement.server, self.clock.monotonic());
         error
     }
-
-    fn dial(&self, placement: &Placement, timeout: Duration) -> Result<FrameStream, CallError> {
-        self.dial_while(placement, timeout, &mut || true)
-    }
-
-    /// Connects, and times out early if `keep_waiting` returns `false`.
-    pub(crate) fn dial_while(
-        &self,
-        placement: &Placement,
-        timeout: Duration,
-        keep_waiting: &mut dyn FnMut() -> bool,
-    ) -> Result<FrameStream, CallError> {
-        waits::begin();
-        let (address, caller) = (&placement.address, self.identity.caller());
-        let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
-        let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(address, connect)?;
-        let (own, timers) = (&self.identity.region, self.timers.get());
-        let region =
-            Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
-        self.hedging().set_region(placement.server, region);
-        self.server(address).is_in_other_region.store(region.is_some() && !own.is_empty(), Ordering::Relaxed);
-        let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
-        // A server that accepts no data is probed like one that does not reply.
-        stream.writer().socket().set_write_timeout(Some(timers.probe_after())).map_err(failed)?;
-        Ok(stream)
-    }
-}
-
-/// Sets a timeout error's duration to the total wait instead of the last interval.
-fn after(mut error: CallError, waited: Duration) -> CallError {
-    if let CallError::Transport(TransportError::TimedOut { deadline_ms, .. }) = &mut error {
-        *deadline_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
-    }
-    error
 }

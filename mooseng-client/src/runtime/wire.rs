@@ -14,7 +14,7 @@ use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::FrameStream;
+use mooseng_protocol::transport::{FrameReader, FrameStream};
 use mooseng_types::{CellId, ClusterId, Consistency, FormatVersions};
 use prost::Message as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -121,8 +121,8 @@ pub(crate) fn call_inspecting<R: Rpc>(
     Sent::send(metrics, stream, request, &[])?.receive::<R>(stream, slice, keep_waiting, inspect)
 }
 
-/// Like `call`, for a server that may also be slow to receive the request. `keep_waiting` is called after each `slice`
-/// without progress in either direction.
+/// Like `call`, for a server that may also be slow to receive the request. `keep_waiting` is called after each write
+/// timeout, and after each `slice` without input.
 pub(crate) fn call_while<R: Rpc>(
     metrics: &RpcMetrics,
     stream: &mut FrameStream,
@@ -132,14 +132,8 @@ pub(crate) fn call_while<R: Rpc>(
     slice: Duration,
     mut keep_waiting: impl FnMut() -> bool,
 ) -> Result<R::Reply, CallError> {
-    waits::begin();
-    let send = |stream: &mut FrameStream, trace: &mut Trace| {
-        stream.send_while(request, payload, &mut || {
-            metrics.waiting(trace, Link::to(server));
-            keep_waiting()
-        })
-    };
-    Sent::begin::<R>(metrics, stream, payload, send)?.receive::<R>(stream, slice, keep_waiting, drop)
+    let sent = Sent::send_while(metrics, stream, server, request, payload, &mut keep_waiting)?;
+    sent.receive::<R>(stream, slice, keep_waiting, drop)
 }
 
 /// A request awaiting its reply.
@@ -158,6 +152,24 @@ impl<'a> Sent<'a> {
         payload: &[IoSlice<'_>],
     ) -> Result<Self, CallError> {
         Self::begin::<R>(metrics, stream, payload, |stream, _| stream.send(request, payload, Duration::ZERO))
+    }
+
+    /// Sends a request to a server that may be slow to receive it. `keep_waiting` is called after each write timeout.
+    pub(crate) fn send_while<R: Rpc>(
+        metrics: &'a RpcMetrics,
+        stream: &mut FrameStream,
+        server: &str,
+        request: &R,
+        payload: &[IoSlice<'_>],
+        mut keep_waiting: impl FnMut() -> bool,
+    ) -> Result<Self, CallError> {
+        waits::begin();
+        Self::begin::<R>(metrics, stream, payload, |stream, trace| {
+            stream.send_while(request, payload, &mut || {
+                metrics.waiting(trace, Link::to(server));
+                keep_waiting()
+            })
+        })
     }
 
     fn begin<R: Rpc>(
@@ -214,7 +226,7 @@ impl<'a> Sent<'a> {
             waits::begin_reading(stream.socket().as_fd());
         }
         loop {
-            match receive_frame::<R>(stream, self.id) {
+            match receive_frame::<R>(stream, self.id, FrameReader::receive) {
                 Err(CallError::Transport(TransportError::TimedOut { .. })) if keep_waiting() => {
                     self.metrics.waiting(&mut self.trace, Link::of(stream));
                 }
@@ -227,13 +239,27 @@ impl<'a> Sent<'a> {
 /// Returns the reply to request `id` if it arrives within the stream's timeout; otherwise the call can be repeated.
 /// Skips pushes and late replies to abandoned requests.
 pub(crate) fn receive_reply<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result<R::Reply, CallError> {
-    let frame = receive_frame::<R>(stream, id)?;
+    let frame = receive_frame::<R>(stream, id, FrameReader::receive)?;
     decode_reply::<R>(stream, &frame)
 }
 
-fn receive_frame<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result<Frame, CallError> {
+/// Like [`receive_reply`], but times out after `slice` even while the reply is arriving.
+pub(crate) fn receive_reply_within<R: Rpc>(
+    stream: &mut FrameStream,
+    id: u64,
+    slice: Duration,
+) -> Result<R::Reply, CallError> {
+    let frame = receive_frame::<R>(stream, id, |reader| reader.receive_within(slice))?;
+    decode_reply::<R>(stream, &frame)
+}
+
+fn receive_frame<R: Rpc>(
+    stream: &mut FrameStream,
+    id: u64,
+    mut receive: impl FnMut(&mut FrameReader) -> Result<Frame, TransportError>,
+) -> Result<Frame, CallError> {
     loop {
-        let frame = stream.reader().receive()?;
+        let frame = receive(stream.reader())?;
         match frame.header.request {
             _ if frame.header.flags & FLAG_REPLY == 0 => {}
             request if request < id => {}

@@ -209,6 +209,7 @@ impl StripeRead {
         for shard in &mut self.shards {
             if let State::Outstanding { since, overdue: overdue @ false, .. } = &mut shard.state
                 && now >= *since + hedging.delay_of(shard.server)
+                && !hedging.is_excused(shard.server, *since, now)
             {
                 if hedging.spend() {
                     *overdue = true;
@@ -222,11 +223,13 @@ impl StripeRead {
 
     /// Returns the time until the next request is overdue; `None` if all are.
     fn wait(&self, hedging: &HedgePolicy, now: Duration) -> Option<Duration> {
-        let until = self.shards.iter().filter_map(|shard| match shard.state {
-            State::Outstanding { since, overdue: false, .. } => Some(since + hedging.delay_of(shard.server)),
-            _ => None,
-        });
-        until.min().map(|until| until.saturating_sub(now))
+        let wait_for = |shard: &Holder| {
+            let State::Outstanding { since, overdue: false, .. } = shard.state else { return None };
+            let delay = hedging.delay_of(shard.server);
+            // A request that a slow link excuses is checked again after another delay.
+            Some(if now < since + delay { since + delay - now } else { delay })
+        };
+        self.shards.iter().filter_map(wait_for).min()
     }
 
     /// Applies the reply of the server at `position`. Returns whether a failure may be transient.

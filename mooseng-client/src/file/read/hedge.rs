@@ -6,6 +6,8 @@
 //!
 //! The servers of each other region share a mark of their own, because their latency says nothing about nearer ones.
 //!
+//! On a slow link every reply is late, and a hedge only adds to its load. [`Congestion`] then postpones hedges.
+//!
 //! An overdue or unreachable server is avoided until it responds again. A killed server never responds on its own, so a
 //! single read probes it periodically.
 
@@ -16,6 +18,7 @@ use mooseng_types::{REGIONS_MAX, ServerId};
 
 use super::Source;
 use crate::rpc::Timers;
+use crate::rpc::congestion::Congestion;
 
 /// The initial mark.
 const MARK_FIRST: Duration = Duration::from_millis(25);
@@ -56,6 +59,7 @@ pub struct HedgePolicy {
     /// The remaining hedging budget, in replies.
     saved: u32,
     avoided: BTreeMap<ServerId, Avoided>,
+    pub(crate) congestion: Congestion,
 }
 
 impl Default for HedgePolicy {
@@ -67,6 +71,7 @@ impl Default for HedgePolicy {
             timers: Timers::default(),
             saved: AT_ONCE * REPLIES_PER_HEDGE,
             avoided: BTreeMap::new(),
+            congestion: Congestion::default(),
         }
     }
 }
@@ -129,6 +134,17 @@ impl HedgePolicy {
         delay_at(self.mark, Duration::from_millis(DELAY_MS.1))
     }
 
+    /// Records that a reply from `server` is still arriving after it has `lasted` this long.
+    #[doc(hidden)]
+    pub fn moving(&mut self, server: ServerId, lasted: Duration, now: Duration) {
+        self.congestion.moving(server, lasted, now);
+    }
+
+    /// Whether a slow link explains that a request sent at `since` has no reply yet.
+    pub(crate) fn is_excused(&self, server: ServerId, since: Duration, now: Duration) -> bool {
+        now < since + self.congestion.hedge_allowance(server, now)
+    }
+
     /// Whether a server is currently avoided.
     #[must_use]
     pub fn avoids(&self, server: ServerId) -> bool {
@@ -170,6 +186,7 @@ impl HedgePolicy {
     /// Records that a read has waited for a server for longer than [`HedgePolicy::delay`].
     pub(crate) fn overdue(&mut self, server: ServerId, now: Duration) {
         self.avoid(server, now);
+        self.congestion.overdue(now);
         // Its reply will not be timed, so count it here; otherwise the slowest replies would be ignored.
         self.move_mark(server, Duration::MAX);
     }

@@ -295,6 +295,12 @@ impl RangeRead {
         if now < at {
             return Some(Some(at - now));
         }
+        let is_excused =
+            |outstanding: &Outstanding| hedging.is_excused(outstanding.holder.server, outstanding.since, now);
+        if self.outstanding.iter().any(is_excused) {
+            self.more_at = Some(now + delay);
+            return Some(Some(delay));
+        }
         for outstanding in self.outstanding.iter_mut().filter(|outstanding| !outstanding.overdue) {
             outstanding.overdue = true;
             hedging.overdue(outstanding.holder.server, now);

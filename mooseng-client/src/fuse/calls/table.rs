@@ -20,8 +20,8 @@ const EXIT_GRACE: Duration = Duration::from_millis(20);
 const EXIT_WINDOW: Duration = Duration::from_secs(1);
 /// How long a cancelled change has to report its real outcome before it is abandoned.
 pub(super) const UNWIND: Duration = Duration::from_millis(200);
-/// Kernel read-ahead fails after this long. The kernel then reads each page that a program needs with a request of its
-/// own, which can be interrupted and takes no place in the background queue.
+/// Kernel read-ahead fails after this long, plus the link's allowance. The kernel then reads each page that a program needs
+/// with a request of its own, which can be interrupted and takes no place in the background queue.
 pub(super) const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often `/proc` is read for one request.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -148,6 +148,8 @@ pub(super) struct Table<R> {
     phase: Phase,
     cancelled_threads: VecDeque<(u32, Duration)>,
     failed_ranges: VecDeque<(InodeId, Range<u64>)>,
+    /// How much longer read-ahead may take, because the mount's link is slow.
+    pub(super) link_allowance: Duration,
 }
 
 impl Request {
@@ -204,6 +206,7 @@ impl<R> Table<R> {
             phase: Phase::Serving,
             cancelled_threads: VecDeque::new(),
             failed_ranges: VecDeque::new(),
+            link_allowance: Duration::ZERO,
         }
     }
 
@@ -352,7 +355,9 @@ impl<R> Table<R> {
         let mut due = Vec::new();
         for (slot, entry) in self.slots.iter_mut().enumerate() {
             let Some(entry) = entry.as_mut().filter(|entry| entry.is_cancellable()) else { continue };
-            let Some(condition) = condition(entry, &self.failed_ranges, now) else { continue };
+            let Some(condition) = condition(entry, &self.failed_ranges, self.link_allowance, now) else {
+                continue;
+            };
             if condition != Condition::Always {
                 if entry.inspected.is_some_and(|last| now < last + INSPECT_INTERVAL) {
                     continue;
@@ -461,6 +466,7 @@ impl<R> Table<R> {
 fn condition<R>(
     entry: &Entry<R>,
     failed: &VecDeque<(InodeId, Range<u64>)>,
+    link_allowance: Duration,
     now: Duration,
 ) -> Option<Condition> {
     let Request { kind, objects, is_direct, .. } = &entry.request;
@@ -472,7 +478,7 @@ fn condition<R>(
         (Some(deadline), _) if now < deadline => None,
         (Some(_), Kind::ReadPage(_) | Kind::ReadPages(_)) => Some(Condition::KilledOrNotFaulting),
         (Some(_), _) => Some(Condition::Signalled),
-        (None, Kind::ReadPages(range)) if age >= READ_AHEAD_TIMEOUT => {
+        (None, Kind::ReadPages(range)) if age >= READ_AHEAD_TIMEOUT + link_allowance => {
             // A kernel with large folios repeats a failed read with several pages, and reports a second failure.
             let is_repeated = failed.iter().any(|(inode, failed)| {
                 *inode == objects[0] && failed.start <= range.start && range.end <= failed.end

@@ -12,7 +12,7 @@ use super::{READ_AHEAD_TIMEOUT, Reader};
 use crate::cache::inline::{Content, Contents};
 use crate::cache::neighbours::Known;
 use crate::file::read::group::{Member, by_server};
-use crate::interrupt;
+use crate::interrupt::{self, POLL_INTERVAL};
 
 /// How much longer than for a single read a program waits for a group.
 const GROUP_WAIT: Duration = Duration::from_millis(50);
@@ -45,9 +45,18 @@ impl Reader {
             }
         }
         let mut contents = self.masters.contents.lock();
-        if let Some(wait) = contents.awaited_until(attr.inode).and_then(|until| until.checked_sub(now)) {
+        while let Some(until) = contents.awaited_until(attr.inode) {
+            // On a slow link, a read of its own would only fetch the file a second time.
+            let wait = (until + self.chunks.link_allowance()).saturating_sub(self.clock.monotonic());
             let is_pending = |contents: &mut Contents| contents.awaited_until(attr.inode).is_some();
-            self.group_fetched.wait_while_for(&mut contents, is_pending, wait);
+            if wait.is_zero() || interrupt::check().is_err() {
+                break;
+            }
+            let waited =
+                self.group_fetched.wait_while_for(&mut contents, is_pending, wait.min(POLL_INTERVAL));
+            if waited.timed_out() && wait <= POLL_INTERVAL && self.chunks.link_allowance().is_zero() {
+                break;
+            }
         }
         contents.read(attr, range, now)
     }

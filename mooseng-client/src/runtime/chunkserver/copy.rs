@@ -1,5 +1,6 @@
 //! Asks a chunkserver to copy a piece from other chunks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_protocol::pb;
@@ -7,6 +8,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ChunkCause;
 
 use super::ChunkClient;
+use super::wait::Wait;
 use crate::chunk::{Fault, Placement};
 use crate::file::WriteJob;
 use crate::file::write::buffer::PIECE_SIZE;
@@ -14,7 +16,7 @@ use crate::file::write::copy::CopySpan;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::{messages, wire};
 
-/// The server starts reads for 4 s, and then waits 10 s for its writes.
+/// The server starts reads for 4 s, and then waits 10 s for its writes. It reports those that cross a slow link.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The effect of a copy request.
@@ -46,8 +48,10 @@ impl ChunkClient {
         let Some(mut stream) = idle.or_else(|| self.dial(at, timers.probe()).ok()) else {
             return CopyOutcome::Untouched;
         };
-        let (request, begun) = (request(job, at, spans), self.clock.monotonic());
-        let keep_waiting = || self.clock.monotonic() < begun + COPY_TIMEOUT && self.may_wait(at, begun);
+        let request = request(job, at, spans);
+        let socket = Arc::clone(stream.writer().socket());
+        let mut wait = Wait::new(self, at, COPY_TIMEOUT);
+        let keep_waiting = || wait.goes_on(&socket);
         let result = wire::call_while(
             &self.metrics,
             &mut stream,

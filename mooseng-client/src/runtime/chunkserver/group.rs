@@ -4,13 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
-use mooseng_types::ReplicaId;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::{FrameStream, Progress};
+use mooseng_types::{ReplicaId, ServerId};
 
 use super::ChunkClient;
 use crate::chunk::Placement;
 use crate::file::read::group::Member;
 use crate::file::{ReadReply, ReadRequest};
 use crate::runtime::{messages, wire};
+
+/// How often the progress of a reply is sampled. Readers decide by it whether to wait for the group.
+const SLICE: Duration = Duration::from_millis(20);
 
 impl ChunkClient {
     /// Returns the verified content of each file, as far as the server has it.
@@ -24,11 +29,39 @@ impl ChunkClient {
         let reads =
             members.iter().map(|it| messages::read_chunk(&it.source, whole(it.size()), false)).collect();
         let request = pb::ReadChunksRequest { reads };
-        let reply =
-            self.with_stream(server, |stream| wire::call(&self.metrics, stream, &request, timeout, || false));
+        let reply = self.with_stream(server, |stream| {
+            let exchange = || self.exchange_group(server.server, stream, &request, timeout);
+            self.metrics.pass::<pb::ReadChunksRequest, _>(&server.address, exchange)
+        });
         let chunks = reply.map(|reply| reply.chunks).unwrap_or_default();
         self.metrics.moved().received(chunks.iter().map(|chunk| chunk.data.len()).sum());
         members.iter().zip(chunks).map(|(member, chunk)| verified(member, chunk)).collect()
+    }
+
+    /// Sends the request, and waits until its reply has made no progress for `timeout`.
+    fn exchange_group(
+        &self,
+        server: ServerId,
+        stream: &mut FrameStream,
+        request: &pb::ReadChunksRequest,
+        timeout: Duration,
+    ) -> Result<pb::ReadChunksReply, CallError> {
+        let id = stream.send(request, &[], Duration::ZERO)?;
+        let mut waited = Duration::ZERO;
+        let mut progress = Progress::default();
+        loop {
+            let result = wire::receive_reply_within::<pb::ReadChunksRequest>(stream, id, SLICE);
+            if !matches!(result, Err(CallError::Transport(TransportError::TimedOut { .. }))) {
+                return result;
+            }
+            waited += SLICE;
+            let now = self.clock.monotonic();
+            if progress.observe(stream.socket().traffic(), waited) {
+                self.hedging().moving(server, waited, now);
+            } else if progress.idle(waited) >= timeout + self.hedging().congestion.allowance(server, now) {
+                return result;
+            }
+        }
     }
 }
 

@@ -3,20 +3,21 @@
 //! [`RangeRead`](crate::file::RangeRead) decides.
 //!
 //! A read that has its data waits for no other server. A connection with a late reply is kept: its next user skips that
-//! reply, and until then the reply's arrival shows that the server is responsive again.
+//! reply, and until then the reply's arrival shows that the server is responsive again. On a slow link it is closed
+//! instead, which stops the transfer.
 
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::{Buffer, BufferPool, waits};
+use mooseng_env::{Buffer, waits};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
-use mooseng_types::{ChunkCause, ReplicaId};
+use mooseng_types::{ChunkCause, ReplicaId, ServerId};
 
 use super::ChunkClient;
 use super::pool::ServerConnections;
@@ -26,12 +27,14 @@ use crate::interrupt::{self, POLL_INTERVAL};
 use crate::runtime::trace::{Link, Trace};
 use crate::runtime::{messages, wire};
 
-/// A server that sends nothing for this long has timed out.
+/// A server that sends nothing for this long has timed out, unless a slow link excuses it.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest read that arrives with the first bytes of its reply.
 const SHORT: u64 = 16 << 10;
 /// The longest wait for the rest of a frame while another server may answer as well.
 const FRAME_REST: Duration = Duration::from_millis(8);
+/// A reply that has been arriving for this long, the shortest hedge delay, is reported as a slow transfer.
+const SLOW_AFTER: Duration = Duration::from_millis(8);
 
 /// The outstanding requests of one read.
 #[derive(Debug)]
@@ -49,6 +52,7 @@ struct Pending {
     wanted: ReadRequest,
     /// Whether the server verifies every block.
     verify: bool,
+    server_id: ServerId,
     server: Arc<ServerConnections>,
     stream: FrameStream,
     /// The connection was idle before: the server may have closed it meanwhile.
@@ -61,23 +65,27 @@ struct Pending {
     filled: usize,
     /// Time since data last arrived.
     silent: Duration,
+    sent_at: Duration,
+    /// When the reply began to arrive, if it did not arrive at once.
+    arriving_since: Option<Duration>,
 }
 
 type Reply = (pb::ReadChunkReply, Bytes);
 
 impl Pending {
     /// Receives available data, waiting at most `wait` per step. Returns `None` if the reply is incomplete. With `all`
-    /// it continues while data arrives; otherwise only while data is buffered in user space, which polling would not
-    /// report.
+    /// it continues for up to `wait` while data arrives; otherwise only while data is buffered in user space, which
+    /// polling would not report.
     fn receive(
         &mut self,
         wait: Duration,
         all: bool,
-        buffers: &Arc<BufferPool>,
+        client: &ChunkClient,
     ) -> Result<Option<Reply>, CallError> {
         self.stream.reader().set_timeout(Some(wait))?;
+        let mut until = None;
         loop {
-            match self.receive_step(buffers) {
+            match self.receive_step(client) {
                 Ok(()) => self.silent = Duration::ZERO,
                 Err(CallError::Transport(TransportError::TimedOut { .. })) => {
                     self.silent += wait;
@@ -90,19 +98,27 @@ impl Pending {
             {
                 return Ok(Some((reply, Bytes::from_owner(payload))));
             }
-            if !all && !self.stream.reader().has_buffered() {
+            if self.stream.reader().has_buffered() {
+                continue;
+            }
+            let now = client.clock.monotonic();
+            let lasted = now.saturating_sub(*self.arriving_since.get_or_insert(now));
+            if lasted >= SLOW_AFTER {
+                client.hedging().moving(self.server_id, lasted, now);
+            }
+            if !all || now >= *until.get_or_insert(now + wait) {
                 return Ok(None);
             }
         }
     }
 
-    fn receive_step(&mut self, buffers: &Arc<BufferPool>) -> Result<(), CallError> {
+    fn receive_step(&mut self, client: &ChunkClient) -> Result<(), CallError> {
         if let Some(payload) = &mut self.payload {
             let rest = payload.get_mut(self.filled..).unwrap_or_default();
             self.filled += self.stream.reader().read_some_payload(rest)?;
         } else {
             self.reply = Some(wire::receive_reply::<pb::ReadChunkRequest>(&mut self.stream, self.request)?);
-            self.payload = Some(buffers.take_unbounded(self.stream.reader().payload_left()));
+            self.payload = Some(client.buffers.take_unbounded(self.stream.reader().payload_left()));
         }
         Ok(())
     }
@@ -137,7 +153,7 @@ impl<'a> PendingReads<'a> {
             for pending in &mut self.in_flight {
                 self.client.metrics.waiting(&mut pending.trace, Link::of(&mut pending.stream));
             }
-            let at = self.in_flight.iter().position(|pending| pending.silent >= self.timeout)?;
+            let at = self.in_flight.iter().position(|pending| self.has_timed_out(pending))?;
             let peer = self.in_flight.get_mut(at)?.stream.reader().peer().to_owned();
             // Read-ahead gives up sooner, which is no fault.
             if self.timeout >= READ_TIMEOUT {
@@ -172,6 +188,7 @@ impl<'a> PendingReads<'a> {
                 pending.server.release(pending.stream);
                 self.may_be_newer |= reply.version != source.chunk.version.raw();
                 self.client.metrics.moved().received(payload.len());
+                self.client.note_transfer(placement.server, payload.len(), pending.sent_at);
                 let (begins, length) = (u64::from(reply.offset), u64::from(reply.copy_length));
                 let (chunk, range) = (source.chunk.chunk, (wanted.offset, wanted.length));
                 let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::full_copy(chunk));
@@ -193,6 +210,11 @@ impl<'a> PendingReads<'a> {
         again.err().map(|cause| (wanted.place, ReadReply::Fault(cause)))
     }
 
+    fn has_timed_out(&self, pending: &Pending) -> bool {
+        let now = self.client.clock.monotonic();
+        pending.silent >= self.timeout + self.client.hedging().congestion.allowance(pending.server_id, now)
+    }
+
     /// Returns the first complete reply and its index in `in_flight`.
     fn receive_any(&mut self, wait: Duration) -> Option<(usize, Result<Reply, CallError>)> {
         if let [one] = &mut self.in_flight[..] {
@@ -200,7 +222,7 @@ impl<'a> PendingReads<'a> {
                 0..=SHORT => waits::begin_reading(one.stream.socket().as_fd()),
                 _ => waits::begin(),
             }
-            return one.receive(wait, true, &self.client.buffers).transpose().map(|result| (0, result));
+            return one.receive(wait, true, self.client).transpose().map(|result| (0, result));
         }
         waits::begin();
         let sockets: Vec<_> = self.in_flight.iter().map(|pending| pending.stream.socket()).collect();
@@ -211,7 +233,7 @@ impl<'a> PendingReads<'a> {
         // Read from each in turn, so that a slow sender does not delay the others.
         ready.into_iter().find_map(|at| {
             let pending = self.in_flight.get_mut(at)?;
-            let result = pending.receive(FRAME_REST, false, &self.client.buffers).transpose()?;
+            let result = pending.receive(FRAME_REST, false, self.client).transpose()?;
             Some((at, result))
         })
     }
@@ -260,6 +282,7 @@ impl<'a> PendingReads<'a> {
         self.in_flight.push(Pending {
             wanted,
             verify,
+            server_id: placement.server,
             server,
             stream,
             was_idle,
@@ -269,6 +292,8 @@ impl<'a> PendingReads<'a> {
             payload: None,
             filled: 0,
             silent: Duration::ZERO,
+            sent_at: self.client.clock.monotonic(),
+            arriving_since: None,
         });
         Ok(())
     }
@@ -278,7 +303,10 @@ impl Drop for PendingReads<'_> {
     fn drop(&mut self) {
         for mut pending in self.in_flight.drain(..) {
             self.client.metrics.leave(pending.trace, Link::of(&mut pending.stream), Outcome::Lost);
-            pending.server.park(pending.stream);
+            // A program's clock may be the cause of the panic.
+            if !std::thread::panicking() && self.client.link_allowance() < POLL_INTERVAL {
+                pending.server.park(pending.stream);
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::Progress;
 use mooseng_types::FsError;
 
 use super::pool::{Acquired, Bounds, SLICE, Slot};
@@ -16,7 +17,7 @@ use crate::rpc::{LeaderView, Next, Retry};
 use crate::runtime::wire;
 use crate::{ClientError, Result, interrupt};
 
-/// Timeout of one attempt.
+/// Timeout of one attempt, counted from its last progress.
 const TRY_MAX: Duration = Duration::from_secs(10);
 /// Timeout of one attempt if no other master can be asked who leads.
 const TRY_ALONE_MAX: Duration = Duration::from_secs(3);
@@ -156,7 +157,6 @@ impl MasterClient {
         lacks_reply: &mut bool,
     ) -> (std::result::Result<R::Reply, CallError>, bool) {
         let begun = (self.clock.monotonic(), self.watch.probe_replies());
-        let keep_waiting = || self.may_wait(view.term, begun, TRY_MAX);
         let connected = loop {
             let keep_waiting = || self.may_wait(view.term, begun, TRY_ALONE_MAX);
             let observe = || (self.now(), self.watch.connections_to(&view.leader));
@@ -174,12 +174,23 @@ impl MasterClient {
             Err(error) => return (Err(error), false),
         };
         let stream = &mut connection.stream;
+        let socket = Arc::clone(stream.writer().socket());
+        let mut progress = Progress::default();
+        let mut since = begun;
+        let keep_waiting = || {
+            // A batch with inline data may need longer than the timeout to cross a slow link.
+            let now = self.now();
+            if progress.observe(socket.traffic(), now) {
+                since.0 = now;
+            }
+            self.may_wait(view.term, since, TRY_MAX)
+        };
         let outcome =
             wire::call_inspecting(&self.metrics, stream, request, SLICE, keep_waiting, |body| self.saw(body));
         match &outcome {
             Err(CallError::Transport(_)) => {
                 *lacks_reply = true;
-                if self.now() >= begun.0 + TRY_MAX {
+                if self.now() >= since.0 + TRY_MAX {
                     tracing::warn!(kind = R::NAME, server = &*view.leader, "a request timed out");
                 }
                 // If one idle connection was closed, the others to that master probably were too.

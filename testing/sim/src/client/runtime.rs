@@ -298,6 +298,7 @@ impl Process {
         let mut source = source.clone();
         let mut read = RangeRead::new(extent.offset, extent.length, self.port.now(), READ_RETRY_LIMIT);
         read.begin(&source, &mut self.memory().pace, self.port.now());
+        let begun = self.port.now();
         let mut asked = Vec::new();
         loop {
             let step = read.next(&mut self.memory().pace, self.port.now())?;
@@ -315,6 +316,9 @@ impl Process {
                 RangeStep::Listen(wait) => {
                     if let Some((place, answer)) = self.port.first_of(&mut asked, wait).await {
                         read.on_reply(place, answer, &mut self.memory().pace, self.port.now());
+                    } else if let Some(server) = self.trickling_server(&source) {
+                        let lasted = self.port.now().saturating_sub(begun);
+                        self.memory().pace.moving(server, lasted, self.port.now());
                     }
                 }
                 RangeStep::Again(pause) => {
@@ -337,6 +341,14 @@ impl Process {
                 }
             }
         }
+    }
+
+    /// Simulated replies arrive whole. For some chunks, a late one stands for a reply that is crossing a slow link.
+    fn trickling_server(&self, source: &Source) -> Option<ServerId> {
+        if self.is_scripted() || !source.chunk.chunk.raw().is_multiple_of(4) {
+            return None;
+        }
+        source.servers.first().map(|placement| placement.server)
     }
 
     async fn read_copy(&self, source: &Source, ask: ReadRequest) -> ReadReply {

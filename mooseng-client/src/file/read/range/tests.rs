@@ -299,6 +299,21 @@ fn late_server_is_hedged_and_then_avoided() {
 }
 
 #[test]
+fn reads_on_a_slow_link_are_hedged_only_after_it_falls_silent() {
+    let source = source(2);
+    let mut hedging = HedgePolicy::default();
+    let (mut range_read, _) = begun(&source, &mut hedging, ms(0));
+    for now in (10..=10_000).step_by(10).map(ms) {
+        for placement in &source.servers {
+            hedging.moving(placement.server, now, now);
+        }
+        assert!(matches!(range_read.next(&mut hedging, now).unwrap(), RangeStep::Listen(Some(_))));
+    }
+    assert!(!hedging.avoids(source.servers[0].server));
+    assert_eq!(outstanding(&mut range_read, &mut hedging, ms(20_000)), 1);
+}
+
+#[test]
 fn late_reply_wins_if_it_precedes_hedge() {
     let (source, mut hedging) = (source(2), HedgePolicy::default());
     let (mut range_read, _) = begun(&source, &mut hedging, ms(0));

@@ -107,6 +107,15 @@ fn stalled_read_ahead_fails_and_its_retries_wait() {
 }
 
 #[test]
+fn read_ahead_on_a_slow_link_gets_its_allowance() {
+    let mut table = Table::new(2);
+    insert(&mut table, 1, Kind::ReadPages(0..1 << 20), START);
+    table.link_allowance = 10 * READ_AHEAD_TIMEOUT;
+    assert_eq!(tick(&mut table, START + 10 * READ_AHEAD_TIMEOUT), NONE);
+    assert_eq!(tick(&mut table, START + 11 * READ_AHEAD_TIMEOUT), [1]);
+}
+
+#[test]
 fn page_read_and_direct_io_cancellation_depends_on_thread() {
     let mut table = Table::new(2);
     let (page, _) = insert(&mut table, 1, Kind::ReadPage(0..4096), START);

@@ -1,0 +1,78 @@
+//! Opens connections to chunkservers, for requests and as probes.
+
+use std::io::ErrorKind;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mooseng_env::waits;
+use mooseng_protocol::handshake::HANDSHAKE_MAX;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::FrameStream;
+
+use super::ChunkClient;
+use crate::chunk::Placement;
+use crate::interrupt::POLL_INTERVAL;
+
+impl ChunkClient {
+    /// Probes a server on a new connection. A refusal also counts as an answer.
+    pub(super) fn answers_probe(&self, placement: &Placement, timeout: Duration) -> bool {
+        match self.dial_once(placement, timeout, &mut || true) {
+            Err(CallError::Transport(TransportError::TimedOut { .. })) => false,
+            Err(CallError::Transport(TransportError::Io { source, .. })) => !matches!(
+                source.kind(),
+                ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable
+            ),
+            Ok(_) | Err(_) => true,
+        }
+    }
+
+    pub(super) fn dial(&self, placement: &Placement, timeout: Duration) -> Result<FrameStream, CallError> {
+        self.dial_while(placement, timeout, &mut || true)
+    }
+
+    /// Connects, and times out early if `keep_waiting` returns `false`. A full link delays or loses the packets of a
+    /// handshake, so attempts continue for as long as it excuses that.
+    pub(crate) fn dial_while(
+        &self,
+        placement: &Placement,
+        timeout: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<FrameStream, CallError> {
+        let allowance = |now| self.hedging().congestion.allowance(placement.server, now);
+        let begun = self.clock.monotonic();
+        let mut attempted = begun;
+        loop {
+            let limit = timeout + allowance(attempted).min(HANDSHAKE_MAX);
+            let result = self.dial_once(placement, limit, keep_waiting);
+            let now = self.clock.monotonic();
+            // A prompt failure is a refusal, which no link explains.
+            let was_slow = matches!(result, Err(CallError::Transport(_))) && now >= attempted + timeout;
+            if !was_slow || now >= begun + timeout + allowance(now) || !keep_waiting() {
+                return result;
+            }
+            attempted = now;
+        }
+    }
+
+    pub(super) fn dial_once(
+        &self,
+        placement: &Placement,
+        timeout: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<FrameStream, CallError> {
+        waits::begin();
+        let (address, caller) = (&placement.address, self.identity.caller());
+        let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
+        let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(address, connect)?;
+        let (own, timers) = (&self.identity.region, self.timers.get());
+        let region =
+            Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
+        self.hedging().set_region(placement.server, region);
+        self.server(address).is_in_other_region.store(region.is_some() && !own.is_empty(), Ordering::Relaxed);
+        let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
+        // A server that accepts no data is probed like one that does not reply.
+        stream.writer().socket().set_write_timeout(Some(timers.probe_after())).map_err(failed)?;
+        Ok(stream)
+    }
+}
