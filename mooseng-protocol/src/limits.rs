@@ -42,6 +42,9 @@ pub const OTHER_ADDRESSES_MAX: usize = mooseng_types::address::OTHER_ADDRESSES_M
 pub const ECHO_BYTES_MAX: usize = 128 << 10;
 /// Disks of one chunkserver.
 pub const DISKS_MAX: usize = 256;
+/// Progressing fetches that one heartbeat lists.
+#[doc(hidden)]
+pub const FETCHING_MAX: usize = 1024;
 /// Bytes of an error message; longer ones are truncated.
 pub const MESSAGE_MAX: usize = 1024;
 /// Objects of one `Forget`.

@@ -62,6 +62,11 @@ impl Dispatcher {
         &self.service
     }
 
+    /// Returns the chunks whose fetches are progressing.
+    pub(crate) fn fetching(&self) -> Vec<u64> {
+        self.fetcher.progress.chunks(self.service.clock.monotonic())
+    }
+
     /// Derives the network timers from a master's description of the regions.
     pub(crate) fn learn_regions(&self, regions: Option<&pb::RegionMap>) {
         self.service.round_trip.learn(regions);

@@ -4,6 +4,7 @@
 //! Imports for a replication round have their own queues and limits. Each waits for its piece on a thread of its own,
 //! because their round trips are long. [Small](small) copies of either kind are fetched in batches.
 
+mod progress;
 mod small;
 
 use std::collections::btree_map::Entry;
@@ -18,6 +19,7 @@ use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ReplicaId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use self::progress::FetchProgress;
 use self::small::Sources;
 use crate::repair::fetch::{Fetch, FetchError, is_small, placed_like};
 use crate::repair::queue::FetchQueue;
@@ -90,6 +92,7 @@ pub(crate) struct Fetcher {
     /// The locally configured limit in bytes per second; 0 for unlimited.
     local_limit: u64,
     throttle: Mutex<Throttle>,
+    pub(super) progress: FetchProgress,
     /// The connections and threads of batches.
     sources: Sources,
     small_threads: Threads,
@@ -162,6 +165,7 @@ impl Fetcher {
             limit: limit.max(1),
             local_limit: bytes_per_s,
             throttle: Mutex::new(Throttle::new(ThrottleLimits { bytes_per_s, adaptive: false })),
+            progress: FetchProgress::default(),
             sources: Sources::default(),
             small_threads: Threads::default(),
         })
@@ -319,6 +323,9 @@ impl Fetcher {
         match self.receive(&mut transfer, &pool.write_buffers) {
             Ok(piece) => {
                 let is_import = transfer.fetch.is_import();
+                if !is_import {
+                    self.progress.received(transfer.fetch.replica(), self.service.clock.monotonic());
+                }
                 let before = transfer.fetch.received_bytes();
                 let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
                 self.service.counters.fetched_bytes.add(bytes);
@@ -384,6 +391,7 @@ impl Fetcher {
         let Transfer { fetch, kind, disk, streams, .. } = transfer;
         let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
         drop(fetch);
+        self.progress.ended(copy);
         match ended {
             Ok(()) => {
                 self.service.counters.fetches_done.add(1);

@@ -227,7 +227,9 @@ fn exchange(
                 }
                 heartbeat_state.on_register_reply(reporter, reply.map(Into::into))?;
             }
-            MasterMessage::Beat(mut request) => {
+            MasterMessage::Beat(request) => {
+                let mut request = schema::HeartbeatRequest::from(request);
+                request.fetching = context.dispatcher.fetching();
                 request.clock_skew_ms = cluster_clock.skew_ms();
                 request.policy = credentials.endpoint.node().policy().map(|policy| policy.version().into());
                 request.actions = audit.batch();

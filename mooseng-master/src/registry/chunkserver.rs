@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mooseng_meta::{ServerMode, ServerPlace};
 use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
-use mooseng_types::{CHUNK_SIZE, Distinguish, ReplicaId, ServerId};
+use mooseng_types::{CHUNK_SIZE, ChunkId, Distinguish, ReplicaId, ServerId};
 
 use super::{Copy, Disk, DiskLabel, Scrubbed};
 use crate::conn::ConnId;
@@ -67,6 +67,8 @@ pub struct KnownServer {
     pub(crate) is_freeing: bool,
     /// Whether one of its disks hangs.
     pub(crate) has_stalled_disk: bool,
+    /// The chunks whose fetches were progressing at its last heartbeat.
+    pub(crate) fetching: Vec<ChunkId>,
     /// When a write chain last broke after it, although the next server was up.
     pub(crate) broke_chain_at: Option<Duration>,
     pub(super) claims: super::clones::Claims,

@@ -67,6 +67,12 @@ pub(crate) trait ClusterView {
     /// Whether a server has a copy of `chunk` that is in doubt.
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool;
 
+    /// Whether a server's fetch of `chunk` is progressing, and another target would be no faster.
+    fn is_fetching(&self, server: ServerId, chunk: ChunkId) -> bool {
+        let _ = (server, chunk);
+        false
+    }
+
     /// Whether all servers handle small copies in batches.
     fn has_batches(&self) -> bool {
         false
@@ -186,12 +192,17 @@ impl Jobs {
         over.into_iter().for_each(|chunk| drop(self.end(chunk)));
     }
 
-    /// Ends the jobs that have timed out.
-    fn expire(&mut self, now: Duration) {
+    /// Ends the jobs that have timed out without progress.
+    fn expire(&mut self, now: Duration, limits: &Limits, cluster: &dyn ClusterView) {
         while let Some(&(until, chunk)) = self.by_time.first()
             && until <= now
         {
             let Some(job) = self.end(chunk) else { continue };
+            // A second transfer would only share the slow link with the first.
+            if job.targets.iter().any(|server| cluster.is_fetching(*server, chunk)) {
+                self.begin(chunk, RunningJob { until: now + limits.job_timeout, ..job });
+                continue;
+            }
             if matches!(job.step, Step::Build(_)) {
                 self.attempts.build_failed(chunk);
             }
@@ -243,7 +254,7 @@ impl Jobs {
         ledger: &Ledger,
         cluster: &mut dyn ClusterView,
     ) -> Plan {
-        self.expire(now);
+        self.expire(now, limits, cluster);
         self.proposed.clear();
         (self.open, self.passes_left) = (Urgency::ALL.to_vec(), PASSES_MAX);
         let mut plan = Plan::default();

@@ -8,10 +8,10 @@ use std::time::Duration;
 use mooseng_erasure::Sketch;
 use mooseng_meta::staged_chunks::ChangedBlocks;
 use mooseng_protocol::convert::replica;
-use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
-use mooseng_protocol::pb;
+use mooseng_protocol::limits::{DISKS_MAX, FETCHING_MAX, TEXT_MAX};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
 
 use super::audit::AuditState;
@@ -32,9 +32,10 @@ pub(super) fn heartbeat(
     groups: &mut Groups,
     Now { mono: now, wall }: Now,
     conn: ConnId,
-    it: pb::HeartbeatRequest,
+    it: schema::HeartbeatRequest,
 ) -> Result<Action, CallError> {
     at_most(it.disks.len(), DISKS_MAX, "disks")?;
+    at_most(it.fetching.len(), FETCHING_MAX, "fetching")?;
     let id = ServerId::from_raw(it.server);
     let is_known = cluster.registry.get(id).is_some();
     let recorded = it.actions.filter(|batch| {
@@ -52,6 +53,7 @@ pub(super) fn heartbeat(
     server.scrubbed = scrubbed(&it.disks);
     server.disk_labels = it.disks.iter().map(disk_label).collect();
     server.clock_skew_ms = it.clock_skew_ms;
+    server.fetching = it.fetching.iter().copied().map(ChunkId::from_raw).collect();
     server.is_freeing = it.disks.iter().any(|disk| disk.freeing);
     server.has_stalled_disk = it.disks.iter().any(|disk| disk.stalled);
     let peers = it.peers.iter().map(|peer| (ServerId::from_raw(peer.server), peer.probe_ms));

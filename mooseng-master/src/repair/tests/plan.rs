@@ -82,6 +82,52 @@ fn transfer_timeout_doubles_until_the_chunk_is_repaired() {
     assert_eq!(starts(&mut jobs, 51..55), [51, 52, 54]);
 }
 
+/// Steps whose fetches progress until a flag is cleared.
+struct Fetching {
+    steps: Steps,
+    is_progressing: bool,
+}
+
+impl ClusterView for Fetching {
+    fn step(&mut self, chunk: ChunkId, failing: &[ServerId]) -> Option<(Step, u64)> {
+        self.steps.step(chunk, failing)
+    }
+
+    fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
+        self.steps.target(chunk, targets)
+    }
+
+    fn places(&mut self, chunk: ChunkId, indexes: &[u8], targets: &Targets<'_>) -> Vec<(u8, ServerId)> {
+        self.steps.places(chunk, indexes, targets)
+    }
+
+    fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
+        false
+    }
+
+    fn is_fetching(&self, _: ServerId, _: ChunkId) -> bool {
+        self.is_progressing
+    }
+}
+
+#[test]
+fn transfer_is_repeated_only_when_it_stops_progressing() {
+    let mut jobs = Jobs::default();
+    let mut ledger = Ledger::default();
+    ledger.note(ChunkId::from_raw(1), None, Some(Urgency::TooFew));
+    let steps = Steps([(1, (Step::Fetch { sources: vec![(server(1), version(1))] }, 64 << 20))].into());
+    let mut cluster = Fetching { steps, is_progressing: true };
+    let mut starts = Vec::new();
+    for minute in 0..=30 {
+        cluster.is_progressing = minute < 30;
+        let plan = jobs.plan(Duration::from_secs(60 * minute), &Limits::default(), &ledger, &mut cluster);
+        if !plan.jobs.is_empty() {
+            starts.push(minute);
+        }
+    }
+    assert_eq!(starts, [0, 30]);
+}
+
 #[test]
 fn chunk_gets_one_row_change_per_round() {
     let (mut jobs, mut ledger, chunk) = (Jobs::default(), Ledger::default(), ChunkId::from_raw(1));

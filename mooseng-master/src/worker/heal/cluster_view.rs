@@ -267,6 +267,13 @@ impl ClusterView for RoundView<'_, '_> {
         self.round.registry.has_in_doubt(server, chunk)
     }
 
+    fn is_fetching(&self, server: ServerId, chunk: ChunkId) -> bool {
+        self.round
+            .registry
+            .get(server)
+            .is_some_and(|known| known.fetching.contains(&chunk) && !known.is_slow())
+    }
+
     fn has_batches(&self) -> bool {
         self.round.state().format_version() >= FormatVersion::RESILIENCE
     }
