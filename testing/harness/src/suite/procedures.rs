@@ -55,7 +55,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     gateway::check(site.machines.get("moose1")?).with_context(|| site.machines.log_tails())?;
     named_files::check(site.machines.get("moose1")?)?;
     if is_selected(IPV6) {
-        network::only_ipv6(&mut site).with_context(|| format!("{}step {IPV6}", site.machines.log_tails()))?;
+        let mut result = network::only_ipv6(&mut site);
+        if context.full {
+            result = result.and_then(|()| network::restore_under_name(&mut site));
+        }
+        result.with_context(|| format!("{}step {IPV6}", site.machines.log_tails()))?;
     }
     Ok(Outcome::Passed)
 }

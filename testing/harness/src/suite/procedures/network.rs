@@ -64,7 +64,7 @@ pub(super) fn only_ipv6(site: &mut Site<'_>) -> Result<()> {
     site.follow_section(PAGE, "IPv6")?;
     site.run(CLIENT, "head -c 3M /dev/urandom >sample; cp sample /mnt/mooseng; mooseng umount /mnt/mooseng")?;
 
-    // The master moves to a name, which another host does not need to know if it keeps the address that it was given.
+    // The master moves to a name. A host that joins through another address of it keeps that address.
     site.run(
         "moose1",
         "mooseng host set-address moose1; mooseng cluster token --role chunkserver >/share/token",
@@ -83,8 +83,11 @@ pub(super) fn only_ipv6(site: &mut Site<'_>) -> Result<()> {
         site.machines.wait_for(name, &format!("curl -gfsS --noproxy '*' http://{host}:9414/"))?;
     }
     let port = "$(sed -n 's/^advertise.*:\\([0-9]*\\).*/\\1/p' /etc/mooseng/s3.toml)";
-    site.run("moose1", &format!("curl -gks --noproxy '*' https://[fd00::1]:{port}/ | grep AccessDenied"))?;
+    site.run("moose1", &format!("curl -gks --noproxy '*' https://[fd00::1]:{port}/ | grep AccessDenied"))
+}
 
+/// Continues [`only_ipv6`]: a blank machine takes the lost master's name, although that is a loopback address there.
+pub(super) fn restore_under_name(site: &mut Site<'_>) -> Result<()> {
     site.run("moose1", "mooseng backup create; cp /etc/mooseng/cluster.key /share")?;
     provide(site, "moose1", 1)?;
     site.run("moose1", "mooseng backup restore --cluster-key /share/cluster.key --from fd00::4")?;
