@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_meta::security::TlsMode;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
+use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::schema::cell_message::Body;
 use mooseng_protocol::schema::{CellFitness, FitnessReport};
@@ -262,7 +262,11 @@ fn other_voters(group: &Group) -> Vec<Voter> {
     group.node().voters().into_iter().filter(|id| *id != group.config().id).map(describe).collect()
 }
 
+/// Identifies a client that opens sessions. Servers, commands and probes state no id, and are no witnesses.
 fn client_hash(from: &Principal) -> Option<ClientHash> {
+    if from.role != Role::Client || from.client == Some([0; 16]) {
+        return None;
+    }
     let id = u128::from_be_bytes(stored_client_of(from)?);
     Some((id >> 64) as u64 ^ id as u64)
 }

@@ -227,3 +227,15 @@ fn fault_ends_when_half_as_many_machines_return() {
     unreached.end_if_mended(|| 2);
     assert_eq!(unreached.len(), 0, "most witnesses are gone");
 }
+
+#[test]
+fn servers_and_commands_are_no_witnesses() {
+    let hash_of = |role: pb::Role, client_id: &'static [u8]| {
+        let hello = pb::Hello { role: role.into(), client_id: client_id.into(), ..Default::default() };
+        client_hash(&Principal::of(&hello).unwrap())
+    };
+    for role in [pb::Role::Admin, pb::Role::Chunkserver, pb::Role::Master, pb::Role::Client] {
+        assert_eq!(hash_of(role, b""), None, "{role:?}");
+    }
+    assert!(hash_of(pb::Role::Client, b"0123456789abcdef").is_some());
+}
