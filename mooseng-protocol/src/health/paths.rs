@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::pb;
 use crate::role::Role;
-use crate::schema::{ChunkHealthReply, PathProblem, PathProblemKind, PathReport};
+use crate::schema::{AddressFault, ChunkHealthReply, PathFault, PathProblem, PathProblemKind, PathReport};
 
 /// The servers that one finding names.
 const NAMED_MAX: usize = 8;
@@ -54,9 +54,7 @@ fn reporter(report: &PathReport) -> String {
 fn servers(problems: &[&PathProblem]) -> String {
     let mut named = Vec::new();
     for problem in problems.iter().take(NAMED_MAX) {
-        let faults =
-            problem.faults.iter().map(|fault| format!("{} ({})", fault.address, fault.fault().cause()));
-        let faults: Vec<String> = faults.collect();
+        let faults: Vec<String> = problem.faults.iter().map(address).collect();
         named.push(format!("{} {} at {}", role_name(problem.role()), problem.name, faults.join(" or ")));
     }
     if problems.len() > NAMED_MAX {
@@ -65,10 +63,17 @@ fn servers(problems: &[&PathProblem]) -> String {
     named.join(", ")
 }
 
+fn address(fault: &AddressFault) -> String {
+    match fault.fault() {
+        // The sentence says that already.
+        PathFault::NeedsSmallSegments => fault.address.clone(),
+        cause => format!("{} ({})", fault.address, cause.cause()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::{AddressFault, PathFault};
 
     #[test]
     fn client_is_named_once_with_all_addresses_that_fail() {

@@ -77,7 +77,7 @@ impl Board {
             if !is_server || own.role() != pb::Role::from(from.role) {
                 return Err(BadMessage { field: "own" });
             }
-            self.list(ServerAddresses { seen_at: seen_at(&own.first, from.address), ..own }, now);
+            self.list(ServerAddresses { seen_at: seen_at(&own, from.address), ..own }, now);
         }
         if request.problems.is_empty() {
             self.reports.remove(&from);
@@ -167,20 +167,21 @@ fn is_recent(time: Duration, now: Duration) -> bool {
     now.saturating_sub(time) < SILENCE_MAX
 }
 
-/// Returns the socket address that a server's host name presumably stands for.
-fn seen_at(first: &str, source: Option<IpAddr>) -> String {
-    let Some(source) = source.map(|source| source.to_canonical()) else { return String::new() };
-    match Address::parse(first, 0) {
-        Ok(first) if first.ip().is_none() && !source.is_loopback() => {
-            SocketAddr::new(source, first.port()).to_string()
-        }
-        _ => String::new(),
+/// Returns the socket address that a server's host name presumably stands for. The source of its connection is current
+/// even while no name server answers.
+fn seen_at(server: &ServerAddresses, source: Option<IpAddr>) -> String {
+    let Ok(first) = Address::parse(&server.first, 0) else { return String::new() };
+    match source.map(|source| source.to_canonical()) {
+        _ if first.ip().is_some() => String::new(),
+        Some(source) if !source.is_loopback() => SocketAddr::new(source, first.port()).to_string(),
+        _ => server.seen_at.clone(),
     }
 }
 
 fn check_limits(request: &ExchangePathsRequest) -> Result<(), BadMessage> {
     if let Some(own) = &request.own {
-        let mut texts = own.others.iter().chain([&own.name, &own.region, &own.first, &own.storage]);
+        let mut texts =
+            own.others.iter().chain([&own.name, &own.region, &own.first, &own.storage, &own.seen_at]);
         if own.others.len() > OTHER_ADDRESSES_MAX || texts.any(|text| text.len() > TEXT_MAX) {
             return Err(BadMessage { field: "own" });
         }

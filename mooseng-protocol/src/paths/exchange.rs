@@ -44,7 +44,13 @@ impl Exchange {
         self.request_due = now + QUIET_INTERVAL;
         self.has_reported = !problems.is_empty();
         self.awaits_reply = true;
-        Some(ExchangePathsRequest { own: table.own.clone(), problems, known_version: self.known_version })
+        let mut own = table.own.clone();
+        if let Some(own) = &mut own {
+            let sockets = resolver.known(&own.first, Duration::MAX, now).sockets;
+            let found = sockets.iter().find(|socket| !socket.ip().is_loopback());
+            own.seen_at = found.map(ToString::to_string).unwrap_or_default();
+        }
+        Some(ExchangePathsRequest { own, problems, known_version: self.known_version })
     }
 
     /// Takes the reply; `None` if the request has failed.

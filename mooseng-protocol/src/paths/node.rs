@@ -1,7 +1,8 @@
 //! The path table of a running node, which its threads share, and the connections that a probe may end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Shutdown, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{Shutdown, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::exchange::Exchange;
 use super::lookups::{self, SystemResolver, now};
 use super::path::{AddressKind, Path};
 use super::table::{Advice, Choices, PathTable};
-use crate::net::Socket;
+use crate::net::{Socket, Traffic};
 use crate::role::Role;
 use crate::schema::{ExchangePathsReply, ExchangePathsRequest, ServerAddresses};
 
@@ -31,6 +32,8 @@ pub(crate) struct Probe {
     pub(crate) paths: Vec<Path>,
     /// The paths of open connections to addresses that the server no longer has.
     pub(crate) former: Vec<Path>,
+    /// The server's connections when the probe began, each with what it had moved.
+    connections: Vec<(Weak<Socket>, Path, Traffic)>,
 }
 
 #[derive(Debug, Default)]
@@ -185,30 +188,38 @@ impl Paths {
         self.changed.notify_all();
     }
 
-    /// Records a probe, and acts on the server's connections.
+    /// Records a probe, and acts on the connections that are older than it.
     pub(crate) fn end_probe(&self, probe: &Probe, diagnosis: Diagnosis) {
         let mut state = self.state.lock();
-        let State { table, open, probing, .. } = &mut *state;
-        probing.remove(&probe.first);
-        let connections = open.get(&probe.first).map_or(&[][..], Vec::as_slice);
-        if connections.iter().any(|(socket, _)| socket.strong_count() > 0) {
-            table.keep_in_use(&probe.first, now());
+        state.probing.remove(&probe.first);
+        if !probe.connections.is_empty() {
+            state.table.keep_in_use(&probe.first, now());
         }
-        table.record(&probe.first, &probe.paths, diagnosis, now());
-        for (socket, path) in connections {
+        state.table.record(&probe.first, &probe.paths, diagnosis, now());
+        for (socket, path, before) in &probe.connections {
             let Some(socket) = socket.upgrade() else { continue };
-            match table.review(&probe.first, path, &mut SystemResolver, now()) {
-                Advice::Keep => {}
-                Advice::Replace => socket.supersede(),
-                Advice::Close => {
-                    // This fails only if the connection has already ended.
-                    if socket.shutdown(Shutdown::Both).is_ok() {
-                        tracing::info!(server = probe.first, path = %path.socket, "closed a connection on a broken path");
-                    }
+            let advice = state.table.review(&probe.first, path, &mut SystemResolver, now());
+            // On a link that is merely full, probes fail by chance while the connections still move data.
+            let is_stalled = advice == Advice::Close
+                && socket.traffic().received_bytes == before.received_bytes
+                && socket.traffic().acknowledged_bytes == before.acknowledged_bytes;
+            if is_stalled || has_lost_its_address(&socket) {
+                if socket.shutdown(Shutdown::Both).is_ok() {
+                    tracing::info!(server = probe.first, path = %path.socket, "closed a connection on a broken path");
                 }
+            } else if advice == Advice::Replace {
+                socket.supersede();
             }
         }
         self.changed.notify_all();
+    }
+
+    /// Makes later connections use what a check has found, in a process without a prober.
+    pub(crate) fn record_check(&self, first: &str, role: Role, paths: &[Path], diagnosis: Diagnosis) {
+        if self.state.lock().table.own.is_none() {
+            self.choose(first, role);
+            self.state.lock().table.record(first, paths, diagnosis, now());
+        }
     }
 }
 
@@ -221,12 +232,21 @@ impl State {
         self.probing.insert(first.clone());
         let paths = self.table.preferred(&first, &mut SystemResolver, now()).paths;
         let mut former: Vec<Path> = Vec::new();
-        for (socket, open) in self.open.get(&first).into_iter().flatten() {
-            let is_listed = paths.iter().chain(&former).any(|path| path.socket == open.socket);
-            if socket.strong_count() > 0 && !is_listed {
+        let mut connections = Vec::new();
+        for (tracked, open) in self.open.get(&first).into_iter().flatten() {
+            let Some(socket) = tracked.upgrade() else { continue };
+            connections.push((Weak::clone(tracked), open.clone(), socket.traffic()));
+            if paths.iter().chain(&former).all(|path| path.socket != open.socket) {
                 former.push(open.clone());
             }
         }
-        Some(Probe { first, role, paths, former })
+        Some(Probe { first, role, paths, former, connections })
     }
+}
+
+/// Whether this machine no longer has a connection's source address. The kernel keeps such a connection open.
+fn has_lost_its_address(socket: &Socket) -> bool {
+    let Ok(mut own) = socket.local_address() else { return false };
+    own.set_port(0);
+    UdpSocket::bind(own).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }

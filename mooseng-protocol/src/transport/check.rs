@@ -11,7 +11,7 @@ use super::probe::{self, Passed, STEP_TIMEOUT, describe};
 use crate::frame::Header;
 use crate::handshake::Caller;
 use crate::limits::ECHO_BYTES_MAX;
-use crate::paths::{AddressKind, Path, SLOW_LOOKUP, Segments, diagnose, look_up};
+use crate::paths::{AddressKind, Diagnosis, Path, SLOW_LOOKUP, Segments, diagnose, look_up};
 use crate::principal::Role;
 use crate::rpc::Rpc as _;
 use crate::schema::{CheckPathsReply, CheckPathsRequest, EchoRequest, PathCheck, PathFault};
@@ -56,17 +56,21 @@ pub fn serve_check(caller: &Caller, request: &CheckPathsRequest) -> Result<Check
 pub fn check_paths(caller: &Caller, first: &str, role: Role, depth: Depth) -> Vec<PathCheck> {
     let caller = caller.for_probes(role);
     let mut checks = Vec::new();
+    let mut tested = Vec::new();
+    let mut diagnosis = Diagnosis::new();
     for (kind, address) in caller.paths().addresses(first) {
         let mut check =
             PathCheck { address, is_storage: kind == AddressKind::Storage, ..PathCheck::default() };
         let paths = resolve(kind, &mut check);
-        if let Some(passed) = open(&caller, first, &paths, &mut check)
+        if let Some(passed) = open(&caller, first, &paths, &mut check, &mut diagnosis)
             && let Err(error) = measure(passed, depth, &mut check)
         {
             check.detail = describe(&error);
         }
         checks.push(check);
+        tested.extend(paths);
     }
+    caller.paths().record_check(first, role, &tested, diagnosis);
     checks
 }
 
@@ -97,10 +101,16 @@ fn resolve(kind: AddressKind, check: &mut PathCheck) -> Vec<Path> {
 }
 
 /// Records the fault of the best path, and returns a connection on it.
-fn open(caller: &Caller, first: &str, paths: &[Path], check: &mut PathCheck) -> Option<Passed> {
+fn open(
+    caller: &Caller,
+    first: &str,
+    paths: &[Path],
+    check: &mut PathCheck,
+    diagnosis: &mut Diagnosis,
+) -> Option<Passed> {
     let mut connection = None;
     let mut detail = String::new();
-    let diagnosis = diagnose(paths, &[], &mut |path| match probe::test(first, path, caller, &mut || true) {
+    let found = diagnose(paths, &[], &mut |path| match probe::test(first, path, caller, &mut || true) {
         Ok(passed) => {
             connection = Some(passed);
             PathFault::None
@@ -110,6 +120,7 @@ fn open(caller: &Caller, first: &str, paths: &[Path], check: &mut PathCheck) -> 
             failed.fault
         }
     });
+    diagnosis.extend(found);
     let results = paths.iter().rev().filter_map(|path| diagnosis.get(&path.socket).copied());
     let fault = results.max_by_key(|fault| fault.is_usable())?;
     check.set_fault(fault);
