@@ -45,42 +45,35 @@ pub(crate) struct CheckArgs {
 }
 
 /// A master or a chunkserver.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Member {
     role: Role,
     name: String,
     address: String,
 }
 
+enum Listing {
+    Members(Vec<Member>),
+    /// No master has answered, with the results for the paths to them.
+    Failed(anyhow::Error, Vec<Row>),
+}
+
 pub(crate) fn run(target: &Target, command: &NetworkCommand) -> anyhow::Result<ExitCode> {
     let NetworkCommand::Check(args) = command;
     let masters = admin::masters(target)?;
     let depth = if args.quick { Depth::Quick } else { Depth::Full };
-    let members = match admin::cluster_status(&masters) {
-        Ok(status) => members(&status),
-        // The reason why no master answers is what the administrator is looking for.
-        Err(error) if !args.servers => {
-            output::note(&format!(
-                "testing only the masters, because none lists the other servers: {error:#}"
-            ));
-            let master = |address: &String| Member {
-                role: Role::Master,
-                name: address.clone(),
-                address: address.clone(),
-            };
-            masters.addresses.iter().map(master).collect()
+    let rows = match list_members(&masters) {
+        Listing::Members(members) if args.servers => {
+            let refusal = "--servers needs an administrator: run this command on a master";
+            anyhow::ensure!(masters.is_administrator(), refusal);
+            between_servers(&masters, &members, &select(&members, &args.names)?, depth)
         }
-        Err(error) => return Err(error),
-    };
-    let targets = select(&members, &args.names)?;
-    let rows = if args.servers {
-        anyhow::ensure!(
-            masters.is_administrator(),
-            "--servers needs an administrator: run this command on a master"
-        );
-        between_servers(&masters, &members, &targets, depth)
-    } else {
-        from_here(&masters, &targets, depth)
+        Listing::Members(members) => from_here(&masters, &select(&members, &args.names)?, depth),
+        Listing::Failed(error, rows) if rows.iter().any(Row::has_problem) => {
+            output::note(&format!("only this machine's paths to the masters were tested: {error:#}"));
+            rows
+        }
+        Listing::Failed(error, _) => return Err(error),
     };
     let report = Report::of(rows);
     if args.json {
@@ -103,13 +96,31 @@ pub(crate) fn warn_of_problems(masters: &Masters) {
     }
 }
 
+/// Asks the masters for the servers. If none answers, the paths to them are tested, which may find a way.
+fn list_members(masters: &Masters) -> Listing {
+    if let Ok(status) = admin::cluster_status(masters) {
+        return Listing::Members(members(&status));
+    }
+    let master =
+        |address: &String| Member { role: Role::Master, name: address.clone(), address: address.clone() };
+    let configured: Vec<Member> = masters.addresses.iter().map(master).collect();
+    let rows = from_here(masters, &configured, Depth::Quick);
+    match admin::cluster_status(masters) {
+        Ok(status) => Listing::Members(members(&status)),
+        Err(error) => Listing::Failed(error, rows),
+    }
+}
+
 fn members(status: &ClusterStatus) -> Vec<Member> {
     let member =
         |role, name: &String, address: &String| Member { role, name: name.clone(), address: address.clone() };
     let masters = status.masters.iter().map(|master| member(Role::Master, &master.name, &master.address));
     let servers =
         status.servers.iter().map(|server| member(Role::Chunkserver, &server.name, &server.address));
-    masters.chain(servers).filter(|member| !member.address.is_empty()).collect()
+    let mut members: Vec<Member> =
+        masters.chain(servers).filter(|member| !member.address.is_empty()).collect();
+    members.sort();
+    members
 }
 
 fn select(members: &[Member], names: &[String]) -> anyhow::Result<Vec<Member>> {

@@ -86,6 +86,10 @@ impl Row {
         }
     }
 
+    pub(super) fn has_problem(&self) -> bool {
+        !self.problems.is_empty()
+    }
+
     fn cells(&self) -> Vec<String> {
         let milliseconds = |us: u64| format!("{:.2} ms", us as f64 / 1000.0);
         vec![
