@@ -1,3 +1,5 @@
+//! Tests of which problems a master believes, and of its list of servers.
+
 use super::*;
 
 const SERVER: &str = "one:9422";

@@ -1,3 +1,5 @@
+//! Tests of the order in which a node tries a server's addresses.
+
 use super::*;
 use crate::paths::NameTable;
 use crate::pb;

@@ -1,3 +1,5 @@
+//! Tests of connecting to a server with a name or several addresses.
+
 use std::net::{TcpListener, TcpStream};
 
 use rustix::net::{AddressFamily, SocketType, bind, listen, socket};
