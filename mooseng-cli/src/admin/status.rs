@@ -234,15 +234,20 @@ impl ClusterStatus {
 /// One master's reply.
 struct MasterReply {
     reply: pb::ClusterStatusReply,
-    /// Its own entry; `None` if it was reached at an address that it does not know.
+    /// Its own entry; `None` if an earlier release was reached at an address that it does not know.
     own: Option<pb::MasterStatus>,
+    /// Whether it was reached at another address than the one that the members have for it, as through NAT.
+    is_elsewhere: bool,
 }
 
 impl MasterReply {
     fn new(reply: pb::ClusterStatusReply, address: &str) -> Self {
-        let here = |it: &&pb::MasterStatus| it.address == *address;
-        let own = reply.masters.iter().chain(&reply.joining).find(here).cloned();
-        Self { reply, own }
+        let by_address = reply.masters.iter().chain(&reply.joining).find(|entry| entry.address == address);
+        let by_number =
+            reply.joining.iter().chain(&reply.masters).find(|entry| entry.id == reply.master_number);
+        let is_elsewhere = by_address.is_none();
+        let own = by_address.or(by_number).cloned();
+        Self { reply, own, is_elsewhere }
     }
 
     fn has_role(&self, role: &str) -> bool {
@@ -425,6 +430,10 @@ fn describe_member(
     // While one incarnation replaces another, both have the same number and address.
     let twice = best.masters.iter().filter(|other| other.id == member.id).count() > 1;
     let named = |response: &&MasterReply| {
+        // A master that has moved replies at its new address before the others have accepted that.
+        if response.is_elsewhere && member.role == "unreachable" {
+            return false;
+        }
         let own = response.own.as_ref();
         own.is_some_and(|own| own.id == member.id && own.role != "joining")
     };

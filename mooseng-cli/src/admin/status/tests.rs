@@ -48,6 +48,17 @@ fn merge_takes_members_from_leader_and_roles_from_each_master() {
 }
 
 #[test]
+fn master_is_recognised_through_nat_unless_the_leader_misses_it() {
+    let through_nat = |from, masters: &[(u64, &str)]| {
+        let reply = pb::ClusterStatusReply { master_number: from, ..response(from, 1, masters, &[]).reply };
+        MasterReply::new(reply, &format!("gate:{from}"))
+    };
+    let group = [(1, "leader"), (2, "follower"), (3, "unreachable")];
+    let replies = [through_nat(1, &group), through_nat(2, &group), through_nat(3, &[(3, "candidate")])];
+    assert_eq!(roles(&merge(&replies).unwrap()), group);
+}
+
+#[test]
 fn withheld_or_unreported_figures_are_unknown() {
     let figures = |wall_ns, disks| {
         let mut leader = response(1, 1, &[(1, "leader")], &[]);
