@@ -40,8 +40,8 @@ use crate::cluster::{self, Options};
 use crate::network::NameServer;
 use crate::{mounts, skip, wait};
 
-/// The seeds of the default run: one for each ending. Together they enable most elements.
-const FIXED_SEEDS: [u64; 3] = [20_736, 655_203, 388_442];
+/// The seeds of the default run: one for each ending, and a short one with hosts. Together they enable most elements.
+const FIXED_SEEDS: [u64; 4] = [20_736, 655_203, 388_442, 2_871_147];
 
 pub(super) fn rounds(context: &Context) -> u32 {
     context.rounds.unwrap_or(context.scale(FIXED_SEEDS.len() as u32, 20))

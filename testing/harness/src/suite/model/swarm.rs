@@ -322,6 +322,7 @@ mod tests {
         for element in [E::Restore, E::Loss, E::Outage, E::Adoption, E::FullTrash] {
             assert!(swarms.iter().any(|swarm| swarm.has(element)), "{element:?}");
         }
+        assert_eq!(swarms.map(|swarm| swarm.has(E::Hosts)), [false, false, false, true]);
     }
 
     #[test]
