@@ -131,6 +131,11 @@ impl Peers {
             if let Some(link) = self.links.get_mut(&number)
                 && (link.id, &link.address) == (successor.id, &successor.address)
             {
+                // The old link has gone on acknowledging entries during this handshake, so the peer's figure may exceed
+                // the log's end at its start. That would look like a lost log.
+                if let Some(hello) = &mut successor.peer_hello {
+                    hello.acknowledged.clear();
+                }
                 std::mem::swap(link, &mut successor);
             }
             successor.close(registry);
@@ -197,7 +202,9 @@ mod tests {
     use std::net;
 
     use mio::{Events, Poll};
-    use mooseng_protocol::principal::PrincipalKey;
+    use mooseng_protocol::principal::{Keyring, PrincipalKey};
+    use mooseng_protocol::transport::{FrameStream, Socket};
+    use mooseng_types::format_version::SUPPORTED;
     use rustix::net::{AddressFamily, SocketType, bind, listen, socket};
 
     use super::*;
@@ -214,6 +221,49 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let waiting = std::iter::from_fn(|| net::TcpStream::connect_timeout(&address, RETRY).ok()).collect();
         (listener, waiting)
+    }
+
+    /// Runs the links until one has finished its handshake.
+    fn next_hello(peers: &mut Peers, poll: &mut Poll) -> PeerHello {
+        let mut events = Events::with_capacity(8);
+        loop {
+            peers.turn(Duration::ZERO, poll.registry());
+            if let Some(hello) = peers.take_hellos().pop() {
+                return hello;
+            }
+            poll.poll(&mut events, Some(LIMIT)).unwrap();
+            assert!(!events.is_empty(), "the handshake has stalled");
+            let own = || LocalState { epoch: 0, last: BTreeMap::new() };
+            events.iter().for_each(|event| peers.event(event, poll.registry(), own));
+        }
+    }
+
+    #[test]
+    fn link_that_replaces_a_working_one_is_no_evidence_of_a_lost_log() {
+        let keys = Keyring::derive(&[7; 32]);
+        let hello = pb::Hello::new(pb::Role::Master, "own", None, SUPPORTED);
+        let caller = Caller::new(hello, keys.of(Role::Master).clone(), nonce);
+        let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let wanted = BTreeMap::from([(MasterId::from_raw(2), listener.local_addr().unwrap().to_string())]);
+        let leader = std::thread::spawn(move || {
+            [(); 2].map(|()| {
+                let mut stream = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap();
+                let acknowledged = Some(pb::Acknowledged { index: 9, ..Default::default() });
+                stream
+                    .welcome(&keys, nonce(), |_| Ok(pb::HelloReply { acknowledged, ..Default::default() }))
+                    .unwrap();
+                stream
+            })
+        });
+        let mut poll = Poll::new().unwrap();
+        let mut peers = Peers::new(caller.clone());
+        peers.review_due = Duration::MAX;
+        peers.relink(&wanted, poll.registry());
+        assert_eq!(next_hello(&mut peers, &mut poll).acknowledged.len(), 1);
+        keep(&mut peers.successors, &wanted, &mut peers.next_token, &caller, poll.registry());
+        assert!(next_hello(&mut peers, &mut poll).acknowledged.is_empty());
+        assert!(peers.successors.is_empty());
+        leader.join().unwrap();
     }
 
     #[test]
