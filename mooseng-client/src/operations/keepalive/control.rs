@@ -238,7 +238,7 @@ fn connect(
                 tracing::debug!(address, %error, "failed to limit the retransmissions of a control connection");
             }
             channel.connect(&mux);
-            masters.watch().add_link(address, &mux);
+            masters.watch().add_link(address, reply.master_number, &mux);
             masters.reached(address, &reply, masters.now().saturating_sub(begun));
             // All cells share one view of the network.
             let is_root = caller.hello.cell == 0;

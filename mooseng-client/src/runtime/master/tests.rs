@@ -265,7 +265,7 @@ fn probe_finds_leader_after_missed_announcement() {
     let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Follows));
     let (client, clock) = client_and_clock(&[&a, &b]);
     let (mux, _) = Mux::connect(&b.address, &client.control_caller(), LIMIT, |_, _| {}).unwrap();
-    client.watch().add_link(&b.address, &mux);
+    client.watch().add_link(&b.address, 0, &mux);
     a.set(Rule::Frozen);
     clock.while_stopped(|| {
         clock.advance(PROBE_STEP);
@@ -278,6 +278,24 @@ fn probe_finds_leader_after_missed_announcement() {
         clock.advance(PROBE_STEP);
         assert_eq!(caller.join().unwrap(), 2);
     });
+}
+
+#[test]
+fn leader_is_not_probed_under_its_second_address() {
+    let ((first, _first), (second, _second)) =
+        (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
+    let (client, _clock) = client_and_clock(&[&first, &second]);
+    let links = [&first, &second].map(|master| {
+        let (mux, _) = Mux::connect(&master.address, &client.control_caller(), LIMIT, |_, _| {}).unwrap();
+        client.watch().add_link(&master.address, 7, &mux);
+        mux
+    });
+    let watch = client.watch();
+    watch.claimed(&first.address);
+    watch.probe_others(client.session().id, watch.term(), LIMIT, LIMIT);
+    // Replies arrive in order, so a probe would have been answered before this call.
+    drop(links[1].call(&pb::StatFsRequest::default(), &[], LIMIT));
+    assert_eq!((watch.probe_replies(), &*watch.view().leader), (0, &*first.address));
 }
 
 #[test]

@@ -44,6 +44,8 @@ type Watched = (Arc<str>, Arc<Socket>);
 #[derive(Debug)]
 struct ProbeLink {
     address: Arc<str>,
+    /// The master's node number; 0 if it has not stated it.
+    master: u64,
     mux: Weak<Mux>,
     /// A probe is in flight. An unresponsive master gets no further probes.
     is_probing: Arc<AtomicBool>,
@@ -198,11 +200,12 @@ impl Watch {
     }
 
     /// Registers a connection for probing a master.
-    pub(crate) fn add_link(&self, address: &str, mux: &Arc<Mux>) {
+    pub(crate) fn add_link(&self, address: &str, master: u64, mux: &Arc<Mux>) {
         let mut links = self.links.lock();
         links.retain(|link| *link.address != *address && link.mux.strong_count() > 0);
         links.push(ProbeLink {
             address: address.into(),
+            master,
             mux: Arc::downgrade(mux),
             is_probing: Arc::default(),
         });
@@ -211,6 +214,17 @@ impl Watch {
     /// Returns the shared connection to a master.
     pub(super) fn link(&self, address: &str) -> Option<Arc<Mux>> {
         self.links.lock().iter().find(|link| *link.address == *address)?.mux.upgrade()
+    }
+
+    /// Returns the node number of the master at an address, if there is a working link to it.
+    fn number_at(&self, address: &str) -> Option<u64> {
+        let links = self.links.lock();
+        let link = links.iter().find(|link| *link.address == *address)?;
+        let number = link.master;
+        let mux = link.mux.upgrade();
+        // The last reference joins the connection's reader, which may need this lock.
+        drop(links);
+        if number == 0 || mux?.is_closed() { None } else { Some(number) }
     }
 
     /// Returns how many probes other masters have replied to.
@@ -235,11 +249,13 @@ impl Watch {
             *probed_at = now;
         }
         let leader = self.view().leader;
+        // The leader may have a link under a second address. Its reply there would look like a change of leader.
+        let leader_number = self.number_at(&leader);
         let links: Vec<_> = self
             .links
             .lock()
             .iter()
-            .filter(|link| link.address != leader)
+            .filter(|link| link.address != leader && Some(link.master) != leader_number)
             .filter_map(|link| {
                 Some((Arc::clone(&link.address), link.mux.upgrade()?, Arc::clone(&link.is_probing)))
             })
