@@ -295,7 +295,7 @@ fn request_grant(
         clock.sleep(RETRY_PAUSE);
     }
     Err(Exit::NoLeader.error(anyhow!(
-        "no leader among {}: check the masters and the network, or name a master with --master, and repeat this command",
+        "no leader among {}: check the masters and the network, or name the masters with --master (behind NAT, all of them), and repeat this command",
         addresses.join(", ")
     )))
 }
