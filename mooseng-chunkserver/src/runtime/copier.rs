@@ -174,6 +174,7 @@ impl Transfer<'_> {
         };
         let idle = {
             let idle = &mut copier.peers().idle;
+            idle.retain(|(_, _, stream)| !stream.socket().is_superseded());
             idle.iter().rposition(|(other, ..)| other == address).map(|at| idle.swap_remove(at).2)
         };
         let (stream, reply, payload) = match idle.map(exchange) {
@@ -186,7 +187,7 @@ impl Transfer<'_> {
         };
         rpc_metrics.byte_counters().received(payload.len());
         let mut peers = copier.peers();
-        if peers.idle.len() < PEERS_MAX && !stream.socket().is_superseded() {
+        if peers.idle.len() < PEERS_MAX {
             peers.idle.push((address.to_owned(), clock.monotonic(), stream));
         }
         drop(peers);

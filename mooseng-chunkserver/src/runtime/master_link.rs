@@ -201,6 +201,19 @@ fn send_report(
     result.map(drop)
 }
 
+/// Adds what only the runtime knows.
+fn complete_heartbeat(context: &LinkContext, request: pb::HeartbeatRequest) -> schema::HeartbeatRequest {
+    let Service { cluster_clock, credentials, audit, peer_probes, .. } = context.dispatcher.service();
+    schema::HeartbeatRequest {
+        fetching: context.dispatcher.fetching(),
+        clock_skew_ms: cluster_clock.skew_ms(),
+        policy: credentials.endpoint.node().policy().map(|policy| policy.version().into()),
+        actions: audit.batch(),
+        peers: peer_probes.latencies(),
+        ..request.into()
+    }
+}
+
 /// Sends registration, heartbeats and reports until the connection ends.
 fn exchange(
     context: &LinkContext,
@@ -228,12 +241,7 @@ fn exchange(
                 heartbeat_state.on_register_reply(reporter, reply.map(Into::into))?;
             }
             MasterMessage::Beat(request) => {
-                let mut request = schema::HeartbeatRequest::from(request);
-                request.fetching = context.dispatcher.fetching();
-                request.clock_skew_ms = cluster_clock.skew_ms();
-                request.policy = credentials.endpoint.node().policy().map(|policy| policy.version().into());
-                request.actions = audit.batch();
-                request.peers = context.dispatcher.service().peer_probes.latencies();
+                let request = complete_heartbeat(context, request);
                 if let Some(paths) = paths {
                     paths.send_if_due(mux);
                 }

@@ -242,7 +242,7 @@ impl Socket {
         Ok(peer)
     }
 
-    /// Whether a better path to the peer works, so that the owner should reconnect once nothing is in flight.
+    /// Whether the path to the peer is broken or a better one works, so that the owner should reconnect once nothing is in flight.
     #[doc(hidden)]
     #[must_use]
     pub fn is_superseded(&self) -> bool {

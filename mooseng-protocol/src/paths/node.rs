@@ -203,11 +203,14 @@ impl Paths {
             let is_stalled = advice == Advice::Close
                 && socket.traffic().received_bytes == before.received_bytes
                 && socket.traffic().acknowledged_bytes == before.acknowledged_bytes;
-            if is_stalled || has_lost_its_address(&socket) {
+            let is_broken = is_stalled || has_lost_its_address(&socket);
+            // A master executes a repeated request once. A chunkserver does not, and a writer takes a closed connection
+            // for one that delivers nothing more. Such a connection must time out, which makes the writer fence it.
+            if is_broken && probe.role == Role::Master {
                 if socket.shutdown(Shutdown::Both).is_ok() {
                     tracing::info!(server = probe.first, path = %path.socket, "closed a connection on a broken path");
                 }
-            } else if advice == Advice::Replace {
+            } else if is_broken || advice == Advice::Replace {
                 socket.supersede();
             }
         }

@@ -1,7 +1,7 @@
 //! A multiplexed connection: requests are pipelined, replies arrive in any order, and the peer may push.
 
 use std::collections::HashMap;
-use std::io::IoSlice;
+use std::io::{ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -238,7 +238,7 @@ impl Mux {
     pub fn close(&self) {
         // An error means that the socket is already closed.
         drop(self.socket.shutdown(Shutdown::Both));
-        fail_all(&self.waiting, &self.peer);
+        fail_all(&self.waiting, || TransportError::Closed { peer: self.peer.to_string() });
     }
 
     /// Makes the connection end if the peer's kernel leaves sent data unacknowledged for `timeout`.
@@ -265,7 +265,14 @@ impl Mux {
         }
         let header = Header { kind: R::KIND, flags: 0, request: id, deadline_ms: 0 };
         let sent = self.writer.lock().send(header, request, payload);
-        if sent.is_err() {
+        if let Err(error) = sent {
+            // The earlier requests are still in the socket, and may arrive. Callers must not take them for undelivered.
+            if matches!(&error, TransportError::Io { source, .. } if source.kind() == ErrorKind::WouldBlock) {
+                fail_all(&self.waiting, || TransportError::TimedOut {
+                    peer: self.peer.to_string(),
+                    deadline_ms: 0,
+                });
+            }
             self.close();
         }
         id
@@ -303,17 +310,17 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
         }
     };
     tracing::debug!(peer = reader.peer(), %error, "connection ended");
-    fail_all(waiting, reader.peer());
+    fail_all(waiting, || TransportError::Closed { peer: reader.peer().to_owned() });
     on_push(0, Bytes::new());
 }
 
-fn fail_all(waiting: &Mutex<Waiting>, peer: &str) {
+fn fail_all(waiting: &Mutex<Waiting>, error: impl Fn() -> TransportError) {
     let calls = {
         let mut waiting = waiting.lock();
         waiting.closed = true;
         std::mem::take(&mut waiting.calls)
     };
     for done in calls.into_values() {
-        done(Err(TransportError::Closed { peer: peer.to_owned() }.into()));
+        done(Err(error().into()));
     }
 }

@@ -32,12 +32,14 @@ struct Pooled {
 }
 
 impl ServerConnections {
-    /// Takes the connection that was used last. One that has rested is skipped if the server has closed it.
+    /// Takes the connection that was used last. One that has rested is skipped if the server has closed it, and
+    /// any whose path a probe has found broken.
     pub(crate) fn take_idle(&self) -> Option<FrameStream> {
         let pop = || self.idle.lock().pop();
         let is_open = |pooled: &Pooled| pooled.idle_since.is_none() || !wire::is_closed(&pooled.stream);
         let mut idle = std::iter::from_fn(|| pop().or_else(|| self.has_late_reply().then(pop)?));
-        idle.find(is_open).map(|pooled| pooled.stream)
+        idle.find(|pooled| !pooled.stream.socket().is_superseded() && is_open(pooled))
+            .map(|pooled| pooled.stream)
     }
 
     pub(crate) fn release(&self, stream: FrameStream) {

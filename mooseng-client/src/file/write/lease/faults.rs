@@ -24,6 +24,19 @@ pub(crate) enum Verdict {
 impl WriteLease {
     /// Handles a failed request under `grant`. Failures under an older grant are ignored.
     pub(crate) fn failed(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {
+        let verdict = self.apply_fault(grant, fault, now);
+        // A request without a reply may still be in the network. If its repetition took another path under the same
+        // version, it could arrive last, and undo later writes.
+        if fault.cause == ChunkCause::Silent && self.is_newest(grant.chunk.identity()) {
+            self.must_fence = true;
+            if self.phase != Phase::Granting {
+                self.phase = Phase::Wanted;
+            }
+        }
+        verdict
+    }
+
+    fn apply_fault(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {
         let first = grant.servers.first().map(|placement| placement.server);
         let server =
             fault.server.filter(|server| grant.servers.iter().any(|at| at.server == *server)).or(first);

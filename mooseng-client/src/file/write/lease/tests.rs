@@ -78,6 +78,30 @@ fn silent_server_is_kept_while_it_may_have_the_only_intact_copy() {
 }
 
 #[test]
+fn request_without_a_reply_is_repeated_only_under_a_new_version() {
+    let granted = |version| {
+        let servers = vec![Placement { server: ServerId::from_raw(1), address: "s1".into() }];
+        let version = ChunkVersion::from_raw(version);
+        let chunk = ChunkRef { chunk: ChunkId::from_raw(1), version, token: Bytes::new() };
+        let grant = Grant { chunk, servers, parts: None };
+        Granted { grant, valid_length: CHUNK_SIZE, inline: None, fresh: false, attr: None, below: None }
+    };
+    for server in [None, Some(ServerId::from_raw(1))] {
+        let mut lease = WriteLease::new(1);
+        lease.granted(granted(1));
+        lease.failed(&granted(1).grant, Fault { server, cause: ChunkCause::Silent }, Duration::ZERO);
+        assert_eq!(lease.phase, Phase::Wanted);
+        // The masters keep the chain of a chunk's only server, and so its version.
+        lease.begin_grant();
+        lease.granted(granted(1));
+        assert_eq!(lease.phase, Phase::Wanted);
+        assert!(lease.begin_grant().renew);
+        lease.granted(granted(2));
+        assert_eq!(lease.phase, Phase::Held);
+    }
+}
+
+#[test]
 fn grant_that_was_requested_before_a_lapse_is_requested_again() {
     let granted = || {
         let chunk =
