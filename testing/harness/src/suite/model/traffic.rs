@@ -156,8 +156,17 @@ impl Paths<'_, '_> {
                 // A follower receives the log, and the leader sends it.
                 return on_wanted.sent + on_wanted.received >= Load::INLINE.bytes();
             }
-            // While nobody reads, a chunkserver sends only to the next one of a chain.
-            on_wanted.sent >= Load::MEASURED.file_bytes && on_other.sent < Load::MEASURED.file_bytes
+            // A chunkserver may always be the last of its chains, and then only receives. While nobody reads, it sends
+            // only to the next one of a chain.
+            let carried = on_wanted.sent.max(on_wanted.received);
+            carried >= Load::MEASURED.file_bytes && on_other.sent < Load::MEASURED.file_bytes
+        })?;
+        // A public link also receives from the writer, so only the copies show that the servers have passed the data on.
+        let batch = self.next_batch(Load::CHUNKS, 0);
+        self.stage.driver.perform(move |run| {
+            run.write_batch(batch)?;
+            run.check_copies(batch)?;
+            run.consume_batch(batch)
         })
     }
 
