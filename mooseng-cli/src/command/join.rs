@@ -146,7 +146,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
         )?);
     }
     setup.end()?;
-    super::network::warn_of_problems(&admin::masters(&own)?);
+    super::network::warn_of_problems(&own);
     let joined = Joined {
         cluster_id: membership.cluster_id,
         roles: roles.iter().map(Role::name).chain(s3.map(|_| gateway::NAME)).collect(),

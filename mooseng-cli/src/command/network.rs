@@ -85,13 +85,14 @@ pub(crate) fn run(target: &Target, command: &NetworkCommand) -> anyhow::Result<E
 }
 
 /// Runs the quick check for a machine that has just joined, and warns of its problems.
-pub(crate) fn warn_of_problems(masters: &Masters) {
-    let Ok(status) = admin::quick_status(masters) else { return };
+pub(crate) fn warn_of_problems(target: &Target) {
+    let Ok(masters) = admin::masters(target) else { return };
+    let Ok(status) = admin::quick_status(&masters) else { return };
     let mut members = members(&status);
     members.retain(|member| {
         !status.servers.iter().any(|server| server.address == member.address && server.state != "up")
     });
-    for problem in Report::of(from_here(masters, &members, Depth::Quick)).problems {
+    for problem in Report::of(from_here(&masters, &members, Depth::Quick)).problems {
         output::note(&format!("warning: {}. {}", problem.message, problem.action));
     }
 }

@@ -234,7 +234,9 @@ pub(super) fn dispatch(
             let Service { cluster, audit, timelines, .. } = service;
             chunkserver::heartbeat(cluster, audit, timelines, groups, now, conn, decode(body)?)
         }
-        schema::ExchangePathsRequest::KIND => service.cluster.exchange_paths(from, decode(body)?, now.mono),
+        schema::ExchangePathsRequest::KIND => {
+            service.exchange_paths(groups.root(), from, decode(body)?, now.mono)
+        }
         pb::ChunkReportRequest::KIND => receive_report(service, groups, now, &decode(body)?),
         pb::RegisterServerRequest::KIND => {
             let it: schema::RegisterServerRequest = decode(body)?;

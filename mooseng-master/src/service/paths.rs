@@ -4,14 +4,17 @@
 use std::time::Duration;
 
 use mooseng_protocol::paths::Reporter;
+use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::schema::cell_message::Body;
-use mooseng_protocol::schema::{ChunkHealthReply, ExchangePathsReply, ExchangePathsRequest};
+use mooseng_protocol::schema::{ChunkHealthReply, ExchangePathsReply, ExchangePathsRequest, PathReport};
 use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
 
 use super::cluster::Cluster;
 use super::dispatch::{Action, respond};
 use super::{Recipient, Service};
+use crate::group::Group;
 use crate::registry::sessions::display_name;
 
 /// The nodes whose problems one reply lists.
@@ -28,18 +31,48 @@ impl Service {
         self.cell_messages.send(Recipient::All, Body::Paths(request));
         reply
     }
-}
 
-impl Cluster {
+    /// Answers a client, a chunkserver or a command.
     pub(super) fn exchange_paths(
         &mut self,
+        root: &Group,
         from: &Principal,
         request: ExchangePathsRequest,
         now: Duration,
     ) -> Result<Action, CallError> {
         let name = display_name(&from.name).to_owned();
         let reporter = Reporter { role: from.role, name, address: from.credential.address };
-        respond(&self.paths.exchange(reporter, request, now)?)
+        let relayed = report_for_leader(root, &reporter, &request);
+        let reply = self.cluster.paths.exchange(reporter, request, now)?;
+        if let Some(report) = relayed {
+            self.cell_messages.send(Recipient::Leader(CellId::ROOT), Body::RelayedPaths(report));
+        }
+        respond(&reply)
+    }
+}
+
+/// Returns a node's report if it cannot reach the leader, whose board is the one that `health` reads.
+fn report_for_leader(root: &Group, from: &Reporter, request: &ExchangePathsRequest) -> Option<PathReport> {
+    let leader = root.leader_address()?;
+    if request.problems.iter().all(|problem| problem.server != leader) {
+        return None;
+    }
+    Some(PathReport {
+        role: pb::Role::from(from.role).into(),
+        name: from.name.clone(),
+        address: from.address.map(|address| address.to_string()).unwrap_or_default(),
+        problems: request.problems.clone(),
+    })
+}
+
+impl Cluster {
+    pub(super) fn record_relayed_paths(&mut self, report: PathReport, now: Duration) {
+        let Some(role) = Role::from_wire(report.role()) else { return };
+        let reporter = Reporter { role, name: report.name, address: report.address.parse().ok() };
+        let request = ExchangePathsRequest { problems: report.problems, ..ExchangePathsRequest::default() };
+        if let Err(error) = self.paths.record(reporter, request, now) {
+            tracing::debug!(%error, "ignoring a relayed report of paths");
+        }
     }
 
     pub(super) fn record_master_paths(&mut self, request: ExchangePathsRequest, now: Duration) {

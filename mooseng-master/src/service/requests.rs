@@ -258,6 +258,7 @@ impl Service {
             Body::TrashClaim(claim) => self.answer_trash_claim(groups, from, &claim, now.mono),
             Body::TrashExhausted(answer) => self.record_trash_answer(groups, &answer, now.mono),
             Body::Paths(request) => self.cluster.record_master_paths(request, now.mono),
+            Body::RelayedPaths(report) => self.cluster.record_relayed_paths(report, now.mono),
             Body::Storage(report) => self.storage.record(from, report, now.mono),
             Body::Fitness(report) => self.cluster.fitness.reports.record(from, report, now.mono),
             Body::Padding(_) => self.cluster.fitness.reports.record_padding(from, now.mono),
