@@ -373,7 +373,8 @@ impl WriteChain {
 
     /// Times out hung requests and probes quiet servers. Call every quarter of a second; never blocks.
     pub(crate) fn check_health(&self) {
-        let (now, rtt) = (self.now_ms(), self.delay());
+        let now = self.now_ms();
+        let rtt = self.delay();
         let links: Vec<_> =
             self.links.lock().iter().map(|(to, link)| (to.clone(), Arc::clone(link))).collect();
         for (address, link) in links {

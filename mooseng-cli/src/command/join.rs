@@ -80,8 +80,12 @@ pub(crate) fn run(target: &Target, args: &JoinArgs) -> anyhow::Result<ExitCode> 
     if !target.master.is_empty() {
         token.masters = parse_list(&target.master, MASTER_PORT)?;
     }
-    if args.renew { renew(&token, args) } else { join(target, &token, &announced, args) }
-        .map(|()| ExitCode::SUCCESS)
+    if args.renew {
+        renew(&token, args)?;
+    } else {
+        join(target, &token, &announced, args)?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn check_allowed(token: &JoinToken, roles: Roles) -> anyhow::Result<()> {

@@ -68,8 +68,7 @@ pub(crate) trait ClusterView {
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool;
 
     /// Whether a server's fetch of `chunk` is progressing, and another target would be no faster.
-    fn is_fetching(&self, server: ServerId, chunk: ChunkId) -> bool {
-        let _ = (server, chunk);
+    fn is_fetching(&self, _server: ServerId, _chunk: ChunkId) -> bool {
         false
     }
 

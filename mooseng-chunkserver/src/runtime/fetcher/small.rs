@@ -48,8 +48,8 @@ impl Sources {
     fn prune(&self, now: Duration) -> MutexGuard<'_, BTreeMap<String, (Connection, Duration)>> {
         let mut all = self.0.lock();
         all.retain(|_, (connection, used_at)| {
-            let is_open = |it: &Result<Arc<Mux>, String>| {
-                it.as_ref().is_ok_and(|mux| !mux.is_closed() && !mux.is_superseded())
+            let is_open = |outcome: &Result<Arc<Mux>, String>| {
+                outcome.as_ref().is_ok_and(|mux| !mux.is_closed() && !mux.is_superseded())
             };
             now.saturating_sub(*used_at) < IDLE_MAX && connection.get().is_none_or(is_open)
         });

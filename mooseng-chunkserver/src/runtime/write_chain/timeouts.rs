@@ -26,8 +26,8 @@ const SYNC_TIMEOUTS: Timeouts = Timeouts {
 impl Timeouts {
     pub(super) fn of(request: &Request) -> Duration {
         let limits = match request {
-            Request::Write(it) if !it.sync => WRITE_TIMEOUTS,
-            Request::Extents(it) if !it.sync => WRITE_TIMEOUTS,
+            Request::Write(write) if !write.sync => WRITE_TIMEOUTS,
+            Request::Extents(extents) if !extents.sync => WRITE_TIMEOUTS,
             Request::Read(_) => WRITE_TIMEOUTS,
             // A truncation is synced before it is acknowledged.
             Request::Write(_)

@@ -96,7 +96,8 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
     }
     let machine = Machine::this();
     let path = args.config.clone().or_else(|| Some(machine.config(Role::Master)).filter(|it| it.exists()));
-    let config = path.as_deref().map(Config::load).transpose().map_err(|it| Exit::Usage.error(it.into()))?;
+    let config =
+        path.as_deref().map(Config::load).transpose().map_err(|error| Exit::Usage.error(error.into()))?;
     if let Some(path) = &path {
         args.new_master.check_further_addresses(path)?;
     }

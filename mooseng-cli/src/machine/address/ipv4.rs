@@ -23,7 +23,8 @@ pub(super) fn candidates(fib_trie: &str, route_table: &str) -> Candidates {
 
 /// In `/proc/net/fib_trie`, a line `/32 host LOCAL` follows each address of the machine.
 fn local_addresses(fib_trie: &str) -> Vec<Ipv4Addr> {
-    let (mut found, mut last) = (BTreeSet::new(), None);
+    let mut found = BTreeSet::new();
+    let mut last = None;
     for line in fib_trie.lines().map(str::trim) {
         match line.strip_prefix("|-- ") {
             Some(address) => last = address.parse::<Ipv4Addr>().ok(),

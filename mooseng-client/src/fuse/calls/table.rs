@@ -355,9 +355,8 @@ impl<R> Table<R> {
         let mut due = Vec::new();
         for (slot, entry) in self.slots.iter_mut().enumerate() {
             let Some(entry) = entry.as_mut().filter(|entry| entry.is_cancellable()) else { continue };
-            let Some(condition) = condition(entry, &self.failed_ranges, self.link_allowance, now) else {
-                continue;
-            };
+            let condition = condition(entry, &self.failed_ranges, self.link_allowance, now);
+            let Some(condition) = condition else { continue };
             if condition != Condition::Always {
                 if entry.inspected.is_some_and(|last| now < last + INSPECT_INTERVAL) {
                     continue;

@@ -62,10 +62,12 @@ impl ChunkClient {
         keep_waiting: &mut dyn FnMut() -> bool,
     ) -> Result<FrameStream, CallError> {
         waits::begin();
-        let (address, caller) = (&placement.address, self.identity.caller());
+        let address = &placement.address;
+        let caller = self.identity.caller();
         let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
         let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(address, connect)?;
-        let (own, timers) = (&self.identity.region, self.timers.get());
+        let own = &self.identity.region;
+        let timers = self.timers.get();
         let region =
             Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
         self.hedging().set_region(placement.server, region);
