@@ -37,7 +37,7 @@ pub struct Choices {
 pub enum Advice {
     /// No better path is known.
     Keep,
-    /// It works, but the storage network does too.
+    /// It works, but the storage network or larger packets do too.
     Replace,
     /// Its path is broken, and another works.
     Close,
@@ -294,6 +294,7 @@ impl PathTable {
         let Some(best) = paths.iter().find(is_usable) else { return Advice::Keep };
         match called.diagnosis.get(&open.socket) {
             Some(PathFault::NeedsSmallSegments) if open.segments == Segments::Full => Advice::Close,
+            Some(PathFault::None) if open.segments == Segments::Small => Advice::Replace,
             Some(fault) if !fault.is_usable() => Advice::Close,
             _ if best.kind == AddressKind::Storage && best.socket != open.socket => Advice::Replace,
             _ => Advice::Keep,
