@@ -14,6 +14,9 @@ use mooseng_types::ServerId;
 const FACTOR: u32 = 3;
 /// The longest allowance. At 2 Mbit/s, a client's usual pieces in flight take less.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(120);
+/// The longest allowance for a connection on which nothing moves. TCP has sent a lost segment six times by then, so more
+/// would only delay the discovery of a dead server.
+const STARVATION_MAX: Duration = Duration::from_secs(20);
 /// Smaller transfers fit into the burst of a traffic shaper, and say nothing about the rate.
 pub(crate) const BULK_BYTES: usize = 128 << 10;
 /// A transfer at this rate shows that the link has room.
@@ -59,7 +62,7 @@ impl Congestion {
     /// Returns how much longer than usual a request to `server` may make no progress.
     pub(crate) fn allowance(&self, server: ServerId, now: Duration) -> Duration {
         let own = self.slow_until.get(&server).map_or(Duration::ZERO, |until| until.saturating_sub(now));
-        own.max(self.link_allowance(now))
+        own.max(self.link_allowance(now)).min(STARVATION_MAX)
     }
 
     /// Returns the age below which a read from `server` is not hedged. If no other server is slow, only a hedge can tell
@@ -97,7 +100,8 @@ mod tests {
         assert_eq!(congestion.allowance(TWO, seconds(11)), seconds(11));
         assert_eq!(congestion.allowance(TWO, seconds(22)), Duration::ZERO);
         congestion.moving(ONE, seconds(1000), seconds(2000));
-        assert_eq!(congestion.allowance(TWO, seconds(2000)), ALLOWANCE_MAX);
+        assert_eq!(congestion.link_allowance(seconds(2000)), ALLOWANCE_MAX);
+        assert_eq!(congestion.allowance(TWO, seconds(2000)), STARVATION_MAX);
     }
 
     #[test]
