@@ -193,4 +193,7 @@ fn preferred_master_cannot_serve(driver: &mut Driver<'_>) {
     driver.expect_service(0..3);
     driver.expect_steady_leader();
     driver.expect_unfit(&[bad]);
+    driver.world.net.heal();
+    driver.sleep(10_000);
+    driver.expect_unfit(&[]);
 }
