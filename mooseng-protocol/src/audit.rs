@@ -47,7 +47,8 @@ table! {
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest
         ListSettingsRequest GetTopologyRequest ListRegionsRequest ListSessionsRequest ListEventsRequest
         ListJoinTokensRequest ListLocksRequest ListCellsRequest AwaitRoundRequest GetRoleRequest ListConflictsRequest
-        GetSecurityRequest ListCertificatesRequest ListExportsRequest FindDirectoryRequest ListS3KeysRequest;
+        GetSecurityRequest ListCertificatesRequest ListExportsRequest FindDirectoryRequest ListS3KeysRequest
+        ExchangePathsRequest CheckPathsRequest EchoRequest;
     Each:
         RestoreQuarantinedRequest ScrubRequest SetDiskStateRequest AddMasterRequest RemoveMasterRequest
         TransferLeaderRequest UpgradeRequest PutClassRequest RemoveClassRequest ImportClassesRequest

@@ -306,8 +306,8 @@ mod tests {
         let allowed = rpc::KINDS.iter().filter(|kind| from.may_send(**kind).is_ok());
         assert_eq!(
             allowed.map(|kind| rpc::name(*kind).trim_end_matches("Request")).collect::<Vec<_>>().join(" "),
-            "ClusterStatus GetUsage SetQuota GetQuotas TreeJob CreateSnapshot RemoveSnapshot ListSnapshots ListCells \
-             FindDirectory"
+            "ExchangePaths ClusterStatus GetUsage SetQuota GetQuotas TreeJob CreateSnapshot RemoveSnapshot ListSnapshots \
+             ListCells FindDirectory"
         );
     }
 
