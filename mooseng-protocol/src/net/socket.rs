@@ -288,6 +288,12 @@ impl Socket {
         Ok(sockopt::set_socket_keepalive(&self.tcp, true)?)
     }
 
+    /// Makes the kernel drop undelivered data when the socket closes or the process dies (`SO_LINGER` of 0).
+    #[doc(hidden)]
+    pub fn discard_on_close(&self) -> io::Result<()> {
+        Ok(sockopt::set_socket_linger(&self.tcp, Some(Duration::ZERO))?)
+    }
+
     /// Makes the connection fail if sent data stays unacknowledged for `timeout` (`TCP_USER_TIMEOUT`).
     pub fn set_user_timeout(&self, timeout: Duration) -> io::Result<()> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);

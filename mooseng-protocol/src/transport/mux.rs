@@ -247,6 +247,12 @@ impl Mux {
         self.socket.set_user_timeout(timeout)
     }
 
+    /// See [`Socket::discard_on_close`].
+    #[doc(hidden)]
+    pub fn discard_on_close(&self) -> std::io::Result<()> {
+        self.socket.discard_on_close()
+    }
+
     fn start_raw<R: Rpc>(&self, request: &R, payload: &[IoSlice<'_>], done: Done) -> u64 {
         let id = self.next_request.fetch_add(1, Ordering::Relaxed);
         {

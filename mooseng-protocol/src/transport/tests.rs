@@ -253,3 +253,22 @@ fn call_outlasts_its_timeout_while_the_request_is_being_received() {
     let unanswered = stream.call(&pb::WriteChunkRequest::default(), &[], TIMEOUT / 2);
     assert!(matches!(unanswered, Err(CallError::Transport(crate::status::TransportError::TimedOut { .. }))));
 }
+
+#[test]
+fn undelivered_data_ends_with_a_discarding_socket() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let mut receiver = listener.accept().unwrap().0;
+    sender.set_nonblocking(true).unwrap();
+    let mut sent = 0;
+    while let Ok(length) = sender.write(&[1; 8192]) {
+        sent += length;
+    }
+    let socket = Socket::accepted(sender);
+    socket.discard_on_close().unwrap();
+    drop(socket);
+    let mut received = Vec::new();
+    let error = receiver.read_to_end(&mut received).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+    assert!(received.len() < sent);
+}
