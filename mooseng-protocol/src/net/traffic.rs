@@ -3,6 +3,9 @@
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
+/// The payload of a jumbo frame. The kernel may hold data back until the peer's window takes a whole segment.
+const SEGMENT_MAX: u32 = 9000;
+
 /// What the kernel has moved on a connection. All is zero if it does not report that.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -18,6 +21,8 @@ pub struct Traffic {
     pub in_flight_segments: u32,
     /// Bytes that wait for their first transmission.
     pub queued_bytes: u32,
+    /// Bytes that the peer offers to take. Linux reports them since 5.4.
+    pub peer_window_bytes: u32,
 }
 
 impl Traffic {
@@ -25,6 +30,14 @@ impl Traffic {
     #[must_use]
     pub fn is_backlogged(&self) -> bool {
         self.in_flight_segments > 0 && self.queued_bytes > 0
+    }
+
+    /// Whether data waits for the network, and not for the peer. Without a route, it is not even transmitted.
+    #[must_use]
+    pub fn awaits_network(&self) -> bool {
+        let is_unsendable =
+            self.queued_bytes > 0 && self.peer_window_bytes >= self.queued_bytes.min(SEGMENT_MAX);
+        self.in_flight_segments > 0 || is_unsendable
     }
 }
 
@@ -52,5 +65,6 @@ pub(super) fn traffic(socket: BorrowedFd<'_>) -> Traffic {
         received_bytes: info.tcpi_bytes_received,
         in_flight_segments: info.tcpi_unacked,
         queued_bytes: info.tcpi_notsent_bytes,
+        peer_window_bytes: info.tcpi_snd_wnd,
     }
 }

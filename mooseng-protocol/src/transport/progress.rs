@@ -39,7 +39,7 @@ impl Progress {
     /// the small packets of a probe.
     #[must_use]
     pub fn is_path_broken(&self, now: Duration, limit: Duration) -> bool {
-        self.last.is_some_and(|(traffic, _)| traffic.in_flight_segments > 0) && self.idle(now) >= limit
+        self.last.is_some_and(|(traffic, _)| traffic.awaits_network()) && self.idle(now) >= limit
     }
 }
 
@@ -65,6 +65,15 @@ mod tests {
         traffic.received_bytes += 1;
         assert!(progress.observe(traffic, seconds(7)));
         assert_eq!(progress.idle(seconds(8)), seconds(1));
+    }
+
+    #[test]
+    fn data_that_cannot_leave_the_machine_shows_a_broken_path() {
+        let mut progress = Progress::default();
+        let without_route = Traffic { queued_bytes: 20_000, peer_window_bytes: 65_000, ..Traffic::default() };
+        progress.observe(without_route, seconds(0));
+        assert!(!progress.is_path_broken(seconds(2), seconds(3)));
+        assert!(progress.is_path_broken(seconds(3), seconds(3)));
     }
 
     #[test]
