@@ -27,6 +27,7 @@ use std::time::Duration;
 use mooseng_env::{Clock, Threads};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Mux, Progress};
@@ -270,6 +271,10 @@ fn peer_failure(error: &CallError) -> Option<PeerFailure> {
 }
 
 impl Link {
+    fn is_open(&self) -> bool {
+        self.connected.lock().as_ref().is_some_and(|connected| !connected.mux.is_closed())
+    }
+
     /// Returns the connection, opening it if necessary.
     fn connected(
         &self,
@@ -347,8 +352,15 @@ impl WriteChain {
         done: impl FnOnce(Result<(), CallError>) + Send + 'static,
     ) {
         let server = ServerId::from_raw(next.server);
-        let done: Callback = Box::new(move |result| done(result.map_err(|error| blame(server, error))));
         let link = self.link(&next.address);
+        // The masters supply an address for every name, so only a server that is cut off from them and from the name
+        // servers lacks one. That server must leave the chain, and not the healthy next one.
+        if !link.is_open() && !self.caller.paths().can_locate(&next.address, Role::Chunkserver, PROBE_TIMEOUT)
+        {
+            let message = format!("this server cannot look up {}: check its name servers", next.address);
+            return done(Err(fault(ChunkCause::Unreachable, message)));
+        }
+        let done: Callback = Box::new(move |result| done(result.map_err(|error| blame(server, error))));
         let connected = match link.connected(&next.address, &self.caller, &*self.clock, self.delay()) {
             Ok(connected) => connected,
             Err(error) => return done(Err(error)),

@@ -68,6 +68,18 @@ fn serve(mut stream: FrameStream, hangs: &AtomicBool, delay_ms: &AtomicU64) {
 }
 
 #[test]
+fn server_that_cannot_look_up_the_next_one_takes_the_blame() {
+    let first = start(vec![]);
+    let lease = token(7, 1, 1, true);
+    // The resolver refuses a name with an empty label without asking a name server.
+    let chain = [pb::ServerAddress { server: 2, address: "next..invalid:1".into(), region: String::new() }];
+    let error = write(&mut first.connect(), &write_request(&lease, 7, 0, b"x", &chain), b"x").unwrap_err();
+    let (server, cause) = fault(&error).unwrap();
+    assert_ne!(server, 2, "{error}");
+    assert_eq!(cause, ChunkCause::Unreachable);
+}
+
+#[test]
 fn hung_server_is_named_before_client_timeout() {
     let (first, next) = (start(vec![]), Next::start());
     let lease = token(7, 1, 1, true);

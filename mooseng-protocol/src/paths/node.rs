@@ -108,6 +108,22 @@ impl Paths {
         self.choose(first, role)
     }
 
+    /// Whether this node knows where the server is. It waits up to `timeout` for the first lookup of its name.
+    #[must_use]
+    pub fn can_locate(&self, first: &str, role: Role, timeout: Duration) -> bool {
+        let deadline = lookups::now() + timeout;
+        loop {
+            let left = deadline.saturating_sub(lookups::now());
+            let choices = self.await_choices(first, role, &[], left);
+            if !choices.paths.is_empty() {
+                return true;
+            }
+            if !choices.is_pending || left.is_zero() {
+                return false;
+            }
+        }
+    }
+
     /// Makes the next attempts begin with another path.
     pub fn avoid(&self, first: &str, socket: SocketAddr) {
         self.state.lock().table.avoid(first, socket);
