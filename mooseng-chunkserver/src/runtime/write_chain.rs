@@ -353,12 +353,9 @@ impl WriteChain {
     ) {
         let server = ServerId::from_raw(next.server);
         let link = self.link(&next.address);
-        // The masters supply an address for every name, so only a server that is cut off from them and from the name
-        // servers lacks one. That server must leave the chain, and not the healthy next one.
         if !link.is_open() && !self.caller.paths().can_locate(&next.address, Role::Chunkserver, PROBE_TIMEOUT)
         {
-            let message = format!("this server cannot look up {}: check its name servers", next.address);
-            return done(Err(fault(ChunkCause::Unreachable, message)));
+            return done(Err(self.unresolved(next)));
         }
         let done: Callback = Box::new(move |result| done(result.map_err(|error| blame(server, error))));
         let connected = match link.connected(&next.address, &self.caller, &*self.clock, self.delay()) {
@@ -378,6 +375,13 @@ impl WriteChain {
             Request::Truncate(it) => self.start(&connected, id, it, &[]),
             Request::Read(it) => self.start(&connected, id, it, &[]),
         }
+    }
+
+    /// Returns the error for a next server whose name has no known address.
+    fn unresolved(&self, next: &pb::ServerAddress) -> CallError {
+        let error = fault(ChunkCause::Unreachable, format!("the lookup of {} has failed", next.address));
+        // A server that has found no master either lacks name servers. It must leave the chain, not the healthy next one.
+        if self.round_trip.is_learned() { blame(ServerId::from_raw(next.server), error) } else { error }
     }
 
     fn start<R: Rpc>(&self, connected: &Connected, id: u64, request: &R, payload: &[IoSlice<'_>]) {
