@@ -22,6 +22,8 @@ pub(crate) struct FailureHistory {
     pub(crate) cause: Option<ChunkCause>,
     /// A server with a transient fault, when it began, and its grace period.
     waiting_for: Option<(ServerId, Duration, Duration)>,
+    /// A server that has announced its shutdown.
+    pub(crate) stopping: Option<ServerId>,
 }
 
 impl FailureHistory {

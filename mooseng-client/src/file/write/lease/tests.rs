@@ -86,10 +86,19 @@ fn request_without_a_reply_is_repeated_only_under_a_new_version() {
         let grant = Grant { chunk, servers, parts: None };
         Granted { grant, valid_length: CHUNK_SIZE, inline: None, fresh: false, attr: None, below: None }
     };
-    for server in [None, Some(ServerId::from_raw(1))] {
+    let named = Some(ServerId::from_raw(1));
+    let mut lease = WriteLease::new(1);
+    lease.granted(granted(1));
+    for cause in [ChunkCause::Stopping, ChunkCause::Unreachable] {
+        lease.failed(&granted(1).grant, Fault { server: named, cause }, Duration::ZERO);
+        assert_eq!(lease.phase, Phase::Held, "an orderly restart needs no new version");
+    }
+    for (server, cause) in
+        [(None, ChunkCause::Silent), (named, ChunkCause::Silent), (None, ChunkCause::Unreachable)]
+    {
         let mut lease = WriteLease::new(1);
         lease.granted(granted(1));
-        lease.failed(&granted(1).grant, Fault { server, cause: ChunkCause::Silent }, Duration::ZERO);
+        lease.failed(&granted(1).grant, Fault { server, cause }, Duration::ZERO);
         assert_eq!(lease.phase, Phase::Wanted);
         // The masters keep the chain of a chunk's only server, and so its version.
         lease.begin_grant();
