@@ -36,7 +36,9 @@ impl Transport {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        let connect = || FrameStream::connect(address, caller, CONNECT_TIMEOUT);
+        // A leader whose large packets are lost keeps serving mounts, and must be able to tell its administrator so.
+        let cautious = caller.with_small_segments();
+        let connect = || FrameStream::connect(address, &cautious, CONNECT_TIMEOUT);
         if self != Self::Grpc {
             let (mut stream, _) = connect()?;
             if self == Self::EncryptedFrames && !stream.socket().is_encrypted() {

@@ -7,7 +7,7 @@ use hmac::Mac as _;
 use prost::Message as _;
 
 use super::{ACCEPTOR_LABELS, CALLER_LABELS, Channel, Endpoint, Nonce, transcript};
-use crate::paths::Paths;
+use crate::paths::{Paths, Segments};
 use crate::pb;
 use crate::principal::{PrincipalKey, Role, finish};
 use crate::schema::ServerAddresses;
@@ -25,6 +25,8 @@ pub struct Caller {
     pub(crate) server: Role,
     /// The host for the node's certificate, if it asks masters for one.
     pub(super) enrol_as: Option<String>,
+    /// The largest segments that it uses.
+    pub(crate) segments: Segments,
     new_nonce: fn() -> Nonce,
 }
 
@@ -34,7 +36,15 @@ impl Caller {
     /// It uses TLS, but keeps no state: it has no certificate and no policy, and knows servers only by the key.
     #[must_use]
     pub fn new(hello: pb::Hello, key: PrincipalKey, new_nonce: fn() -> Nonce) -> Self {
-        Self { hello, key: Some(key), endpoint: None, server: Role::Master, enrol_as: None, new_nonce }
+        Self {
+            hello,
+            key: Some(key),
+            endpoint: None,
+            server: Role::Master,
+            enrol_as: None,
+            segments: Segments::Full,
+            new_nonce,
+        }
     }
 
     /// Creates a caller that verifies servers by its endpoint's policy, and prefers its certificate to `key`. It calls
@@ -46,13 +56,28 @@ impl Caller {
         endpoint: Arc<Endpoint>,
         new_nonce: fn() -> Nonce,
     ) -> Self {
-        Self { hello, key, endpoint: Some(endpoint), server: Role::Master, enrol_as: None, new_nonce }
+        Self {
+            hello,
+            key,
+            endpoint: Some(endpoint),
+            server: Role::Master,
+            enrol_as: None,
+            segments: Segments::Full,
+            new_nonce,
+        }
     }
 
     /// Sets the role that servers must have.
     #[must_use]
     pub fn to(self, server: Role) -> Self {
         Self { server, ..self }
+    }
+
+    /// Makes its connections use small segments, for a program that ends before it could diagnose a path.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_small_segments(&self) -> Self {
+        Self { segments: Segments::Small, ..self.clone() }
     }
 
     /// Makes it ask masters for a certificate whenever one is due. `host` is a server's announced host, or empty.

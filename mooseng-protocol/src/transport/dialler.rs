@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use super::Socket;
 use crate::handshake::Caller;
-use crate::paths::{Choices, Path, Paths};
+use crate::paths::{Choices, Path, Paths, Segments};
 use crate::principal::Role;
 
 /// The head start of each path over the next. A name's new address is noticed after this time, too.
@@ -35,6 +35,7 @@ struct Attempt {
 pub(crate) struct Dialler<'a> {
     first: &'a str,
     role: Role,
+    segments: Segments,
     paths: Arc<Paths>,
     /// The paths that are being tried, or have failed.
     tried: Vec<SocketAddr>,
@@ -45,12 +46,26 @@ pub(crate) struct Dialler<'a> {
 impl<'a> Dialler<'a> {
     /// Prepares to call the server with this first address.
     pub(crate) fn new(first: &'a str, caller: &Caller) -> Self {
-        Self { first, role: caller.server, paths: caller.paths(), tried: Vec::new(), error: None }
+        Self {
+            first,
+            role: caller.server,
+            segments: caller.segments,
+            paths: caller.paths(),
+            tried: Vec::new(),
+            error: None,
+        }
     }
 
     /// Prepares to call a master at exactly this address.
     pub(super) fn anonymous(first: &'a str) -> Self {
-        Self { first, role: Role::Master, paths: Arc::default(), tried: Vec::new(), error: None }
+        Self {
+            first,
+            role: Role::Master,
+            segments: Segments::Full,
+            paths: Arc::default(),
+            tried: Vec::new(),
+            error: None,
+        }
     }
 
     pub(crate) fn paths(&self) -> &Paths {
@@ -109,7 +124,11 @@ impl<'a> Dialler<'a> {
 
     fn begin(&mut self, path: Path) -> Option<Attempt> {
         self.tried.push(path.socket);
-        match path.dial() {
+        let mut dialled = path.clone();
+        if self.segments == Segments::Small && !path.is_loopback() {
+            dialled.segments = Segments::Small;
+        }
+        match dialled.dial() {
             Ok(socket) => Some(Attempt { socket, path, began: Instant::now() }),
             Err(error) => {
                 self.fail(&path, error);
