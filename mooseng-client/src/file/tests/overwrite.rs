@@ -143,7 +143,11 @@ fn version_that_excludes_a_server_is_committed() {
     cluster.servers.get_mut(&1).unwrap().down = true;
     cluster.write(&mut a, 0, b"first");
     assert_eq!(overwrite(&mut cluster, &mut a, [HELD; 2]).last(), Some(&"commit"));
-    assert_eq!(cluster.rows[&FIRST].committed, 2);
+    // Each attempt during the server's grace period has taken a version.
+    let row = &cluster.rows[&FIRST];
+    assert!(row.committed > 1);
+    assert_eq!(row.committed, row.granted);
+    assert!(!row.servers.contains(&1));
     assert_eq!(durable(&mut cluster, 0, 5), b"first");
     assert_eq!(durable(&mut cluster, 8192, 11), b"overwritten");
 }
