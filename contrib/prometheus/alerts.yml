@@ -69,6 +69,34 @@ groups:
         annotations:
           summary: "A machine's clock differs from the others."
           runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGPathBroken
+        expr: max by (cluster) (mooseng_health_conditions{id="PATH_BROKEN"}) > 0
+        for: 2m
+        labels: {severity: warning, health_id: PATH_BROKEN}
+        annotations:
+          summary: "A client or a server cannot reach a server that is up."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGPathDropsLargePackets
+        expr: max by (cluster) (mooseng_health_conditions{id="PATH_DROPS_LARGE_PACKETS"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: PATH_DROPS_LARGE_PACKETS}
+        annotations:
+          summary: "A network path loses large packets."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGStorageNetworkDown
+        expr: max by (cluster) (mooseng_health_conditions{id="STORAGE_NETWORK_DOWN"}) > 0
+        for: 2m
+        labels: {severity: warning, health_id: STORAGE_NETWORK_DOWN}
+        annotations:
+          summary: "A server cannot reach another on the storage network."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGNameUnresolved
+        expr: max by (cluster) (mooseng_health_conditions{id="NAME_UNRESOLVED"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: NAME_UNRESOLVED}
+        annotations:
+          summary: "Lookups of a server's host name fail or are slow."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - alert: MooseNGServerDown
         expr: max by (cluster) (mooseng_health_conditions{id="SERVER_DOWN"}) > 0
         for: 2m
