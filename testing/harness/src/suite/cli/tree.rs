@@ -143,6 +143,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("lock list", "", Leader, 0),
     ("man", "", NoJson, 0),
     ("mount", "", NoJson, 0),
+    ("network check", "--quick", Masters, 0),
     ("region add", "east --rtt-max 10ms --dry-run", Leader, 0),
     ("region failback", "east", Leader, 1),
     ("region failover", "east", Leader, 1),

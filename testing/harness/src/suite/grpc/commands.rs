@@ -49,6 +49,7 @@ const EXEMPT: &[&str] = &[
     "host set-address",
     "host set-masters",
     "join",
+    "network check",
     "web",
 ];
 
