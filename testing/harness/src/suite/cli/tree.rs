@@ -5,7 +5,7 @@ use std::{fs, thread};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
-use self::Needs::{Leader, Masters, Mount, NoJson, Nothing};
+use self::Needs::{AllServers, Leader, Masters, Mount, NoJson, Nothing};
 use super::{Context, Ran, mooseng};
 use crate::cluster::Cluster;
 
@@ -16,6 +16,8 @@ enum Needs {
     Leader,
     /// Any master tells it where the chunkservers are. It ends as it does with a leader.
     Masters,
+    /// It tests every server, and exits with 4 for those that do not reply.
+    AllServers,
     /// It contacts no master, and ends as it does with a leader.
     Nothing,
     /// It waits, like any program on a mount.
@@ -143,7 +145,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("lock list", "", Leader, 0),
     ("man", "", NoJson, 0),
     ("mount", "", NoJson, 0),
-    ("network check", "--quick", Masters, 0),
+    ("network check", "--quick", AllServers, 0),
     ("region add", "east --rtt-max 10ms --dry-run", Leader, 0),
     ("region failback", "east", Leader, 1),
     ("region failover", "east", Leader, 1),
@@ -225,7 +227,12 @@ impl Commands {
         thread::scope(|scope| {
             let threads: Vec<_> = (self.0.iter().filter(|row| row.1 != Mount))
                 .map(|(words, needs, code)| {
-                    scope.spawn(move || run(cluster, words, if *needs == Leader { 3 } else { *code }))
+                    let expected = match needs {
+                        Leader => 3,
+                        AllServers => 4,
+                        _ => *code,
+                    };
+                    scope.spawn(move || run(cluster, words, expected))
                 })
                 .collect();
             all_of(threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?))
