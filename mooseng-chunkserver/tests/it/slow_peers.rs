@@ -133,7 +133,7 @@ fn progress_of_a_later_link_is_reported_upstream() {
     next.welcome(&keys(), mooseng_env::nonce(), |_| Ok(hello)).unwrap();
     let forwarded = next.reader().receive().unwrap().header;
     client.reader().set_timeout(Some(TIMEOUT)).unwrap();
-    // A report is passed on in each check, four times a second. Nobody answers a probe here.
+    // A report is passed on in each check, four times a second. No server answers probes here.
     for _ in 0..12 {
         next.writer().send_progress_report(forwarded).unwrap();
         let report = client.reader().receive().unwrap().header;

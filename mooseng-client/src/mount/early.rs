@@ -24,7 +24,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// How often the log repeats the same kind of failure.
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A thread that tries to reach the cluster until it succeeds, or until nobody receives its outcomes.
+/// A thread that tries to reach the cluster until it succeeds, or until its receiver is dropped.
 pub(super) struct Search {
     outcomes: Receiver<Result<Reached>>,
     _threads: Threads,

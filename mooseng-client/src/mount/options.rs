@@ -46,7 +46,7 @@ pub(super) struct Options {
     pub(super) relatime: Option<bool>,
     /// See [`super::stop::Limits::delay`].
     pub(super) stop_delay: Duration,
-    /// Whether the export squashes all users. The kernel is told at the mount whether to check permissions, which may
+    /// Whether the export squashes all users. The kernel learns at mount time whether to check permissions, which may
     /// be before the masters can be asked.
     pub(super) expects_all_squash: bool,
     mount_timeout: Option<Duration>,

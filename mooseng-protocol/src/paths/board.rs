@@ -1,4 +1,4 @@
-//! What the nodes have told a master about the network: the servers' addresses, and everybody's problems. Pure.
+//! What the nodes have reported to a master: the servers' addresses, and each node's network problems. Pure.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

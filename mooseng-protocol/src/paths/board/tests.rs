@@ -1,4 +1,4 @@
-//! Tests of which problems a master believes, and of its list of servers.
+//! Tests of which problems a master accepts, and of its list of servers.
 
 use super::*;
 

@@ -116,10 +116,10 @@ fn configured_servers() -> Vec<IpAddr> {
 fn answer_queries(socket: &UdpSocket, host: &str, state: &Mutex<State>) {
     let mut query = [0; 512];
     while !state.lock().has_stopped {
-        let Ok((length, asker)) = socket.recv_from(&mut query) else { continue };
+        let Ok((length, client)) = socket.recv_from(&mut query) else { continue };
         let state = state.lock();
         if let Some(response) = respond(&query[..length], state.services[host], &state.records) {
-            socket.send_to(&response, asker).ok();
+            socket.send_to(&response, client).ok();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Batches of files that make the daemons use all their paths, and the interfaces' counters that show which they use.
 //!
-//! The model's own steps may leave a path idle, and `health` names only a path that somebody has tried.
+//! The model's own steps may leave a path idle, and `health` names only a path that a node has tried.
 
 use std::fs;
 use std::path::PathBuf;
@@ -156,7 +156,7 @@ impl Paths<'_, '_> {
                 // A follower receives the log, and the leader sends it.
                 return on_wanted.sent + on_wanted.received >= Load::INLINE.bytes();
             }
-            // A chunkserver may always be the last of its chains, and then only receives. While nobody reads, it sends
+            // A chunkserver may always be the last of its chains, and then only receives. Without readers, it sends
             // only to the next one of a chain.
             let carried = on_wanted.sent.max(on_wanted.received);
             carried >= Load::MEASURED.file_bytes && on_other.sent < Load::MEASURED.file_bytes
