@@ -300,8 +300,8 @@ impl Link {
         let on_push = move |kind, _| reported.has_report.store(kind != 0, Ordering::Release);
         match Mux::connect(address, caller, PROBE_TIMEOUT + rtt, on_push) {
             Ok((mux, _)) => {
-                // The kernel would keep sending a dead server's requests. After its restart, their repetitions could
-                // overtake them on another path, and a late truncation would then undo acknowledged writes.
+                // The kernel would keep sending a dead server's requests. A client before format version 22 repeats
+                // them under the same version, and a late truncation would then undo its acknowledged writes.
                 let discarding = mux.discard_on_close();
                 discarding.map_err(|error| fault(ChunkCause::Unreachable, error.to_string()))?;
                 let connected = Arc::new(Connected { mux, outstanding });

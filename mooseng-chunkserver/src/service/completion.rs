@@ -34,7 +34,23 @@ impl Completion {
         if self.local.is_none() || self.downstream.is_none() {
             return None;
         }
-        Some(self.local.take()?.and(self.downstream.take()?))
+        let local = self.local.take()?;
+        let downstream = self.downstream.take()?;
+        // After a full disk, the client may go on under the same version. It must not, while the forwarded request can
+        // still arrive and undo later writes.
+        let is_unanswered =
+            matches!(chunk_cause(&downstream), Some(ChunkCause::Silent | ChunkCause::Unreachable));
+        if is_unanswered && chunk_cause(&local) == Some(ChunkCause::Full) {
+            return Some(downstream);
+        }
+        Some(local.and(downstream))
+    }
+}
+
+fn chunk_cause(result: &Result<(), CallError>) -> Option<ChunkCause> {
+    match result {
+        Err(CallError::Chunk { cause, .. }) => Some(*cause),
+        _ => None,
     }
 }
 
@@ -102,6 +118,20 @@ mod tests {
         assert_eq!(blamed(late.into()), Some((3, ChunkCause::Silent)));
         assert_eq!(blamed(CallError::Unavailable { message: peer() }), Some((3, ChunkCause::Busy)));
         assert_eq!(blamed(CallError::Rejected { message: peer() }), None, "no single server is at fault");
+    }
+
+    #[test]
+    fn full_disk_does_not_hide_a_request_without_a_reply() {
+        let outcome = |local, downstream| {
+            let mut both = Completion::new(true);
+            both.finish_local(Err(fault(local, "")));
+            chunk_cause(&both.finish_downstream(Err(fault(downstream, ""))).unwrap())
+        };
+        for unanswered in [ChunkCause::Silent, ChunkCause::Unreachable] {
+            assert_eq!(outcome(ChunkCause::Full, unanswered), Some(unanswered));
+            // The next server may have the only intact copy, which the client must know before it excludes that one.
+            assert_eq!(outcome(ChunkCause::Interrupted, unanswered), Some(ChunkCause::Interrupted));
+        }
     }
 
     #[test]

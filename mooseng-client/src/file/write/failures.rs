@@ -22,8 +22,6 @@ pub(crate) struct FailureHistory {
     pub(crate) cause: Option<ChunkCause>,
     /// A server with a transient fault, when it began, and its grace period.
     waiting_for: Option<(ServerId, Duration, Duration)>,
-    /// A server that has announced its shutdown.
-    pub(crate) stopping: Option<ServerId>,
 }
 
 impl FailureHistory {

@@ -27,28 +27,14 @@ impl WriteLease {
         let verdict = self.apply_fault(grant, fault, now);
         // A request without a reply may still be in the network. If its repetition took another path under the same
         // version, it could arrive last, and undo later writes.
-        if self.may_arrive_late(grant, fault) && self.is_newest(grant.chunk.identity()) {
+        let is_unanswered = matches!(fault.cause, ChunkCause::Silent | ChunkCause::Unreachable);
+        if is_unanswered && self.is_newest(grant.chunk.identity()) {
             self.must_fence = true;
             if self.phase != Phase::Granting {
                 self.phase = Phase::Wanted;
             }
         }
         verdict
-    }
-
-    /// Whether the failed request may have been left on its way down the chain.
-    fn may_arrive_late(&mut self, grant: &Grant, fault: Fault) -> bool {
-        let server = fault.server.or(grant.servers.first().map(|placement| placement.server));
-        match fault.cause {
-            ChunkCause::Silent => true,
-            // A server that crashed may have forwarded it. One that shuts down in order replies to what it has accepted.
-            ChunkCause::Unreachable => self.failures.stopping != server,
-            ChunkCause::Stopping => {
-                self.failures.stopping = server;
-                false
-            }
-            _ => false,
-        }
     }
 
     fn apply_fault(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {

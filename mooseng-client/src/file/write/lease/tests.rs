@@ -89,10 +89,10 @@ fn request_without_a_reply_is_repeated_only_under_a_new_version() {
     let named = Some(ServerId::from_raw(1));
     let mut lease = WriteLease::new(1);
     lease.granted(granted(1));
-    for cause in [ChunkCause::Stopping, ChunkCause::Unreachable] {
-        lease.failed(&granted(1).grant, Fault { server: named, cause }, Duration::ZERO);
-        assert_eq!(lease.phase, Phase::Held, "an orderly restart needs no new version");
-    }
+    lease.failed(&granted(1).grant, Fault { server: named, cause: ChunkCause::Stopping }, Duration::ZERO);
+    assert_eq!(lease.phase, Phase::Held, "a refusal leaves nothing in the network");
+    lease.failed(&granted(1).grant, Fault { server: named, cause: ChunkCause::Unreachable }, Duration::ZERO);
+    assert_eq!(lease.phase, Phase::Wanted, "a stopping server may have forwarded another request");
     for (server, cause) in
         [(None, ChunkCause::Silent), (named, ChunkCause::Silent), (None, ChunkCause::Unreachable)]
     {
