@@ -181,6 +181,7 @@ fn connect(
         return Err(CallError::Rejected { message });
     }
     context.epoch.observe(reply.epoch)?;
+    context.dispatcher.service().chain.note_master();
     // A follower may be behind, so only the leader's heartbeat replies can end the regions.
     if reply.regions.is_some() {
         context.dispatcher.learn_regions(reply.regions.as_ref());

@@ -1,6 +1,6 @@
 //! The cluster's longest round-trip time, from which this server's network timers derive.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use mooseng_protocol::pb;
@@ -10,19 +10,12 @@ use mooseng_types::RTT_MAX;
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrip {
     ms: AtomicU32,
-    is_learned: AtomicBool,
 }
 
 impl RoundTrip {
     /// Takes the value from a master's reply.
     pub(crate) fn learn(&self, regions: Option<&pb::RegionMap>) {
         self.ms.store(regions.map_or(0, |regions| regions.rtt_max_ms), Ordering::Relaxed);
-        self.is_learned.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether a master has replied since the start.
-    pub(crate) fn is_learned(&self) -> bool {
-        self.is_learned.load(Ordering::Relaxed)
     }
 
     /// Returns the value.

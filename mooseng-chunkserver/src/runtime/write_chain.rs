@@ -67,6 +67,8 @@ pub(crate) struct WriteChain {
     round_trip: Arc<RoundTrip>,
     /// Until when a link counts as slow, in ms of the monotonic clock.
     slow_until_ms: AtomicU64,
+    /// Whether a master has replied since the start, which shows that this server can look up names.
+    has_found_master: AtomicBool,
     /// The liveness probe threads.
     probing: Threads,
 }
@@ -337,6 +339,7 @@ impl WriteChain {
             clock,
             round_trip,
             slow_until_ms: AtomicU64::new(0),
+            has_found_master: AtomicBool::new(false),
             probing: Threads::default(),
         }
     }
@@ -377,11 +380,20 @@ impl WriteChain {
         }
     }
 
+    /// Records that a master has replied.
+    pub(crate) fn note_master(&self) {
+        self.has_found_master.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the error for a next server whose name has no known address.
     fn unresolved(&self, next: &pb::ServerAddress) -> CallError {
         let error = fault(ChunkCause::Unreachable, format!("the lookup of {} has failed", next.address));
         // A server that has found no master either lacks name servers. It must leave the chain, not the healthy next one.
-        if self.round_trip.is_learned() { blame(ServerId::from_raw(next.server), error) } else { error }
+        if self.has_found_master.load(Ordering::Relaxed) {
+            blame(ServerId::from_raw(next.server), error)
+        } else {
+            error
+        }
     }
 
     fn start<R: Rpc>(&self, connected: &Connected, id: u64, request: &R, payload: &[IoSlice<'_>]) {

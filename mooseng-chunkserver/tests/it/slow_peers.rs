@@ -11,7 +11,8 @@ use mooseng_protocol::pb;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::ChunkCause;
 
-use crate::support::{TIMEOUT, cluster, fault, keys, pattern, start, token, write, write_request};
+use crate::master::Master;
+use crate::support::{Server, TIMEOUT, cluster, fault, keys, pattern, start, token, write, write_request};
 
 /// A downstream server that hangs on demand, and otherwise replies after `delay_ms`.
 struct Next {
@@ -67,16 +68,29 @@ fn serve(mut stream: FrameStream, hangs: &AtomicBool, delay_ms: &AtomicU64) {
     }
 }
 
-#[test]
-fn server_that_cannot_look_up_the_next_one_takes_the_blame() {
-    let first = start(vec![]);
+/// Returns who is blamed when the name of the next server, number 2, has no address.
+fn blamed_for_unknown_name(first: &Server) -> u32 {
     let lease = token(7, 1, 1, true);
     // The resolver refuses a name with an empty label without asking a name server.
     let chain = [pb::ServerAddress { server: 2, address: "next..invalid:1".into(), region: String::new() }];
     let error = write(&mut first.connect(), &write_request(&lease, 7, 0, b"x", &chain), b"x").unwrap_err();
     let (server, cause) = fault(&error).unwrap();
-    assert_ne!(server, 2, "{error}");
     assert_eq!(cause, ChunkCause::Unreachable);
+    server
+}
+
+#[test]
+fn server_that_has_found_no_master_takes_the_blame_for_an_unknown_name() {
+    assert_ne!(blamed_for_unknown_name(&start(vec![])), 2);
+}
+
+#[test]
+fn server_that_has_found_a_master_blames_the_next_one_for_its_unknown_name() {
+    let mut master = Master::new();
+    let first = start(vec![master.address()]);
+    master.accept();
+    master.next_report(3);
+    assert_eq!(blamed_for_unknown_name(&first), 2);
 }
 
 #[test]
