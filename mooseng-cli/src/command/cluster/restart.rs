@@ -129,20 +129,38 @@ impl Rollout {
 
     /// Refuses to begin while there are hazards, or accepts and returns them with `force`.
     fn check(&mut self, status: &ClusterStatus, force: bool) -> anyhow::Result<Vec<String>> {
-        let (mut found, _) = self.assess(status, &mut BTreeMap::new())?;
+        let mut accepted = Vec::new();
         if force {
-            found.retain(|hazard| !hazard.id.is_empty());
-            found.iter().for_each(|hazard| output::note(&format!("accepted with --force: {}", hazard.text)));
-            self.accepted = found.iter().map(|hazard| hazard.id.clone()).collect();
-        } else if found.iter().any(|hazard| hazard.lasts) {
-            bail!(
-                "a restart is not safe: {}; see `mooseng health`, or accept that with --force",
-                describe(&found)
-            );
+            accepted = self.accept(status)?;
+            // The leader counts the chunks of a dead server only moments after its death.
+            if self.wait_for_health(ASSESSMENT_LAG, ASSESSMENT_LAG).is_err() {
+                accepted.extend(self.accept(status)?);
+            }
+        } else {
+            let (found, _) = self.assess(status, &mut BTreeMap::new())?;
+            if found.iter().any(|hazard| hazard.lasts) {
+                bail!(
+                    "a restart is not safe: {}; see `mooseng health`, or accept that with --force",
+                    describe(&found)
+                );
+            }
         }
         let waited = self.wait_for_health(FIRST_CHECK_MAX, ASSESSMENT_LAG);
         waited.map_err(|why| anyhow!("a restart is not safe: {why:#}; see `mooseng health`"))?;
-        Ok(found.into_iter().filter(|_| force).map(|hazard| hazard.text).collect())
+        Ok(accepted)
+    }
+
+    /// Accepts the present hazards, and returns those that were not accepted before.
+    fn accept(&mut self, status: &ClusterStatus) -> anyhow::Result<Vec<String>> {
+        let (mut found, _) = self.assess(status, &mut BTreeMap::new())?;
+        found.retain(|hazard| !hazard.id.is_empty() && !self.accepted.contains(&hazard.id));
+        let mut texts = Vec::new();
+        for hazard in found {
+            output::note(&format!("accepted with --force: {}", hazard.text));
+            self.accepted.insert(hazard.id);
+            texts.push(hazard.text);
+        }
+        Ok(texts)
     }
 
     /// Returns the hazards of all cells, and the number of chunks that await assessment. `committed` keeps each cell's
