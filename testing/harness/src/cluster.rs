@@ -1,6 +1,8 @@
 //! A local cluster of real processes: started by `mooseng up` or one by one, killed by pid, and always torn down when
 //! the guard is dropped.
 
+mod files;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,6 +14,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
+use self::files::{harness_file, is_ours, recorded_pids};
+pub(crate) use self::files::{log_tails, logs, sweep};
 use crate::network::Namespace;
 use crate::{mounts, shell, wait};
 
@@ -453,24 +457,6 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the tails of the logs of the cluster in `data`.
-pub(crate) fn log_tails(data: &Path) -> String {
-    let mut words = String::new();
-    for path in logs(data) {
-        let text = fs::read_to_string(&path).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        let last = lines.get(lines.len().saturating_sub(12)..).unwrap_or_default();
-        words.push_str(&format!("--- {}\n{}\n", path.display(), last.join("\n")));
-    }
-    words
-}
-
-/// Lists the logs that the cluster in `data` may have.
-pub(crate) fn logs(data: &Path) -> impl Iterator<Item = PathBuf> {
-    let logs = fs::read_dir(data.join("log")).into_iter().flatten().flatten().map(|entry| entry.path());
-    [harness_file(data, "up.log"), harness_file(data, "remount.log")].into_iter().chain(logs)
-}
-
 /// Returns the configuration with a top-level key set, placed before the first table.
 fn with_key(text: &str, key: &str, value: &str) -> String {
     let is_other = |line: &&str| line.split('=').next().is_none_or(|other| other.trim() != key);
@@ -480,44 +466,6 @@ fn with_key(text: &str, key: &str, value: &str) -> String {
 /// The kind of a server, by its name.
 fn kind_of(name: &str) -> &str {
     name.split('-').next().unwrap_or(name)
-}
-
-/// A file of the harness beside the data directory, which belongs to the cluster alone.
-fn harness_file(data: &Path, what: &str) -> PathBuf {
-    data.with_extension(what)
-}
-
-/// Kills a cluster's leftover processes and unmounts it, given only its directories; for guards, and for the parent of a suite
-/// that was itself killed.
-pub(crate) fn sweep(data: &Path, mount: &Path) {
-    let pid_files = ["up.pid", "remount.pid"].map(|name| fs::read_to_string(harness_file(data, name)));
-    let mut pids: Vec<u32> =
-        pid_files.into_iter().flatten().filter_map(|text| text.trim().parse().ok()).collect();
-    pids.extend(recorded_pids(data).into_values());
-    pids.retain(|pid| is_ours(*pid));
-    for pid in &pids {
-        shell::signal(*pid, Signal::KILL);
-    }
-    wait::quietly(STOP_LIMIT, || pids.iter().all(|pid| !shell::is_alive(*pid)));
-    mounts::unmount_below(mount);
-    mounts::unmount_below(data);
-}
-
-/// The contents of `DATA/run/NAME.pid`.
-fn recorded_pids(data: &Path) -> BTreeMap<String, u32> {
-    let files = fs::read_dir(data.join("run")).into_iter().flatten().flatten().map(|entry| entry.path());
-    files
-        .filter(|path| path.extension().is_some_and(|end| end == "pid"))
-        .filter_map(|path| {
-            let name = path.file_stem()?.to_str()?.to_owned();
-            Some((name, fs::read_to_string(&path).ok()?.trim().parse().ok()?))
-        })
-        .collect()
-}
-
-/// Whether a pid is a live `mooseng` process. Pid files outlive their processes, and the kernel reuses pids.
-fn is_ours(pid: u32) -> bool {
-    shell::is_alive(pid) && shell::command_line(pid).contains("mooseng")
 }
 
 #[cfg(test)]
@@ -535,21 +483,6 @@ mod tests {
         cluster.record("master-1", Command::new("sleep").arg("1000").spawn().unwrap()).unwrap();
         cluster.kill("master-1").unwrap();
         assert!(cluster.pid("master-1").is_err());
-    }
-
-    #[test]
-    fn sweep_spares_reused_pid() {
-        let scratch = tempfile::tempdir().unwrap();
-        let data = scratch.path().join("data");
-        fs::create_dir_all(data.join("run")).unwrap();
-        let mut foreign = Command::new("sleep").arg("1000").spawn().unwrap();
-        fs::write(data.join("run/master-1.pid"), format!("{}\n", foreign.id())).unwrap();
-        assert_eq!(recorded_pids(&data), BTreeMap::from([("master-1".to_owned(), foreign.id())]));
-        sweep(&data, &scratch.path().join("mnt"));
-        let alive = foreign.try_wait().unwrap().is_none();
-        foreign.kill().unwrap();
-        foreign.wait().unwrap();
-        assert!(alive);
     }
 
     #[test]
