@@ -8,7 +8,7 @@ mod namespace;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use anyhow::{Context as _, Result};
 
@@ -22,6 +22,10 @@ const FIRST_NUMBER: u8 = 101;
 const SWITCH_NUMBER: u8 = 254;
 /// What a change of address adds to a host's number.
 const RENUMBERING: u8 = 100;
+/// These datagrams keep a link of 2 Mbit/s busy for two seconds.
+const BACKLOG_DATAGRAMS: usize = 64;
+const BACKLOG_DATAGRAM_BYTES: usize = 8000;
+const DISCARD_PORT: u16 = 9;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
@@ -191,6 +195,27 @@ impl Network {
         let host = self.host(name)?;
         host.namespace.run(&format!("tc qdisc delete dev {subnet} root"))?;
         self.switch.run(&format!("tc qdisc delete dev {} root", host.port(subnet)))
+    }
+
+    /// Delays what a host sends, by filling a long queue before its link. No packet is lost.
+    pub(crate) fn congest(&self, name: &str, subnet: Subnet, neighbour: &str) -> Result<()> {
+        let host = self.host(name)?;
+        host.namespace.run(&format!("tc qdisc add dev {subnet} root tbf rate 2mbit burst 16kb limit 4mb"))?;
+        let source = host.address(subnet)?;
+        let target = self.host(neighbour)?.address(subnet)?;
+        host.namespace.within(|| {
+            for _ in 0..BACKLOG_DATAGRAMS {
+                // The queue counts against a socket's buffer, so a single socket could not fill it.
+                let socket = UdpSocket::bind((source, 0))?;
+                socket.send_to(&[0; BACKLOG_DATAGRAM_BYTES], (target, DISCARD_PORT))?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Undoes [`congest`](Self::congest), and drops what is still queued.
+    pub(crate) fn end_congestion(&self, name: &str, subnet: Subnet) -> Result<()> {
+        self.host(name)?.namespace.run(&format!("tc qdisc delete dev {subnet} root"))
     }
 
     /// Makes the switch lose the packets on a link that match an expression of `nft`.

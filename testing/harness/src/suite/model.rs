@@ -6,6 +6,7 @@ mod access;
 mod adoption;
 mod burst;
 mod calls;
+mod congestion;
 mod driver;
 mod endings;
 mod features;

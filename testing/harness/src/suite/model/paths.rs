@@ -88,7 +88,8 @@ impl Paths<'_, '_> {
         self.inject(Element::Firewall, Self::firewall)?;
         self.inject(Element::DeadNameServer, Self::dead_name_server)?;
         self.inject(Element::NewAddress, Self::new_address)?;
-        self.inject(Element::StorageFailure, Self::storage_failure)
+        self.inject(Element::StorageFailure, Self::storage_failure)?;
+        self.inject(Element::Congestion, Self::congestion)
     }
 
     /// Lets a fault begin and end at some host, and then waits until `health` has no finding.

@@ -76,6 +76,8 @@ pub(super) enum Element {
     DeadNameServer,
     NewAddress,
     StorageFailure,
+    /// A chunkserver crashes while its requests wait in a queue of the storage network.
+    Congestion,
     // The hosts among which each of those faults chooses.
     AtLeader,
     AtFollower,
@@ -87,7 +89,7 @@ use Element as E;
 
 /// Each element, with the percentage of seeds that enable it and its weight among the steps. New ones go to the end,
 /// so that a seed keeps its elements.
-const ELEMENTS: [(Element, u64, usize); 54] = [
+const ELEMENTS: [(Element, u64, usize); 55] = [
     (E::Library, 50, 0),
     (E::S3, 50, 3),
     (E::Users, 40, 2),
@@ -142,6 +144,7 @@ const ELEMENTS: [(Element, u64, usize); 54] = [
     (E::AtFollower, 35, 0),
     (E::AtServer, 60, 0),
     (E::AtMount, 60, 0),
+    (E::Congestion, 50, 0),
 ];
 /// A cluster with regions has no gateway, no disks or hosts of its own, and only two servers for a cell.
 const NOT_WITH_MIRROR: [Element; 13] = [
@@ -210,7 +213,7 @@ impl Forced {
 fn prerequisites(element: Element) -> &'static [Element] {
     match element {
         E::DeadNameServer | E::NewAddress => &[E::Hosts, E::Names],
-        E::StorageFailure => &[E::Hosts, E::StorageNetwork],
+        E::StorageFailure | E::Congestion => &[E::Hosts, E::StorageNetwork],
         E::Names | E::Ipv6 | E::StorageNetwork | E::Nat => &[E::Hosts],
         E::SlowLink | E::PacketLoss | E::SmallPackets | E::Firewall => &[E::Hosts],
         E::AtLeader | E::AtFollower | E::AtServer | E::AtMount => &[E::Hosts],

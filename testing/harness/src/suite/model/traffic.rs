@@ -2,7 +2,8 @@
 //!
 //! The model's own steps may leave a path idle, and `health` names only a path that a node has tried.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -20,6 +21,7 @@ use crate::suite::testbed::write_synced;
 /// The directory of the files, which is also their class.
 const DIRECTORY: &str = "traffic";
 const COPIES: usize = 2;
+const TAIL_BYTES: usize = 20_000;
 
 /// The files of a batch, which are written at once.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +35,8 @@ impl Load {
     pub(super) const CHUNKS: Self = Self { files: 8, file_bytes: 1 << 20 };
     /// A file is larger than the probes that the servers meanwhile send to each other.
     pub(super) const MEASURED: Self = Self { files: 6, file_bytes: 3 << 20 };
+    /// A file is too large to be packed, and a batch has a chain that begins at each server.
+    pub(super) const APPENDED: Self = Self { files: 24, file_bytes: 220_000 };
     /// The data goes into the masters' log.
     pub(super) const INLINE: Self = Self { files: 48, file_bytes: INLINE_MAX };
 
@@ -90,6 +94,24 @@ impl Run<'_> {
     pub(super) fn write_batch(&self, batch: Batch) -> Result<()> {
         self.note(format_args!("write {batch:?}"));
         batch.on_each_file(self, batch.writer, |path, content| write_synced(&path, &content))
+    }
+
+    /// Writes all but the last [`TAIL_BYTES`] through the reader, so that the writer will need new leases.
+    pub(super) fn begin_batch(&self, batch: Batch) -> Result<()> {
+        self.note(format_args!("begin {batch:?}"));
+        batch.on_each_file(self, 1 - batch.writer, |path, content| {
+            write_synced(&path, &content[..content.len() - TAIL_BYTES])
+        })
+    }
+
+    /// Appends what [`begin_batch`](Self::begin_batch) has left out.
+    pub(super) fn finish_batch(&self, batch: Batch) -> Result<()> {
+        self.note(format_args!("finish {batch:?}"));
+        batch.on_each_file(self, batch.writer, |path, content| {
+            let mut file = File::options().append(true).open(path)?;
+            file.write_all(&content[content.len() - TAIL_BYTES..])?;
+            Ok(file.sync_all()?)
+        })
     }
 
     /// Compares the files through the other mount, and removes them.
