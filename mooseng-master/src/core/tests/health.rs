@@ -2,6 +2,7 @@
 
 use mooseng_protocol::health::Finding;
 use mooseng_protocol::principal::{Certified, Role};
+use mooseng_protocol::schema::{ExchangePathsRequest, PathProblem, PathProblemKind, ServerAddresses};
 use mooseng_protocol::tls;
 
 use super::*;
@@ -13,6 +14,25 @@ impl Wan {
         let status = self.call(at, &pb::ClusterStatusRequest {}).unwrap();
         let chunks = self.call(at, &mooseng_protocol::schema::ChunkHealthRequest {}).unwrap();
         findings(&status, &chunks, &self.call(at, &pb::ListRegionsRequest {}).unwrap())
+    }
+
+    /// Has m2 report a problem with m3 for some seconds, and returns the findings.
+    fn health_with_path_problem(&mut self, kind: PathProblemKind) -> Vec<Finding> {
+        let announce = |name: &str| {
+            let role = pb::Role::Master.into();
+            let own =
+                ServerAddresses { role, name: name.into(), first: format!("{name}:1"), ..Default::default() };
+            ExchangePathsRequest { own: Some(own), ..Default::default() }
+        };
+        for began_ms in [0, 1000, 2000, 3000] {
+            let problem =
+                PathProblem { kind: kind.into(), server: "m3:1".into(), began_ms, ..Default::default() };
+            let report = ExchangePathsRequest { problems: vec![problem], ..announce("m2") };
+            self.cores[1].service.exchange_own_paths(report, self.now);
+            self.cores[2].service.exchange_own_paths(announce("m3"), self.now);
+            self.pass(SECOND);
+        }
+        self.health()
     }
 
     fn events(&mut self, at: usize) -> Vec<pb::ClusterEvent> {
@@ -53,6 +73,22 @@ fn leader_whose_clock_rejects_certificates_gives_way_until_it_is_corrected() {
         wan.pass(3 * PREFER_AFTER);
         assert_eq!((wan.serving(), wan.health()), (Some(0), before.clone()));
     }
+}
+
+#[test]
+fn leader_knows_the_broken_paths_of_followers_while_they_last() {
+    let mut wan = Wan::new(20, 0);
+    let before = wan.health();
+    let broken = wan.health_with_path_problem(PathProblemKind::Broken);
+    assert_provoked("PATH_BROKEN", &before, &broken);
+    assert!(broken[0].message.starts_with("master m2 cannot reach master m3"), "{broken:?}");
+    let large_packets = wan.health_with_path_problem(PathProblemKind::LargePackets);
+    assert_provoked("PATH_DROPS_LARGE_PACKETS", &broken, &large_packets);
+    let storage = wan.health_with_path_problem(PathProblemKind::StorageDown);
+    assert_provoked("STORAGE_NETWORK_DOWN", &large_packets, &storage);
+    let name = wan.health_with_path_problem(PathProblemKind::Name);
+    assert_provoked("NAME_UNRESOLVED", &storage, &name);
+    assert_eq!(wan.health(), before);
 }
 
 #[test]
