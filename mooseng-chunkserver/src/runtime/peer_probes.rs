@@ -65,7 +65,7 @@ impl PeerProbes {
                         // A refusal is no evidence of a slow link.
                         Err(_) => Duration::ZERO,
                     };
-                    link.series.record(clock.monotonic(), took);
+                    link.series.record_transfer(clock.monotonic(), took);
                 }
                 for (_, ms) in self.peers.lock().iter_mut().filter(|(peer, _)| peer.address == address) {
                     *ms = link.series.typical_ms();

@@ -6,6 +6,9 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(3);
 /// The pause after a surprising result, so that a change is confirmed soon.
 const PAUSE_AFTER_CHANGE: Duration = Duration::from_millis(250);
+/// A transfer that is known to be slow lengthens the pause by this multiple of its time, up to the limit.
+const REST_FACTOR: u32 = 10;
+const REST_MAX: Duration = Duration::from_secs(17);
 /// A smaller difference between two results is noise.
 const NOISE: Duration = Duration::from_millis(10);
 /// The typical time is the median of this many results.
@@ -34,6 +37,13 @@ impl ProbeSeries {
         self.due = now + if is_change { PAUSE_AFTER_CHANGE } else { PAUSE };
     }
 
+    /// Like [`Self::record`], for a probe that takes bandwidth. The usual pause would leave a slow link little for data.
+    #[doc(hidden)]
+    pub fn record_transfer(&mut self, now: Duration, took: Duration) {
+        self.record(now, took);
+        self.due += (took.min(self.typical()) * REST_FACTOR).min(REST_MAX);
+    }
+
     /// Returns the typical time in milliseconds. It is at least 1, because 0 means unknown in messages.
     #[must_use]
     pub fn typical_ms(&self) -> u32 {
@@ -50,6 +60,17 @@ impl ProbeSeries {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slow_link_is_probed_rarely_and_its_recovery_is_confirmed_soon() {
+        let mut series = ProbeSeries::default();
+        let mut pause_s = |ms| {
+            series.record_transfer(Duration::ZERO, Duration::from_millis(ms));
+            series.due.as_secs()
+        };
+        assert_eq!([2000; 5].map(&mut pause_s), [0, 0, 0, 20, 20]);
+        assert_eq!([2; 4].map(&mut pause_s), [0, 0, 0, 3]);
+    }
 
     #[test]
     fn change_is_probed_quickly_and_counts_once_confirmed() {
