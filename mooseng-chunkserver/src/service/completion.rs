@@ -36,15 +36,30 @@ impl Completion {
         }
         let local = self.local.take()?;
         let downstream = self.downstream.take()?;
-        // After a full disk, the client may go on under the same version. It must not, while the forwarded request can
-        // still arrive and undo later writes.
+        // The client must not go on under the same version while the forwarded request can still arrive, and undo later
+        // writes.
         let is_unanswered =
             matches!(chunk_cause(&downstream), Some(ChunkCause::Silent | ChunkCause::Unreachable));
-        if is_unanswered && chunk_cause(&local) == Some(ChunkCause::Full) {
+        if is_unanswered && !concerns_the_copy(&local) {
             return Some(downstream);
         }
         Some(local.and(downstream))
     }
+}
+
+/// Whether a result makes the client distrust this server's copy. It then gets a new version before it goes on.
+fn concerns_the_copy(result: &Result<(), CallError>) -> bool {
+    !matches!(
+        chunk_cause(result),
+        None | Some(
+            ChunkCause::Full
+                | ChunkCause::Busy
+                | ChunkCause::Garbled
+                | ChunkCause::Stopping
+                | ChunkCause::TokenExpired
+                | ChunkCause::TokenInvalid
+        )
+    )
 }
 
 fn chunk_cause(result: &Result<(), CallError>) -> Option<ChunkCause> {
@@ -121,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_does_not_hide_a_request_without_a_reply() {
+    fn transient_error_does_not_hide_a_request_without_a_reply() {
         let outcome = |local, downstream| {
             let mut both = Completion::new(true);
             both.finish_local(Err(fault(local, "")));
@@ -129,6 +144,7 @@ mod tests {
         };
         for unanswered in [ChunkCause::Silent, ChunkCause::Unreachable] {
             assert_eq!(outcome(ChunkCause::Full, unanswered), Some(unanswered));
+            assert_eq!(outcome(ChunkCause::Busy, unanswered), Some(unanswered));
             // The next server may have the only intact copy, which the client must know before it excludes that one.
             assert_eq!(outcome(ChunkCause::Interrupted, unanswered), Some(ChunkCause::Interrupted));
         }

@@ -53,6 +53,15 @@ const SERVERS_MAX: usize = 4096;
 /// A request awaiting its reply, or the failure to send it, and its connection.
 type Sent<'a> = (Result<wire::Sent<'a>, CallError>, FrameStream);
 
+/// Whether a request is sent again if its idle connection turns out to be closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Repetition {
+    Allowed,
+    /// The server may have forwarded the request before it died. That one could arrive after later writes, unless the
+    /// caller learns of the fault and raises the chunk's version.
+    Forbidden,
+}
+
 /// The client of all chunkservers, shared by all threads.
 #[derive(Debug)]
 pub(crate) struct ChunkClient {
@@ -293,8 +302,10 @@ impl ChunkClient {
     ) -> Result<(), Fault> {
         let first = wait.at;
         let responded = sent.and_then(|sent| self.receive_reply::<R>(sent, &mut wait));
+        let is_forwarded = grant.parts.is_none() && grant.servers.len() > 1;
+        let repetition = if is_forwarded { Repetition::Forbidden } else { Repetition::Allowed };
         let result = responded.unwrap_or_else(|| {
-            self.with_stream(first, |stream| {
+            self.with_stream(first, repetition, |stream| {
                 wait.restart();
                 let socket = Arc::clone(stream.writer().socket());
                 let slice = self.timers.get().probe_after();
@@ -418,20 +429,30 @@ impl ChunkClient {
         None
     }
 
-    /// Runs `exchange` on a connection. One that was closed while idle is replaced once.
+    /// Runs `exchange` on a connection. One that was closed while idle is replaced.
     fn with_stream<T>(
         &self,
         placement: &Placement,
+        repetition: Repetition,
         mut exchange: impl FnMut(&mut FrameStream) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
         let server = self.server(&placement.address);
         let mut outcome = None;
-        if let Some(mut stream) = server.take_idle() {
-            match exchange(&mut stream) {
-                Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. })) => {
-                    server.clear_idle();
-                }
-                other => outcome = Some((other, stream)),
+        let idle = match repetition {
+            Repetition::Allowed => server.take_idle(),
+            Repetition::Forbidden => server.take_open(),
+        };
+        if let Some(mut stream) = idle {
+            let result = exchange(&mut stream);
+            let is_closed = matches!(
+                result,
+                Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
+            );
+            if is_closed {
+                server.clear_idle();
+            }
+            if !is_closed || repetition == Repetition::Forbidden {
+                outcome = Some((result, stream));
             }
         }
         let (outcome, stream) = match outcome {

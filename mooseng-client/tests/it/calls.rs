@@ -41,6 +41,26 @@ fn closed_idle_connections_cost_no_error_and_no_new_chain() {
 }
 
 #[test]
+fn write_whose_connection_breaks_is_repeated_under_a_new_version() {
+    let world = World::new(2);
+    let client = client(&world);
+    let (attr, file) = create(&client, "file");
+    let data = pattern(1 << 20, 1);
+    client.write(&file, 0, &data).unwrap();
+    client.fsync(&file).unwrap();
+    let versions = || -> Vec<u32> {
+        world.state().servers.values().flat_map(|server| server.copies.values().map(|copy| copy.0)).collect()
+    };
+    assert_eq!(versions(), [1, 1]);
+    // The first server has forwarded the write, and accepts a new connection at once.
+    world.fault("WriteChunkRequest", Fault::DoAndReset);
+    client.write(&file, 1 << 20, &data).unwrap();
+    client.fsync(&file).unwrap();
+    assert_eq!(versions(), [2, 2]);
+    assert!(read_all(&client, attr.inode) == data.repeat(2));
+}
+
+#[test]
 fn request_keeps_its_number_across_leader_change() {
     let world = World::new(0);
     let (old, new) = (world.master(), world.master());

@@ -242,6 +242,13 @@ impl World {
             state.log.push(rpc::name(frame.header.kind));
             let mut back = Vec::new();
             let result = state.chunk_request(id, &frame, &payload, &mut back);
+            let is_reset = |(of, fault): &(&str, Fault)| {
+                *of == rpc::name(frame.header.kind) && matches!(fault, Fault::DoAndReset)
+            };
+            if let Some(position) = state.faults.iter().position(is_reset) {
+                state.faults.remove(position);
+                return;
+            }
             drop(state);
             reply_with(stream.writer(), &frame, result, &back);
         }

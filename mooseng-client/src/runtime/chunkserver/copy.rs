@@ -35,7 +35,7 @@ pub(crate) enum CopyOutcome {
 impl ChunkClient {
     /// Has the first server of the chain write a piece. The servers of an erasure-coded chunk take turns.
     ///
-    /// Unlike a write, the request is never repeated on a new connection: the first one could run later still.
+    /// The request is never repeated on a new connection: the first one could run later still.
     pub(crate) fn copy(&self, job: &WriteJob, spans: &[CopySpan]) -> CopyOutcome {
         let servers: Vec<&Placement> = job.grant.reachable().map(|(_, at)| at).collect();
         let turn = job.grant.code().map_or(0, |_| (job.piece.offset / PIECE_SIZE) as usize);
@@ -44,8 +44,7 @@ impl ChunkClient {
             return CopyOutcome::Untouched;
         }
         let (server, timers) = (self.server(&at.address), self.timers.get());
-        let idle = std::iter::from_fn(|| server.take_idle()).find(|stream| !wire::is_closed(stream));
-        let Some(mut stream) = idle.or_else(|| self.dial(at, timers.probe()).ok()) else {
+        let Some(mut stream) = server.take_open().or_else(|| self.dial(at, timers.probe()).ok()) else {
             return CopyOutcome::Untouched;
         };
         let request = request(job, at, spans);

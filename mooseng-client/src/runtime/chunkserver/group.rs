@@ -8,7 +8,7 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Progress};
 use mooseng_types::{ReplicaId, ServerId};
 
-use super::ChunkClient;
+use super::{ChunkClient, Repetition};
 use crate::chunk::Placement;
 use crate::file::read::group::Member;
 use crate::file::{ReadReply, ReadRequest};
@@ -29,7 +29,7 @@ impl ChunkClient {
         let reads =
             members.iter().map(|it| messages::read_chunk(&it.source, whole(it.size()), false)).collect();
         let request = pb::ReadChunksRequest { reads };
-        let reply = self.with_stream(server, |stream| {
+        let reply = self.with_stream(server, Repetition::Allowed, |stream| {
             let exchange = || self.exchange_group(server.server, stream, &request, timeout);
             self.metrics.pass::<pb::ReadChunksRequest, _>(&server.address, exchange)
         });

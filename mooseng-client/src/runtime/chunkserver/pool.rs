@@ -42,6 +42,11 @@ impl ServerConnections {
             .map(|pooled| pooled.stream)
     }
 
+    /// Like [`Self::take_idle`], but checks every connection for a close. It is for a request that cannot be repeated.
+    pub(crate) fn take_open(&self) -> Option<FrameStream> {
+        std::iter::from_fn(|| self.take_idle()).find(|stream| !wire::is_closed(stream))
+    }
+
     pub(crate) fn release(&self, stream: FrameStream) {
         keep(&self.idle, stream);
     }
