@@ -92,6 +92,8 @@ pub(super) fn restore_under_name(site: &mut Site<'_>) -> Result<()> {
     provide(site, "moose1", 1)?;
     site.run("moose1", "mooseng backup restore --cluster-key /share/cluster.key --from fd00::4")?;
     site.run("moose1", "grep 'advertise = .moose1:9421' /etc/mooseng/master.toml")?;
+    // The client would send to the lost machine's hardware address for half a minute.
+    site.run(CLIENT, "ip neighbour flush dev eth0")?;
     site.run(CLIENT, "mooseng mount /mnt/mooseng; cmp sample /mnt/mooseng/sample")
 }
 
