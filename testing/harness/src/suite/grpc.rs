@@ -29,6 +29,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 fn check(context: &Context, cluster: &mut Cluster) -> Result<Outcome> {
     status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
     ensure!(serving_grpc(cluster)?.is_empty(), "a daemon has a gRPC thread before the first call");
+    wait_for_certificates(cluster)?;
     follower_leads_to_the_others(cluster)?;
     commands::agree(context, cluster)?;
     frozen_master_is_passed_over(cluster)?;
@@ -39,6 +40,18 @@ fn check(context: &Context, cluster: &mut Cluster) -> Result<Outcome> {
     };
     wait::until(LIMIT, "the unused gRPC threads to end", || Ok(serving_grpc(cluster)?.is_empty()))?;
     Ok(outcome)
+}
+
+/// A chunkserver of a new cluster registers before it has the certificate that a gRPC caller requires.
+fn wait_for_certificates(cluster: &Cluster) -> Result<()> {
+    for number in 1..=cluster.chunkservers() {
+        let server = format!("chunkserver-{number}");
+        wait::until(LIMIT, &format!("the certificate of {server}"), || {
+            Ok(shell::stdout(&mut cluster.mooseng(&["--transport", "grpc", "scrub", "status", &server]))
+                .is_ok())
+        })?;
+    }
+    Ok(())
 }
 
 /// Returns the daemons that have the gateway's thread.
