@@ -46,10 +46,11 @@ const FUSE: [(u32, &str); 26] = [
 /// Excludes requests that need no reply and that the kernel sends at arbitrary times.
 const NOT_COUNTED: &str = "opcode != 2 && opcode != 42";
 /// Requests to the masters that no operation causes.
-const BACKGROUND: [&str; 8] = [
+const BACKGROUND: [&str; 9] = [
     "Hello",
     "Proof",
     "HeartbeatRequest",
+    "ExchangePathsRequest",
     "ChunkReportRequest",
     "RaftFrame",
     "ClusterStatusRequest",

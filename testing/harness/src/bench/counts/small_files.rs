@@ -33,7 +33,7 @@ const RENEWAL: Duration = Duration::from_millis(300);
 const QUIET: Duration = Duration::from_millis(1500);
 const LIMIT: Duration = Duration::from_secs(90);
 /// The mount's requests that no operation causes.
-const BACKGROUND: [&str; 4] = ["Hello", "Proof", "ResumeSession", "ListCells"];
+const BACKGROUND: [&str; 5] = ["Hello", "Proof", "ResumeSession", "ExchangePaths", "ListCells"];
 
 /// Counts, or their limits.
 #[derive(Clone, Copy)]
