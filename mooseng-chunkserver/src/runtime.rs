@@ -13,6 +13,7 @@ pub(crate) mod dispatch;
 pub(crate) mod fetcher;
 pub(crate) mod housekeeping;
 pub(crate) mod io_pool;
+mod link_order;
 mod local_admin;
 pub(crate) mod master_link;
 mod metrics;

@@ -33,7 +33,7 @@ pub struct Principal {
     pub role: Role,
     /// The self-reported name.
     pub name: String,
-    /// Self-reported: a master's id, a listening client's session, or 0.
+    /// Self-reported: a master's id, a listening client's session, the id of a write chain's link, or 0.
     pub node: u64,
     /// The client id that owns its sessions; all zero if none was sent. `None` acts for all clients, and cannot be
     /// obtained by a handshake.

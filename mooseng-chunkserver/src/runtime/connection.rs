@@ -27,6 +27,7 @@ use crate::runtime::audit::{self};
 use crate::runtime::backups::BackupService;
 use crate::runtime::copier::{self};
 use crate::runtime::credentials::Credentials;
+use crate::runtime::link_order::LinkOrder;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::pending_reply::{PendingReply, check_responsive};
 use crate::runtime::trace::{Awaited, Trace};
@@ -39,11 +40,12 @@ use crate::service::short_circuit::ShortCircuitRequest;
 use crate::store::{ReadBytes, ReadResult};
 use mooseng_env::BufferPool;
 
-/// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. `admit` may
-/// refuse an authenticated peer, and `on_welcomed` follows if it does not.
+/// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. Its `number` rises
+/// with each accepted connection. `admit` may refuse an authenticated peer, and `on_welcomed` follows if it does not.
 pub(crate) fn serve(
     service: &Arc<Service>,
     socket: Arc<Socket>,
+    number: u64,
     admit: impl FnOnce(&Principal) -> Result<(), CallError>,
     on_welcomed: impl FnOnce(&Principal, &Arc<Outbox>),
 ) {
@@ -64,6 +66,7 @@ pub(crate) fn serve(
         }
         Err(error) => return service.rpc_metrics.rejections().refused(&stream.reader().peer(), &error),
     };
+    let order = service.incoming_links.join(&principal, number);
     let (mut reader, writer) = stream.split();
     let (rpc_metrics, clock) = (Arc::clone(&service.rpc_metrics), Arc::clone(&service.clock));
     let clients = Arc::clone(&service.clients);
@@ -87,6 +90,7 @@ pub(crate) fn serve(
         trace,
         socket,
         accepted: Cell::new(0),
+        order,
     };
     match connection.run(&mut reader) {
         Err(TransportError::Closed { .. }) | Ok(()) => {}
@@ -132,6 +136,7 @@ struct Connection {
     socket: Arc<Socket>,
     /// How many connections the server had accepted when this one was last seen to be open.
     accepted: Cell<u64>,
+    order: LinkOrder,
 }
 
 impl Connection {
@@ -285,7 +290,9 @@ impl Connection {
         } else {
             None
         };
-        if self.is_replaced() {
+        // The turn lasts until the change is queued and forwarded, so that its repetition cannot pass it.
+        let turn = self.order.admit();
+        if turn.is_none() || self.is_replaced() {
             return Err(TransportError::Closed { peer: reader.peer().to_owned() });
         }
         let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, request, next.is_some());

@@ -181,7 +181,7 @@ impl Connections {
         let (this, service) = (Arc::clone(self), Arc::clone(service));
         let spawned = self.threads.spawn("connection", move || {
             let admit = |principal: &Principal| this.admit(&service, id, principal);
-            serve(&service, socket, admit, |principal, outbox| this.track(id, principal.role, outbox));
+            serve(&service, socket, id, admit, |principal, outbox| this.track(id, principal.role, outbox));
             this.open.lock().remove(id);
         });
         if let Err(error) = spawned {

@@ -35,6 +35,8 @@ use mooseng_types::{ChunkCause, ServerId};
 use parking_lot::Mutex;
 
 use self::timeouts::Timeouts;
+use crate::identity::ServerUuid;
+use crate::runtime::link_order::link_id;
 use crate::runtime::round_trip::RoundTrip;
 use crate::service::completion::{blame, fault};
 use crate::service::request::Request;
@@ -62,6 +64,7 @@ const KEEP_WARM: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(crate) struct WriteChain {
     links: Mutex<HashMap<String, Arc<Link>>>,
+    uuid: ServerUuid,
     caller: Caller,
     clock: Arc<dyn Clock>,
     round_trip: Arc<RoundTrip>,
@@ -75,6 +78,8 @@ pub(crate) struct WriteChain {
 
 #[derive(Debug, Default)]
 struct Link {
+    /// The same on all its connections, so that the next server can refuse late requests.
+    id: u64,
     connected: Mutex<Option<Arc<Connected>>>,
     /// The earliest next connection attempt, in ms of the monotonic clock.
     not_before_ms: AtomicU64,
@@ -300,10 +305,11 @@ impl Link {
         let reported = Arc::clone(&outstanding);
         // A chunkserver pushes only progress reports. Kind 0 is the end of the connection.
         let on_push = move |kind, _| reported.has_report.store(kind != 0, Ordering::Release);
-        match Mux::connect(address, caller, PROBE_TIMEOUT + rtt, on_push) {
+        let caller = caller.with_hello(pb::Hello { node_id: self.id, ..caller.hello.clone() });
+        match Mux::connect(address, &caller, PROBE_TIMEOUT + rtt, on_push) {
             Ok((mux, _)) => {
-                // The kernel would keep sending a dead server's requests. A client before format version 22 repeats
-                // them under the same version, and a late truncation would then undo its acknowledged writes.
+                // The kernel would keep sending a closed socket's requests. A next server before format version 22
+                // ignores the link's id, and would let a late truncation undo acknowledged writes.
                 let discarding = mux.discard_on_close();
                 discarding.map_err(|error| fault(ChunkCause::Unreachable, error.to_string()))?;
                 let connected = Arc::new(Connected { mux, outstanding });
@@ -332,9 +338,15 @@ impl Link {
 
 impl WriteChain {
     /// Creates a chain without connections.
-    pub(crate) fn new(caller: Caller, clock: Arc<dyn Clock>, round_trip: Arc<RoundTrip>) -> Self {
+    pub(crate) fn new(
+        uuid: ServerUuid,
+        caller: Caller,
+        clock: Arc<dyn Clock>,
+        round_trip: Arc<RoundTrip>,
+    ) -> Self {
         Self {
             links: Mutex::default(),
+            uuid,
             caller,
             clock,
             round_trip,
@@ -465,7 +477,7 @@ impl WriteChain {
             };
             links.retain(|_, link| in_use(link));
         }
-        let link = Arc::<Link>::default();
+        let link = Arc::new(Link { id: link_id(self.uuid, address), ..Link::default() });
         links.insert(address.to_owned(), Arc::clone(&link));
         link
     }

@@ -10,6 +10,7 @@ mod disks;
 mod faults;
 mod fetch;
 mod gathered;
+mod late_requests;
 mod master;
 mod program;
 mod quarantine;

@@ -20,6 +20,7 @@ use crate::runtime::copier::Copier;
 use crate::runtime::counters::Counters;
 use crate::runtime::credentials::Credentials;
 use crate::runtime::io_pool::IoPool;
+use crate::runtime::link_order::IncomingLinks;
 use crate::runtime::peer_probes::PeerProbes;
 use crate::runtime::pending_reply::DiskReplies;
 use crate::runtime::round_trip::RoundTrip;
@@ -43,6 +44,7 @@ pub(crate) struct Service {
     /// In the same order.
     pub(crate) replies: PerDisk<DiskReplies>,
     pub(crate) chain: WriteChain,
+    pub(crate) incoming_links: IncomingLinks,
     pub(crate) copier: Copier,
     pub(crate) backups: BackupService,
     pub(crate) peer_probes: PeerProbes,
