@@ -49,8 +49,6 @@ pub struct KnownServer {
     pub scrubbed: Scrubbed,
     /// Its last reported RPC metrics.
     pub door: Option<Snapshot>,
-    /// Its mean response time between its last two metrics reports.
-    pub(super) latency: Option<Duration>,
     /// Whether its full report has arrived.
     pub reported: bool,
     /// The copies and shards passed to [`Registry::report`](super::Registry::report). A master leaves it empty.
@@ -152,9 +150,8 @@ impl KnownServer {
         self.has_space_for_chunk() && working.windows(2).any(are_separate)
     }
 
-    /// Records reported RPC metrics. Requests of `kind` determine the latency.
-    pub fn record_metrics(&mut self, metrics: Snapshot, kind: u16) {
-        self.latency = metrics.mean_since(self.door.as_ref(), kind).or(self.latency);
+    /// Records reported RPC metrics. The kind of request has no effect.
+    pub fn record_metrics(&mut self, metrics: Snapshot, _kind: u16) {
         self.door = Some(metrics);
     }
 
@@ -184,7 +181,8 @@ impl KnownServer {
             free_bytes: self.space_for_copies(),
             total_bytes: self.total_bytes(),
             recently_given: self.recently_given,
-            latency: if self.is_slow() { Some(AVOIDED) } else { self.latency },
+            // Only probes count. The duration of a request includes the link of its client.
+            latency: self.is_slow().then_some(AVOIDED),
             is_overloaded: self.door.as_ref().is_some_and(|metrics| under_way(metrics) >= IN_FLIGHT_MAX),
         }
     }

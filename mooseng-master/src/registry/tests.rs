@@ -190,3 +190,18 @@ fn late_heartbeat_on_old_connection_is_ignored() {
     registry.closed(old);
     assert_eq!(registry.candidates(now, &[]).len(), 1);
 }
+
+#[test]
+fn reads_of_a_slow_client_do_not_count_against_their_server() {
+    use mooseng_protocol::rpc::Rpc as _;
+    use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
+
+    let kind = mooseng_protocol::pb::ReadChunkRequest::KIND;
+    let reads =
+        RequestStats { kind, requests: 1, total_us: 10_000_000, below_us: vec![1], ..Default::default() };
+    let mut registry = registry();
+    let id = ServerId::from_raw(1);
+    let server = registry.servers.get_mut(&id).unwrap();
+    server.record_metrics(Snapshot { requests: vec![reads], ..Default::default() }, kind);
+    assert_eq!(server.candidate(id).latency, None);
+}

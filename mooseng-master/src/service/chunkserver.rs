@@ -9,7 +9,6 @@ use mooseng_erasure::Sketch;
 use mooseng_meta::staged_chunks::ChangedBlocks;
 use mooseng_protocol::convert::replica;
 use mooseng_protocol::limits::{DISKS_MAX, FETCHING_MAX, TEXT_MAX};
-use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
@@ -61,7 +60,7 @@ pub(super) fn heartbeat(
     let slow_disks = server.slow_disks().collect();
     // RPC metrics are sent only occasionally; the last report is kept.
     if let Some(metrics) = it.door {
-        server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
+        server.door = Some(metrics.into());
     }
     let owes_report = server.owes_report();
     let can_keep_more =
