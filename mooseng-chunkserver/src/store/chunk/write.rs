@@ -106,7 +106,8 @@ impl Chunk {
         }
         let Payload { offset, bytes, checksums, is_hole } = payload;
         let end = payload.end();
-        let growth = if is_hole { 0 } else { end.saturating_sub(copy.length) };
+        // A gap before the write stays a hole, and takes no space.
+        let growth = if is_hole { 0 } else { end.saturating_sub(copy.length.max(offset)) };
         if growth > 0 && self.disk.free_space() < growth {
             return Err(self.disk.no_space(self.id()));
         }

@@ -156,6 +156,18 @@ fn shrunk_disk_refuses_new_copies_and_keeps_data() {
 }
 
 #[test]
+fn write_after_a_gap_needs_space_only_for_its_bytes() {
+    let (_, _, store, _) = memory(1 << 30);
+    let chunk = store.find_or_place(id(1)).unwrap();
+    let lease = token(id(1), 1, 1, true);
+    put(&chunk, &lease, 0, b"start").unwrap();
+    let disk = &store.disks()[0];
+    disk.consume_space(disk.free_space() - 1000);
+    put(&chunk, &lease, 1 << 20, b"end").unwrap();
+    assert_eq!(disk.free_space(), 997);
+}
+
+#[test]
 fn partial_write_does_not_mask_corruption() {
     // A full disk stops the write after the first block; the store overestimates the free space.
     let block = BLOCK_SIZE as usize;
