@@ -12,6 +12,8 @@ use mooseng_types::ServerId;
 
 /// A moving transfer earns this many times its duration, so that it may pause for as long as it has run.
 const FACTOR: u32 = 3;
+/// A request on a new connection takes this many round trips.
+const ROUND_TRIPS: u32 = 4;
 /// The longest allowance. At 2 Mbit/s, a client's usual pieces in flight take less.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(120);
 /// The longest allowance for a connection on which nothing moves. TCP has sent a lost segment six times by then, so more
@@ -19,6 +21,8 @@ const ALLOWANCE_MAX: Duration = Duration::from_secs(120);
 const STARVATION_MAX: Duration = Duration::from_secs(20);
 /// Smaller transfers fit into the burst of a traffic shaper, and say nothing about the rate.
 pub(crate) const BULK_BYTES: usize = 128 << 10;
+/// A round trip that is this much longer than expected has waited in a queue. A delayed acknowledgement takes less.
+pub(crate) const QUEUE_DELAY_MIN: Duration = Duration::from_millis(60);
 /// A transfer at this rate shows that the link has room.
 const FAST_BYTES_PER_S: f64 = (4 << 20) as f64;
 /// How long that evidence holds.
@@ -41,6 +45,14 @@ impl Congestion {
         self.slow_until.retain(|_, until| now < *until);
         let until = self.slow_until.entry(server).or_default();
         *until = (now + (lasted * FACTOR).min(ALLOWANCE_MAX)).max(*until);
+    }
+
+    /// Records by how much TCP's round trip to `server` exceeds the expected one. Short replies arrive at once even on a
+    /// full link, so only this `delay` shows it. A slow disk or a frozen process does not add to it.
+    pub(crate) fn delayed(&mut self, server: ServerId, delay: Duration, now: Duration) {
+        if delay >= QUEUE_DELAY_MIN {
+            self.moving(server, delay * ROUND_TRIPS, now);
+        }
     }
 
     /// Records a complete transfer.
@@ -116,6 +128,15 @@ mod tests {
         assert_eq!(congestion.allowance(TWO, now), Duration::ZERO);
         assert_eq!(congestion.allowance(ONE, now), seconds(12));
         assert_eq!(congestion.hedge_allowance(ONE, now), Duration::ZERO);
+    }
+
+    #[test]
+    fn queue_on_the_link_earns_an_allowance_without_a_long_transfer() {
+        let mut congestion = Congestion::default();
+        congestion.delayed(ONE, Duration::from_millis(40), seconds(10));
+        assert_eq!(congestion.allowance(TWO, seconds(10)), Duration::ZERO);
+        congestion.delayed(ONE, Duration::from_millis(250), seconds(10));
+        assert_eq!(congestion.allowance(TWO, seconds(10)), seconds(3));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use mooseng_protocol::handshake::HANDSHAKE_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::FrameStream;
+use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::{ChunkCause, ServerId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -39,7 +39,7 @@ use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
 use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
 use crate::rpc::Timers;
-use crate::rpc::congestion::BULK_BYTES;
+use crate::rpc::congestion::{BULK_BYTES, QUEUE_DELAY_MIN};
 
 /// How long a write may make no progress. A silent server of the chain is cut off sooner, by the server before it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -320,12 +320,17 @@ impl ChunkClient {
             self.note_transfer(first.server, payload.iter().map(|slice| slice.len()).sum(), wait.begun);
             return Ok(());
         };
+        let mut fault = Fault::of(&error);
         if wait.has_timed_out {
             tracing::warn!(kind = R::NAME, server = first.address, "a request timed out");
         } else if matches!(error, CallError::Transport(_)) {
-            self.server(&first.address).liveness.lock().path_failed(now);
+            if fault.cause == ChunkCause::Silent && self.has_starved(first) {
+                // As after any lost connection, the request is repeated with the same servers.
+                fault.cause = ChunkCause::Unreachable;
+            } else {
+                self.server(&first.address).liveness.lock().path_failed(now);
+            }
         }
-        let mut fault = Fault::of(&error);
         if fault.cause == ChunkCause::Silent {
             // After the full timeout, any server of the chain may be the cause.
             if !wait.has_timed_out {
@@ -341,6 +346,19 @@ impl ChunkClient {
             tracing::warn!(chunk = %chunk.chunk, version = %chunk.version, %fault, %error, "a write chain failed");
         }
         Err(fault)
+    }
+
+    /// Whether a connection has timed out only because this client's other ones fill its link. The kernel gives up on
+    /// one that finds no room in the interface's queue for about 8 s.
+    fn has_starved(&self, at: &Placement) -> bool {
+        let allowance = self.link_allowance();
+        if allowance.is_zero() {
+            return false;
+        }
+        let timeout = self.timers.get().probe();
+        let recently = self.clock.monotonic().saturating_sub(timeout);
+        let has_responded = self.server(&at.address).liveness.lock().has_responded_since(recently);
+        has_responded || self.answers_probe(at, timeout + allowance.min(HANDSHAKE_MAX))
     }
 
     /// Receives the reply to a sent request. Returns `None` if the connection was closed, as an idle one may be.
@@ -362,7 +380,10 @@ impl ChunkClient {
                 server.clear_idle();
                 None
             }
-            Err(error @ CallError::Transport(_)) => Some(Err(self.lost(at, error))),
+            Err(error @ CallError::Transport(_)) => {
+                abandon(stream);
+                Some(Err(self.lost(at, error)))
+            }
             result => {
                 server.release(stream);
                 Some(result)
@@ -384,6 +405,16 @@ impl ChunkClient {
         if bytes >= BULK_BYTES {
             let now = self.clock.monotonic();
             self.hedging().congestion.completed(server, bytes, now.saturating_sub(begun), now);
+        }
+    }
+
+    /// Records the round trip of a connection whose exchange has just ended, if that was late.
+    fn note_round_trip(&self, server: ServerId, socket: &Socket, begun: Duration) {
+        let now = self.clock.monotonic();
+        let expected = self.timers.get().rtt_max();
+        if now.saturating_sub(begun) >= expected + QUEUE_DELAY_MIN {
+            let delay = socket.traffic().round_trip.saturating_sub(expected);
+            self.hedging().congestion.delayed(server, delay, now);
         }
     }
 
@@ -463,7 +494,10 @@ impl ChunkClient {
             },
         };
         match outcome {
-            Err(error @ CallError::Transport(_)) => Err(self.lost(placement, error)),
+            Err(error @ CallError::Transport(_)) => {
+                abandon(stream);
+                Err(self.lost(placement, error))
+            }
             other => {
                 server.release(stream);
                 other
@@ -476,4 +510,10 @@ impl ChunkClient {
         self.hedging().lost(placement.server, self.clock.monotonic());
         error
     }
+}
+
+/// Closes a connection whose request has failed. The kernel would otherwise go on sending it beside its repetition.
+fn abandon(stream: FrameStream) {
+    // A failure only costs bandwidth.
+    drop(stream.socket().discard_on_close());
 }

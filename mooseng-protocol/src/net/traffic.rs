@@ -2,6 +2,7 @@
 #![expect(unsafe_code, reason = "one system call without a safe wrapper")]
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::time::Duration;
 
 /// The payload of a jumbo frame. The kernel may hold data back until the peer's window takes a whole segment.
 const SEGMENT_MAX: u32 = 9000;
@@ -23,6 +24,8 @@ pub struct Traffic {
     pub queued_bytes: u32,
     /// Bytes that the peer offers to take. Linux reports them since 5.4.
     pub peer_window_bytes: u32,
+    /// The smoothed time until the peer's machine acknowledges a segment.
+    pub round_trip: Duration,
 }
 
 impl Traffic {
@@ -66,5 +69,6 @@ pub(super) fn traffic(socket: BorrowedFd<'_>) -> Traffic {
         in_flight_segments: info.tcpi_unacked,
         queued_bytes: info.tcpi_notsent_bytes,
         peer_window_bytes: info.tcpi_snd_wnd,
+        round_trip: Duration::from_micros(info.tcpi_rtt.into()),
     }
 }

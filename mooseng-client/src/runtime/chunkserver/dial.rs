@@ -64,8 +64,10 @@ impl ChunkClient {
         waits::begin();
         let address = &placement.address;
         let caller = self.identity.caller();
+        let begun = self.clock.monotonic();
         let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
         let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(address, connect)?;
+        self.note_round_trip(placement.server, stream.socket(), begun);
         let own = &self.identity.region;
         let timers = self.timers.get();
         let region =

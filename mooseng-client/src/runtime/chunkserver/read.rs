@@ -185,6 +185,7 @@ impl<'a> PendingReads<'a> {
                 Err(ChunkCause::Stale)
             }
             Ok((reply, payload)) => {
+                self.client.note_round_trip(placement.server, pending.stream.socket(), pending.sent_at);
                 pending.server.release(pending.stream);
                 self.may_be_newer |= reply.version != source.chunk.version.raw();
                 self.client.metrics.moved().received(payload.len());
