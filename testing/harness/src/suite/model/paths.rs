@@ -231,6 +231,10 @@ impl Paths<'_, '_> {
         let subnet = self.choose_subnet(host);
         self.note_fault(&format!("the {subnet} link of {host} loses jumbo frames"));
         self.drop_both_ways(host, subnet, "meta length > 1500")?;
+        if is_master(host) && subnet == Subnet::Public && self.stage.swarm.has(Element::StorageNetwork) {
+            // No large packet takes this link while the master follows, and `health` names only paths in use.
+            self.stage.site.lead_from(host)?;
+        }
         self.exchange(Load::INLINE)?;
         self.endure(&Report::naming(host))?;
         self.hosts.network.pass_all_packets()
