@@ -11,4 +11,4 @@ pub(crate) mod disk_changes;
 mod gathered;
 pub(crate) mod request;
 pub(crate) mod short_circuit;
-mod tokens;
+pub(crate) mod tokens;

@@ -27,7 +27,7 @@ use crate::runtime::audit::{self};
 use crate::runtime::backups::BackupService;
 use crate::runtime::copier::{self};
 use crate::runtime::credentials::Credentials;
-use crate::runtime::link_order::LinkOrder;
+use crate::runtime::link_order::{LinkOrder, is_chain_link};
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::pending_reply::{PendingReply, check_responsive};
 use crate::runtime::trace::{Awaited, Trace};
@@ -37,6 +37,7 @@ use crate::service::completion::fault;
 use crate::service::disk_admin::{DiskAdmin, DiskReply};
 use crate::service::request::{Read, Request, Tokens, Work};
 use crate::service::short_circuit::ShortCircuitRequest;
+use crate::service::tokens::Presenter;
 use crate::store::{ReadBytes, ReadResult};
 use mooseng_env::BufferPool;
 
@@ -77,7 +78,8 @@ pub(crate) fn serve(
     if let Err(error) = sender.spawn("send", move || sending.send_until_closed()) {
         return tracing::error!(%error, "failed to start a connection thread; closing the connection");
     }
-    let tokens = Tokens::new(token_key.clone());
+    let presenter = if is_chain_link(&principal) { Presenter::ChainLink } else { Presenter::Writer };
+    let tokens = Tokens::of(presenter, token_key.clone());
     let is_local = is_local(&socket);
     let trace =
         Trace::new(reader.peer().to_owned(), Arc::clone(&service.clock), Arc::clone(&service.slow_warnings));

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use mooseng_env::{Buffer, BufferPool};
 use mooseng_protocol::handshake::Caller;
-use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
+use mooseng_protocol::{convert, pb};
 use mooseng_types::ChunkCause;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -231,6 +231,11 @@ impl Transfer<'_> {
 
     /// Starts a write, and returns the number of results that it will send.
     fn start(&mut self, write: Write, data: &Arc<Buffer>, done: &Done) -> Result<usize, CallError> {
+        // Another server relies on this one's check, even if this one stores nothing.
+        let now_unix_s = self.service.now().unix_s;
+        let replica = convert::replica(write.request.chunk, write.request.part)?;
+        let token = self.tokens.check(&write.request.token, replica, now_unix_s)?;
+        self.tokens.check_voiding(&self.service.store, &token, now_unix_s)?;
         let payload = write.shard.map_or_else(|| Arc::clone(data), Arc::new);
         let (is_local, mut request) = (write.server.server == self.local, Request::Write(write.request));
         let next = if is_local { request.take_next()? } else { Some(write.server) };

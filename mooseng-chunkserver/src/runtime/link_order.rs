@@ -19,6 +19,11 @@ pub(crate) fn link_id(sender: ServerUuid, address: &str) -> u64 {
     xxh3_64(&key).max(1)
 }
 
+/// Whether a peer has sent a link id. A server before format version 22 sends none.
+pub(crate) fn is_chain_link(peer: &Principal) -> bool {
+    peer.role == Role::Chunkserver && peer.node != 0
+}
+
 /// The number of the latest connection of a link that has carried a change.
 type Latest = Mutex<u64>;
 
@@ -31,8 +36,7 @@ pub(crate) struct IncomingLinks {
 impl IncomingLinks {
     /// Registers a connection. Its `number` is above those of the connections that were accepted before it.
     pub(crate) fn join(&self, peer: &Principal, number: u64) -> LinkOrder {
-        // A server before format version 22 sends no id.
-        if peer.role != Role::Chunkserver || peer.node == 0 {
+        if !is_chain_link(peer) {
             return LinkOrder { latest: Arc::default(), number };
         }
         let mut links = self.links.lock();

@@ -157,9 +157,7 @@ impl Request {
             let message = "the token does not allow writing this version of the chunk";
             return Err(fault(ChunkCause::TokenInvalid, message));
         }
-        if store.voided_tokens.contains(&token, now_unix_s) {
-            return Err(fault(ChunkCause::TokenExpired, "the token is older than a snapshot or a clone"));
-        }
+        tokens.check_voiding(store, &token, now_unix_s)?;
         let chunk = match store.find(id) {
             Some(chunk) => chunk,
             None if token.create && !kind.expects_data() => store.find_or_place(id)?,

@@ -5,14 +5,24 @@ use mooseng_protocol::token::{ReservationToken, TOKEN_SIZE, Token, TokenError, T
 use mooseng_types::{ChunkCause, ReplicaId};
 
 use crate::service::completion::fault;
+use crate::store::Store;
 
 /// Verified tokens cached per peer; a client writes to few chunks at a time.
 const TOKENS_CACHED: usize = 16;
+
+/// Who presents a write token.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Presenter {
+    Writer,
+    /// The previous server of a chain, which has found the token valid.
+    ChainLink,
+}
 
 /// A cache of one peer's verified tokens.
 #[derive(Debug)]
 pub struct Tokens {
     key: TokenKey,
+    presenter: Presenter,
     known: Vec<([u8; TOKEN_SIZE], Token)>,
     /// The slot to evict next.
     next: usize,
@@ -22,7 +32,30 @@ impl Tokens {
     /// Creates an empty cache.
     #[must_use]
     pub fn new(key: TokenKey) -> Self {
-        Self { key, known: Vec::new(), next: 0 }
+        Self::of(Presenter::Writer, key)
+    }
+
+    /// Creates an empty cache for this kind of peer.
+    pub(crate) fn of(presenter: Presenter, key: TokenKey) -> Self {
+        Self { key, presenter, known: Vec::new(), next: 0 }
+    }
+
+    /// Refuses a write token that a snapshot or a clone has voided.
+    pub(crate) fn check_voiding(
+        &self,
+        store: &Store,
+        token: &Token,
+        now_unix_s: u64,
+    ) -> Result<(), CallError> {
+        let is_void = match self.presenter {
+            Presenter::Writer => store.voided_tokens.contains(token, now_unix_s),
+            // A piece may need longer on a slow link than the time between two voidings, and would never be accepted.
+            Presenter::ChainLink => store.voided_tokens.has_ended(token),
+        };
+        if is_void {
+            return Err(fault(ChunkCause::TokenExpired, "the token is older than a snapshot or a clone"));
+        }
+        Ok(())
     }
 
     /// Verifies a token for `replica` and returns it.

@@ -33,13 +33,21 @@ impl VoidedTokens {
         }
     }
 
+    /// Whether a write token belongs to a lease that the leader has named as ended.
+    pub(crate) fn has_ended(&self, token: &Token) -> bool {
+        let chunk = token.part.chunk();
+        let cells = self.0.read();
+        let ended = cells.get(&chunk.cell()).and_then(|voiding| voiding.ended.get(&chunk));
+        ended.is_some_and(|ended| token.version <= *ended)
+    }
+
     /// Whether a write token is void. A command from the future is ignored, so that a corrected clock stops no writer.
     pub(crate) fn contains(&self, token: &Token, now_unix_s: u64) -> bool {
-        self.0.read().get(&token.part.chunk().cell()).is_some_and(|it| {
-            let is_in_force = it.since_unix_s <= now_unix_s.saturating_add(LAG_S);
-            (is_in_force && token.expiry_unix_s < it.expiring_before_unix_s)
-                || it.ended.get(&token.part.chunk()).is_some_and(|ended| token.version <= *ended)
-        })
+        let is_earlier = self.0.read().get(&token.part.chunk().cell()).is_some_and(|voiding| {
+            let is_in_force = voiding.since_unix_s <= now_unix_s.saturating_add(LAG_S);
+            is_in_force && token.expiry_unix_s < voiding.expiring_before_unix_s
+        });
+        is_earlier || self.has_ended(token)
     }
 }
 

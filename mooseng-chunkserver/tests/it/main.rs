@@ -21,3 +21,4 @@ mod slow_peers;
 mod small_copies;
 mod support;
 mod verify;
+mod voiding;
