@@ -384,9 +384,13 @@ impl ChunkClient {
                 abandon(stream);
                 Some(Err(self.lost(at, error)))
             }
-            result => {
+            Err(refusal) => {
+                self.release_refused(&server, stream);
+                Some(Err(refusal))
+            }
+            Ok(reply) => {
                 server.release(stream);
-                Some(result)
+                Some(Ok(reply))
             }
         }
     }
@@ -498,10 +502,24 @@ impl ChunkClient {
                 abandon(stream);
                 Err(self.lost(placement, error))
             }
-            other => {
-                server.release(stream);
-                other
+            Err(refusal) => {
+                self.release_refused(&server, stream);
+                Err(refusal)
             }
+            Ok(reply) => {
+                server.release(stream);
+                Ok(reply)
+            }
+        }
+    }
+
+    /// Keeps the connection of a refused request, unless a slow link has yet to carry its payload. The repetition would
+    /// wait behind that, until its new token is void too.
+    fn release_refused(&self, server: &ServerConnections, stream: FrameStream) {
+        if !self.link_allowance().is_zero() && stream.socket().traffic().queued_bytes > 0 {
+            abandon(stream);
+        } else {
+            server.release(stream);
         }
     }
 
