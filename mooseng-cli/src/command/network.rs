@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
+use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::principal::Role;
-use mooseng_protocol::schema::CheckPathsRequest;
+use mooseng_protocol::schema::{CheckPathsReply, CheckPathsRequest};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Depth;
 
@@ -20,6 +21,10 @@ use crate::output::{self, Progress};
 
 /// Enough for a server whose six addresses all time out, each after a dead name server.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
+/// A server that has just started tells the masters its addresses in one exchange, and the others learn them in the next.
+/// This allows for a third one.
+const ANNOUNCE_TIME: Duration = Duration::from_secs(6);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NetworkCommand {
@@ -156,6 +161,8 @@ fn from_here(masters: &Masters, targets: &[Member], depth: Depth) -> Vec<Row> {
 
 fn between_servers(masters: &Masters, members: &[Member], targets: &[Member], depth: Depth) -> Vec<Row> {
     let _progress = Progress::new("testing the paths", "");
+    let clock = SystemClock::default();
+    let announced_by = clock.monotonic() + ANNOUNCE_TIME;
     run_checks(members, depth, |source| {
         let mut rows = Vec::new();
         for target in targets.iter().filter(|target| *target != source) {
@@ -163,7 +170,8 @@ fn between_servers(masters: &Masters, members: &[Member], targets: &[Member], de
                 server: target.address.clone(),
                 measures_throughput: depth == Depth::Full,
             };
-            match masters.call_node(source.role, &source.address, &request, CHECK_TIMEOUT) {
+            let ask = || masters.call_node(source.role, &source.address, &request, CHECK_TIMEOUT);
+            match ask_until_known(&clock, announced_by, ask) {
                 Ok(reply) => rows.extend(Row::all(Some(source), target, reply.paths)),
                 Err(CallError::Rejected { message }) => {
                     rows.push(Row::untested(source, Some(target), message))
@@ -181,4 +189,48 @@ fn between_servers(masters: &Masters, members: &[Member], targets: &[Member], de
         }
         rows
     })
+}
+
+/// Repeats a request that a server rejects because it does not know the target yet, as right after `host set-address`.
+fn ask_until_known(
+    clock: &SystemClock,
+    deadline: Duration,
+    mut ask: impl FnMut() -> Result<CheckPathsReply, CallError>,
+) -> Result<CheckPathsReply, CallError> {
+    loop {
+        let may_repeat = clock.monotonic() < deadline;
+        match ask() {
+            Err(CallError::Rejected { .. }) if may_repeat => clock.sleep(RETRY_PAUSE),
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether the request succeeds at a server that fails once, and how often it is sent.
+    fn after_one(error: CallError, patience: Duration) -> (bool, u32) {
+        let mut error = Some(error);
+        let mut requests = 0;
+        let result = ask_until_known(&SystemClock::default(), patience, || {
+            requests += 1;
+            match error.take() {
+                Some(error) => Err(error),
+                None => Ok(CheckPathsReply::default()),
+            }
+        });
+        (result.is_ok(), requests)
+    }
+
+    #[test]
+    fn only_an_unknown_target_is_awaited_and_only_until_the_deadline() {
+        let unknown = || CallError::Rejected { message: String::new() };
+        let busy = CallError::Unavailable { message: String::new() };
+        let hour = Duration::from_secs(3600);
+        assert_eq!(after_one(unknown(), hour), (true, 2));
+        assert_eq!(after_one(unknown(), Duration::ZERO), (false, 1));
+        assert_eq!(after_one(busy, hour), (false, 1));
+    }
 }
