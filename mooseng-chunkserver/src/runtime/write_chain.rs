@@ -16,6 +16,7 @@
 //! With regions, both probe times grow with the longest round trip, and a connection that the next server has closed as
 //! idle is opened again, because a write would wait three round trips for it.
 
+mod dial;
 mod timeouts;
 
 use std::collections::HashMap;
@@ -29,11 +30,12 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux, Progress};
 use mooseng_types::{ChunkCause, ServerId};
 use parking_lot::Mutex;
 
+use self::dial::{PeerFailure, peer_failure};
 use self::timeouts::Timeouts;
 use crate::identity::ServerUuid;
 use crate::runtime::link_order::link_id;
@@ -43,9 +45,6 @@ use crate::service::request::Request;
 
 /// Maximum number of cached connections.
 const LINKS_MAX: usize = 256;
-/// After a failed connection attempt, the next waits half its duration and at least this long, because each attempt
-/// blocks an upstream connection.
-const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// Time without a reply before the next server is probed, and between probes.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// How long a server has to answer the hello of a new connection.
@@ -252,86 +251,6 @@ impl Connected {
                 self.mux.close();
             }
             None => last_reply.store(to_ms(clock.monotonic()), Ordering::Release),
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum PeerFailure {
-    Silent,
-    Gone,
-}
-
-/// Whether a probe error means that the server is dead. Any reply proves it alive, and other errors may be local, such
-/// as a lack of descriptors.
-fn peer_failure(error: &CallError) -> Option<PeerFailure> {
-    use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
-    match error {
-        CallError::Transport(TransportError::TimedOut { .. }) => Some(PeerFailure::Silent),
-        CallError::Transport(TransportError::Io { source, .. }) => match source.kind() {
-            TimedOut | HostUnreachable | NetworkUnreachable => Some(PeerFailure::Silent),
-            ConnectionRefused => Some(PeerFailure::Gone),
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
-impl Link {
-    fn is_open(&self) -> bool {
-        self.connected.lock().as_ref().is_some_and(|connected| !connected.mux.is_closed())
-    }
-
-    /// Returns the connection, opening it if necessary.
-    fn connected(
-        &self,
-        address: &str,
-        caller: &Caller,
-        clock: &dyn Clock,
-        rtt: Duration,
-    ) -> Result<Arc<Connected>, CallError> {
-        let mut slot = self.connected.lock();
-        if let Some(connected) = slot.as_ref()
-            && !connected.mux.is_closed()
-            && !connected.can_give_way()
-        {
-            return Ok(Arc::clone(connected));
-        }
-        let begun = to_ms(clock.monotonic());
-        if begun < self.not_before_ms.load(Ordering::Acquire) {
-            return Err(fault(ChunkCause::Unreachable, "a recent connection attempt failed"));
-        }
-        let outstanding = Arc::new(Outstanding::new(begun));
-        let reported = Arc::clone(&outstanding);
-        // A chunkserver pushes only progress reports. Kind 0 is the end of the connection.
-        let on_push = move |kind, _| reported.has_report.store(kind != 0, Ordering::Release);
-        let caller = caller.with_hello(pb::Hello { node_id: self.id, ..caller.hello.clone() });
-        match Mux::connect(address, &caller, PROBE_TIMEOUT + rtt, on_push) {
-            Ok((mux, _)) => {
-                // The kernel would keep sending a closed socket's requests. A next server before format version 22
-                // ignores the link's id, and would let a late truncation undo acknowledged writes.
-                let discarding = mux.discard_on_close();
-                discarding.map_err(|error| fault(ChunkCause::Unreachable, error.to_string()))?;
-                let connected = Arc::new(Connected { mux, outstanding });
-                *slot = Some(Arc::clone(&connected));
-                Ok(connected)
-            }
-            Err(error) => {
-                let now = to_ms(clock.monotonic());
-                let pause = to_ms(RETRY_AFTER).max((now - begun) / 2);
-                self.not_before_ms.store(now + pause, Ordering::Release);
-                *slot = None;
-                Err(match error {
-                    // The server refused the connection, not the request.
-                    CallError::Rejected { message } | CallError::Denied { message, .. } => {
-                        fault(ChunkCause::Unreachable, message)
-                    }
-                    error if peer_failure(&error) == Some(PeerFailure::Silent) => {
-                        silent_error("connecting to the server timed out")
-                    }
-                    other => other,
-                })
-            }
         }
     }
 }

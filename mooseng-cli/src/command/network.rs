@@ -21,8 +21,8 @@ use crate::output::{self, Progress};
 
 /// Enough for a server whose six addresses all time out, each after a dead name server.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
-/// A server that has just started tells the masters its addresses in one exchange, and the others learn them in the next.
-/// This allows for a third one.
+/// How long the addresses of a restarted server may take to reach the others. Every server calls the masters at intervals of
+/// 2 s: one interval to report them, one to fetch them, and one to spare.
 const ANNOUNCE_TIME: Duration = Duration::from_secs(6);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod copy;
 mod dial;
+mod exchange;
 mod gathered;
 mod group;
 pub(crate) mod pool;
@@ -27,6 +28,7 @@ use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::{ChunkCause, ServerId};
 use parking_lot::{Mutex, MutexGuard};
 
+use self::exchange::{Repetition, abandon};
 use self::pool::ServerConnections;
 use self::short_circuit::LocalCopies;
 use self::wait::Wait;
@@ -52,15 +54,6 @@ const SERVERS_MAX: usize = 4096;
 
 /// A request awaiting its reply, or the failure to send it, and its connection.
 type Sent<'a> = (Result<wire::Sent<'a>, CallError>, FrameStream);
-
-/// Whether a request is sent again if its idle connection turns out to be closed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Repetition {
-    Allowed,
-    /// The server may have forwarded the request before it died. That one could arrive after later writes, unless the
-    /// caller learns of the fault and raises the chunk's version.
-    Forbidden,
-}
 
 /// The client of all chunkservers, shared by all threads.
 #[derive(Debug)]
@@ -463,75 +456,4 @@ impl ChunkClient {
         }
         None
     }
-
-    /// Runs `exchange` on a connection. One that was closed while idle is replaced.
-    fn with_stream<T>(
-        &self,
-        placement: &Placement,
-        repetition: Repetition,
-        mut exchange: impl FnMut(&mut FrameStream) -> Result<T, CallError>,
-    ) -> Result<T, CallError> {
-        let server = self.server(&placement.address);
-        let mut outcome = None;
-        let idle = match repetition {
-            Repetition::Allowed => server.take_idle(),
-            Repetition::Forbidden => server.take_open(),
-        };
-        if let Some(mut stream) = idle {
-            let result = exchange(&mut stream);
-            let is_closed = matches!(
-                result,
-                Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
-            );
-            if is_closed {
-                server.clear_idle();
-            }
-            if !is_closed || repetition == Repetition::Forbidden {
-                outcome = Some((result, stream));
-            }
-        }
-        let (outcome, stream) = match outcome {
-            Some(done) => done,
-            None => match self.dial(placement, self.timers.get().probe()) {
-                Ok(mut stream) => (exchange(&mut stream), stream),
-                Err(error) => return Err(self.lost(placement, error)),
-            },
-        };
-        match outcome {
-            Err(error @ CallError::Transport(_)) => {
-                abandon(stream);
-                Err(self.lost(placement, error))
-            }
-            Err(refusal) => {
-                self.release_refused(&server, stream);
-                Err(refusal)
-            }
-            Ok(reply) => {
-                server.release(stream);
-                Ok(reply)
-            }
-        }
-    }
-
-    /// Keeps the connection of a refused request, unless a slow link has yet to carry its payload. The repetition would
-    /// wait behind that, until its new token is void too.
-    fn release_refused(&self, server: &ServerConnections, stream: FrameStream) {
-        if !self.link_allowance().is_zero() && stream.socket().traffic().queued_bytes > 0 {
-            abandon(stream);
-        } else {
-            server.release(stream);
-        }
-    }
-
-    fn lost(&self, placement: &Placement, error: CallError) -> CallError {
-        tracing::warn!(address = placement.address, %error, "a chunkserver failed a request");
-        self.hedging().lost(placement.server, self.clock.monotonic());
-        error
-    }
-}
-
-/// Closes a connection whose request has failed. The kernel would otherwise go on sending it beside its repetition.
-fn abandon(stream: FrameStream) {
-    // A failure only costs bandwidth.
-    drop(stream.socket().discard_on_close());
 }
