@@ -209,6 +209,13 @@ groups:
         annotations:
           summary: "A cloned chunkserver was refused."
           runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
+      - alert: MooseNGDataOnOneHost
+        expr: max by (cluster) (mooseng_health_conditions{id="DATA_ON_ONE_HOST"}) > 0
+        for: 1h
+        labels: {severity: warning, health_id: DATA_ON_ONE_HOST}
+        annotations:
+          summary: "The failure of one host would make data unreadable."
+          runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - alert: MooseNGRepairStuck
         expr: max by (cluster) (mooseng_health_conditions{id="REPAIR_STUCK"}) > 0
         for: 15m

@@ -4,6 +4,7 @@
 pub(crate) mod clones;
 pub(crate) mod first_start;
 mod legacy;
+pub(crate) mod machine;
 pub(crate) mod owner;
 
 use std::io;

@@ -125,6 +125,15 @@ pub fn parse_with<T: DeserializeOwned>(text: &str, overrides: &[(String, String)
     parse_keys(text, overrides, Keys::Except(&[]))
 }
 
+/// As [`parse`], without some keys that another type reads.
+#[doc(hidden)]
+pub fn parse_except<T: DeserializeOwned>(
+    text: &str,
+    keys: &'static [&'static str],
+) -> Result<T, ConfigError> {
+    parse_keys(text, &[], Keys::Except(keys))
+}
+
 fn parse_keys<T: DeserializeOwned>(
     text: &str,
     overrides: &[(String, String)],

@@ -9,6 +9,7 @@ mod chunkserver;
 pub(crate) mod clones;
 mod congestion;
 mod copies;
+mod hosts;
 mod invariants;
 pub(crate) mod lag;
 pub(crate) mod log_probes;
@@ -169,40 +170,43 @@ impl Registry {
 
     /// Updates a server from its row in the replicated state.
     pub fn upsert(&mut self, row: &ServerRow) {
+        self.copy_row(row);
+        self.locate_servers();
+    }
+
+    fn copy_row(&mut self, row: &ServerRow) {
         let is_known = self.servers.contains_key(&row.server);
         let server = self.servers.entry(row.server).or_default();
         if server.address != row.address {
             server.claims.forget_process();
+            // The server may have moved, so its next machine says nothing about its former neighbours.
+            server.machine = None;
         }
         server.name.clone_from(&row.name);
         server.address.clone_from(&row.address);
         let ip = server.host().trim_matches(['[', ']']).parse().ok();
         server.ip = ip.map(|ip: IpAddr| ip.to_canonical());
-        let mut place = row.place.clone();
-        if place.region.is_empty()
-            && place.rack.is_empty()
-            && let Some(site) = server.ip.and_then(|address| self.topology.site(address))
-        {
-            (place.region, place.rack) = (site.region.clone(), site.rack.clone());
-        }
-        if !is_known || server.place != place || server.mode != row.mode {
+        server.stated_place.clone_from(&row.place);
+        if !is_known || server.mode != row.mode {
             self.placement_version += 1;
         }
-        server.place = place;
         server.mode = row.mode;
     }
 
     /// Updates all servers from the replicated state, removing those that it no longer has.
     pub fn sync_servers(&mut self, rows: &[ServerRow]) {
-        rows.iter().for_each(|row| self.upsert(row));
+        rows.iter().for_each(|row| self.copy_row(row));
         let known: BTreeSet<ServerId> = rows.iter().map(|row| row.server).collect();
         for (removed, _) in self.servers.extract_if(.., |id, _| !known.contains(id)) {
             self.copies.remove_server(removed);
+            // It may have been the only server of the second host.
+            self.placement_version += 1;
         }
+        self.locate_servers();
     }
 
-    /// Returns a counter that changes when the correct placement of copies may have changed: a server is new, or its
-    /// labels or mode changed.
+    /// Returns a counter that changes when the correct placement of copies may have changed: a server came or went, or
+    /// its host, location, labels or mode changed.
     #[must_use]
     pub fn placement_version(&self) -> u64 {
         self.placement_version

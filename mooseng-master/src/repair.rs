@@ -8,6 +8,7 @@
 //! - `stuck`: chunks whose next step cannot be taken.
 //! - `shards`: the same for chunks that are or should be erasure-coded.
 //! - `shard_places`: which shards are misplaced; `shard_moves`: where one goes now.
+//! - `separation`: which chunks depend on one host, and the moves that end that; `readiness`: the targets of moves.
 //! - `lost_history`: finds what became of a chunk after the backup from which its row was restored.
 //! - `regions`: which chunks depend on one region, and the moves that end that.
 //! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
@@ -37,9 +38,11 @@ mod moves;
 mod plan;
 mod quiesce;
 mod readability;
+mod readiness;
 mod regions;
 mod report_lag;
 mod returned;
+mod separation;
 mod shard_moves;
 mod shard_places;
 mod shards;

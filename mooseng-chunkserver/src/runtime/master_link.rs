@@ -40,6 +40,8 @@ pub(crate) struct LinkContext {
     pub(crate) reporter: Reporter,
     pub(crate) dispatcher: Dispatcher,
     pub(crate) caller: Caller,
+    /// Equal for the servers of one machine; 0 if unknown.
+    pub(crate) machine: u64,
     pub(crate) heartbeat: Duration,
     /// The masters in the configuration.
     pub(crate) configured: BTreeSet<String>,
@@ -229,7 +231,11 @@ fn exchange(
     while !reporter.events.stopping() && !heartbeat_state.must_reconnect() {
         match heartbeat_state.next(reporter) {
             MasterMessage::Register(request) => {
-                let request = schema::RegisterServerRequest { instance: context.instance, ..request.into() };
+                let request = schema::RegisterServerRequest {
+                    instance: context.instance,
+                    machine: context.machine,
+                    ..request.into()
+                };
                 let reply = mux.call(&request, &[], CALL_TIMEOUT);
                 match &reply {
                     Err(CallError::NotLeader { leader }) => context.discovered.lock().hint(leader.as_slice()),

@@ -26,7 +26,7 @@ use crate::control::master_list::MasterList;
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::error::StartError;
-use crate::identity::{ServerUuid, first_start};
+use crate::identity::{ServerUuid, first_start, machine};
 use crate::per_disk::PerDisk;
 use crate::runtime::backups::BackupService;
 use crate::runtime::cluster_clock::ClusterClock;
@@ -140,7 +140,7 @@ impl ChunkServer {
         let (reporter, masters) =
             (reporter(&service, &config, uuid, address), service.credentials.caller(hello, Role::Master));
         let masters = masters.enrolling(&host_of(&config, address));
-        let context = Arc::new(link_context(&service, &fetcher, &config, reporter, masters));
+        let context = Arc::new(link_context(&service, &fetcher, &config, address, reporter, masters));
         let server = Self {
             service,
             events,
@@ -298,10 +298,12 @@ fn link_context(
     service: &Arc<Service>,
     fetcher: &Arc<Fetcher>,
     config: &Config,
+    address: SocketAddr,
     reporter: Reporter,
     caller: Caller,
 ) -> LinkContext {
     LinkContext {
+        machine: machine::id(&reporter.address, address),
         reporter,
         caller,
         data: config.data.clone(),

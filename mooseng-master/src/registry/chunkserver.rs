@@ -29,6 +29,12 @@ pub struct KnownServer {
     pub address: String,
     /// The machine's IP address, if the server's address is numeric.
     pub(super) ip: Option<IpAddr>,
+    /// The machine that it has reported to this master.
+    pub(super) machine: Option<u64>,
+    /// The name of its host: the host in the address of the first server there.
+    pub(super) host_name: String,
+    /// Its location in its row, to which the topology may add.
+    pub(super) stated_place: ServerPlace,
     /// Its location, as reported by the server or given by the topology.
     pub place: ServerPlace,
     /// Its administrative mode.
@@ -163,7 +169,7 @@ impl KnownServer {
 
     /// Returns its location, for failure domains and reader proximity.
     pub(crate) fn location(&self) -> Place<'_> {
-        Place { region: &self.place.region, rack: &self.place.rack, host: self.host() }
+        Place { region: &self.place.region, rack: &self.place.rack, host: &self.host_name }
     }
 
     /// Returns the server as a placement candidate.
@@ -177,7 +183,7 @@ impl KnownServer {
             labels: &self.place.labels,
             region: &self.place.region,
             rack: &self.place.rack,
-            host: self.host(),
+            host: &self.host_name,
             free_bytes: self.space_for_copies(),
             total_bytes: self.total_bytes(),
             recently_given: self.recently_given,

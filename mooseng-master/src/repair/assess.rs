@@ -165,7 +165,7 @@ impl Tally {
         is(Condition::OverGoal, present > view.wanted || !view.unlisted.is_empty());
         is(Condition::InDoubt, doubtful > 0 || view.differs);
         let must_move = !view.moves.leaving.is_empty() || !view.moves.inside.is_empty();
-        is(Condition::Misplaced, must_move || view.moves.is_unsatisfiable);
+        is(Condition::Misplaced, must_move || view.moves.blocked_by().is_some());
         Self { wanted: narrow(view.wanted), live: narrow(live), conditions }
     }
 

@@ -112,6 +112,7 @@ impl<'a> Inspector<'a> {
             let mut view = Box::new(shards());
             self.hide_badly_placed_shards(goal, code, &mut view);
             self.move_misplaced_shard(chunk, &row, goal, &mut view);
+            self.separate_shards(chunk, &row, goal, &mut view);
             let listed = (1..).zip(&view.listed);
             let good = listed.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
             let good: Vec<u8> = good.map(|(index, _)| index).collect();
@@ -141,6 +142,7 @@ impl<'a> Inspector<'a> {
             transfer(registry, ledger, chunk, &replicas),
             &mut view,
         );
+        self.separate_copies(chunk, &row, &full, &mut view);
         distrust_lost_writes(state, chunk, &mut view);
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }

@@ -65,6 +65,8 @@ pub(crate) struct Ledger {
     pub(crate) transfers: BTreeMap<ChunkId, Transfer>,
     /// The chunks that would not survive the loss of some region.
     pub(crate) dependent: ChunkSet,
+    /// The chunks that would not survive the loss of some host, in a cell with several.
+    pub(crate) on_one_host: ChunkSet,
     /// The failures of regions and of write chains that this leader has seen.
     pub(crate) failover: Failover,
     /// The timer and the mounts' answers in a promotion.
@@ -118,6 +120,7 @@ impl Ledger {
         let Self {
             tallies,
             dependent,
+            on_one_host,
             by_condition,
             unknown,
             sought,
@@ -130,7 +133,7 @@ impl Ledger {
             ..
         } = std::mem::take(self);
         let sets = by_condition.into_values().chain(todo.into_values()).chain(stuck.into_lists());
-        let sets = sets.chain([dependent, unknown, sought, mixed, failing]);
+        let sets = sets.chain([dependent, on_one_host, unknown, sought, mixed, failing]);
         let marks = due.into_iter().map(drop).chain(by_time.into_iter().map(drop));
         tallies.into_debris().chain(sets.flat_map(ChunkSet::into_debris)).chain(marks)
     }

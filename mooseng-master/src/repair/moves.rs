@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use mooseng_meta::ServerMode;
 use mooseng_types::{Code, Goal, LabelExpression, ServerId, Strictness};
 
-use super::Transfer;
 use super::coverage::{candidates, completed, kept, lacking, needed, placed, useful};
 use super::shard_places::ShardPlaces;
+use super::{Obstacle, Transfer};
 use crate::multiregion::placement::Candidate;
 use crate::registry::{KnownServer, Registry};
 
@@ -37,6 +37,8 @@ pub(crate) struct Moves {
     pub(crate) must_widen: bool,
     /// Whether copies break a strict goal, and no server could take their place.
     pub(crate) is_unsatisfiable: bool,
+    /// What keeps a copy from moving to another host.
+    pub(crate) obstacle: Option<Obstacle>,
 }
 
 impl Moves {
@@ -101,6 +103,11 @@ impl Moves {
         }
         let welcome = unlisted.iter().filter(|server| **server == transfer.to).copied().collect();
         Self { leaving: vec![transfer.from], welcome, to: Some(transfer.to), only_matching: false, ..self }
+    }
+
+    /// Returns why a misplaced copy cannot move, if that is so.
+    pub(crate) fn blocked_by(&self) -> Option<Obstacle> {
+        if self.is_unsatisfiable { Some(Obstacle::NoServer) } else { self.obstacle }
     }
 
     /// Returns which of the `good` copies to remove when there is one too many.

@@ -1,13 +1,12 @@
 //! Turns the moves that a chunk's shards need into a transfer, or names what prevents one.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-
 use mooseng_meta::{ChunkRow, ServerMode};
 use mooseng_types::{ChunkId, Goal, ServerId};
 
 use super::moves::has_rules;
+use super::readiness::{Readiness, lot};
 use super::shard_places::{ShardPlaces, VACANT};
-use super::{Availability, CopyState, Inspector, Obstacle, ShardView, keeps_labels};
+use super::{CopyState, Inspector, Obstacle, ShardView, keeps_labels};
 use crate::multiregion::placement::protection::{ShardRoom, takes_data};
 use crate::registry::KnownServer;
 
@@ -50,15 +49,6 @@ impl Inspector<'_> {
             view.obstacle = mover.obstacle();
         }
     }
-}
-
-/// How far a server is from taking a shard.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Readiness {
-    Ready,
-    Full,
-    Down,
-    Excluded,
 }
 
 /// Chooses a move for one chunk, given the servers' present state.
@@ -123,11 +113,9 @@ impl Mover<'_> {
     }
 
     fn best(&self, shard: usize, targets: impl IntoIterator<Item = ServerId>) -> Option<ServerId> {
-        // Every assessment must choose the same server, and different chunks different ones.
-        let lot = |id: ServerId| BuildHasherDefault::<DefaultHasher>::new().hash_one((self.chunk, id));
         targets.into_iter().min_by_key(|&id| {
             let is_avoided = self.inspector.avoided.contains(&id);
-            (!self.has_arrived(shard, id), is_avoided, self.places.crowding(shard, id), lot(id))
+            (!self.has_arrived(shard, id), is_avoided, self.places.crowding(shard, id), lot(self.chunk, id))
         })
     }
 
@@ -138,16 +126,11 @@ impl Mover<'_> {
     }
 
     fn readiness(&self, shard: usize, id: ServerId) -> Readiness {
-        let Inspector { registry, ledger, .. } = self.inspector;
-        match registry.get(id).filter(|server| self.is_eligible(shard, id, server)) {
-            None => Readiness::Excluded,
-            Some(server)
-                if server.has_stalled_disk || ledger.availabilities.of(id) != Availability::Serving =>
-            {
-                Readiness::Down
+        match self.inspector.registry.get(id) {
+            Some(server) if self.is_eligible(shard, id, server) => {
+                self.inspector.readiness(id, self.has_arrived(shard, id))
             }
-            Some(server) if server.can_fetch() || self.has_arrived(shard, id) => Readiness::Ready,
-            Some(_) => Readiness::Full,
+            _ => Readiness::Excluded,
         }
     }
 

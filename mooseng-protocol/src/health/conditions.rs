@@ -172,6 +172,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng chunk list --in-doubt",
     },
     Condition {
+        id: "DATA_ON_ONE_HOST",
+        meaning: "All copies of a chunk, or more shards than it can lose, are on one host, and the cluster has other hosts.",
+        remedy: "The leader moves them apart. If the condition persists, give another host free space and a server that the class allows, or choose a code with fewer data shards.",
+        command: "mooseng chunk show CHUNK",
+    },
+    Condition {
         id: "REPAIR_STUCK",
         meaning: "Chunks need a new or a moved copy, but no server can take it, or its transfers keep failing. Repair and balancing of all other chunks continue.",
         remedy: "Remove the cause that the message names. If transfers fail, check the network between the chunkservers. Repair then resumes by itself.",

@@ -1,4 +1,4 @@
-//! Finds repair work that cannot proceed, and chunkservers that were refused as clones.
+//! Finds repair work that cannot proceed, data that depends on one host, and chunkservers that were refused as clones.
 
 use super::Finding;
 use crate::schema::{ChunkHealthReply, RefusedClone, RepairObstacle, StuckChunks};
@@ -6,7 +6,18 @@ use crate::schema::{ChunkHealthReply, RefusedClone, RepairObstacle, StuckChunks}
 pub(super) fn findings(totals: &ChunkHealthReply) -> Vec<Finding> {
     // While the leader counts, it does not know all servers that could help.
     let stuck = totals.stuck.iter().filter(|_| !totals.provisional).map(stuck);
-    stuck.chain(totals.clones.iter().map(clone)).collect()
+    stuck.chain(on_one_host(totals)).chain(totals.clones.iter().map(clone)).collect()
+}
+
+fn on_one_host(totals: &ChunkHealthReply) -> Option<Finding> {
+    if totals.provisional || totals.on_one_host == 0 {
+        return None;
+    }
+    let message = format!("{} chunks would be unreadable after the failure of one host", totals.on_one_host);
+    Some(Finding {
+        command: format!("mooseng chunk show {:#x}", totals.first_on_one_host),
+        ..Finding::warning("DATA_ON_ONE_HOST", message)
+    })
 }
 
 fn stuck(stuck: &StuckChunks) -> Finding {

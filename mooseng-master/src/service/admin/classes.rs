@@ -315,7 +315,7 @@ fn chosen(cluster: &Cluster, placed: &Placed) -> pb::ChosenServer {
         chosen.labels = server.place.labels.iter().map(ToString::to_string).collect();
         chosen.region.clone_from(&server.place.region);
         chosen.rack.clone_from(&server.place.rack);
-        chosen.host = server.host().to_owned();
+        chosen.host = server.location().host.to_owned();
         chosen.free_bytes = server.free_bytes();
     }
     chosen

@@ -83,6 +83,8 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     let count = |(condition, chunks)| pb::ConditionCount { condition: named(condition).into(), chunks };
     reply.conditions = conditions.into_iter().map(count).collect();
     reply.stuck = stuck(ledger);
+    reply.on_one_host = ledger.on_one_host.len() as u64;
+    reply.first_on_one_host = ledger.on_one_host.iter_after(None).next().map_or(0, ChunkId::raw);
     if group.cell() == CellId::ROOT {
         reply.clones = view.cluster.registry.iter().flat_map(|(_, server)| clones(server, now)).collect();
         view.cluster.add_path_reports(&mut reply, now);

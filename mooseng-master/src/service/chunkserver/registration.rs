@@ -107,10 +107,11 @@ pub(in crate::service) fn registered(
     // The format version may have risen since a registration without the location was proposed.
     let row = group.state().servers().into_iter().find(|row| row.server == server);
     let is_stored = row.is_some_and(|row| place(it).is_ok_and(|place| place == row.place));
-    if let Some(server) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
-        server.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
-        server.scrubbed = scrubbed(&it.disks);
-        server.identify(instance(it));
+    if let Some(known) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
+        known.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
+        known.scrubbed = scrubbed(&it.disks);
+        known.identify(instance(it));
+        registry.set_machine(server, Some(it.machine).filter(|machine| *machine != 0));
     }
     pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
 }

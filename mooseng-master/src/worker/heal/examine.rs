@@ -131,6 +131,11 @@ impl Examiner<'_, '_> {
             goals.as_deref().or(self.goal.as_ref().map(std::slice::from_ref)),
         );
         self.expect_reports(chunk, &state);
+        if self.round.inspector().depends_on_one_host(&state) {
+            self.round.ledger.on_one_host.insert(chunk);
+        } else {
+            self.round.ledger.on_one_host.remove(chunk);
+        }
         let ledger = &mut *self.round.ledger;
         let step = match state {
             ChunkState::Known { row, view, shards } => {
@@ -203,10 +208,7 @@ impl Examiner<'_, '_> {
         let (tally, next) = next_step(self.round, chunk, view, shards);
         let step = self.record(chunk, row, tally, search.map_or(next, Search::step));
         self.follow_writer(chunk, view);
-        self.note_misplacement(
-            chunk,
-            (view.moves.is_unsatisfiable && step.is_none()).then_some(Obstacle::NoServer),
-        );
+        self.note_misplacement(chunk, view.moves.blocked_by().filter(|_| step.is_none()));
         let round = &mut *self.round;
         if !round.ledger.awaits_report(chunk, round.now)
             && view.listed.iter().any(|copy| !has_reported(round, copy))

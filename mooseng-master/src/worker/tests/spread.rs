@@ -1,8 +1,10 @@
 //! Tests that repair keeps the replicas of a chunk apart while servers are busy, and ends although some fail.
 
+mod hosts;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mooseng_protocol::schema::RepairObstacle;
+use mooseng_protocol::schema::{RegisterServerRequest, RepairObstacle};
 use mooseng_types::CHUNK_SIZE;
 
 use super::stuck::obstacles;
@@ -42,9 +44,7 @@ fn rack_of(server: u32) -> u32 {
 impl Site {
     /// Returns a site with one file of whole chunks that meet this goal.
     fn new(racks: u32, goal: &str) -> Self {
-        let (running, faults, unreachable, used, unsent, replicas) = Default::default();
-        let mut site =
-            Self { leader: Leader::new(), file: 0, running, faults, unreachable, used, unsent, replicas };
+        let mut site = Self::empty();
         (1..=2 * racks).for_each(|server| site.start(server));
         site.pass_a_second();
         site.write_file();
@@ -54,11 +54,21 @@ impl Site {
         site
     }
 
+    fn empty() -> Self {
+        let (running, faults, unreachable, used, unsent, replicas) = Default::default();
+        Self { leader: Leader::new(), file: 0, running, faults, unreachable, used, unsent, replicas }
+    }
+
     fn start(&mut self, server: u32) {
-        let (uuid, address) = (vec![server as u8; 16].into(), format!("s{server}:1"));
         let rack = format!("r{}", rack_of(server));
         let labels = vec![if server % 2 == 1 { "odd" } else { "even" }.into()];
-        let request = pb::RegisterServerRequest { uuid, address, rack, labels, ..Default::default() };
+        self.start_as(server, RegisterServerRequest { rack, labels, ..Default::default() });
+    }
+
+    /// Starts a server with the location, the labels and the machine of `request`.
+    fn start_as(&mut self, server: u32, mut request: RegisterServerRequest) {
+        request.uuid = vec![server as u8; 16].into();
+        request.address = format!("s{server}:1");
         assert_eq!(self.leader.call(100 + u64::from(server), &request).unwrap().server, server);
         let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
         self.leader.call(100 + u64::from(server), &nothing).unwrap();
