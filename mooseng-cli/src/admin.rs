@@ -47,7 +47,7 @@ pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use client::{ClientSetup, is_for_administrator};
 pub(crate) use copies::{Chunk, Copy, chunks};
 pub(crate) use credentials::{admin_key, of_clients as client_credentials};
-pub(crate) use disks::{disk_state, probe_server};
+pub(crate) use disks::{DiskHealth, disk_state, probe_server};
 pub(crate) use health::{Finding, Severity, findings};
 pub(crate) use locks::{Lock, locks};
 pub(crate) use mooseng_admin::{Masters, is_at_or_below};

@@ -1,14 +1,42 @@
 // The tables of chunkservers, masters, cells and clients.
 
 /** @import { Cell, Client, Disk, Master, Server } from "./view.js" */
-import { text } from "./dom.js";
+import { html, text } from "./dom.js";
 import { bytes, bytesPerSecond, count, latency, perSecond } from "./format.js";
 import { ROWS_MAX, matches, note, omitted, pill, table, title, usage } from "./widgets.js";
 
-/** @param {Disk} it */
-function diskRow(it) {
-  const state = it.state === "read-write" ? it.state : pill(it.state);
-  return { kind: "disk", cells: [text(it.path), state, null, null, null, usage(it), bytes(it.free_bytes), count(it.copies)] };
+/**
+ * The states of a disk that deserve a look.
+ * @param {Disk} disk
+ */
+function troubles(disk) {
+  return disk.state === "read-write" ? disk.problems : [disk.state, ...disk.problems];
+}
+
+/** @param {Disk} disk */
+function diskRow(disk) {
+  const pills = troubles(disk).flatMap((trouble) => [pill(trouble), " "]);
+  const cells = [
+    text(disk.path),
+    pills.length === 0 ? disk.state : html("span", {}, ...pills),
+    null,
+    null,
+    null,
+    usage(disk),
+    bytes(disk.free_bytes),
+    count(disk.copies),
+    bytesPerSecond(disk.read_bytes_per_s),
+    bytesPerSecond(disk.written_bytes_per_s),
+    disk.latency_us === null ? latency(null) : `mean ${latency(disk.latency_us)}`,
+    count(disk.errors),
+  ];
+  return { kind: "disk", cells };
+}
+
+/** @param {Server} server */
+function diskErrors(server) {
+  const known = server.disks.filter((disk) => disk.errors !== null);
+  return known.length === 0 ? null : known.reduce((sum, disk) => sum + (disk.errors ?? 0), 0);
 }
 
 /** @param {Server} it */
@@ -25,12 +53,13 @@ function serverRow(it) {
     bytesPerSecond(it.read_bytes_per_s),
     bytesPerSecond(it.written_bytes_per_s),
     latency(it.requests.p99_us),
+    count(diskErrors(it)),
   ];
   return { cells };
 }
 
 /**
- * Servers arrive with those in trouble first. A disk has its own row if it is not in full service.
+ * Servers arrive with those in trouble first. A disk has its own row if it is not in full service, or has a problem.
  * @param {Server[]} all
  * @param {string} filter
  * @param {boolean} allDisks
@@ -46,9 +75,9 @@ export function servers(all, filter, allDisks) {
     { head: "Region", hidden: all.every((it) => it.region === "") },
     { head: "Labels", hidden: all.every((it) => it.labels.length === 0) },
     { head: "Used" },
-    ...["Free", "Copies", "Sent", "Received", "Latency p99"].map((head) => ({ head, number: true })),
+    ...["Free", "Copies", "Sent", "Received", "Latency p99", "I/O errors"].map((head) => ({ head, number: true })),
   ];
-  const disks = (/** @type {Server} */ server) => server.disks.filter((it) => allDisks || it.state !== "read-write");
+  const disks = (/** @type {Server} */ server) => server.disks.filter((it) => allDisks || troubles(it).length > 0);
   const rows = found.slice(0, ROWS_MAX).flatMap((it) => [serverRow(it), ...disks(it).map(diskRow)]);
   return [table(columns, rows), omitted(found.length)];
 }

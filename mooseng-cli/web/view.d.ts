@@ -61,6 +61,12 @@ export interface Disk {
   total_bytes: number;
   free_bytes: number;
   copies: number;
+  problems: string[];
+  read_bytes_per_s: number | null;
+  written_bytes_per_s: number | null;
+  latency_us: number | null;
+  errors: number | null;
+  free_inodes: number | null;
 }
 
 export interface Server extends Throughput {

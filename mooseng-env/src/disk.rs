@@ -64,6 +64,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
     /// Returns the total bytes, and those free for this process, on the disk of `path`.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
+    /// Returns the total inodes, and those free for this process, on the disk of `path`. `None` if the file system does
+    /// not count them, as Btrfs does not.
+    fn inode_counts(&self, _path: &Path) -> Option<(u64, u64)> {
+        None
+    }
     /// Returns the id of the device that `path` is on; it differs where something else is mounted.
     fn device(&self, path: &Path) -> io::Result<u64>;
     /// Identifies the file system of `path` among those of all machines, until the next boot. Directories with the same

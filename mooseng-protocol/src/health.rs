@@ -25,6 +25,8 @@ pub use self::conditions::{CONDITIONS, Condition, condition};
 pub use self::machines::describe_hazard;
 pub use self::members::Member;
 pub use self::mirrors::{Mirror, installed_snapshot};
+#[doc(hidden)]
+pub use self::nodes::is_disk_full;
 pub use self::nodes::is_scrub_overdue;
 #[doc(hidden)]
 pub use self::probes::ProbeSeries;

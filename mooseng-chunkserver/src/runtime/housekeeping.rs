@@ -76,7 +76,7 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
         return;
     };
     if !disk.failed() {
-        disk.latency().tick(service.clock.monotonic(), pool.requests());
+        disk.tick(service.clock.monotonic(), pool.requests());
     }
     if !disk.failed() && !running.probing.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&running.probing));

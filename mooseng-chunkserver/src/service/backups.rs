@@ -94,7 +94,7 @@ impl<'a> Backups<'a> {
         }
         if *offset == 0 {
             self.discard_unfinished();
-            let dir = self.writable().max_by_key(|dir| dir.0.free_space());
+            let dir = self.writable().max_by_key(|dir| dir.0.space_for_new_copies());
             dir.ok_or_else(|| io::Error::other("no disk accepts new data"))?.begin(id)?;
         }
         let continues =

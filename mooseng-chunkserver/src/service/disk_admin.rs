@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 
 use crate::scrub::scrubber::{Scrubber, Scrubbers};
 use crate::service::admin::decode;
 use crate::service::disk_changes::{DiskChanges, rejection};
-use crate::store::{ChunkDisk, DiskState, Store};
+use crate::store::{ChunkDisk, DiskState, Shortage, Store};
 
 /// A disk admin request.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) enum DiskAdmin {
 #[derive(Debug)]
 pub(crate) enum DiskReply {
     /// The disk listing.
-    List(pb::ListDisksReply),
+    List(schema::ListDisksReply),
     /// The request succeeded.
     Done,
 }
@@ -69,7 +69,9 @@ impl DiskAdmin {
         let Self::Set { root, state, force } = self else {
             // The runtime adds its counters.
             let disks = listed_disks(changes.store, changes.scrubbers);
-            return Ok(DiskReply::List(pb::ListDisksReply { disks, ..Default::default() }));
+            let present = changes.store.disks().iter().filter(|disk| disk.state() != DiskState::Removed);
+            let health = present.map(|disk| disk_health(disk)).collect();
+            return Ok(DiskReply::List(schema::ListDisksReply { disks, health, ..Default::default() }));
         };
         changes.set(find(changes.store, root)?, *state, *force).map(|()| DiskReply::Done)
     }
@@ -81,6 +83,25 @@ fn find<'a>(store: &'a Store, root: &str) -> Result<&'a Arc<ChunkDisk>, CallErro
         let all: Vec<_> = disks().map(|disk| disk.root().display().to_string()).collect();
         rejection(format!("this server has no disk {root}; its disks are {}", all.join(", ")))
     })
+}
+
+fn disk_health(disk: &ChunkDisk) -> schema::DiskHealth {
+    let shortage = match disk.shortage() {
+        None => schema::DiskShortage::None,
+        Some(Shortage::Inodes) => schema::DiskShortage::Inodes,
+        Some(Shortage::Refused) => schema::DiskShortage::Refused,
+    };
+    let rates = disk.rates();
+    schema::DiskHealth {
+        path: disk.root().display().to_string(),
+        slow: disk.is_slow(),
+        shortage: shortage.into(),
+        read_bytes_per_s: rates.read_bytes_per_s,
+        written_bytes_per_s: rates.written_bytes_per_s,
+        latency_us: rates.latency.map(|latency| latency.as_micros() as u64),
+        errors: disk.meter().errors.get(),
+        free_inodes: disk.inodes().map(|(_, free)| free),
+    }
 }
 
 /// Returns the status of the disks that are not retired.
@@ -110,7 +131,7 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
         pb::DiskStatus {
             path,
             total_bytes,
-            free_bytes: disk.free_space(),
+            free_bytes: disk.space_for_new_copies(),
             failed: disk.failed(),
             chunks: disk.copies(),
             quarantine_bytes,
@@ -120,7 +141,7 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             last_complete_unix_s: scrub.last_complete_unix_s,
             damaged_found: scrub.damaged_found,
             state: state.into(),
-            reason: disk.reason(),
+            reason: disk.shortage().map_or_else(|| disk.reason(), |shortage| shortage.describe().into()),
             volume: disk.volume(),
             scrub_paused: scrub.paused,
             freeing: disk.is_freeing(),

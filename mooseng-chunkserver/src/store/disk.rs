@@ -9,10 +9,13 @@ mod expiry;
 mod faults;
 mod files;
 mod latency;
+mod meter;
 mod mount_marker;
 mod packs;
 mod purge;
+mod rates;
 mod removal;
+mod shortage;
 mod space;
 mod unsynced;
 
@@ -31,6 +34,8 @@ use self::anchor::{AnchoredDisk, out_of_files};
 use self::change_log::ChangeLog;
 use self::create_log::CreateLog;
 use self::damaged::{DAMAGED, Damaged};
+pub(crate) use self::meter::{Meter, Operation};
+pub(crate) use self::shortage::Shortage;
 use super::quarantine::{QUARANTINE, Quarantine, QuarantineEntry};
 use super::sidecar::Header;
 use crate::copy_events::CopyEvents;
@@ -98,6 +103,8 @@ pub(crate) struct ChunkDisk {
     purge_lock: Mutex<()>,
     expiry: Mutex<expiry::ExpiryClock>,
     latency: Mutex<latency::Latency>,
+    window: Mutex<rates::Window>,
+    limits: shortage::Limits,
     /// Some copy may have lost data without its sidecar recording that.
     pub(super) unrecorded_loss: AtomicBool,
     damaged: Damaged,
@@ -139,6 +146,8 @@ impl ChunkDisk {
             purge_lock: Mutex::default(),
             expiry: Mutex::default(),
             latency: Mutex::default(),
+            window: Mutex::default(),
+            limits: shortage::Limits::default(),
             disk,
             root,
             cluster,
@@ -187,7 +196,7 @@ impl ChunkDisk {
     }
 
     fn read_fingerprint(&self) -> io::Result<Fingerprint> {
-        let identity = self.disk.read_whole(&self.root.join(IDENTITY_FILE))?;
+        let identity = self.anchored.read_unmetered(&self.root.join(IDENTITY_FILE))?;
         Ok(Fingerprint { identity, device: self.disk.device(&self.root)? })
     }
 
@@ -243,13 +252,25 @@ impl ChunkDisk {
 
     /// Probes the disk and measures its free space; an error takes it out of service. May block if the disk hangs.
     pub(crate) fn probe(&self) {
+        let shortage = self.shortage();
         if let Err(error) = self.check_mounted().and_then(|()| self.measure()) {
             self.fail(&error);
+        } else if !self.failed()
+            && let Err(error) = self.check_refusals()
+            && !out_of_files(&error)
+        {
+            self.fail(&error);
         }
+        self.log_shortage(shortage);
         self.freeing_probes.update(Ordering::Relaxed, Ordering::Relaxed, |left| left.saturating_sub(1));
         if let Some(packs) = self.packs.get() {
             packs.recount_skipped();
         }
+    }
+
+    /// Returns the counters of the disk's I/O.
+    pub(crate) fn meter(&self) -> &Meter {
+        self.anchored.meter()
     }
 
     /// Returns the disk's quarantine.

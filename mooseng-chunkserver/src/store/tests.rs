@@ -20,6 +20,7 @@ mod overwrites;
 mod packed;
 mod quarantine;
 mod shards;
+mod shortage;
 mod verify;
 
 use std::collections::HashMap;

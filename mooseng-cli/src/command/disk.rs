@@ -10,17 +10,17 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use mooseng_protocol::pb;
+use mooseng_protocol::{pb, schema};
 use serde::Serialize;
 
 use super::file::objects;
 use crate::Target;
-use crate::admin::{self, Masters, Server};
+use crate::admin::{self, DiskHealth, Masters, Server};
 
 /// Disk subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
-    /// List all disks and whether each is safe to pull
+    /// List all disks with their state, rates, latency and errors
     List(list::ListArgs),
     /// Show the details of one disk
     Show(list::ShowArgs),
@@ -71,7 +71,7 @@ pub(crate) struct Disk {
     disk: String,
     /// read-write, read-only, draining, removed, failed.
     state: &'static str,
-    /// Why it has failed.
+    /// Why it has failed, or takes no new copies although it has free bytes.
     reason: String,
     /// Whether it is drained or removed, and so holds no needed data.
     safe_to_pull: bool,
@@ -83,15 +83,18 @@ pub(crate) struct Disk {
     /// Damaged copies found by scrubbing.
     damaged_found: u64,
     last_scrub_unix_s: u64,
+    #[serde(flatten)]
+    health: DiskHealth,
 }
 
 impl Disk {
-    fn new(server: &Server, status: pb::DiskStatus) -> Self {
+    fn new(server: &Server, status: pb::DiskStatus, health: &[schema::DiskHealth]) -> Self {
         let state = admin::disk_state(&status);
         Self {
             server: server.id,
             name: server.name.clone(),
             state,
+            health: DiskHealth::new(&status, health),
             safe_to_pull: state == "removed"
                 || state == "draining" && status.chunks == 0 && status.skipped_containers == 0,
             disk: status.path,
@@ -120,12 +123,22 @@ impl Disk {
             state => state.into(),
         }
     }
+
+    /// Describes its state and its problems for display.
+    fn describe_condition(&self) -> String {
+        let problems = self.health.problems.join(", ");
+        match self.state {
+            _ if problems.is_empty() => self.describe_state(),
+            "read-write" => problems,
+            _ => format!("{}; {problems}", self.describe_state()),
+        }
+    }
 }
 
 /// The disks of a server.
 fn disks(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Disk>> {
-    let status = admin::call_server(masters, server, &pb::ListDisksRequest {})?;
-    Ok(status.disks.into_iter().map(|status| Disk::new(server, status)).collect())
+    let reply = admin::call_server(masters, server, &schema::ListDisksRequest {})?;
+    Ok(reply.disks.into_iter().map(|status| Disk::new(server, status, &reply.health)).collect())
 }
 
 /// Finds one disk of a server.
@@ -166,9 +179,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn problems_are_shown_beside_the_mode() {
+        let describe = |status: &pb::DiskStatus, health: &[schema::DiskHealth]| {
+            Disk::new(&Server::default(), status.clone(), health).describe_condition()
+        };
+        let full = pb::DiskStatus { total_bytes: 1 << 40, ..Default::default() };
+        let good = pb::DiskStatus { free_bytes: 1 << 30, ..full.clone() };
+        let shortage = schema::DiskShortage::Inodes.into();
+        let bad = [schema::DiskHealth { slow: true, shortage, ..Default::default() }];
+        assert_eq!(describe(&good, &[]), "read-write");
+        assert_eq!(describe(&full, &[]), "full");
+        assert_eq!(describe(&full, &bad), "slow, out-of-inodes");
+        let read_only = pb::DiskStatus { state: pb::DiskState::ReadOnly.into(), stalled: true, ..good };
+        assert_eq!(describe(&read_only, &[]), "read-only; hung");
+        let failed = pb::DiskStatus { failed: true, reason: "gone".into(), ..full };
+        assert_eq!(describe(&failed, &bad), "failed: gone");
+    }
+
+    #[test]
     fn disk_state_shows_when_safe_to_pull() {
         let describe_state = |status: pb::DiskStatus| {
-            let disk = Disk::new(&Server::default(), status);
+            let disk = Disk::new(&Server::default(), status, &[]);
             (disk.describe_state(), disk.safe_to_pull)
         };
         let draining = pb::DiskStatus { state: pb::DiskState::Draining.into(), ..Default::default() };

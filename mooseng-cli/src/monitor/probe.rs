@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_env::Clock;
-use mooseng_protocol::pb;
+use mooseng_protocol::schema;
 use mooseng_protocol::status::CallError;
 
 use crate::admin::{self, Cells, Masters, Session};
@@ -25,7 +25,7 @@ pub(crate) struct Status {
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) at: Duration,
-    pub(super) reply: Result<pb::ListDisksReply, CallError>,
+    pub(super) reply: Result<schema::ListDisksReply, CallError>,
 }
 
 /// Asks `known`. The masters that `given` names are always kept, and those that the cluster lists are added.

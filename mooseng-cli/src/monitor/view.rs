@@ -111,6 +111,8 @@ pub(crate) struct Disk {
     total_bytes: u64,
     free_bytes: u64,
     copies: u64,
+    #[serde(flatten)]
+    health: admin::DiskHealth,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -132,7 +134,8 @@ impl Server {
 
     /// Sorts servers that need attention first.
     pub(crate) fn urgency(&self) -> (bool, bool, bool) {
-        (self.is_online(), self.disks_failed.unwrap_or(0) == 0, self.state == "up")
+        let has_problem = self.disks.iter().any(|disk| !disk.health.problems.is_empty());
+        (self.is_online(), self.disks_failed.unwrap_or(0) == 0, self.state == "up" && !has_problem)
     }
 }
 
@@ -202,12 +205,15 @@ impl Sources {
     fn server(&self, it: &admin::Server) -> Server {
         let reply = self.reports.get(&it.id).map(|report| &report.reply);
         let load = self.sampler.servers.load(it.id.into());
+        let listing = reply.and_then(|reply| reply.as_ref().ok());
+        let health = listing.map_or(&[][..], |listing| &listing.health);
         let disk = |disk: &pb::DiskStatus| Disk {
             path: disk.path.clone(),
             state: admin::disk_state(disk),
             total_bytes: disk.total_bytes,
             free_bytes: disk.free_bytes,
             copies: disk.chunks,
+            health: admin::DiskHealth::new(disk, health),
         };
         Server {
             id: it.id,
@@ -228,7 +234,7 @@ impl Sources {
             disks_failed: it.disks_failed,
             throughput: load.map(Throughput::from).unwrap_or_default(),
             requests: requests(load),
-            disks: reply.into_iter().flatten().flat_map(|reply| &reply.disks).map(disk).collect(),
+            disks: listing.into_iter().flat_map(|listing| &listing.disks).map(disk).collect(),
         }
     }
 

@@ -60,6 +60,11 @@ impl Disk for FsDisk {
         Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
     }
 
+    fn inode_counts(&self, path: &Path) -> Option<(u64, u64)> {
+        let stat = rustix::fs::statvfs(path).ok()?;
+        (stat.f_files > 0).then_some((stat.f_files, stat.f_favail))
+    }
+
     fn device(&self, path: &Path) -> io::Result<u64> {
         Ok(fs::metadata(path)?.dev())
     }

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use mooseng_types::{CHUNK_SIZE, ServerId};
+use mooseng_protocol::health::is_disk_full;
+use mooseng_types::ServerId;
 
 use super::outlier::{Limits, SYNC, Verdict};
 use super::{KnownServer, Registry};
@@ -95,7 +96,7 @@ impl KnownServer {
         let disks = self.disks.iter().zip(&self.disk_labels).zip(&self.probes.disks);
         let all = disks.map(|((disk, label), probe)| DiskProblem {
             path: label.path.clone(),
-            full: !disk.failed && !disk.closed && disk.free_bytes < (disk.total_bytes / 100).min(CHUNK_SIZE),
+            full: !disk.failed && !disk.closed && is_disk_full(disk.total_bytes, disk.free_bytes),
             slow_ms: probe.verdict.slow_ms,
             skipped_containers: probe.skipped_containers,
         });

@@ -1,5 +1,7 @@
 //! Finds the problems of masters and chunkservers.
 
+use mooseng_types::CHUNK_SIZE;
+
 use super::{Finding, Severity};
 use crate::pb;
 
@@ -108,7 +110,7 @@ fn disk(server: &str, problem: &pb::DiskProblem) -> impl Iterator<Item = Finding
     let pb::DiskProblem { path, full, slow_ms, skipped_containers: skipped } = problem;
     let problems = [
         full.then(|| ("DISK_FULL", "is full".to_owned())),
-        (*slow_ms > 0).then(|| ("DISK_SLOW", format!("takes {slow_ms} ms or more for a small write"))),
+        (*slow_ms > 0).then(|| ("DISK_SLOW", format!("delays a synced write by {slow_ms} ms or more"))),
         (*skipped > 0)
             .then(|| ("CONTAINERS_SKIPPED", format!("has {skipped} containers that are not loaded"))),
     ];
@@ -116,6 +118,12 @@ fn disk(server: &str, problem: &pb::DiskProblem) -> impl Iterator<Item = Finding
         .into_iter()
         .flatten()
         .map(move |(id, what)| Finding::warning(id, format!("disk {path} of {server} {what}")))
+}
+
+/// Whether a chunkserver's disk counts as full. `free_bytes` excludes its reserve.
+#[must_use]
+pub fn is_disk_full(total_bytes: u64, free_bytes: u64) -> bool {
+    free_bytes < (total_bytes / 100).min(CHUNK_SIZE)
 }
 
 /// Whether more than two periods have passed since the last pass ended, or since the first began.

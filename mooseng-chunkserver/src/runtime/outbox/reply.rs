@@ -40,7 +40,7 @@ pub(crate) enum Reply {
     /// To a server-side copy.
     Copy(pb::CopyRangeReply),
     /// To a disk listing.
-    Disks(pb::ListDisksReply),
+    Disks(schema::ListDisksReply),
     /// To a request for a short-circuit descriptor.
     ShortCircuit(pb::LendCopyReply),
     /// To a read: this range of the buffer is the payload.

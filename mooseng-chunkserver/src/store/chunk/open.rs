@@ -178,7 +178,7 @@ impl Chunk {
     ) -> Result<(), StoreError> {
         // After any failure, the next attempt chooses a disk again.
         state.phase = Phase::Gone;
-        if self.disk.free_space() == 0 {
+        if self.disk.space_for_new_copies() == 0 {
             return Err(self.disk.no_space(self.id()));
         }
         let (data, meta) =

@@ -122,6 +122,7 @@ impl FileBytes {
     pub(crate) fn failed(self, source: std::io::Error) -> StoreError {
         let chunk = Arc::clone(self.permit.chunk());
         drop(self);
+        chunk.disk.meter().count_error(&source);
         let error = chunk.read_failed(source);
         tracing::error!(%error, "failed to read a copy's data file");
         error
@@ -182,6 +183,9 @@ impl Chunk {
         } else if self.is_read_past_cache(&plan, now) {
             plan.read_past_cache(buffers)
         } else {
+            let (start, end) = plan.aligned;
+            self.disk.meter().expect_read(&*plan.file, plan.base + start, end - start);
+            self.disk.meter().read_bytes.add(end - start);
             plan.read_ahead();
             return Ok(plan.zero_copy());
         };
@@ -233,6 +237,7 @@ impl Chunk {
         // Reopen the file because the existing descriptor is writable.
         let opened = File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()));
         self.disk.descriptor_passed(now);
+        self.disk.meter().expect_read(&*plan.file, 0, plan.copy_length);
         let Plan { version, copy_length, checksums, permit, .. } = plan;
         drop(permit);
         let file = opened.map_err(|source| self.read_failed(source))?;

@@ -48,7 +48,7 @@ impl StagedCopy {
     /// Begins a copy of `chunk`.
     pub(crate) fn begin(chunk: Arc<Chunk>) -> Result<Self, StoreError> {
         chunk.disk.ensure_space(CHUNK_SIZE);
-        if chunk.disk.free_space() < CHUNK_SIZE {
+        if chunk.disk.is_short_of_space() {
             return Err(chunk.disk.no_space(chunk.id()));
         }
         let number = chunk.disk.next_incoming();

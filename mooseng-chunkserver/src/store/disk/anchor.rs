@@ -1,5 +1,5 @@
-//! All access to one disk. It knows the open files, refuses access while the disk is detached, and syncs directories
-//! even when the process is out of file descriptors.
+//! All access to one disk. It knows the open files, counts their I/O, refuses access while the disk is detached, and syncs
+//! directories even when the process is out of file descriptors.
 //!
 //! A directory sync has to open the directory. It usually follows a rename that cannot be undone, so it can neither fail nor be
 //! put off. Each disk therefore keeps one file open, and on `EMFILE` or `ENFILE` syncs the whole file system through it (`syncfs(2)`).
@@ -12,6 +12,8 @@ use std::sync::{Arc, Weak};
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
 use parking_lot::Mutex;
+
+use super::meter::{Meter, MeteredFile, Operation};
 
 /// Whether an error is a shortage of descriptors, which says nothing about the disk.
 pub(in crate::store) fn out_of_files(error: &io::Error) -> bool {
@@ -26,11 +28,27 @@ pub(in crate::store) struct AnchoredDisk {
     detached: AtomicBool,
     /// The open files, and some that have been closed.
     opened: Mutex<Vec<Weak<dyn DiskFile>>>,
+    meter: Arc<Meter>,
 }
 
 impl AnchoredDisk {
     pub(in crate::store) fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, anchor: Mutex::default(), detached: false.into(), opened: Mutex::default() }
+        Self {
+            disk,
+            anchor: Mutex::default(),
+            detached: false.into(),
+            opened: Mutex::default(),
+            meter: Arc::default(),
+        }
+    }
+
+    pub(super) fn meter(&self) -> &Meter {
+        &self.meter
+    }
+
+    /// Reads a file for a periodic check, which must not make an idle disk look used. Only its error is counted.
+    pub(super) fn read_unmetered(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.attached()?.read_whole(path).inspect_err(|error| self.meter.count_error(error))
     }
 
     /// Keeps the file at `path` open.
@@ -79,15 +97,17 @@ impl AnchoredDisk {
 
 impl Disk for AnchoredDisk {
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.or_syncfs(self.disk.sync_dir(path))
+        self.meter.measure(Operation::Sync, || self.or_syncfs(self.disk.sync_dir(path)))
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        self.or_syncfs(self.disk.sync_all(path))
+        self.meter.measure(Operation::Sync, || self.or_syncfs(self.disk.sync_all(path)))
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.attached()?.open(path, mode)?;
+        let disk = self.attached()?;
+        let file = self.meter.measure(Operation::Metadata, || disk.open(path, mode))?;
+        let file: Arc<dyn DiskFile> = Arc::new(MeteredFile::new(file, Arc::clone(&self.meter)));
         let mut opened = self.opened.lock();
         if opened.len() == opened.capacity() {
             opened.retain(|file| file.strong_count() > 0);
@@ -104,11 +124,13 @@ impl Disk for AnchoredDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.attached()?.remove(path)
+        let disk = self.attached()?;
+        self.meter.measure(Operation::Metadata, || disk.remove(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.attached()?.rename(from, to)
+        let disk = self.attached()?;
+        self.meter.measure(Operation::Metadata, || disk.rename(from, to))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
@@ -117,6 +139,10 @@ impl Disk for AnchoredDisk {
 
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
         self.disk.space(path)
+    }
+
+    fn inode_counts(&self, path: &Path) -> Option<(u64, u64)> {
+        self.disk.inode_counts(path)
     }
 
     fn device(&self, path: &Path) -> io::Result<u64> {

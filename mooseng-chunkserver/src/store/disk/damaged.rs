@@ -12,6 +12,7 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::{CHUNK_SIZE, ChunkVersion, ClusterId, ReplicaId};
 use parking_lot::Mutex;
 
+use super::is_full;
 use crate::store::name::{DATA, META, Stem};
 use crate::store::quarantine::CopyPaths;
 use crate::store::sidecar::{HEADER_SIZE, Header};
@@ -131,7 +132,8 @@ impl Damaged {
         self.broken.lock().entry(replica).or_default();
     }
 
-    /// Moves a copy's remaining files here. With `is_old`, they do not mark the copy as broken.
+    /// Moves a copy's remaining files here. With `is_old`, they do not mark the copy as broken. Files stay where they
+    /// are if a full disk has no room for their new names.
     pub(in crate::store) fn move_in(
         &self,
         replica: ReplicaId,
@@ -145,6 +147,11 @@ impl Damaged {
         for (path, extension) in [(&paths.data, DATA), (&paths.meta, META)] {
             let here = self.path(replica, number, &format!("{extension}{suffix}"));
             match self.disk.rename(path, &here) {
+                // Failing the disk would take all its intact copies away. A later read finds the damage again.
+                Err(error) if is_full(&error) => {
+                    tracing::warn!(path = %path.display(), %error, "failed to move a file aside; it stays until its copy is replaced");
+                    break;
+                }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => result = Err(error),
                 _ => {}
             }

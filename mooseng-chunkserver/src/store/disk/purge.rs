@@ -54,10 +54,10 @@ impl ChunkDisk {
         self.refused_for_space.store(true, Ordering::Relaxed);
     }
 
-    /// Purges the quarantine if fewer than `bytes` are free, so that quarantined copies never cause a refusal. May
+    /// Purges the quarantine if it lacks `bytes` or inodes, so that quarantined copies never cause a refusal. May
     /// block on the disk.
     pub(in crate::store) fn ensure_space(&self, bytes: u64) {
-        if self.free_space() < bytes && !self.failed() {
+        if self.counted_space() < bytes && !self.failed() {
             self.check_purge(self.purge_for_space(bytes, false));
         }
     }
@@ -68,7 +68,7 @@ impl ChunkDisk {
         let _guard = self.purge_lock.lock();
         let mut deleted = 0;
         for step in 0..PURGE_STEPS {
-            let continues = self.free_space() < wanted || force_step && step == 0;
+            let continues = self.counted_space() < wanted || force_step && step == 0;
             let count = if continues { self.quarantine.delete_first(PURGE_STEP << step)? } else { 0 };
             if count == 0 {
                 break;

@@ -13,9 +13,9 @@ use crate::store::error::StoreError;
 const FREEING_PROBES: u8 = 2;
 
 impl ChunkDisk {
-    /// Whether a full chunk does not fit.
+    /// Whether a new copy of a full chunk does not fit.
     pub(crate) fn is_short_of_space(&self) -> bool {
-        self.free_space() < CHUNK_SIZE
+        self.space_for_new_copies() < CHUNK_SIZE
     }
 
     /// Records that space is being freed, for which writers may wait.
@@ -49,7 +49,7 @@ impl ChunkDisk {
             device,
             total_bytes,
             used_bytes,
-            free_space: self.free_space(),
+            free_space: self.space_for_new_copies(),
         })
     }
 
@@ -73,6 +73,7 @@ impl ChunkDisk {
         let (total, free) = self.disk.space(&self.root)?;
         self.total_bytes.store(total, Ordering::Relaxed);
         self.free_bytes.store(free, Ordering::Relaxed);
+        self.measure_inodes();
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::io;
 use mooseng_env::{DiskFile, disk::OpenMode};
 use mooseng_types::{BLOCK_SIZE, ReplicaId};
 
-use super::ChunkDisk;
+use super::{ChunkDisk, is_full};
 use crate::store::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET};
 
 impl ChunkDisk {
@@ -32,6 +32,8 @@ impl ChunkDisk {
             }
             for path in [self.data_path(replica), self.meta_path(replica)] {
                 match self.disk.open(&path, OpenMode::CreateNew) {
+                    // A broken copy tells the writer of the loss too, and the disk's other copies stay in service.
+                    Err(error) if is_full(&error) => self.damaged().mark(replica),
                     Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                     _ => {}
                 }

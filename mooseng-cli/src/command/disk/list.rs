@@ -11,6 +11,9 @@ use crate::Target;
 use crate::admin::{self, Server};
 use crate::output;
 
+const COLUMNS: [&str; 10] =
+    ["CHUNKSERVER", "DISK", "STATE", "COPIES", "FREE", "TOTAL", "READ", "WRITTEN", "LATENCY", "ERRORS"];
+
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     /// Names or numbers of chunkservers [default: all]
@@ -55,7 +58,7 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
         output::json(&Json { schema: 1, disks: &all })?;
     } else {
         let rows: Vec<Vec<String>> = all.iter().map(row).collect();
-        output::table(&["CHUNKSERVER", "DISK", "STATE", "COPIES", "FREE", "TOTAL"], &rows);
+        output::table(&COLUMNS, &rows);
     }
     failed.iter().for_each(output::error);
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -65,11 +68,23 @@ fn row(it: &Disk) -> Vec<String> {
     vec![
         output::name(&it.name),
         output::name(&it.disk),
-        it.describe_state(),
+        it.describe_condition(),
         it.copies.to_string(),
         output::bytes(it.free_bytes),
         output::bytes(it.total_bytes),
+        rate(it.health.read_bytes_per_s),
+        rate(it.health.written_bytes_per_s),
+        latency(it.health.latency_us),
+        output::or_dash(it.health.errors),
     ]
+}
+
+fn rate(bytes_per_s: Option<u64>) -> String {
+    output::or_dash(bytes_per_s.map(|bytes| format!("{}/s", output::bytes(bytes))))
+}
+
+fn latency(micros: Option<u64>) -> String {
+    output::or_dash(micros.map(|micros| format!("{:.2} ms", micros as f64 / 1000.0)))
 }
 
 pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
@@ -85,10 +100,15 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
     let rows = [
         ("chunkserver", output::name(&disk.name)),
         ("disk", output::name(&disk.disk)),
-        ("state", disk.describe_state()),
+        ("state", disk.describe_condition()),
         ("copies", disk.copies.to_string()),
         ("free", output::bytes(disk.free_bytes)),
         ("total", output::bytes(disk.total_bytes)),
+        ("free inodes", output::or_dash(disk.health.free_inodes)),
+        ("read", rate(disk.health.read_bytes_per_s)),
+        ("written", rate(disk.health.written_bytes_per_s)),
+        ("latency", latency(disk.health.latency_us)),
+        ("I/O errors", output::or_dash(disk.health.errors)),
         (
             "in quarantine",
             format!("{} copies, {}", disk.quarantine_copies, output::bytes(disk.quarantine_bytes)),

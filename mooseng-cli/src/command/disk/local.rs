@@ -159,7 +159,7 @@ impl Host {
     fn find(&self, dir: &str) -> anyhow::Result<Option<Disk>> {
         let Reply { server, name, disks, .. } = self.call(Action::List, &Request::default())?;
         let found = disks.into_iter().find(|disk| Path::new(&disk.path) == Path::new(dir));
-        Ok(found.map(|status| Disk::new(&Server { id: server, name, ..Server::default() }, status)))
+        Ok(found.map(|status| Disk::new(&Server { id: server, name, ..Server::default() }, status, &[])))
     }
 
     fn check_known(&self, dir: &str) -> anyhow::Result<()> {
