@@ -17,6 +17,7 @@ mod erasure_coding;
 mod exports;
 mod failover;
 mod file_restores;
+mod file_systems;
 mod fsx;
 mod full_disk;
 mod full_masters;
@@ -282,6 +283,12 @@ pub(crate) const SUITES: &[Suite] = &[
         soak::run,
     ),
     suite("power_cuts", Exclusive, |context| minutes(5 + 4 * power_cuts::rounds(context)), power_cuts::run),
+    suite(
+        "file_systems",
+        Exclusive,
+        |context| minutes(20 + 8 * power_cuts::rounds(context)),
+        file_systems::run,
+    ),
     suite("kill_chunkserver", Exclusive, |_| minutes(5), kill_chunkserver::run),
 ];
 

@@ -23,6 +23,7 @@ use self::disks::Disks;
 use self::load::Load;
 use self::small_files::{Activity, SmallFiles};
 use self::streams::Streams;
+use super::loop_disk::FileSystem;
 use super::{Context, Outcome, erasure_coding};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
@@ -57,10 +58,16 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !Path::new("/dev/loop-control").exists() || !shell::has_program("mkfs.ext4") {
         return Ok(Outcome::Skipped("there are no loop devices, or no mkfs.ext4".to_owned()));
     }
+    run_on(context, FileSystem::Ext4)?;
+    Ok(Outcome::Passed)
+}
+
+/// Runs all rounds on disks with this file system.
+pub(super) fn run_on(context: &Context, file_system: FileSystem) -> Result<()> {
     let seed = context.seed();
     println!("power_cuts: seed {seed}");
     let options = Options { chunkservers: CHUNKSERVERS, ..context.options() };
-    let disks = Disks::make(&options)?;
+    let disks = Disks::make(&options, file_system)?;
     disks.prove(1)?;
     let mut cluster = Cluster::start(&options)?;
     let a = ExtraMount::start(&cluster, "mount-a", SETTINGS)?;
@@ -95,8 +102,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         fs::remove_dir_all(cluster.mount_point().join(round_directory(number)))?;
     }
     small_files::await_no_containers(&cluster)
-        .with_context(|| format!("seed {seed}\n{}", cluster.log_tails()))?;
-    Ok(Outcome::Passed)
+        .with_context(|| format!("seed {seed}\n{}", cluster.log_tails()))
 }
 
 /// Where a round's files are, below a mount point.

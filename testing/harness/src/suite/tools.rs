@@ -56,7 +56,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program(
         "mkfs.ext4",
         "e2fsprogs",
-        &["applications", "differential", "model", "power_cuts"],
+        &["applications", "differential", "file_systems", "model", "power_cuts"],
         &["small_files"],
     ),
     program(
@@ -111,6 +111,12 @@ pub(crate) const PROGRAMS: &[Program] = &[
 
 /// With `--full`, suite `procedures` boots its machines with this program.
 pub(crate) const NSPAWN: Program = program("systemd-nspawn", "systemd-container", &["procedures"], &[]);
+
+/// Suite `file_systems` makes its disks with these. Only the long tier installs them.
+pub(crate) const MKFS: [Program; 2] = [
+    program("mkfs.btrfs", "btrfs-progs", &["file_systems"], &[]),
+    program("mkfs.xfs", "xfsprogs", &["file_systems"], &[]),
+];
 
 /// Two suites boot their guests with these, and run the rest in them. Only the long tier installs them.
 pub(crate) const FOR_GUESTS: [Program; 10] = [

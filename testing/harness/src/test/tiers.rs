@@ -52,6 +52,7 @@ const LARGE: &[&str] = &[
     "package csi file_restores",
     "kubernetes",
     "failover power_cuts kill_chunkserver",
+    "file_systems",
     "soak counts",
     "explore",
     "api",
@@ -155,6 +156,7 @@ mod tests {
         let longest = [
             "api",
             "explore",
+            "file_systems",
             "fuzz",
             "histories",
             "kernels",

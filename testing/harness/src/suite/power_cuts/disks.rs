@@ -1,6 +1,6 @@
 //! A small file system of its own for each chunkserver, whose power can be cut.
 //!
-//! Each is an ext4 image in a host file. A power cut shuts it down (`FS_IOC_SHUTDOWN`) and remounts it: synced data and
+//! Each is an image in a host file. A power cut shuts it down (`FS_IOC_SHUTDOWN`) and remounts it: synced data and
 //! names survive, and the rest is lost unless it happened to be written back. The suite thus need not track what a
 //! server has synced, and loses exactly what a real power cut could.
 
@@ -14,14 +14,15 @@ use rustix::fs::Advice;
 
 use crate::cluster::Options;
 use crate::random::Random;
-use crate::suite::loop_disk::{JournalFlush, LoopDisk};
+use crate::suite::loop_disk::{FileSystem, JournalFlush, LoopDisk};
 
 pub(super) struct Disks(Vec<LoopDisk>);
 
 impl Disks {
     /// Makes and mounts a disk for each chunkserver of a cluster that is about to be made.
-    pub(super) fn make(options: &Options) -> Result<Disks> {
-        let disk = |number| LoopDisk::create(&options.data, &format!("chunkserver-{number}/disk"));
+    pub(super) fn make(options: &Options, file_system: FileSystem) -> Result<Disks> {
+        let disk =
+            |number| LoopDisk::create_with(file_system, &options.data, &format!("chunkserver-{number}/disk"));
         (1..=options.chunkservers).map(disk).collect::<Result<_>>().map(Disks)
     }
 
@@ -44,8 +45,7 @@ impl Disks {
     }
 
     fn lose(&self, number: u32, flush: JournalFlush) -> Result<()> {
-        self.disk(number).shut_down(flush)?;
-        self.disk(number).remount()
+        self.disk(number).cut_power(flush)
     }
 
     /// Cuts power to an unused disk and checks that it loses exactly the unsynced data; a simulation that loses nothing
