@@ -1,5 +1,7 @@
 //! Collects the replies from which the cluster's health follows.
 
+mod shortages;
+
 use std::time::Duration;
 
 use mooseng_env::{Clock as _, SystemClock};
@@ -83,6 +85,7 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         Err(_) if status.leader().is_none() => None,
         map => Some(map?),
     };
+    let shortages = shortages::explain(masters, &mut reply.servers);
     let chunks = totals.clone().map(pb::ChunkHealthReply::from);
     let replies = health::Replies {
         status: &reply,
@@ -92,7 +95,8 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         cells: cells.as_ref(),
         now_unix_s: status.now_unix_s(),
     };
-    Ok(health::findings_with(&replies, totals.as_ref()).into_iter().map(Finding::from).collect())
+    let findings = health::findings_with(&replies, totals.as_ref());
+    Ok(findings.into_iter().chain(shortages).map(Finding::from).collect())
 }
 
 impl ClusterStatus {
