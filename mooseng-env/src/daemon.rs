@@ -90,8 +90,12 @@ impl DirLock {
         let path = dir.join("lock");
         let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
         file.try_lock()?;
-        file.set_len(0)?;
-        writeln!(file, "{}", std::process::id())?;
+        match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
+            // The pid only informs people. A full disk must still be opened, to read and to delete its files.
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {}
+            written => written?,
+        }
         Ok(Self { file })
     }
 }
