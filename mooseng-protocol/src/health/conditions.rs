@@ -119,13 +119,13 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "DISK_FULL",
-        meaning: "A chunkserver's disk has less than 64 MiB and less than 1 % free, beyond its reserve. New copies go to other disks.",
-        remedy: "Delete files, empty the trash, or add disks. Check whether other programs fill that file system.",
+        meaning: "A chunkserver's disk has less than 64 MiB and less than 1 % free beyond its reserve, has no free inodes, or its file system refuses new data. New copies go to other disks.",
+        remedy: "Delete files, empty the trash, or add disks. Check whether other programs fill that file system or take its inodes, and whether it has a quota.",
         command: "mooseng disk list",
     },
     Condition {
         id: "DISK_SLOW",
-        meaning: "A chunkserver's disk hangs, or takes far longer for a write than the other disks. New chunks and reads avoid its server.",
+        meaning: "A chunkserver's disk hangs, or takes far longer for a write than the other disks and than its load explains. New chunks and reads avoid its server.",
         remedy: "Check the kernel's log, the disk's SMART data and its other users. Drain and replace it if it stays slow.",
         command: "mooseng disk list",
     },
