@@ -6,6 +6,7 @@ pub(crate) mod first_start;
 mod legacy;
 pub(crate) mod machine;
 pub(crate) mod owner;
+pub(crate) mod siblings;
 
 use std::io;
 use std::path::Path;

@@ -2,6 +2,8 @@
 //!
 //! A connection carries one request and its reply, each a protobuf message up to the end of the stream.
 
+mod host_config;
+
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
@@ -10,12 +12,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mooseng_env::FsDisk;
 use mooseng_env::mounts::Mounts;
+use mooseng_env::{FsDisk, SystemEntropy};
 use mooseng_protocol::pb;
 use mooseng_types::ClusterId;
 use prost::Message;
 
+pub use self::host_config::{FurtherServer, HostConfig, ServerConfig};
 use crate::disk_set::not_mounted;
 use crate::error::StartError;
 use crate::identity::owner::{check_empty, common_server, marked_id};
@@ -40,6 +43,8 @@ pub enum Action {
     Drain = 3,
     /// Remove it, and list it no longer.
     Retire = 4,
+    /// Restart the process, so that it runs the servers that its configuration has now.
+    Restart = 5,
 }
 
 /// A request.
@@ -77,6 +82,12 @@ pub struct Reply {
     /// Its disks.
     #[prost(message, repeated, tag = "5")]
     pub disks: Vec<pb::DiskStatus>,
+    /// A number that changes with each start of the process; 0 if it cannot restart.
+    #[prost(fixed64, tag = "6")]
+    pub instance: u64,
+    /// Why the process has not followed the last request to restart.
+    #[prost(string, tag = "7")]
+    pub restart_refusal: String,
 }
 
 /// Sends a request to the server with this data directory. The reply takes as long as the scan of an added disk.
@@ -102,6 +113,11 @@ pub fn owner_of(roots: &[PathBuf]) -> Result<Option<(ClusterId, ClusterId)>, Sta
 /// cluster, and no process may use it.
 pub fn check_adoptable(data: &Path, root: &Path) -> Result<(), StartError> {
     crate::identity::check_adoptable(&FsDisk, data, root)
+}
+
+/// Gives a used disk of the cluster to the further server that will start with this data directory.
+pub fn hand_to(data: &Path, root: &Path) -> Result<(), StartError> {
+    crate::identity::siblings::hand_to(&FsDisk, &SystemEntropy, data, root)
 }
 
 /// Fails if `/etc/fstab` has a file system for this directory that is not mounted.

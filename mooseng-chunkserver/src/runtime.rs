@@ -11,6 +11,7 @@ mod credentials;
 pub(crate) mod descriptors;
 pub(crate) mod dispatch;
 pub(crate) mod fetcher;
+pub(crate) mod host;
 pub(crate) mod housekeeping;
 pub(crate) mod io_pool;
 mod link_order;

@@ -5,17 +5,20 @@
 
 pub(crate) mod address;
 pub(crate) mod certificates;
+pub(crate) mod disk_list;
 pub(crate) mod disks;
 pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod gateway;
 pub(crate) mod location;
+pub(crate) mod medium;
 pub(crate) mod service;
 pub(crate) mod setup;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use mooseng_chunkserver::local::FurtherServer;
 use mooseng_env::known_masters::{self, KnownMasters};
 use mooseng_env::{FsDisk, config};
 use mooseng_protocol::principal::Role;
@@ -46,6 +49,8 @@ pub(crate) struct Configured {
     pub(crate) advertise: String,
     pub(crate) data: Option<PathBuf>,
     pub(crate) certificate_file: Option<PathBuf>,
+    pub(crate) disks: Vec<PathBuf>,
+    pub(crate) further_servers: Vec<FurtherServer>,
 }
 
 impl Configured {

@@ -142,7 +142,13 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
             )
         }
     };
-    let (safety, summary) = cells::judge(&cells, is_led, verdict);
+    let (mut safety, mut summary) = cells::judge(&cells, is_led, verdict);
+    if safety == Safety::Safe
+        && let Some(finding) = findings.iter().find(|finding| finding.id == "DATA_ON_ONE_HOST")
+    {
+        safety = Safety::Degraded;
+        summary.clone_from(&finding.message);
+    }
     Ok(Overview {
         safety,
         summary,

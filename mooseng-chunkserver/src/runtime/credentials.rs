@@ -25,17 +25,21 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Reads the files, and changes none. The key file may be missing if there is a certificate.
-    pub(crate) fn open(config: &Config) -> Result<Self, ConfigError> {
+    /// The servers of one process share the certificate, which is then given as `shared`.
+    pub(crate) fn open(config: &Config, shared: Option<Arc<NodeTls>>) -> Result<Self, ConfigError> {
         let path = config.certificate_path();
         let bad = |problem: String| ConfigError::value("certificate_file", problem);
         let secret = (config.key_file.exists() || !path.exists()).then(|| config.read_key()).transpose()?;
-        let node = NodeTls::open(NodeOptions {
+        let options = NodeOptions {
             file: Some(path.clone()),
             region: config.region.clone(),
             has_cluster_key: secret.is_some(),
             ..NodeOptions::default()
-        })
-        .map_err(|error| bad(error.to_string()))?;
+        };
+        let node = match shared {
+            Some(node) => node,
+            None => NodeTls::open(options).map_err(|error| bad(error.to_string()))?,
+        };
         let path = path.display();
         if let Some(own) = node.identity().filter(|own| own.subject.role != Role::Chunkserver) {
             return Err(bad(format!("{path} is for the role {}: use a chunkserver's", own.subject.role)));

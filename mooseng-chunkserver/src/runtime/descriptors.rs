@@ -20,6 +20,14 @@ impl Descriptors {
         let count = |count: u64| usize::try_from(count).unwrap_or(usize::MAX).max(1);
         Self { connections: count(connections), open_copies: count(open_copies) }
     }
+
+    /// The share of one of the `servers` in a process.
+    pub(crate) fn divided_by(self, servers: usize) -> Self {
+        Self {
+            connections: (self.connections / servers).max(1),
+            open_copies: (self.open_copies / servers).max(1),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mooseng_env::{FsDisk, Threads};
+use mooseng_env::{FsDisk, Threads, restart};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use parking_lot::Mutex;
@@ -118,8 +118,11 @@ impl LocalAdmin {
             Err(CallError::Rejected { message }) => Some(message),
             Err(error) => Some(error.to_string()),
         };
+        let process = restart::request(0);
         let reply = Reply {
             refusal,
+            instance: process.as_ref().map_or(0, |process| process.instance),
+            restart_refusal: process.map(|process| process.refusal).unwrap_or_default(),
             server: reporter.number.load(Ordering::Relaxed),
             name: reporter.name.clone(),
             uuid: reporter.uuid.to_vec(),
@@ -150,6 +153,10 @@ impl LocalAdmin {
                 changes.set(known()?, DiskState::Removed, request.force)?;
                 known()?.set_retired(true);
                 Ok(Some("retired"))
+            }
+            Action::Restart => {
+                let requested = restart::request(0).and_then(|process| restart::request(process.instance));
+                requested.map(|_| None).ok_or_else(|| rejection("this chunkserver cannot restart on request"))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The chunkserver program: reads the configuration, starts the server and stops it on a signal.
+//! The chunkserver program: reads the configuration, starts its servers and stops them on a signal.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use mooseng_env::config::FurtherAddresses;
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::owner::AsOwner;
-use mooseng_env::{excerpt, late_address, restart};
+use mooseng_env::{FsDisk, excerpt, late_address, restart};
 use signal_hook::iterator::Signals;
 
 use crate::config::Config;
 use crate::error::StartError;
-use crate::identity::first_start;
+use crate::identity::{first_start, siblings};
+use crate::local::HostConfig;
 use crate::runtime::credentials::Credentials;
-use crate::runtime::server::ChunkServer;
+use crate::runtime::host::Host;
 
 /// Run a MooseNG chunkserver, which stores file data on local disks
 #[derive(Debug, Parser)]
@@ -71,36 +71,52 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
-    let mut config = Config::read(&arguments.config)?;
-    if arguments.check_config {
-        let credentials = Credentials::open(&config).and_then(|it| it.check_expiry());
-        credentials
-            .and_then(|()| config.check_machine())
-            .map_err(|error| error.in_file(&arguments.config))?;
-        first_start::preview(&mooseng_env::FsDisk, &mut config)?;
-        mooseng_env::config::print(&config);
-        mooseng_env::config::print(&FurtherAddresses::read(&arguments.config, &config.listen)?);
-        return Ok(());
+/// Checks what a start would check, and prints the effective values.
+fn check_config(path: &Path, host: &HostConfig) -> Result<(), StartError> {
+    let configs = || host.servers().iter().map(|server| &server.config);
+    let credentials = Credentials::open(host.first(), None).and_then(|it| it.check_expiry());
+    credentials
+        .and_then(|()| configs().try_for_each(Config::check_machine))
+        .map_err(|error| error.in_file(path))?;
+    let mut previews = Vec::new();
+    for config in configs() {
+        siblings::check_distinct(&FsDisk, config, configs())?;
+        let mut preview = siblings::with_cluster(&FsDisk, config, host.first());
+        first_start::preview(&FsDisk, &mut preview)?;
+        previews.push(preview);
     }
-    mooseng_env::daemon::start_logging(config.json_logs);
-    let config = late_address::wait(config, |it| &it.listen, || Config::read(&arguments.config));
-    let _owner = AsOwner::of(&config.data).map_err(StartError::io("act for the owner of `data`"))?;
+    mooseng_env::config::print(&previews[0]);
+    host.print_other_keys();
+    Ok(())
+}
+
+fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
+    let read = || HostConfig::read(&arguments.config);
+    let config = read()?;
+    if arguments.check_config {
+        return check_config(&arguments.config, &config);
+    }
+    mooseng_env::daemon::start_logging(config.first().json_logs);
+    let config = late_address::wait(config, |config| &config.first().listen, read);
+    let first = config.first();
+    let _owner = AsOwner::of(&first.data).map_err(StartError::io("act for the owner of `data`"))?;
     let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;
-    let endpoint = Endpoint::start(Daemon::Chunkserver, &config.name, &config.metrics_listen);
-    let further = FurtherAddresses::read(&arguments.config, &config.listen)?;
-    let server = ChunkServer::start_with(config, further)?;
-    let monitor = server.monitor();
-    endpoint.rename(&monitor.service.greeting.name);
+    let endpoint = Endpoint::start(Daemon::Chunkserver, &first.name, &first.metrics_listen);
+    let host = Host::start(&config)?;
+    let monitor = host.monitor(config.servers().len());
+    endpoint.rename(&monitor.servers[0].service.greeting.name);
     endpoint.attach(monitor);
     mooseng_env::daemon::notify("READY=1");
-    let (server, handle) = (&server, signals.handle());
     std::thread::scope(|scope| {
-        let ended = scope.spawn(move || server.wait().inspect_err(|_| handle.close()));
+        let mut ends = Vec::new();
+        for server in &host.servers {
+            let handle = signals.handle();
+            ends.push(scope.spawn(move || server.wait().inspect_err(|_| handle.close())));
+        }
         restart::wait_for_shutdown(signals.forever());
-        server.stop();
-        ended.join().unwrap_or(Ok(()))
+        host.stop();
+        ends.into_iter().try_for_each(|end| end.join().unwrap_or(Ok(())))
     })?;
     restart::finish().map_err(StartError::io("restart"))
 }

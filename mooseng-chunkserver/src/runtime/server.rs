@@ -13,6 +13,7 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
+use mooseng_protocol::tls::NodeTls;
 use mooseng_protocol::transport::Socket;
 use mooseng_types::ClusterId;
 use parking_lot::Mutex;
@@ -71,6 +72,14 @@ pub struct ChunkServer {
     refusal: Arc<Mutex<Option<StartError>>>,
 }
 
+/// What a server shares with the others in its process.
+pub(crate) struct Share {
+    /// How many there are, with itself.
+    pub(crate) servers: usize,
+    /// The certificate and the policy, if another has opened them.
+    pub(crate) node: Option<Arc<NodeTls>>,
+}
+
 /// Raises the limit on open files, and divides it.
 fn claim_descriptors() -> Descriptors {
     raise_open_files();
@@ -90,17 +99,26 @@ impl ChunkServer {
     }
 
     /// As [`ChunkServer::start`], for a server with several addresses.
-    pub fn start_with(mut config: Config, further: FurtherAddresses) -> Result<Self, StartError> {
+    pub fn start_with(config: Config, further: FurtherAddresses) -> Result<Self, StartError> {
+        Self::start_beside(config, further, Share { servers: 1, node: None })
+    }
+
+    /// Starts one of the servers of a process.
+    pub(crate) fn start_beside(
+        mut config: Config,
+        further: FurtherAddresses,
+        share: Share,
+    ) -> Result<Self, StartError> {
         config.normalize()?;
         config.check()?;
-        let credentials = open_credentials(&config)?;
+        let credentials = open_credentials(&config, share.node)?;
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let identity = first_start::open(&*disk, &SystemEntropy, &mut config)?;
         let (uuid, cluster) = (identity.uuid, identity.cluster);
         let (disk_set, states) =
             DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
         let (listener, address) = listen(&config.listen)?;
-        let descriptors = claim_descriptors();
+        let descriptors = claim_descriptors().divided_by(share.servers);
 
         let events = Arc::<CopyEvents>::default();
         let store = Arc::new(open_store(&config, &disk_set, states, &disk, cluster, Arc::clone(&events))?);
@@ -163,6 +181,11 @@ impl ChunkServer {
     #[must_use]
     pub fn rpc_metrics(&self) -> &RpcMetrics {
         &self.service.rpc_metrics
+    }
+
+    /// Returns its certificate and policy.
+    pub(crate) fn node(&self) -> Arc<NodeTls> {
+        Arc::clone(self.service.credentials.endpoint.node())
     }
 
     /// Returns the source of the server's metrics and readiness.
@@ -258,8 +281,8 @@ fn introductions(config: &Config, cluster: ClusterId) -> Result<(pb::Hello, pb::
     ))
 }
 
-fn open_credentials(config: &Config) -> Result<Credentials, StartError> {
-    let credentials = Credentials::open(config)?;
+fn open_credentials(config: &Config, shared: Option<Arc<NodeTls>>) -> Result<Credentials, StartError> {
+    let credentials = Credentials::open(config, shared)?;
     // An operator can correct the clock or replace the file while the server runs.
     if let Err(error) = credentials.check_expiry() {
         tracing::error!(%error, "this server cannot authenticate; starting anyway");

@@ -1,12 +1,14 @@
 //! What `cluster init` and `join` share: the options of a new node, starting its daemons, and the report.
 
 pub(crate) mod addresses;
+pub(crate) mod disks;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, ValueEnum};
+use mooseng_chunkserver::local::{FurtherServer, HostConfig};
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::join::Roles;
 use mooseng_protocol::pb;
@@ -16,6 +18,7 @@ use mooseng_types::region;
 use serde::Serialize;
 
 use self::addresses::{FurtherArgs, check_announced};
+use self::disks::LabelledDisk;
 use crate::admin::{self, ClusterStatus, Masters};
 use crate::exit::Exit;
 use crate::machine::Machine;
@@ -53,17 +56,6 @@ pub(crate) fn usage(message: &str) -> anyhow::Error {
     Exit::Usage.error(anyhow!("{message}"))
 }
 
-/// Checks the values of `--label` as the chunkserver will, and returns their canonical form.
-fn labels(given: &[String]) -> anyhow::Result<Vec<String>> {
-    let text = format!("labels = {}", toml::Value::from(given.to_vec()));
-    let config =
-        mooseng_chunkserver::Config::parse(&text).map_err(|error| usage(&format!("--label: {error}")))?;
-    if config.labels.is_empty() && !given.is_empty() {
-        return Err(usage("--label is empty: give a capital letter or a word, such as A or ssd"));
-    }
-    Ok(config.labels)
-}
-
 /// The options of a new node.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
@@ -75,10 +67,10 @@ pub(crate) struct NodeArgs {
     port: Option<u16>,
     #[command(flatten)]
     further: FurtherArgs,
-    /// Directory for chunks, empty or from a reinstalled server; repeat it for each disk [default: /var/lib/mooseng/chunks]
+    /// Directory for chunks, empty or from a reinstalled server; repeat it for each disk. Labels may precede it, as in ssd=/mnt/disk1 [default: /var/lib/mooseng/chunks]
     #[arg(long, value_name = "DIR")]
     disk: Vec<PathBuf>,
-    /// Labels of the chunkserver, which storage classes match: capital letters or words; repeat it, or use commas
+    /// Labels of all disks, which storage classes match: capital letters or words; repeat it, or use commas
     #[arg(long, alias = "labels", value_name = "LABEL")]
     label: Vec<String>,
     /// Region of this machine
@@ -122,11 +114,14 @@ impl NodeArgs {
             }
             Location::new(host.with_port(port), self.further.of(role, &daemons)?).map(Some)
         };
+        let mut further_servers = self.servers(machine)?;
+        let first = further_servers.remove(0);
         Ok(Node {
             master: at(Role::Master, port.unwrap_or(MASTER_PORT))?,
             chunkserver: at(Role::Chunkserver, next.unwrap_or(CHUNKSERVER_PORT))?,
-            disks: self.disks(machine)?,
-            labels: labels(&self.label)?,
+            disks: first.disks,
+            labels: first.labels,
+            further_servers,
             region: self.region.clone(),
         })
     }
@@ -170,16 +165,27 @@ impl NodeArgs {
                 .then(|| "gateway".into())
                 .context("it has not called the masters")
         })?;
-        Ok(Daemon { name, address: url, service })
+        Ok(Daemon { name, address: url, further_servers: Vec::new(), service })
     }
 
-    fn disks(&self, machine: &Machine) -> anyhow::Result<Vec<PathBuf>> {
-        let mut disks = self.disk.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
-        disks.sort();
-        if disks.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
-            return Err(usage("each --disk must be a separate directory"));
+    /// Returns the disks and labels of each chunkserver, of which there is at least one.
+    fn servers(&self, machine: &Machine) -> anyhow::Result<Vec<FurtherServer>> {
+        let default = [machine.default_disk()];
+        let typed = if self.disk.is_empty() { &default } else { self.disk.as_slice() };
+        let parsed = typed.iter().map(|disk| LabelledDisk::parse(disk, &self.label));
+        let servers = disks::divide(parsed.collect::<anyhow::Result<_>>()?)?;
+        if servers.len() > HostConfig::SERVERS_MAX {
+            let most = HostConfig::SERVERS_MAX;
+            return Err(usage(&format!(
+                "the disks of a host can have at most {most} different sets of labels"
+            )));
         }
-        Ok(if disks.is_empty() { vec![machine.default_disk()] } else { disks })
+        if !self.disk.is_empty() {
+            for server in &servers {
+                disks::suggest(&server.labels, &server.disks);
+            }
+        }
+        Ok(servers)
     }
 
     /// Starts the node's daemons, and waits until each has taken its place in the cluster.
@@ -189,21 +195,29 @@ impl NodeArgs {
         node: &Node,
         masters: &Masters,
     ) -> anyhow::Result<Vec<Daemon>> {
-        let start = |role| {
+        let mut daemons = Vec::new();
+        let started = node.daemons().try_for_each(|(role, location)| {
             let config = machine.configured(role)?.context("the configuration has been removed")?;
-            let address = if config.advertise.is_empty() { config.listen } else { config.advertise };
+            let address = config.address();
             let mut service = Service::start(machine, role.name())?;
             let name = self.wait(&mut service, masters, |status| match role {
                 Role::Master => admit(masters, status, config.id),
-                _ => {
-                    let server = status.servers.iter().find(|it| it.address == address && it.state == "up");
-                    Ok(server.context("it has not registered with the masters")?.name.clone())
-                }
+                _ => registered_name(status, &address),
             })?;
-            anyhow::Ok(Daemon { name, address, service })
-        };
-        let started: anyhow::Result<_> = node.daemons().map(|(role, _)| start(role)).collect();
-        started.map_err(|error| anyhow!("{error:#}; correct that, and repeat this command to continue"))
+            // An interrupted run may have written another address.
+            let first = Location { announced: Address::parse(&address, 0)?, ..location.clone() };
+            let mut further_servers = Vec::new();
+            for server in config.further_servers {
+                let address = first.of_further_server(server.port_offset)?.announced.to_string();
+                let name = self.wait(&mut service, masters, |status| registered_name(status, &address))?;
+                further_servers.push(FurtherDaemon { name, address, labels: server.labels });
+            }
+            daemons.push(Daemon { name, address, further_servers, service });
+            anyhow::Ok(())
+        });
+        started
+            .map(|()| daemons)
+            .map_err(|error| anyhow!("{error:#}; correct that, and repeat this command to continue"))
     }
 
     /// Polls until `step` returns the daemon's name. Its errors say what is still missing.
@@ -229,6 +243,11 @@ impl NodeArgs {
     }
 }
 
+fn registered_name(status: &ClusterStatus, address: &str) -> anyhow::Result<String> {
+    let server = status.servers.iter().find(|server| server.address == address && server.state == "up");
+    Ok(server.context("it has not registered with the masters")?.name.clone())
+}
+
 /// Admits the master with this number once it asks to join. Returns its name when it votes.
 fn admit(masters: &Masters, status: &ClusterStatus, id: u64) -> anyhow::Result<String> {
     status.leader().filter(|_| status.inodes > Some(0)).context("the masters have no leader")?;
@@ -250,34 +269,32 @@ fn admit(masters: &Masters, status: &ClusterStatus, id: u64) -> anyhow::Result<S
 pub(crate) struct Daemon {
     name: String,
     address: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    further_servers: Vec<FurtherDaemon>,
     #[serde(flatten)]
     service: Service,
 }
 
+/// A chunkserver in the process of another.
+#[derive(Debug, Serialize)]
+struct FurtherDaemon {
+    name: String,
+    address: String,
+    labels: Vec<String>,
+}
+
 /// Prints where each daemon runs, and how to stop it.
 pub(crate) fn print_daemons(daemons: &[Daemon]) {
-    for Daemon { name, address, service } in daemons {
+    for Daemon { name, address, further_servers, service } in daemons {
         let how = service.unit.as_deref().unwrap_or("in the background; it will not start at boot");
         output::line(&format!("{} {name} serves on {address} ({how})", service.role));
+        for FurtherDaemon { name, address, labels } in further_servers {
+            let disks = if labels.is_empty() { "unlabelled".to_owned() } else { labels.join(",") };
+            output::line(&format!("  {name} serves its {disks} disks on {address}"));
+        }
         output::line(&format!(
             "  config  {}\n  log     {}\n  stop    {}",
             service.config, service.log, service.stop
         ));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn labels_are_taken_as_in_the_configuration() {
-        let parse = |given: &[&str]| labels(&given.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>());
-        assert_eq!(parse(&["SSD, A", "NVMe"]).unwrap(), ["ssd", "A", "nvme"]);
-        assert!(parse(&[]).unwrap().is_empty());
-        for (wrong, cause) in [("AB", "ambiguous"), ("a\"]\nrack = 1", "not a valid label"), (",", "empty")] {
-            let error = parse(&[wrong]).unwrap_err();
-            assert!(Exit::of(&error) == Exit::Usage && error.to_string().contains(cause), "{error}");
-        }
     }
 }

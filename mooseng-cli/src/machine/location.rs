@@ -56,6 +56,23 @@ impl Location {
         Ok(Self { id: self.id, listen: listen.with_port(port), announced, further })
     }
 
+    /// Returns where the further server with this port offset listens, and its first address.
+    pub(crate) fn of_further_server(&self, port_offset: u16) -> anyhow::Result<Self> {
+        let shifted = |address: &Address| {
+            let port = address.port().checked_add(port_offset);
+            let too_high = || {
+                format!(
+                    "a further server needs port {} plus {port_offset}: choose a lower --port",
+                    address.port()
+                )
+            };
+            port.map(|port| address.with_port(port)).with_context(too_high)
+        };
+        let listen = shifted(&self.listen)?;
+        let announced = shifted(&self.announced)?;
+        Ok(Self { id: 0, listen, announced, further: FurtherAddresses::default() })
+    }
+
     /// Fails if the daemon could not listen.
     pub(crate) fn check_listen(&self) -> std::io::Result<()> {
         mooseng_env::listener::bind_host(&self.listen.to_string()).map(drop)

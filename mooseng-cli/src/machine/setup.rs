@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use mooseng_chunkserver::local;
+use mooseng_chunkserver::local::{self, FurtherServer};
 use mooseng_env::config::{self, FILE_BYTES_MAX};
 use mooseng_env::secret::Secret;
 use mooseng_env::{nonce, text};
@@ -36,6 +36,8 @@ pub(crate) struct Node {
     pub(crate) chunkserver: Option<Location>,
     pub(crate) disks: Vec<PathBuf>,
     pub(crate) labels: Vec<String>,
+    /// The servers for its disks with other labels.
+    pub(crate) further_servers: Vec<FurtherServer>,
     pub(crate) region: Option<String>,
 }
 
@@ -70,6 +72,12 @@ impl Node {
     pub(crate) fn daemons(&self) -> impl Iterator<Item = (Role, &Location)> {
         let all = [(Role::Master, &self.master), (Role::Chunkserver, &self.chunkserver)];
         all.into_iter().filter_map(|(role, location)| Some((role, location.as_ref()?)))
+    }
+
+    /// The disks of each of its chunkservers.
+    fn disks_by_server(&self) -> impl Iterator<Item = &[PathBuf]> {
+        let further = self.further_servers.iter().map(|server| server.disks.as_slice());
+        [self.disks.as_slice()].into_iter().chain(further)
     }
 }
 
@@ -111,7 +119,14 @@ impl Setup {
                 continue;
             }
             if role == Role::Chunkserver {
-                self.check_disks(&node.disks)?;
+                self.check_disks(node)?;
+                for server in &node.further_servers {
+                    let further = location.of_further_server(server.port_offset)?;
+                    let address = &further.announced;
+                    let failure =
+                        || format!("a further server cannot listen on {address} (choose another --port)");
+                    further.check_listen().with_context(failure)?;
+                }
             }
             ensure_empty(&self.machine.data(role))?;
             let address = &location.announced;
@@ -126,19 +141,27 @@ impl Setup {
         Ok(())
     }
 
-    /// Accepts empty disks and, except for a new cluster, those of one earlier server.
-    fn check_disks(&self, disks: &[PathBuf]) -> anyhow::Result<()> {
-        disks.iter().try_for_each(|disk| local::check_mounted(disk))?;
-        if local::owner_of(disks)?.is_some() && self.pending.ends_with("init.pending") {
-            bail!(
+    /// Accepts empty disks and, except for a new cluster, those of one earlier server for each new one.
+    fn check_disks(&self, node: &Node) -> anyhow::Result<()> {
+        let mut owners = Vec::new();
+        for disks in node.disks_by_server() {
+            disks.iter().try_for_each(|disk| local::check_mounted(disk))?;
+            let Some(owner) = local::owner_of(disks)? else { continue };
+            ensure!(
+                !self.pending.ends_with("init.pending"),
                 "a disk is not empty, but has the chunks of a cluster: join or restore that one, or give other disks"
             );
+            ensure!(
+                !owners.contains(&owner),
+                "disks of one earlier server have different labels: give them the same, and relabel some afterwards (mixed-hosts.md in the manual)"
+            );
+            owners.push(owner);
         }
         Ok(())
     }
 
     fn directories(&self, node: &Node, role: Role) -> Vec<PathBuf> {
-        let disks = node.disks.iter().filter(|_| role == Role::Chunkserver).cloned();
+        let disks = node.disks_by_server().flatten().filter(|_| role == Role::Chunkserver).cloned();
         disks.chain([self.machine.data(role)]).collect()
     }
 
@@ -194,9 +217,8 @@ impl Setup {
 
     /// Writes the configurations that do not exist, and creates their directories.
     pub(crate) fn write_configs(&self, node: &Node, cluster: &Membership) -> anyhow::Result<()> {
-        if node.chunkserver.is_some()
-            && let Ok(Some((other, _))) = local::owner_of(&node.disks)
-        {
+        for disks in node.disks_by_server() {
+            let Ok(Some((other, _))) = local::owner_of(disks) else { continue };
             let is_ours = other.to_string() == cluster.cluster_id;
             ensure!(
                 is_ours,
@@ -256,7 +278,11 @@ impl Setup {
             keys.extend((cluster.rtt_max_ms > 0).then(|| ("rtt_max_ms", cluster.rtt_max_ms.into())));
         }
         let (list_key, list) = master_list(role, &cluster.masters, &cluster.detours);
-        let lines: String = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+        let mut lines: String = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+        if role == Role::Chunkserver && !node.further_servers.is_empty() {
+            lines +=
+                &format!("further_servers = {}\n", super::disk_list::server_list(&node.further_servers)?);
+        }
         let last = if role == Role::Master && cluster.copies.is_none() { NO_BOOTSTRAP } else { "" };
         Ok(format!("# The manual's config.md describes all keys.\n{lines}{list_key} = {list}\n{last}"))
     }

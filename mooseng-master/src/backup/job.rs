@@ -23,6 +23,8 @@ pub(crate) struct ServerInfo {
     pub(crate) address: String,
     pub(crate) region: String,
     pub(crate) rack: String,
+    /// The same for all servers of a machine.
+    pub(crate) host: String,
     pub(crate) is_up: bool,
     pub(crate) takes_copies: bool,
 }
@@ -79,8 +81,8 @@ impl Job {
         let candidate = |it: &'a ServerInfo| {
             Some(Candidate {
                 address: &it.address,
-                domains: [&it.region, &it.rack, host(&it.address)],
-                is_beside_master: self.masters.iter().any(|master| host(master) == host(&it.address)),
+                domains: [&it.region, &it.rack, &it.host],
+                is_beside_master: self.has_master(&it.host),
                 has_failed: self.failed.contains(&it.address),
                 archives: survey.replies.get(&it.address)?.backups.len(),
             })
@@ -99,6 +101,12 @@ impl Job {
             failures: survey.failures.clone(),
             progress,
         }
+    }
+
+    /// Whether a master announces the same host as one of the servers there.
+    fn has_master(&self, name: &str) -> bool {
+        let mut servers = self.servers.iter().filter(|server| server.host == name);
+        servers.any(|server| self.masters.iter().any(|master| host(master) == host(&server.address)))
     }
 
     /// Removes unfinished archives. Complete ones expire only in favour of a `new` one.

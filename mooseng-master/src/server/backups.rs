@@ -163,6 +163,7 @@ impl Server {
             address: it.address.clone(),
             region: it.place.region.clone(),
             rack: it.place.rack.clone(),
+            host: it.location().host.to_owned(),
             is_up: it.is_up(now.mono),
             takes_copies: takes_copies(it, now.mono),
         });

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use mooseng_env::config;
 use mooseng_env::secret::Secret;
 use mooseng_master::backup::archive::Archive;
 use mooseng_master::config::Config;
@@ -17,7 +16,7 @@ use mooseng_protocol::backup::BackupKey;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_types::format_version::SUPPORTED;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::discovery::{Discovery, select};
 use super::encryption::DecryptArgs;
@@ -311,13 +310,7 @@ fn fetch(
 }
 
 fn local_disks(machine: &Machine) -> anyhow::Result<Vec<String>> {
-    #[derive(Default, Deserialize)]
-    #[serde(default)]
-    struct Chunkserver {
-        disks: Vec<String>,
-    }
-    let path = machine.config(Role::Chunkserver);
-    let config: Option<Chunkserver> =
-        path.exists().then(|| config::load(&path, config::parse)).transpose()?;
-    Ok(config.unwrap_or_default().disks)
+    let config = machine.configured(Role::Chunkserver)?.unwrap_or_default();
+    let further = config.further_servers.into_iter().flat_map(|server| server.disks);
+    Ok(config.disks.into_iter().chain(further).map(|disk| disk.to_string_lossy().into_owned()).collect())
 }

@@ -1,7 +1,7 @@
 //! `mooseng cluster restart --rolling`: restarts the chunkservers and masters one at a time, the leader last.
 //!
 //! Each daemon restarts itself on request (`mooseng_env::restart`). The command changes nothing else, so it can be
-//! interrupted at any point.
+//! interrupted at any point. The chunkservers of one process restart together.
 
 mod hazard;
 
@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::CellId;
 use serde::Serialize;
 
@@ -59,6 +59,9 @@ struct Step {
     version: String,
     /// The time until the cluster had recovered; `None` in a dry run.
     took_ms: Option<u128>,
+    /// Identifies the process in which it ran at the start.
+    #[serde(skip)]
+    instance: u64,
 }
 
 #[derive(Serialize)]
@@ -73,6 +76,8 @@ struct Rollout {
     masters: Masters,
     /// The ids of the hazards that are not waited for.
     accepted: BTreeSet<String>,
+    /// Whether some process runs several chunkservers.
+    stops_hosts: bool,
 }
 
 pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCode> {
@@ -80,12 +85,19 @@ pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCod
     let status = admin::cluster_status(&masters)?;
     let no_leader = || Exit::NoLeader.error(anyhow!("there is no leader: see `mooseng status`"));
     status.leader().ok_or_else(no_leader)?;
-    let mut rollout =
-        Rollout { masters: admin::with_discovered(masters, &status), accepted: BTreeSet::new() };
+    let mut rollout = Rollout {
+        masters: admin::with_discovered(masters, &status),
+        accepted: BTreeSet::new(),
+        stops_hosts: false,
+    };
     let mut steps = rollout.plan(&status)?;
+    rollout.stops_hosts = steps.windows(2).any(|pair| pair[0].instance == pair[1].instance);
     let accepted = rollout.check(&status, args.force)?;
     for at in 0..steps.len() {
-        if !args.dry_run {
+        if at > 0 && steps[at - 1].instance == steps[at].instance {
+            steps[at].version = steps[at - 1].version.clone();
+            steps[at].took_ms = steps[at - 1].took_ms;
+        } else if !args.dry_run {
             rollout.advance(&mut steps[at..], args.timeout).with_context(|| {
                 format!("stopped at {}, after {at} of {} daemons", output::name(&steps[at].name), steps.len())
             })?;
@@ -114,9 +126,14 @@ impl Rollout {
         let all = servers.chain(masters.into_iter().map(|it| ("master", &it.name, &it.address)));
         let step = |(role, name, address): (&'static str, &String, &String)| match self.ask(role, address, 0)
         {
-            Ok(pb::RestartReply { version, .. }) => {
-                Ok(Step { role, name: name.clone(), address: address.clone(), version, took_ms: None })
-            }
+            Ok(pb::RestartReply { version, instance, .. }) => Ok(Step {
+                role,
+                name: name.clone(),
+                address: address.clone(),
+                version,
+                took_ms: None,
+                instance,
+            }),
             Err(CallError::Forbidden { role: Role::Admin, .. }) => {
                 bail!(
                     "{name} runs a release that cannot restart on request: upgrade it and restart it by hand"
@@ -124,7 +141,14 @@ impl Rollout {
             }
             Err(error) => Err(error).with_context(|| format!("nothing was restarted: {name} at {address}")),
         };
-        all.map(step).collect()
+        let steps: Vec<Step> = all.map(step).collect::<anyhow::Result<_>>()?;
+        // The servers of one process follow each other.
+        let mut ordered: Vec<Step> = Vec::new();
+        for step in steps {
+            let sibling = ordered.iter().rposition(|other| other.instance == step.instance);
+            ordered.insert(sibling.map_or(ordered.len(), |at| at + 1), step);
+        }
+        Ok(ordered)
     }
 
     /// Refuses to begin while there are hazards, or accepts and returns them with `force`.
@@ -172,8 +196,13 @@ impl Rollout {
     ) -> anyhow::Result<(Vec<Hazard>, u64)> {
         let mut observe = |masters: &Masters, status: &ClusterStatus| {
             let index = status.leader().context("there is no leader")?.commit_index;
-            let chunks = admin::chunk_health(&admin::with_discovered(masters.clone(), status))?;
-            anyhow::Ok((Snapshot::of(status, chunks), *committed.entry(masters.cell()).or_insert(index)))
+            let masters = &admin::with_discovered(masters.clone(), status);
+            let mut snapshot = Snapshot::of(status, admin::chunk_health(masters)?);
+            if self.stops_hosts {
+                snapshot.on_one_host =
+                    admin::call_leader(masters, &schema::ChunkHealthRequest {})?.on_one_host;
+            }
+            anyhow::Ok((snapshot, *committed.entry(masters.cell()).or_insert(index)))
         };
         let (root, index) = observe(&self.masters, status)?;
         let (mut found, mut marked) = (hazards(&root, index), root.chunks.marked);

@@ -2,6 +2,9 @@
 //!
 //! The configuration lists a disk before it gets a copy and until it has none, so an interruption hides no data.
 
+mod choice;
+mod further;
+
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,8 +13,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
-use mooseng_chunkserver::Config;
-use mooseng_chunkserver::local::{self, Action, Reply, Request};
+use mooseng_chunkserver::local::{self, Action, HostConfig, Reply, Request, ServerConfig};
 use mooseng_env::config::FILE_BYTES_MAX;
 use mooseng_env::mounts::Mounts;
 use mooseng_env::text;
@@ -20,9 +22,11 @@ use serde::Serialize;
 
 use super::{Disk, drain};
 use crate::admin::Server;
+use crate::command::node::disks::{LabelledDisk, suggest};
 use crate::exit::Exit;
 use crate::machine::files::{self, Owner};
-use crate::machine::{Machine, disks};
+use crate::machine::medium::Medium;
+use crate::machine::{Machine, disk_list, disks};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -37,8 +41,11 @@ struct HostArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Directory of the disk: empty, or a disk of this cluster that no running server uses
+    /// Directory of the disk: empty, or a disk of this cluster that no running server uses. Labels may precede it, as in ssd=/mnt/disk1
     dir: PathBuf,
+    /// Labels of the disk, such as ssd or hdd; the first disk with new ones restarts the chunkserver [default: those of the other disks]
+    #[arg(long, alias = "labels", value_name = "LABEL")]
+    label: Vec<String>,
     /// Use the directory even if it looks like a mount point without its disk
     #[arg(long)]
     force: bool,
@@ -75,30 +82,66 @@ struct Changed {
 }
 
 pub(super) fn add(args: &AddArgs) -> anyhow::Result<ExitCode> {
-    let added = Host::open(&args.host)?.add(&directory(&args.dir)?, args.force)?;
+    let LabelledDisk { labels, path } = LabelledDisk::parse(&args.dir, &args.label)?;
+    let first = LocalServer::open(&args.host)?;
+    let dir = directory(&path)?;
+    let path = PathBuf::from(&dir);
+    let host = HostConfig::read(&first.config)?;
+    let (server, labels) = match choice::server_for(&host, &path, &labels, Medium::of(&path))? {
+        Some(existing) => (first.sibling(existing), &existing.config.labels),
+        None => (first.configure_further(&dir, &labels, args.force)?, &labels),
+    };
+    if server.port_offset > 0 {
+        first.start_further(&server)?;
+    }
+    let added = server.add(&dir, args.force)?;
+    suggest(labels, &[path]);
     print(&args.host, &Changed { added: Some(added), retired: None })
 }
 
 pub(super) fn retire(args: &RetireArgs) -> anyhow::Result<ExitCode> {
-    let (host, old) = (Host::open(&args.host)?, directory(&args.dir)?);
-    host.check_known(&old)?;
-    host.retire(&old, args.abandon)?;
+    let first = LocalServer::open(&args.host)?;
+    let old = directory(&args.dir)?;
+    let server = first.owner_of(&old)?;
+    server.retire(&old, args.abandon)?;
+    let host = HostConfig::read(&first.config)?;
+    if host.servers().iter().all(|other| other.port_offset != server.port_offset) {
+        let name = server.call(Action::List, &Request::default())?.name;
+        output::note(&format!(
+            "{name} has no disk left, and ends with a restart of the chunkserver: add a disk with its labels again, or run `mooseng server remove {name}` on a master"
+        ));
+        first.restart()?;
+    }
     print(&args.host, &Changed { added: None, retired: Some(old) })
 }
 
 pub(super) fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
-    let (host, old) = (Host::open(&args.old.host)?, directory(&args.old.dir)?);
+    let first = LocalServer::open(&args.old.host)?;
+    let old = directory(&args.old.dir)?;
     let new = directory(args.new.as_ref().unwrap_or(&args.old.dir))?;
-    host.check_known(&old)?;
-    let is_in_use = host.find(&old)?.is_some_and(|disk| disk.is_in_service());
+    let server = first.owner_of(&old)?;
+    let is_in_use = server.find(&old)?.is_some_and(|disk| disk.is_in_service());
     if new == old && is_in_use && local::owner_of(&[(&old).into()])?.is_some() {
         bail!(
             "{old} is in service: name the new disk's directory too, or run `mooseng disk retire`, swap the disk and run `mooseng disk add`"
         );
     }
-    let added = host.add(&new, args.force)?;
-    let retired = (new != old).then(|| host.retire(&old, args.old.abandon).map(|()| old)).transpose()?;
-    print(&args.old.host, &Changed { added: host.find(&new)?.or(Some(added)), retired })
+    let added = server.add(&new, args.force)?;
+    let retired = (new != old).then(|| server.retire(&old, args.old.abandon).map(|()| old)).transpose()?;
+    print(&args.old.host, &Changed { added: server.find(&new)?.or(Some(added)), retired })
+}
+
+/// Returns the request that checks or adds a directory.
+fn request_to_add(dir: &str, force: bool) -> anyhow::Result<Request> {
+    let path = Path::new(dir);
+    let found = path.metadata().map_err(|error| anyhow!("{dir}: {error}: mount the disk there first"))?;
+    ensure!(found.is_dir(), "{dir} is not a directory: mount the disk, and give its mount point");
+    ensure!(
+        !Mounts::read().is_mooseng(path),
+        "{dir} is in a mount of MooseNG: give the directory of a local disk"
+    );
+    let seen_as = vec![found.dev(), found.ino()];
+    Ok(Request { disk: dir.into(), force, seen_as, ..Request::default() })
 }
 
 /// Returns the absolute path, without a trailing slash or `..`.
@@ -122,21 +165,34 @@ fn print(args: &HostArgs, changed: &Changed) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The chunkserver of this machine.
-struct Host {
+/// One of the servers in this machine's chunkserver process.
+struct LocalServer {
     config: PathBuf,
+    /// 0 for the first server.
+    port_offset: u16,
     data: PathBuf,
 }
 
-impl Host {
+impl LocalServer {
+    /// Returns the first server.
     fn open(args: &HostArgs) -> anyhow::Result<Self> {
         let config = args.config.clone().unwrap_or_else(|| Machine::this().config(Role::Chunkserver));
         let config = config.canonicalize().map_err(|error| {
             let shown = output::path(&config);
             Exit::Usage.error(anyhow!("{shown}: {error}: run this on the disk's machine, or give --config"))
         })?;
-        let data = Config::read(&config).map_err(|error| Exit::Usage.error(error.into()))?.data;
-        Ok(Self { config, data })
+        let data =
+            HostConfig::read(&config).map_err(|error| Exit::Usage.error(error.into()))?.first().data.clone();
+        Ok(Self { config, port_offset: 0, data })
+    }
+
+    /// Returns a server of the same host.
+    fn sibling(&self, server: &ServerConfig) -> Self {
+        Self {
+            config: self.config.clone(),
+            port_offset: server.port_offset,
+            data: server.config.data.clone(),
+        }
     }
 
     fn call(&self, action: Action, request: &Request) -> anyhow::Result<Reply> {
@@ -162,24 +218,33 @@ impl Host {
         Ok(found.map(|status| Disk::new(&Server { id: server, name, ..Server::default() }, status, &[])))
     }
 
-    fn check_known(&self, dir: &str) -> anyhow::Result<()> {
-        let disks = Config::read(&self.config)?.disks;
-        let is_known = self.find(dir)?.is_some() || disks.contains(&dir.into());
-        let all: Vec<_> = disks.iter().map(|disk| output::path(disk)).collect();
-        ensure!(is_known, "this chunkserver has no disk {dir}; its disks: {}", all.join(", "));
-        Ok(())
+    /// Returns the server of this host that has a disk.
+    fn owner_of(&self, dir: &str) -> anyhow::Result<Self> {
+        let host = HostConfig::read(&self.config)?;
+        if let Some(listing) = choice::listing(&host, Path::new(dir)) {
+            return Ok(self.sibling(listing));
+        }
+        // The configuration may have been edited while the disk was in use.
+        for server in host.servers() {
+            let server = self.sibling(server);
+            if server.find(dir)?.is_some() {
+                return Ok(server);
+            }
+        }
+        let disks = host.servers().iter().flat_map(|server| &server.config.disks);
+        let all: Vec<_> = disks.map(|disk| output::path(disk)).collect();
+        bail!("this chunkserver has no disk {dir}; its disks: {}", all.join(", "))
+    }
+
+    /// Gives a disk to the user as which the server runs.
+    fn hand_over(&self, disk: &Path) -> anyhow::Result<()> {
+        let user = self.data.metadata().map(|data| Owner { uid: data.uid(), gid: data.gid() })?;
+        disks::hand_over(disk, rustix::process::geteuid().is_root().then_some(user))
     }
 
     fn add(&self, dir: &str, force: bool) -> anyhow::Result<Disk> {
         let path = Path::new(dir);
-        let found = path.metadata().map_err(|error| anyhow!("{dir}: {error}: mount the disk there first"))?;
-        ensure!(found.is_dir(), "{dir} is not a directory: mount the disk, and give its mount point");
-        ensure!(
-            !Mounts::read().is_mooseng(path),
-            "{dir} is in a mount of MooseNG: give the directory of a local disk"
-        );
-        let seen_as = vec![found.dev(), found.ino()];
-        let request = Request { disk: dir.into(), force, seen_as, ..Request::default() };
+        let request = request_to_add(dir, force)?;
         let uuid = self.call(Action::Check, &request)?.uuid;
         let is_foreign = local::owner_of(&[dir.into()])?.is_some_and(|(_, server)| uuid != server.bytes());
         if is_foreign {
@@ -187,9 +252,8 @@ impl Host {
             output::note(&format!("{dir} has belonged to another server; adopting it with its copies"));
         }
         // Fail now if the configuration cannot be changed.
-        self.edited(dir, true)?;
-        let user = self.data.metadata().map(|data| Owner { uid: data.uid(), gid: data.gid() })?;
-        disks::hand_over(path, rustix::process::geteuid().is_root().then_some(user))?;
+        self.check_listable(dir, true)?;
+        self.hand_over(path)?;
         let is_new = self.set_listed(dir, true)?;
         let added = self.call(Action::Add, &request);
         let disk = self.find(dir)?;
@@ -201,7 +265,7 @@ impl Host {
 
     fn retire(&self, dir: &str, abandon: bool) -> anyhow::Result<()> {
         // Fail before the drain if the configuration cannot be changed.
-        self.edited(dir, false)?;
+        self.check_listable(dir, false)?;
         let request = Request { disk: dir.into(), force: abandon, ..Request::default() };
         if let Some(disk) = self.find(dir)? {
             if disk.is_in_service() && !abandon {
@@ -219,15 +283,30 @@ impl Host {
 
     /// Adds a directory to the configuration, or removes it. Returns whether the file has changed.
     fn set_listed(&self, dir: &str, is_listed: bool) -> anyhow::Result<bool> {
+        self.change_config(|text| disk_list::with_disk(text, self.port_offset, Path::new(dir), is_listed))
+    }
+
+    /// Fails if [`Self::set_listed`] would, and changes nothing.
+    fn check_listable(&self, dir: &str, is_listed: bool) -> anyhow::Result<()> {
+        let check = |text: &str| {
+            disk_list::with_disk(text, self.port_offset, Path::new(dir), is_listed).map(|_| None)
+        };
+        self.change_config(check).map(drop)
+    }
+
+    /// Replaces the configuration by the text that `edit` returns, if any. Returns whether it did.
+    fn change_config(
+        &self,
+        edit: impl FnOnce(&str) -> anyhow::Result<Option<String>>,
+    ) -> anyhow::Result<bool> {
         // Several disks may be replaced at once.
         let lock = File::open(self.config.parent().unwrap_or(&self.config))?;
         lock.lock()?;
-        let Some(text) = self.edited(dir, is_listed)? else { return Ok(false) };
+        let edited =
+            text::read(&self.config, FILE_BYTES_MAX).map_err(Into::into).and_then(|text| edit(&text));
+        let Some(text) = edited.with_context(|| format!("change {}", output::path(&self.config)))? else {
+            return Ok(false);
+        };
         files::replace(&self.config, &text).map(|()| true)
-    }
-
-    fn edited(&self, dir: &str, is_listed: bool) -> anyhow::Result<Option<String>> {
-        let edit = || disks::with_disk(&text::read(&self.config, FILE_BYTES_MAX)?, Path::new(dir), is_listed);
-        edit().with_context(|| format!("change {}", output::path(&self.config)))
     }
 }

@@ -5,14 +5,16 @@ use std::time::Duration;
 use anyhow::{anyhow, bail, ensure};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
+use mooseng_types::address::Address;
 
 use super::poll;
 use super::selection::Selection;
-use crate::admin::{self, Cells, ChunkHealth, ClusterStatus, Masters};
+use crate::admin::{self, Cells, ChunkHealth, ClusterStatus, Masters, Server};
 use crate::exit::Exit;
 
 /// How long an election is waited for.
 const ELECTION_MAX: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader may take to count the copies.
 const COUNT_MAX: Duration = Duration::from_secs(60);
 
@@ -28,6 +30,7 @@ pub(super) fn led_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
 /// Checks every cell. Returns notes on those that lose a voter.
 pub(super) fn check(cells: &Cells, host: &Selection) -> anyhow::Result<Vec<String>> {
     let (root, mut notes) = (led_status(&cells.chosen())?, Vec::new());
+    check_whole_processes(&cells.chosen(), &root, host)?;
     for masters in cells.covered().into_iter().map(|cell| cells.masters(cell)) {
         notes.extend(check_voters(&masters, &led_status(&masters)?, host)?);
         check_chunks(&masters, &root, host)?;
@@ -45,6 +48,33 @@ pub(super) fn check(cells: &Cells, host: &Selection) -> anyhow::Result<Vec<Strin
         );
     }
     Ok(notes)
+}
+
+/// Fails if a leaving server shares its process with one that stays. It could neither be stopped nor cut off alone.
+fn check_whole_processes(masters: &Masters, status: &ClusterStatus, host: &Selection) -> anyhow::Result<()> {
+    let machine =
+        |server: &Server| Address::parse(&server.address, 0).ok().map(|address| address.with_port(0));
+    let process = |server: &Server| {
+        let request = pb::RestartRequest { instance: 0 };
+        masters
+            .call_node(Role::Chunkserver, &server.address, &request, CALL_TIMEOUT)
+            .ok()
+            .map(|reply| reply.instance)
+    };
+    let running = status.servers.iter().filter(|server| server.state == "up");
+    let (leaving, staying): (Vec<_>, Vec<_>) =
+        running.partition(|server| host.has(Role::Chunkserver, server.id.into()));
+    for server in leaving {
+        for other in staying.iter().filter(|other| machine(other) == machine(server)) {
+            ensure!(
+                process(server).is_none_or(|own| Some(own) != process(other)),
+                "{} runs in one process with {}: retire their host, or run `mooseng disk retire` there for each of its disks",
+                server.name,
+                other.name
+            );
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn drain_request(server: u32, dry_run: bool) -> pb::SetServerModeRequest {

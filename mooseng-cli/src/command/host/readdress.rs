@@ -91,6 +91,8 @@ struct Host {
     /// The configuration files.
     texts: BTreeMap<Role, String>,
     daemons: BTreeMap<Role, Location>,
+    /// The port offsets of the chunkserver's further servers.
+    port_offsets: Vec<u16>,
     gateway: Option<Location>,
     /// Whether the first addresses stay, so that other hosts still find its master.
     stays: bool,
@@ -112,7 +114,8 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
         !old.is_empty() || host.gateway.is_some() || !named.is_empty(),
         "this host runs no server, so its address may change freely; if the masters have moved, run `mooseng host set-masters`"
     );
-    let running: Vec<Location> = old.values().chain(&host.gateway).cloned().collect();
+    let mut running: Vec<Location> = old.values().chain(&host.gateway).cloned().collect();
+    running.extend(host.further_servers()?);
     for (role, location) in &mut host.daemons {
         let offset = u16::from(*role == Role::Chunkserver && old.contains_key(&Role::Master));
         *location = args.moved(location, offset, args.further_of(*role, &roles, &location.further)?)?;
@@ -128,6 +131,11 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
         location.check_storage_address().context(
             "nothing was changed; give another --storage-address, or remove it with --no-storage-address",
         )?;
+    }
+    for location in host.further_servers()? {
+        if !args.options.force {
+            args.check_local("further chunkserver", &location, &running)?;
+        }
     }
     if let Some(gateway) = &mut host.gateway {
         *gateway = args.moved(gateway, old.len() as u16, FurtherAddresses::default())?;
@@ -249,6 +257,7 @@ impl Host {
             setup,
             texts: BTreeMap::new(),
             daemons: BTreeMap::new(),
+            port_offsets: Vec::new(),
             gateway: machine.gateway_location()?,
             stays: false,
             masters: machine.remembered(),
@@ -259,13 +268,18 @@ impl Host {
             if role != Role::Client {
                 host.daemons.insert(role, Location::of(&text, role).with_context(|| output::path(&path))?);
             }
-            known_masters::extend(
-                &mut host.masters,
-                config::masters(&machine.configured(role)?.unwrap_or_default().masters)?,
-            );
+            let configured = machine.configured(role)?.unwrap_or_default();
+            known_masters::extend(&mut host.masters, config::masters(&configured.masters)?);
+            host.port_offsets.extend(configured.further_servers.iter().map(|server| server.port_offset));
             host.texts.insert(role, text);
         }
         Ok(host)
+    }
+
+    /// Returns where the further servers of the chunkserver are. They move with it.
+    fn further_servers(&self) -> anyhow::Result<Vec<Location>> {
+        let Some(first) = self.daemons.get(&Role::Chunkserver) else { return Ok(Vec::new()) };
+        self.port_offsets.iter().map(|offset| first.of_further_server(*offset)).collect()
     }
 
     fn client(&self, target: &Target) -> anyhow::Result<Masters> {
@@ -313,6 +327,7 @@ impl Host {
             .map(|(role, it)| (role.name(), it))
             .chain(self.gateway.iter().map(|it| (gateway::NAME, it)));
         let daemons = daemons.map(|(name, it)| (name, it.announced.to_string())).collect();
+        let further_servers = self.further_servers()?;
         let report = Report { masters: self.masters, daemons, serving };
         if options.json {
             return output::json(&report);
@@ -321,6 +336,9 @@ impl Host {
             .daemons
             .iter()
             .for_each(|(role, address)| output::line(&format!("the {role} runs on {address}")));
+        for server in further_servers {
+            output::line(&format!("a further chunkserver runs on {}", server.announced));
+        }
         for (role, Location { further, .. }) in &self.daemons {
             if let Some(storage) = &further.storage {
                 output::line(&format!("the {role} has the storage address {}", location::written(storage)));
@@ -431,7 +449,9 @@ impl Host {
                 "a cell has not recorded {address}"
             );
         }
-        if let Some(own) = self.daemons.get(&Role::Chunkserver).filter(|it| !it.announced.is_wildcard()) {
+        let further_servers = self.further_servers()?;
+        let servers = self.daemons.get(&Role::Chunkserver).into_iter().chain(&further_servers);
+        for own in servers.filter(|it| !it.announced.is_wildcard()) {
             let is_up =
                 status.servers.iter().any(|it| it.address == own.announced.to_string() && it.state == "up");
             ensure!(is_up, "the chunkserver has not registered with the masters: see its log");

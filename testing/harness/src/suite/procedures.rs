@@ -6,6 +6,7 @@
 mod boot_order;
 mod checks;
 mod gateway;
+mod mixed;
 mod named_files;
 mod network;
 mod site;
@@ -32,11 +33,12 @@ const PROCEDURES: [(&str, Procedure); 9] = [
     ("renumber", renumber),
     ("hosts", replace_hosts),
 ];
-/// The last step, which sets up another cluster.
+/// The last steps, each of which sets up another cluster.
+const MIXED: &str = "mixed";
 const IPV6: &str = "ipv6";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let steps = [&PROCEDURES.map(|(name, _)| name)[..], &[IPV6]].concat();
+    let steps = [&PROCEDURES.map(|(name, _)| name)[..], &[MIXED, IPV6]].concat();
     let is_selected = context.step_filter(&steps)?;
     if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
@@ -54,6 +56,15 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     gateway::check(site.machines.get("moose1")?).with_context(|| site.machines.log_tails())?;
     named_files::check(site.machines.get("moose1")?)?;
+    if is_selected(MIXED) {
+        let start = Instant::now();
+        let mut result = mixed::set_up(&mut site);
+        if context.full || !context.steps.is_empty() {
+            result = result.and_then(|()| mixed::operate(&mut site));
+        }
+        result.with_context(|| format!("{}step {MIXED}", site.machines.log_tails()))?;
+        println!("procedures: {MIXED}: {:.1} s", start.elapsed().as_secs_f64());
+    }
     if is_selected(IPV6) {
         let mut result = network::only_ipv6(&mut site);
         if context.full {

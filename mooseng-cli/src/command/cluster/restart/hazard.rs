@@ -29,6 +29,8 @@ pub(super) struct Snapshot {
     servers_up: u64,
     servers_down: Vec<String>,
     pub(super) chunks: ChunkHealth,
+    /// The chunks that depend on one host, if a restart stops several of a host's servers.
+    pub(super) on_one_host: u64,
 }
 
 /// Whether a master runs as a member of the group.
@@ -51,6 +53,7 @@ impl Snapshot {
             servers_up: up.len() as u64,
             servers_down: down.iter().map(|server| server.name.clone()).collect(),
             chunks,
+            on_one_host: 0,
         }
     }
 }
@@ -103,6 +106,13 @@ pub(super) fn hazards(cluster: &Snapshot, committed: u64) -> Vec<Hazard> {
     if single > 0 {
         add("single", true, format!("{single} chunks have a goal of one copy, for which their readers wait"));
     }
+    if cluster.on_one_host > 0 {
+        add(
+            "one host",
+            false,
+            format!("{} chunks depend on one host, for which their readers wait", cluster.on_one_host),
+        );
+    }
     for condition in ["missing", "endangered", "undergoal", "in-doubt"] {
         let count = chunks.count(condition);
         if count > 0 {
@@ -151,6 +161,7 @@ mod tests {
         assert!(texts(|it| it.masters[2].servers_up = 1)[0].contains("c is not in contact"));
         assert_eq!(texts(|it| it.servers_down.push("s".into())), ["chunkserver s is down"]);
         assert_eq!(texts(|it| it.chunks.complete = false), ["the leader is still counting chunks"]);
+        assert!(texts(|it| it.on_one_host = 3)[0].starts_with("3 chunks depend on one host"));
         let single = ChunkCount { wanted: 1, live: 1, chunks: 4 };
         assert!(texts(|it| it.chunks.matrix.push(single))[0].starts_with("4 chunks have a goal of one"));
         for condition in ["missing", "endangered", "undergoal", "in-doubt"] {
