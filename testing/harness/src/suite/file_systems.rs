@@ -195,6 +195,8 @@ impl Site {
         let content = Random::seeded(5).bytes(2 * MIB);
         write_synced(&mount.join("old"), &content)?;
         write_tree(&mount.join("doomed"), 30, 6)?;
+        // On a busy machine, this can take as long as the wait below.
+        self.disks.iter().try_for_each(take)?;
         eventually("health and df to report the disks", || {
             // The servers free what they can.
             self.disks.iter().try_for_each(take)?;
