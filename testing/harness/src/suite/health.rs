@@ -23,7 +23,8 @@ const SERVERS: [&str; 3] = ["chunkserver-1", "chunkserver-2", "chunkserver-3"];
 /// The master whose disk is small.
 const SMALL: &str = "master-3";
 /// The tests that provoke conditions in the master's core.
-const CORE_TESTS: [&str; 7] = [
+const CORE_TESTS: [&str; 8] = [
+    "worker/tests/spread/hosts.rs",
     "worker/tests/restore.rs",
     "core/tests/health.rs",
     "service/security/tests.rs",
