@@ -19,6 +19,7 @@ mod logs;
 mod outage;
 mod paths;
 mod run;
+mod separation;
 mod stage;
 mod state;
 mod swarm;

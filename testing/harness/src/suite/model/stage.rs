@@ -203,6 +203,9 @@ impl Stage<'_> {
         if let Some(hosts) = &mut hosts {
             Paths { stage: self, hosts, batches: 0 }.break_all()?;
         }
+        if self.swarm.has(Element::Balance) && hosts.is_none() {
+            self.separate_hosts()?;
+        }
         if self.swarm.has(Element::Outage) {
             self.outages()?;
         }
