@@ -19,6 +19,7 @@ mod direct_write;
 mod disk_space;
 mod effects;
 mod facade;
+mod fair_queue;
 mod flusher;
 pub(crate) mod grpc;
 mod in_flight;

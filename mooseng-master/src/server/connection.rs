@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use mooseng_protocol::transport::Socket;
 
 use super::in_flight::InFlight;
 use super::stream::{ReadState, Stream};
+use crate::registry::sessions::{ClientId, stored_client_of};
 
 /// The maximum output queued for a peer that does not read, after which it is disconnected.
 const OUTPUT_MAX: usize = 64 << 20;
@@ -96,6 +97,15 @@ impl Connection {
     /// Returns the peer's identity, or `None` before authentication.
     pub(super) fn principal(&self) -> Option<&Arc<Principal>> {
         self.principal.as_ref()
+    }
+
+    /// Returns the client that pays for its requests. Those that present no id pay together with their address.
+    pub(super) fn client(&self) -> ClientId {
+        let id = self.principal.as_deref().and_then(stored_client_of);
+        id.filter(|id| *id != ClientId::default()).unwrap_or_else(|| match self.peer.ip() {
+            IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
+            IpAddr::V6(address) => address.octets(),
+        })
     }
 
     /// Returns its requests in flight.

@@ -16,7 +16,9 @@ use mooseng_types::CellId;
 
 use super::capacity::Capacity;
 use super::connection::Connection;
+use super::fair_queue::{FairQueue, Next};
 use super::ready::{Lane, Ready};
+use crate::registry::sessions::ClientId;
 
 /// How long a client's connection without a session may be idle.
 const IDLE_MAX: Duration = Duration::from_secs(20);
@@ -174,7 +176,7 @@ impl Connections {
             && !std::mem::replace(&mut connection.is_queued, true)
         {
             let role = connection.principal().map(|principal| principal.role);
-            self.ready.push(Lane::of(role, connection.pushed_cell().is_some()), token);
+            self.ready.push(Lane::of(role, connection.pushed_cell().is_some()), connection.client(), token);
         }
     }
 
@@ -183,6 +185,17 @@ impl Connections {
         let token = self.ready.pop(lane)?;
         self.open.entry(token).and_modify(|connection| connection.is_queued = false);
         Some(token)
+    }
+
+    /// Takes the next connection of [`Lane::Clients`], unless the turn should end. It must then be charged.
+    pub(super) fn dequeue_client(&mut self) -> Option<Next<ClientId, Token>> {
+        let next = self.ready.clients.pop()?;
+        self.open.entry(next.item).and_modify(|connection| connection.is_queued = false);
+        Some(next)
+    }
+
+    pub(super) fn client_queue(&mut self) -> &mut FairQueue<ClientId, Token> {
+        &mut self.ready.clients
     }
 
     pub(super) fn ready(&self) -> &Ready {

@@ -87,6 +87,24 @@ impl Server {
         }
     }
 
+    /// Serves the clients' connections in their fair order, until the lane's time is up or the queue ends the turn.
+    pub(super) fn serve_clients(&mut self) {
+        let waiting = self.connections.ready().len(Lane::Clients);
+        self.connections.client_queue().begin_turn();
+        let mut now = self.clock.monotonic();
+        let until = now + SLICE;
+        for _ in 0..waiting {
+            let Some(next) = self.connections.dequeue_client() else { return };
+            let begun = now;
+            self.serve(next.item, until.min(begun.saturating_add(next.time)));
+            now = self.clock.monotonic();
+            self.connections.client_queue().charge(next.client, now.saturating_sub(begun), now);
+            if now >= until {
+                return;
+            }
+        }
+    }
+
     /// Handles a connection's frames, at least one, until the time `until`.
     fn serve(&mut self, token: Token, until: Duration) {
         let Some(connection) = self.connections.get(token) else { return };

@@ -6,6 +6,9 @@ use std::time::Duration;
 use mio::Token;
 use mooseng_protocol::principal::Role;
 
+use super::fair_queue::FairQueue;
+use crate::registry::sessions::ClientId;
+
 /// How long one turn serves a lane. A request that has begun is finished.
 pub(super) const SLICE: Duration = Duration::from_millis(5);
 
@@ -18,7 +21,7 @@ pub(super) enum Lane {
     Servers,
     /// The clients' control connections. A keep-alive or an acknowledgement must not wait for a request of every client.
     Sessions,
-    /// Their other connections.
+    /// Their other connections, which are served fairly by client.
     Clients,
     /// Connections that are not yet authenticated.
     Handshakes,
@@ -36,25 +39,37 @@ impl Lane {
     }
 }
 
-/// A FIFO queue for each lane.
+/// The queue of each lane.
 #[derive(Debug, Default)]
-pub(super) struct Ready([VecDeque<Token>; 5]);
+pub(super) struct Ready {
+    /// In order of arrival. That of [`Lane::Clients`] stays empty.
+    lanes: [VecDeque<Token>; 5],
+    pub(super) clients: FairQueue<ClientId, Token>,
+}
 
 impl Ready {
-    pub(super) fn push(&mut self, lane: Lane, token: Token) {
-        self.0[lane as usize].push_back(token);
+    /// Queues a connection. `client` matters only in [`Lane::Clients`].
+    pub(super) fn push(&mut self, lane: Lane, client: ClientId, token: Token) {
+        match lane {
+            Lane::Clients => self.clients.push(client, token),
+            _ => self.lanes[lane as usize].push_back(token),
+        }
     }
 
+    /// Takes the oldest connection of a lane other than [`Lane::Clients`].
     pub(super) fn pop(&mut self, lane: Lane) -> Option<Token> {
-        self.0[lane as usize].pop_front()
+        self.lanes[lane as usize].pop_front()
     }
 
     pub(super) fn len(&self, lane: Lane) -> usize {
-        self.0[lane as usize].len()
+        match lane {
+            Lane::Clients => self.clients.len(),
+            _ => self.lanes[lane as usize].len(),
+        }
     }
 
     /// Returns the number of connections in all lanes.
     pub(super) fn total(&self) -> usize {
-        self.0.iter().map(VecDeque::len).sum()
+        self.clients.len() + self.lanes.iter().map(VecDeque::len).sum::<usize>()
     }
 }

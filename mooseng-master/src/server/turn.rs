@@ -32,15 +32,17 @@ impl Server {
         self.take_inbox(now)?;
         self.follow_peers(now);
         self.pacemaker.publish(now.mono, self.core.groups());
-        self.serve_lane(Lane::Servers);
+        self.as_other_work(|server| server.serve_lane(Lane::Servers));
         self.tick_if_due();
         if !self.holds_clients() {
             self.serve_lane(Lane::Sessions);
-            self.serve_lane(Lane::Clients);
-            self.serve_facade();
+            self.serve_clients();
+            self.as_other_work(Self::serve_facade);
         }
-        self.serve_handshakes();
-        self.do_spare_work();
+        self.as_other_work(|server| {
+            server.serve_handshakes();
+            server.do_spare_work();
+        });
         self.end_turn()?;
         let ended = self.clock.monotonic();
         let (took, heartbeat) = (ended.saturating_sub(begun), self.core.node().timers().heartbeat);
@@ -49,6 +51,14 @@ impl Server {
             self.renewing_until = ended + 2 * heartbeat;
         }
         Ok(())
+    }
+
+    /// Runs work that takes a time slice in each turn, however short the clients' part is.
+    fn as_other_work(&mut self, work: impl FnOnce(&mut Self)) {
+        let begun = self.clock.monotonic();
+        work(self);
+        let took = self.clock.monotonic().saturating_sub(begun);
+        self.connections.client_queue().count_other_work(took);
     }
 
     /// Takes steps of the leader's background work, at least one, until its slice is used.

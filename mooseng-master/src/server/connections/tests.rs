@@ -99,7 +99,7 @@ fn only_idle_connections_without_a_session_are_evicted() {
     assert_eq!(all.take_idle(IDLE_MAX - IDLE_MIN), []);
     assert_eq!(all.take_idle(IDLE_MAX), [idle]);
     assert_eq!(all.take_idle(100 * IDLE_MAX), [recent]);
-    assert_eq!(all.dequeue(Lane::Clients), Some(queued));
+    assert_eq!(all.dequeue_client().map(|next| next.item), Some(queued));
     all.get(queued).unwrap().record_use(100 * IDLE_MAX);
     assert_eq!(all.take_idle(101 * IDLE_MAX), [queued]);
 }
