@@ -14,6 +14,7 @@ mod locks;
 mod names;
 pub(crate) mod paths;
 pub(crate) mod provision;
+pub(crate) mod rate_limits;
 mod regions;
 mod rpc_metrics;
 mod scans;

@@ -27,6 +27,7 @@ pub(crate) mod host;
 pub(crate) mod import;
 pub(crate) mod join;
 pub(crate) mod key;
+pub(crate) mod limit;
 pub(crate) mod link;
 pub(crate) mod lock;
 pub(crate) mod manual;

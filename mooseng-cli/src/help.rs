@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Manage files and space", &["file", "class", "quota", "lock", "clone", "remove"]),
     ("Protect and recover data", &["trash", "snapshot", "backup", "scrub", "fsck"]),
     ("Maintain servers", &["server", "disk", "host", "network", "chunk", "balance", "bench", "debug"]),
-    ("Control access", &["export", "s3", "csi", "tls", "cert", "key", "grpc"]),
+    ("Control access", &["export", "limit", "s3", "csi", "tls", "cert", "key", "grpc"]),
     ("Span regions", &["region", "cell", "mirror", "conflict", "link"]),
     ("Integrate with the system", &["daemon", "completions", "man"]),
 ];

@@ -157,6 +157,9 @@ enum Command {
     /// Limit the files and bytes of directories, users and groups
     #[command(subcommand)]
     Quota(command::quota::QuotaCommand),
+    /// Limit the bandwidth and the request rate of clients and exports
+    #[command(subcommand)]
+    Limit(command::limit::LimitCommand),
     /// Take, compare, restore and schedule read-only snapshots of directories
     #[command(subcommand)]
     Snapshot(command::snapshot::SnapshotCommand),
@@ -305,6 +308,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Csi(command) => command::csi::run(&cli.target, &command),
         Command::Bench(args) => command::bench::run(&args),
         Command::Du(args) => command::du::run(&cli.target, &args),
+        Command::Limit(command) => command::limit::run(&cli.target, &command),
         Command::Quota(command) => command::quota::run(&cli.target, &command),
         Command::Snapshot(command) => command::snapshot::run(&cli.target, &command),
         Command::Import(args) => command::import::run(&cli.target, &args),

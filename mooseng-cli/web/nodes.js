@@ -149,7 +149,9 @@ export function clients(all, filter, hasLeader) {
   if (all.length === 0) return [note(hasLeader ? "No client is listed." : "Only a leader knows the clients.")];
   const traffic = (/** @type {Client} */ it) => (it.read_bytes_per_s ?? 0) + (it.written_bytes_per_s ?? 0);
   const operations = (/** @type {Client} */ it) => it.operations_per_s ?? 0;
-  const found = all.filter((it) => matches(filter, [it.name, it.state, it.address]));
+  const limit = (/** @type {Client} */ it) => (it.limit_state === "unlimited" ? "" : (it.limit_state ?? ""));
+  const hasLimits = all.some((it) => limit(it) !== "");
+  const found = all.filter((it) => matches(filter, [it.name, it.state, it.address, limit(it)]));
   if (found.length === 0) return [note("No client matches the filter.")];
   found.sort((one, other) => operations(other) - operations(one) || traffic(other) - traffic(one));
   const columns = [
@@ -157,6 +159,7 @@ export function clients(all, filter, hasLeader) {
     { head: "State" },
     { head: "Address" },
     ...["Open files", "Operations", "Read", "Write"].map((head) => ({ head, number: true })),
+    ...(hasLimits ? [{ head: "Limit" }] : []),
   ];
   const rows = found.slice(0, ROWS_MAX).map((it) => ({
     cells: [
@@ -167,6 +170,7 @@ export function clients(all, filter, hasLeader) {
       perSecond(it.operations_per_s ?? null),
       bytesPerSecond(it.read_bytes_per_s),
       bytesPerSecond(it.written_bytes_per_s),
+      ...(hasLimits ? [text(limit(it))] : []),
     ],
   }));
   return [table(columns, rows), omitted(found.length)];

@@ -89,6 +89,7 @@ export interface Client extends Throughput {
   address: string;
   open_files: number | null;
   operations_per_s?: Rate;
+  limit_state?: "unlimited" | "limited" | "throttled" | "ignored";
 }
 
 export interface Chunks {

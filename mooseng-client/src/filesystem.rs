@@ -16,6 +16,7 @@ mod locks;
 mod metadata;
 mod names;
 mod open;
+mod pacing;
 mod process;
 mod stream;
 mod target;
@@ -48,6 +49,7 @@ use crate::config::{ClientOptions, discovery};
 pub use crate::posix::Allocation;
 use crate::posix::{Ids, Scope, require};
 use crate::runtime::hazards::Hazard;
+use crate::runtime::throttle::Payer;
 pub use crate::types::{FsStats, RenameMode, XattrMode};
 
 /// A connection to a file system, and the caller's view of it: credentials, a root directory and time limits.
@@ -71,6 +73,7 @@ pub struct FileSystem {
     credentials: Credentials,
     subtree: Option<Subtree>,
     limits: Limits,
+    payer: Payer,
     /// Whether a symbolic link at the end of a path is followed.
     follows: bool,
 }
@@ -114,6 +117,7 @@ impl FileSystem {
             credentials,
             subtree: None,
             limits: Limits::default(),
+            payer: Payer::Client,
             follows: true,
         })
     }
@@ -174,7 +178,7 @@ impl FileSystem {
 
     /// Makes all changes of this connection durable, like `syncfs(2)`. Reports the errors that no caller has received.
     pub fn sync_all(&self) -> io::Result<()> {
-        self.connection.deliver(Scope::Mount, self.run("sync_all", |fs| Ok(fs.connection.sync()))?)
+        self.connection.deliver(Scope::Mount, self.run_unpaced("sync_all", |fs| Ok(fs.connection.sync()))?)
     }
 
     /// Like [`FileSystem::sync_all`], and then ends the connection for all its views and files. Dropping the last of

@@ -27,6 +27,7 @@ mod killable;
 mod listings;
 mod locks;
 mod lost_root;
+mod pacing;
 mod pinned;
 mod recheck;
 mod reply;

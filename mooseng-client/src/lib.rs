@@ -48,6 +48,7 @@ mod namespace;
 mod operations;
 mod posix;
 mod program;
+mod rate_limit;
 pub mod rpc;
 mod runtime;
 mod types;

@@ -34,6 +34,7 @@ pub(crate) mod revocations;
 mod scoped;
 pub(crate) mod stale_pages;
 pub(crate) mod thread_pool;
+pub(crate) mod throttle;
 pub(crate) mod timers;
 pub(crate) mod trace;
 pub(crate) mod wire;

@@ -57,6 +57,7 @@ mod paths;
 mod pending;
 mod placement;
 mod protection;
+mod rate_limits;
 mod reply;
 mod report;
 mod requests;

@@ -371,6 +371,7 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
 /// The key prefix of all join tokens.
 pub(crate) const JOIN_TOKENS: &[u8] = b"mn";
 pub(crate) const S3_KEYS: &[u8] = b"mz";
+pub(crate) const RATE_LIMITS: &[u8] = b"mq";
 
 pub(crate) fn join_token(id: u64) -> Vec<u8> {
     [JOIN_TOKENS, &id.to_be_bytes()].concat()

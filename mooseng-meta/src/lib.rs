@@ -50,6 +50,8 @@ pub mod protection;
 pub mod query;
 #[doc(hidden)]
 pub mod quota;
+#[doc(hidden)]
+pub mod rate_limit;
 pub mod regions;
 mod reply;
 pub mod response;

@@ -42,6 +42,7 @@ pub(crate) mod places;
 pub(crate) mod private_copy;
 mod protection;
 pub(crate) mod quota;
+pub(crate) mod rate_limit;
 pub(crate) mod reap;
 pub(crate) mod region;
 pub(crate) mod reinstate;

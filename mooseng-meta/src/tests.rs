@@ -31,6 +31,7 @@ mod patch;
 mod pin;
 mod protection;
 mod quota;
+mod rate_limit;
 mod region;
 mod reinstate;
 mod replica_index;

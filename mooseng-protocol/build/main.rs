@@ -23,8 +23,25 @@ const GENERATED: &str = "mooseng.v1.rs";
 
 fn main() -> Result<()> {
     let files = [
-        "common", "path", "metadata", "lock", "mirror", "cell", "conflict", "chunk", "server", "raft",
-        "join", "security", "export", "backup", "usage", "snapshot", "history", "admin",
+        "common",
+        "path",
+        "metadata",
+        "lock",
+        "mirror",
+        "cell",
+        "conflict",
+        "chunk",
+        "server",
+        "raft",
+        "join",
+        "security",
+        "export",
+        "backup",
+        "usage",
+        "snapshot",
+        "history",
+        "rate_limit",
+        "admin",
     ]
     .map(|name| format!("mooseng/v1/{name}.proto"));
     let current = protox::compile(files, ["proto"])?;

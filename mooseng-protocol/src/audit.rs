@@ -48,7 +48,7 @@ table! {
         ListSettingsRequest GetTopologyRequest ListRegionsRequest ListSessionsRequest ListEventsRequest
         ListJoinTokensRequest ListLocksRequest ListCellsRequest AwaitRoundRequest GetRoleRequest ListConflictsRequest
         GetSecurityRequest ListCertificatesRequest ListExportsRequest FindDirectoryRequest ListS3KeysRequest
-        ExchangePathsRequest CheckPathsRequest EchoRequest;
+        ExchangePathsRequest CheckPathsRequest EchoRequest ListRateLimitsRequest;
     Each:
         RestoreQuarantinedRequest ScrubRequest SetDiskStateRequest AddMasterRequest RemoveMasterRequest
         TransferLeaderRequest UpgradeRequest PutClassRequest RemoveClassRequest ImportClassesRequest
@@ -57,7 +57,7 @@ table! {
         BreakLocksRequest CreateCellRequest RemoveCellRequest AddMirrorRequest SetMirrorRequest PromoteRequest
         ChangeSecurityRequest IssueCertificateRequest RevokeCertificateRequest PutExportRequest RemoveExportRequest
         ConfirmRestoreRequest SetQuotaRequest RemoveSnapshotRequest SetScheduleRequest CreateS3KeyRequest
-        RevokeS3KeyRequest;
+        RevokeS3KeyRequest SetRateLimitRequest;
     Bounded:
         SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest RestoreTrashBatchRequest
         TreeJobRequest;

@@ -47,6 +47,8 @@ pub mod paths;
 pub mod principal;
 #[doc(hidden)]
 pub mod quota;
+#[doc(hidden)]
+pub mod rate_limit;
 pub mod recall;
 mod role;
 pub mod rpc;

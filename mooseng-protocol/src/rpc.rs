@@ -244,6 +244,8 @@ macro_rules! with_requests {
             0x05ad RevokeS3KeyRequest [Admin] => S3Key,
             0x05ae ListS3KeysRequest [Admin] => S3KeysReply,
             0x05af ServeS3Request [Client] => S3KeysReply,
+            0x05c8 SetRateLimitRequest [Admin] => SetRateLimitReply,
+            0x05c9 ListRateLimitsRequest [Admin] => ListRateLimitsReply,
         }
     };
 }

@@ -188,8 +188,8 @@ impl Shared {
         let (shared, waiting, begun) = (Arc::clone(self), Arc::new(Waiting::default()), Instant::now());
         let (client, cancellation) = (Arc::downgrade(&waiting), waiting.0.clone());
         let work = move || -> Result<_> {
-            let (fs, uid) =
-                (key.fs.with_export(&key.export, key.uid, key.gid)?, key.export.squash_uid(key.uid));
+            let fs = key.fs.with_export(&key.export, key.uid, key.gid)?.paced_for(key.export.id);
+            let uid = key.export.squash_uid(key.uid);
             let (body, reply) = (Some(body), HeaderMap::new());
             let mut call = Call { shared, fs, uid, uri, headers, body, trailers, reply, turn, client };
             call.check_host()?;

@@ -73,7 +73,7 @@ async fn decide(
     let find = move || {
         let _turn = turn;
         let of_export = |key: &Arc<Key>| {
-            let top = key.fs.with_deadline(deadline).with_export(&key.export, 0, 0).ok()?;
+            let top = key.fs.unpaced().with_deadline(deadline).with_export(&key.export, 0, 0).ok()?;
             wish.granted_by(&parse(
                 &crate::tree::as_root(&top).with_root(&bucket).ok()?.xattr("/", XATTR).ok()??,
             )?)

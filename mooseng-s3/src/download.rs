@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use hyper::StatusCode;
+use mooseng_client::FileSystem;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, dto, s3_error};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -17,6 +18,8 @@ use crate::{conditions, screen};
 
 /// The size of a piece while the pool is empty. Every connection may have a few of these.
 const SMALL_PIECE_SIZE: u64 = 64 << 10;
+/// A rate limit is used in at least this many pieces per second, so that each of many downloads keeps receiving some.
+const LIMITED_PIECES_PER_S: f64 = 50.0;
 /// Attempts at the first piece of a file that a program keeps changing.
 const TRIES: u32 = 8;
 
@@ -115,8 +118,13 @@ pub(crate) fn get(call: &mut Call, input: dto::GetObjectInput) -> Result<dto::Ge
         call.reply.clear();
         let opened = open(call, &input.bucket, &input.key)?;
         let rest = describe(call, &opened.object, input.part_number)?;
-        let mut download =
-            Download { shared: Arc::clone(&call.shared), opened, rest, _turn: Arc::clone(&call.turn) };
+        let mut download = Download {
+            shared: Arc::clone(&call.shared),
+            view: call.fs.clone(),
+            opened,
+            rest,
+            _turn: Arc::clone(&call.turn),
+        };
         Ok((download.next_piece()?, download))
     };
     let is_final = |result: &Result<_>| !matches!(result, Err(Error::S3(error)) if *error.code() == S3ErrorCode::SlowDown);
@@ -131,6 +139,7 @@ pub(crate) fn get(call: &mut Call, input: dto::GetObjectInput) -> Result<dto::Ge
 /// The content that a response has yet to send. It outlives the call, and counts as an operation.
 struct Download {
     shared: Arc<Shared>,
+    view: FileSystem,
     opened: Opened,
     rest: Range<u64>,
     _turn: Arc<OwnedSemaphorePermit>,
@@ -138,7 +147,10 @@ struct Download {
 
 impl Download {
     fn next_piece(&mut self) -> Result<Bytes> {
-        let wanted = (self.rest.end - self.rest.start).min(PIECE_SIZE);
+        // Under a rate limit, the downloads take turns. With large pieces, their clients would time out in between.
+        let allowed = self.view.read_rate().map_or(PIECE_SIZE, |rate| (rate / LIMITED_PIECES_PER_S) as u64);
+        let piece_size = if allowed >= PIECE_SIZE { PIECE_SIZE } else { allowed.clamp(1, SMALL_PIECE_SIZE) };
+        let wanted = (self.rest.end - self.rest.start).min(piece_size);
         // What the client library returns may be a slice of a whole piece.
         let lease = (wanted > SMALL_PIECE_SIZE)
             .then(|| self.shared.download_memory.try_take(PIECE_SIZE as u32))
@@ -146,7 +158,7 @@ impl Download {
         let piece = match lease {
             _ if wanted == 0 => Bytes::new(),
             Some(lease) => lease.attach(self.opened.piece(&self.rest, PIECE_SIZE)?),
-            None => Bytes::copy_from_slice(&self.opened.piece(&self.rest, SMALL_PIECE_SIZE)?),
+            None => Bytes::copy_from_slice(&self.opened.piece(&self.rest, piece_size.min(SMALL_PIECE_SIZE))?),
         };
         self.rest.start += piece.len() as u64;
         self.shared.metrics.read.add(piece.len() as u64);

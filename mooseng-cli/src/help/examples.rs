@@ -44,6 +44,8 @@ pub(super) const ALL: &[Example] = &[
     ("Define a class with three copies and a trash", &["class create gold --keep 3 --trash-retention 7d"]),
     ("Limit a directory", &["quota set /projects --bytes 10TiB --inodes 5M"]),
     ("Show the quotas that are nearly used up", &["quota list --near"]),
+    ("Slow down all clients of a host", &["limit set --client ws7 --bandwidth 50MiB/s --requests 1k"]),
+    ("Limit the total writes of an export", &["limit set --export projects --write 200MiB/s"]),
     ("Show who locks a file", &["lock list /projects/data.db"]),
     ("Copy a snapshot without copying its data", &["clone /projects/.snapshots/monday /projects-test"]),
     ("Remove a tree through a mount", &["remove /mnt/mooseng/scratch/old"]),

@@ -5,7 +5,9 @@ use std::time::Duration;
 use mooseng_env::Clock;
 use mooseng_protocol::schema;
 use mooseng_protocol::status::CallError;
+use mooseng_types::FormatVersion;
 
+use crate::admin::rate_limits::{self, RateLimits};
 use crate::admin::{self, Cells, Masters, Session};
 use crate::overview::{self, Overview};
 
@@ -17,6 +19,7 @@ pub(crate) struct Status {
     pub(crate) overview: Overview,
     /// `None` without a leader that replies.
     pub(super) sessions: Option<Result<Vec<Session>, String>>,
+    pub(crate) limits: RateLimits,
     /// All masters, the leader first.
     pub(crate) masters: Masters,
 }
@@ -36,7 +39,11 @@ pub(super) fn status(given: &Masters, known: &Masters, clock: &impl Clock) -> an
     let cells = Cells::new(&masters, overview.map.clone());
     let sessions = || mounts(&cells).map_err(|error| format!("{error:#}"));
     let is_led = overview.leader.is_some() && overview.incomplete.is_none();
-    Ok(Status { at, sessions: is_led.then(sessions), overview, masters })
+    // Masters of an earlier release refuse the request, and have no limits.
+    let has_limits = is_led && overview.cluster.level >= u32::from(FormatVersion::SITES.raw());
+    let limits =
+        if has_limits { rate_limits::list(&masters).unwrap_or_default() } else { RateLimits::default() };
+    Ok(Status { at, sessions: is_led.then(sessions), limits, overview, masters })
 }
 
 /// Returns one session for each mount. Each of a mount's sessions reports its whole traffic, but only its own open files

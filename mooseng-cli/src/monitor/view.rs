@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::load::{Class, Load, Requests};
 use super::probe::{Report, Status};
 use super::sampler::{Point, Repair, Sampler, Throughput};
+use crate::admin::rate_limits::{LimitState, RateLimit};
 use crate::admin::{self, ChunkHealth, Finding, RegionStatus};
 use crate::exit::Exit;
 use crate::output;
@@ -123,6 +124,8 @@ pub(crate) struct Client {
     pub(crate) address: String,
     pub(crate) open_files: Option<u64>,
     pub(crate) operations_per_s: Option<f64>,
+    pub(crate) limit_state: LimitState,
+    pub(crate) limits: Vec<RateLimit>,
     #[serde(flatten)]
     pub(crate) throughput: Throughput,
 }
@@ -239,6 +242,7 @@ impl Sources {
     }
 
     fn client(&self, it: &admin::Session, now: Duration) -> Client {
+        let limited = self.status().and_then(|status| status.limits.clients.get(&it.id));
         Client {
             session: it.id,
             name: it.name.clone(),
@@ -246,6 +250,8 @@ impl Sources {
             address: it.address.clone(),
             open_files: it.open_files,
             operations_per_s: it.operations_per_s,
+            limit_state: limited.map_or(LimitState::Unlimited, |client| client.state),
+            limits: limited.map(|client| client.limits.clone()).unwrap_or_default(),
             throughput: self.sampler.client(it.id, now),
         }
     }

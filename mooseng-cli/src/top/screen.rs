@@ -11,6 +11,7 @@ use ratatui::style::{Color, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Sparkline, Table, Widget as _, Wrap};
 
+use crate::admin::rate_limits::LimitState;
 use crate::monitor::view::{Client, Cluster, Server, State, View};
 use crate::monitor::{Point, Repair, Requests, Throughput};
 use crate::output::{self, or_dash};
@@ -344,8 +345,9 @@ fn cells(cells: &[Cell]) -> Listing {
 }
 
 fn clients(clients: &[Client]) -> Listing {
+    let has_limits = clients.iter().any(|client| client.limit_state != LimitState::Unlimited);
     let row = |it: &Client| {
-        let cells = vec![
+        let mut cells = vec![
             it.name.clone(),
             it.state.clone(),
             or_dash(it.open_files.map(|count| count.to_string())),
@@ -353,9 +355,15 @@ fn clients(clients: &[Client]) -> Listing {
             or_dash(it.throughput.read_bytes_per_s.map(output::bytes)),
             or_dash(it.throughput.written_bytes_per_s.map(output::bytes)),
         ];
-        (cells, if it.state == "active" { Color::Reset } else { Color::Yellow })
+        if has_limits {
+            cells.push(it.limit_state.word().into());
+        }
+        let is_normal = it.state == "active" && it.limit_state != LimitState::Ignored;
+        (cells, if is_normal { Color::Reset } else { Color::Yellow })
     };
-    let columns = &[("STATE", 12), ("OPEN", 6), ("OPS/S", 7), ("READ/S", 10), ("WRITE/S", 10)];
+    let all = &[("STATE", 12), ("OPEN", 6), ("OPS/S", 7), ("READ/S", 10), ("WRITE/S", 10), ("LIMIT", 9)];
+    // Without limits, the names get the room of that column.
+    let columns = if has_limits { &all[..] } else { &all[..all.len() - 1] };
     Listing { title: "CLIENTS", columns, rows: clients.iter().map(row).collect() }
 }
 

@@ -49,6 +49,7 @@ impl Connection {
         discovery::anchor_certificate(&mut options);
         let key = options.read_optional_key().map_err(error::of_config)?;
         let namespace = Namespace::connect_as(options, key)?;
+        namespace.resources().identity.throttle.attach_front_end();
         let (stop_timers, stopped) = sync_channel(1);
         let connection = Arc::new(Self {
             outage: Outage::default(),

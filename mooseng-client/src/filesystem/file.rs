@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::FsError;
 
 use super::error::ensure;
@@ -52,6 +53,7 @@ impl File {
     /// Makes later calls use the credentials and the limits of a view. The file stays open as it is.
     pub fn set_view(&mut self, view: &FileSystem) {
         (self.fs.credentials, self.fs.limits) = (view.credentials.clone(), view.limits.clone());
+        self.fs.payer = view.payer;
     }
 
     /// Returns the attributes. The other calls on attributes are methods of [`FileSystem`] that accept a `&File`.
@@ -91,7 +93,7 @@ impl File {
         ensure(source.mode.reads() && target.mode.writes() && !target.mode.has(libc::O_APPEND), libc::EBADF)?;
         ensure(Arc::ptr_eq(&source.connection, &target.connection), libc::EXDEV)?;
         check_same_cell(source.file.inode().cell(), target.file.inode().cell())?;
-        self.change("copy_range", move |fs, cell, file| {
+        let copy = move |fs: &FileSystem, cell: &CellFs, file: &OpenFile| {
             let length = length.min(COPY_MAX).min(source.attributes()?.size.saturating_sub(from));
             let overlaps = source.file.inode() == file.inode() && from.abs_diff(to) < length;
             require(!overlaps, FsError::Invalid)?;
@@ -101,6 +103,11 @@ impl File {
             cell.admit_write(fs.ids(), file, Some(to), Some(Cause::Allocate))?;
             cell.client.access_times.record_read(source.file.inode());
             cell.client.copy_range((&source.file, from), (file, to), length)
+        };
+        let target = Arc::clone(target);
+        self.fs.run("copy_range", move |fs| {
+            fs.pace(Resource::Write, 0)?;
+            Ok(target.change(fs, copy)?)
         })
     }
 
@@ -176,9 +183,14 @@ impl File {
     #[doc(hidden)]
     pub fn fetch(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         ensure(self.handle().mode.reads(), libc::EBADF)?;
-        self.query("read", move |cell, file| {
-            let data = cell.client.read(file, offset, length.min(TRANSFER_MAX) as u64)?;
-            cell.client.access_times.record_read(file.inode());
+        let handle = Arc::clone(self.handle());
+        let length = length.min(TRANSFER_MAX) as u64;
+        self.fs.run_unpaced("read", move |fs| {
+            fs.pace(Resource::Read, length)?;
+            let cell = handle.enter()?;
+            let data = cell.client.read(&handle.file, offset, length)?;
+            fs.throttle().refund(Resource::Read, length.saturating_sub(data.len() as u64));
+            cell.client.access_times.record_read(handle.file.inode());
             Ok(data)
         })
     }
@@ -197,14 +209,22 @@ impl File {
                 |at| cell.client.write(file, at, data).map(|()| at),
             )
         };
+        let paced_write = move |fs: &FileSystem, handle: &Handle, data: &[u8]| {
+            if at.is_none() {
+                fs.pace(Resource::Requests, 0)?;
+            }
+            fs.pace(Resource::Write, data.len() as u64)?;
+            io::Result::Ok(handle.change(fs, |fs, cell, file| write(fs, cell, file, data))?)
+        };
         let start = match data {
             [] => offset,
             _ if self.fs.limits.is_unlimited() => {
-                handle.change(&self.fs, |fs, cell, file| write(fs, cell, file, data))?
+                self.fs.payer.run(|| paced_write(&self.fs, handle, data))?
             }
             _ => {
+                let handle = Arc::clone(handle);
                 let copy = data.to_vec();
-                self.change("write", move |fs, cell, file| write(fs, cell, file, &copy))?
+                self.fs.run_unpaced("write", move |fs| paced_write(fs, &handle, &copy))?
             }
         };
         Ok((start, data.len()))

@@ -31,7 +31,7 @@ impl FileSystem {
         &self,
         request: R,
     ) -> io::Result<R::Reply> {
-        self.run("ask_leader", move |fs| {
+        self.run_unpaced("ask_leader", move |fs| {
             Ok(fs.connection.cell(InodeId::ROOT)?.client.masters.ask_leader(&request)?)
         })
     }

@@ -7,6 +7,8 @@ use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use mooseng_protocol::rate_limit::Resource;
+
 use super::FileSystem;
 use super::error::{ensure, os};
 use crate::interrupt::Interrupt;
@@ -81,8 +83,20 @@ impl FileSystem {
         Self { limits: self.limits.started(), ..self.clone() }
     }
 
-    /// Runs a call within the view's limits.
+    /// Runs a call within the view's limits, once the limit on the client's requests allows it.
     pub(super) fn run<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        call: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.run_unpaced(name, |fs| {
+            fs.pace(Resource::Requests, 0)?;
+            call(fs)
+        })
+    }
+
+    /// Like `run`, without waiting for a rate limit.
+    pub(super) fn run_unpaced<T: Send + 'static>(
         &self,
         name: &'static str,
         call: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
@@ -101,7 +115,8 @@ impl FileSystem {
     ) -> io::Result<T> {
         self.connection.process.check()?;
         let span = tracing::debug_span!("call", name);
-        let call = move |view: &Self| view.connection.guarded(|| span.in_scope(|| call(view)))?;
+        let call =
+            move |view: &Self| view.connection.guarded(|| span.in_scope(|| view.payer.run(|| call(view))))?;
         if self.limits.is_unlimited() {
             return call(self);
         }

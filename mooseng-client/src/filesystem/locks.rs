@@ -131,7 +131,7 @@ impl File {
         let (handle, fs, id) = (self.handle(), self.fs.started(), unique_number());
         let for_call = std::sync::Arc::clone(handle);
         // An abandoned write must end before the lock that covers it.
-        fs.run("lock", move |fs| {
+        fs.run_unpaced("lock", move |fs| {
             for_call.enter()?.prepare_lock(&fs.connection.namespace, lock.mode == LockMode::Exclusive);
             Ok(())
         })?;

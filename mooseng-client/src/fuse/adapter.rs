@@ -21,6 +21,7 @@ use fuser::{
     RequestId, TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{CellId, FileKind, NAME_MAX, SetAttr};
 
@@ -31,6 +32,7 @@ use super::files::Write;
 use super::flags::Ioctl;
 use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
+use super::pacing::Cost;
 use super::{FuseFs, Router, pinned};
 use crate::Result;
 use crate::posix::Scope;
@@ -449,13 +451,16 @@ impl Filesystem for Adapter {
         };
         let thread = super::caller::thread(req);
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
-        self.0.serve(
+        self.0.serve_costing(
+            Cost::Read(size.into()),
             calls::Request { is_direct, ..self.on(req, OnRange("read", offset, size.into()), kind, ino) },
             reply,
             [],
             move |fs, call, []| {
                 let read =
                     fs.files.get(fh).and_then(|file| Ok((fs.client.read(&file, offset, size.into())?, file)));
+                let found = read.as_ref().map_or(0, |(data, _)| data.len() as u64);
+                fs.client.masters.throttle().refund(Resource::Read, u64::from(size).saturating_sub(found));
                 if read.is_ok() {
                     fs.record_read(ino, flags);
                 }
@@ -498,7 +503,8 @@ impl Filesystem for Adapter {
             is_direct,
             ..self.on(req, OnRange("write", offset, data.len() as u64), kind, ino)
         };
-        self.0.serve(request, reply, [data], move |fs, call, [data]| {
+        let cost = self.0.cost_of_write(&request, flags, data.len() as u64);
+        self.0.serve_costing(cost, request, reply, [data], move |fs, call, [data]| {
             fs.write(call, fs.id(ino), write, data);
         });
     }
@@ -635,7 +641,8 @@ impl Filesystem for Adapter {
         }
         let copy =
             CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length, ids: self.0.ids(req) };
-        self.0.serve(
+        self.0.serve_costing(
+            Cost::WriteAndRequests(0),
             self.on(req, OnRange("copy_file_range", offset_out, length), Kind::Change, ino_out),
             reply,
             [],

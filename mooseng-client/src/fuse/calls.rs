@@ -425,6 +425,16 @@ impl<R: Reply> Call<'_, R> {
         self.calls.wait_while(|table| table.has_read(inode, received, &counts))
     }
 
+    /// Fails the request if it is read-ahead, which the kernel repeats without an error for the program.
+    pub(super) fn refuse_read_ahead(&self) -> Result<()> {
+        let now = self.calls.clock.monotonic();
+        let Some(reply) = self.calls.state.lock().table.cancel_read_ahead(self.key, now) else {
+            return Ok(());
+        };
+        self.calls.abandoned(self.key, reply, Errno::EINTR);
+        Err(ClientError::Interrupted)
+    }
+
     /// Whether the handler has found that the kernel will not get its result.
     pub(super) fn is_abandoned(&self) -> bool {
         self.is_abandoned.get()

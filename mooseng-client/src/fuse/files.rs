@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, WriteFlags};
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
@@ -209,8 +210,10 @@ impl FuseFs {
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
         self.add_page_writer(inode, flags.acc_mode());
         if self.features.writes_back {
-            // The kernel would accept writes beyond a quota.
-            let is_limited = flags.acc_mode() != OpenAccMode::O_RDONLY && self.client.quotas.may_limit(inode);
+            // The kernel would accept writes beyond a quota or a rate limit.
+            let has_rate = self.client.masters.throttle().rate(Resource::Write).is_some();
+            let is_limited = flags.acc_mode() != OpenAccMode::O_RDONLY
+                && (has_rate || self.client.quotas.may_limit(inode));
             return if is_limited { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
         }
         let bypasses =

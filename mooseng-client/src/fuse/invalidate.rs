@@ -11,6 +11,7 @@
 mod lowering;
 pub(crate) mod notify;
 pub(crate) mod pages;
+mod pending;
 pub(super) mod probe;
 mod raising;
 mod turns;
@@ -63,6 +64,8 @@ struct Shard {
     is_inherited: bool,
     /// The threads of the mount that are touching the kernel's attributes of an object.
     disturbers: Vec<(InodeId, u32)>,
+    /// The invalidations in progress, at most one for each thread, and when they began.
+    pending: Vec<(InodeId, Duration)>,
 }
 
 impl Shard {
@@ -419,7 +422,7 @@ impl Kernel {
         waits::begin();
         let is_known = |node: &_| notify::invalidate(device, *node, scope).is_ok();
         self.disturb(inode, Disturbance::Invalidation(scope), || {
-            self.root.nodes(inode).filter(is_known).count() > 0
+            self.while_pending(inode, || self.root.nodes(inode).filter(is_known).count() > 0)
         })
     }
 }
@@ -436,7 +439,9 @@ impl KernelCache for Kernel {
             return self.invalidate_own_change(inode);
         }
         waits::begin();
-        self.root.nodes(inode).for_each(|node| notify::extend(device, node, length));
+        self.while_pending(inode, || {
+            self.root.nodes(inode).for_each(|node| notify::extend(device, node, length))
+        });
         self.record_raise(inode, length, self.clock.monotonic());
         if let Some(last) = length.checked_sub(1) {
             // That has left an empty page. Its reader would hold on to it, and see zeros if the file grew again meanwhile.
@@ -451,7 +456,7 @@ impl KernelCache for Kernel {
     fn invalidate_name(&self, directory: InodeId, name: &[u8]) {
         let Some(device) = self.device.get() else { return };
         for node in self.root.nodes(directory) {
-            if let Err(error) = notify::expire_name(device, node, name) {
+            if let Err(error) = self.while_pending(directory, || notify::expire_name(device, node, name)) {
                 // The kernel has not cached the name.
                 tracing::trace!(%directory, %error, "no dentry to invalidate");
             }

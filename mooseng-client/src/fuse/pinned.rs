@@ -44,6 +44,9 @@ impl Router {
         send: impl FnOnce(&Self, T, &Call<'_, R>) + Send + 'static,
     ) {
         self.dispatch(request, reply, arguments, move |router, request, call, arguments| {
+            if let Err(error) = router.pace(request, router.cost_of(request), call) {
+                return call.fail(error);
+            }
             let ask = || router.in_cell(request, call, |fs| handler(fs, call, arguments));
             let (cell, object) = (request.cell(), request.objects[0]);
             if cell != CellId::ROOT && !is_cell_root(object) || !router.junctions.has_cells() {

@@ -20,6 +20,7 @@ use super::features::Features;
 use super::handles::Handles;
 use super::invalidate::{Kernel, pages};
 use super::junctions::Junctions;
+use super::pacing::Cost;
 use super::reply::Reply;
 use super::succession::{Protocol, Succession};
 use super::{FuseFs, Root, Unreported, caller, entry};
@@ -76,6 +77,7 @@ impl Router {
         let Mounted { root, junction_of_root, kernel_checks } = mounted;
         let (options, clock) = (namespace.options(), namespace.clock());
         let config = &options.config;
+        namespace.resources().identity.throttle.attach_front_end();
         let attr_timeout = Duration::from_millis(config.attr_timeout_ms);
         let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
         let follower_ttl = Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 });
@@ -204,8 +206,23 @@ impl Router {
         arguments: [&[u8]; N],
         handler: impl FnOnce(&FuseFs, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
     ) {
-        self.dispatch(request, reply, arguments, |router, request, call, arguments| {
-            router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments));
+        self.serve_costing(self.cost_of(&request), request, reply, arguments, handler);
+    }
+
+    /// Like [`Router::serve`], for a request that moves data.
+    pub(super) fn serve_costing<R: Reply, const N: usize>(
+        self: &Arc<Self>,
+        cost: Cost,
+        request: Request,
+        reply: R,
+        arguments: [&[u8]; N],
+        handler: impl FnOnce(&FuseFs, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
+    ) {
+        self.dispatch(request, reply, arguments, move |router, request, call, arguments| {
+            match router.pace(request, cost, call) {
+                Ok(()) => router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments)),
+                Err(error) => call.fail(error),
+            }
         });
     }
 

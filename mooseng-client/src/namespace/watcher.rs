@@ -123,6 +123,10 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
         let Some(namespace) = namespace.upgrade().filter(|it| !it.resources.failure.has_occurred()) else {
             return;
         };
+        if namespace.resources.identity.throttle.is_limited() {
+            // Its leader divides a limit among the clients of all cells.
+            namespace.open_soon(CellId::ROOT, keep_opening);
+        }
         // The first cell may have been created while this client was idle, and be usable without the root cell.
         let is_stalled = |root: Arc<Client>| root.masters.longest_wait() >= MAP_INTERVAL;
         if !is_due

@@ -1,6 +1,7 @@
 //! The client: its parts, startup and shutdown.
 
 mod operations;
+mod pacing;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

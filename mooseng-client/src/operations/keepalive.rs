@@ -247,6 +247,7 @@ impl KeepAlive<'_> {
             flush_error: flushed.and_then(|it| it.error.clone()).unwrap_or_default(),
             hazards: self.masters.hazards(),
             traffic: Some(self.masters.metrics().traffic()),
+            rates: Some(self.masters.throttle().report(self.masters.cell().id)),
             ..Default::default()
         }
     }
@@ -297,6 +298,7 @@ impl KeepAlive<'_> {
         let is_due = self.is_due(session.timeout, now);
         let flushed = self.masters.cell().gate.flushed();
         let is_due = is_due || self.masters.credentials().lockout.is_refused();
+        let is_due = is_due || self.masters.throttle().is_report_due(client.cell());
         if !list && !is_due && flushed == self.flushed && !client.meta_cache.wants_renewal() {
             return false;
         }
@@ -314,6 +316,9 @@ impl KeepAlive<'_> {
             match result {
                 Ok(reply) => {
                     apply_reply(client, &reply, sent, session.timeout);
+                    if request.rates.as_ref().is_some_and(|report| report.wants_shares) {
+                        self.masters.throttle().adopt(client.cell(), &reply.shares);
+                    }
                     let is_root = client.cell() == CellId::ROOT;
                     self.masters.credentials().leader_replied(&control.address, is_root, reply.policy);
                     self.flushed = flushed;
@@ -358,7 +363,7 @@ impl KeepAlive<'_> {
 
 /// Applies a keep-alive that was `sent` at that time. The read leases are extended afterwards, because they determine how
 /// long the reservation is valid.
-fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
+fn apply_reply(client: &Client, reply: &schema::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
     client
         .masters

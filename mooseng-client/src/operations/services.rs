@@ -55,7 +55,12 @@ impl Services {
         let (identity, metrics) = (Identity { cell, ..shared.identity.clone() }, Arc::clone(&shared.metrics));
         let meta_cache =
             Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)).with_ledger(&identity.ledger));
-        let op_queue = SharedOpQueue::new(config.name_delay(), Arc::clone(&meta_cache), Arc::clone(&clock));
+        let op_queue = SharedOpQueue::new(
+            config.name_delay(),
+            Arc::clone(&meta_cache),
+            Arc::clone(&identity.throttle),
+            Arc::clone(&clock),
+        );
         let masters = Arc::new(MasterClient::connect(
             &options,
             identity.clone(),

@@ -49,6 +49,7 @@ use super::failure::Failure;
 use super::metrics::RpcMetrics;
 use super::op_queue::SharedOpQueue;
 use super::revocations::Revocations;
+use super::throttle::Throttle;
 use super::timers::SharedTimers;
 use super::wire::Identity;
 use crate::cache::inline::Contents;
@@ -237,6 +238,10 @@ impl MasterClient {
     /// Returns what keep-alives report about a mount's machine.
     pub(crate) fn hazards(&self) -> Vec<i32> {
         self.identity.hazards.to_wire()
+    }
+
+    pub(crate) fn throttle(&self) -> &Throttle {
+        &self.identity.throttle
     }
 
     pub(crate) fn credentials(&self) -> &Credentials {

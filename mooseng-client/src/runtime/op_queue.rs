@@ -19,6 +19,7 @@ use crate::cache::{MetaCache, OpTime, RequestStamp};
 use crate::ledger::{Record, Risks, Slot};
 use crate::program::Program;
 use crate::rpc::Timers;
+use crate::runtime::throttle::Throttle;
 use crate::types::NewNode;
 use crate::writeback::Rejections;
 use crate::writeback::{DelegatedOp, Goal, LocalChange, OpQueue, OpResult, RejectedOp, Step};
@@ -59,6 +60,7 @@ pub(crate) struct SharedOpQueue {
     /// The owner of the files, and how long a content waits to be batched.
     host: OnceLock<(Weak<dyn ContentHost>, Duration)>,
     meta_cache: Arc<SharedCache>,
+    throttle: Arc<Throttle>,
     clock: Arc<dyn Clock>,
     /// Dropped operations, and lost data of closed files.
     pub(crate) incidents: Incidents,
@@ -83,7 +85,12 @@ impl std::fmt::Debug for SharedOpQueue {
 
 impl SharedOpQueue {
     /// Creates the queue. An operation waits at most `delay` to be batched with others.
-    pub(crate) fn new(delay: Duration, meta_cache: Arc<SharedCache>, clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub(crate) fn new(
+        delay: Duration,
+        meta_cache: Arc<SharedCache>,
+        throttle: Arc<Throttle>,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
         let changes = OpQueue::new(delay);
         let state = Mutex::new(State {
             changes,
@@ -98,6 +105,7 @@ impl SharedOpQueue {
             batch_done: Condvar::default(),
             host: OnceLock::new(),
             meta_cache,
+            throttle,
             clock,
             incidents: Incidents::default(),
         })
@@ -177,6 +185,7 @@ impl SharedOpQueue {
         let count = state.changes.count();
         state.records.push_back((count, [slot, author]));
         drop((state, cache));
+        self.throttle.prepay_request();
         if is_sooner {
             self.due.notify_all();
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::{Entropy, waits};
+use mooseng_env::{Clock, Entropy, waits};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Frame};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
@@ -23,6 +23,7 @@ use super::cell_link::CellLink;
 use super::credentials::Credentials;
 use super::failure::Failure;
 use super::metrics::RpcMetrics;
+use super::throttle::Throttle;
 use super::trace::{Link, Trace};
 use crate::config::ClientOptions;
 use crate::ledger::Ledger;
@@ -46,11 +47,17 @@ pub(crate) struct Identity {
     pub(crate) ledger: Ledger,
     /// What keep-alives report about a mount's machine.
     pub(crate) hazards: Arc<super::hazards::Hazards>,
+    pub(crate) throttle: Arc<Throttle>,
 }
 
 impl Identity {
     /// Builds the identity from the configuration.
-    pub(crate) fn of(options: &ClientOptions, credentials: Arc<Credentials>, entropy: &dyn Entropy) -> Self {
+    pub(crate) fn of(
+        options: &ClientOptions,
+        credentials: Arc<Credentials>,
+        entropy: &dyn Entropy,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let config = &options.config;
         let mut client_id = [0; 16];
         entropy.fill(&mut client_id);
@@ -66,6 +73,7 @@ impl Identity {
             failure: Arc::default(),
             ledger: Ledger::default(),
             hazards: Arc::default(),
+            throttle: Throttle::new(clock),
         }
     }
 

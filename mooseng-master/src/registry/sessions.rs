@@ -12,7 +12,7 @@ use std::time::Duration;
 
 pub(crate) use mooseng_meta::session::display_name;
 use mooseng_protocol::principal::Credential;
-use mooseng_types::{ChunkIndex, InodeId, SessionId};
+use mooseng_types::{ChunkIndex, ExportId, InodeId, SessionId};
 
 pub(crate) use self::exports::{export_of, stored_client, stored_client_of};
 use self::open_files::OpenFiles;
@@ -55,6 +55,16 @@ struct Session {
     evicted: bool,
     traffic: Option<Traffic>,
     machine: Machine,
+    /// The last that it has reported. A client without one ignores rate limits.
+    rate_use: Option<RateUse>,
+}
+
+/// How a client uses its rate limits.
+#[derive(Debug)]
+pub(crate) struct RateUse {
+    pub(crate) is_throttled: bool,
+    /// The limited exports that a gateway is serving.
+    pub(crate) exports: Vec<ExportId>,
 }
 
 /// What is wrong with a client's machine, as of its last keep-alive.
@@ -103,6 +113,7 @@ impl Session {
             evicted: false,
             traffic: None,
             machine: Machine::default(),
+            rate_use: None,
         }
     }
 
@@ -192,6 +203,16 @@ impl Sessions {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.machine = machine;
         }
+    }
+
+    pub(crate) fn set_rate_use(&mut self, id: SessionId, report: RateUse) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.rate_use = Some(report);
+        }
+    }
+
+    pub(crate) fn rate_use(&self, id: SessionId) -> Option<&RateUse> {
+        self.sessions.get(&id)?.rate_use.as_ref()
     }
 
     /// Returns the machine of a connected client, if something is wrong with it.

@@ -168,6 +168,7 @@ pub(crate) struct CellState {
     pub(super) imports: Imports,
     pub(super) rounds: Rounds,
     pub(super) recent: crate::recent::Recent,
+    pub(super) shares: super::rate_limits::Shares,
     /// Whether this master leads the cell's group, according to the events processed so far.
     pub(super) leads: bool,
 }
@@ -194,6 +195,7 @@ impl CellState {
             imports: Imports::default(),
             rounds: Rounds::default(),
             recent: Default::default(),
+            shares: Default::default(),
             leads: false,
         }
     }

@@ -221,6 +221,7 @@ pub(super) fn dispatch(
             admin::exports::dispatch(&mut service.cell(CellId::ROOT).leases, groups, now, header.kind, body)
         }
         0x05ac..=0x05af => admin::s3::dispatch(&mut service.cluster, groups.root(), now, header.kind, body),
+        0x05c8..=0x05c9 => super::rate_limits::dispatch(view, groups.root(), now.mono, header.kind, body),
         0x05b0..=0x05b7 => join::dispatch(groups.root(), now, from, header.kind, body),
         pb::RestartRequest::KIND => {
             let instance = decode::<pb::RestartRequest>(body)?.instance;

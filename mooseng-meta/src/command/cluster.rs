@@ -188,6 +188,7 @@ impl ClusterCommand {
             Self::Pin(_) | Self::Member(_) => FormatVersion::CELLS,
             Self::JoinToken(_) => FormatVersion::OPERATIONS,
             Self::Export(ExportCommand::SetS3Key { .. }) => FormatVersion::RESILIENCE,
+            Self::Export(ExportCommand::SetRateLimit(_)) => FormatVersion::SITES,
             Self::Export(_) | Self::Confine(_) => FormatVersion::SECURITY,
             Self::Snapshot(SnapshotCommand::CutDespite { .. }) => FormatVersion::RESILIENCE,
             Self::Cell(_) | Self::Role(_) | Self::Snapshot(_) => FormatVersion::CELLS,
@@ -439,7 +440,7 @@ impl ClusterCommand {
             tag::SET_VALUE => Self::SetValue { name: r.text()?, value: r.option(Reader::text)? },
             tag::SET_TOPOLOGY => Self::SetTopology { topology: r.topology()? },
             tag::CONFINE_SESSION | tag::RECORD_LINKS => Self::Confine(ConfineCommand::decode(tag, r)?),
-            tag::PUT_EXPORT | tag::REMOVE_EXPORT | tag::SET_S3_KEY => {
+            tag::PUT_EXPORT | tag::REMOVE_EXPORT | tag::SET_S3_KEY | tag::SET_RATE_LIMIT => {
                 Self::Export(ExportCommand::decode(tag, r)?)
             }
             tag::CREATE_JOIN_TOKEN..=tag::REVOKE_JOIN_TOKEN => Self::JoinToken(TokenCommand::decode(tag, r)?),

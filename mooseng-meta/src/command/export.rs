@@ -1,10 +1,11 @@
-//! Commands on exports, and on the S3 keys for them.
+//! Commands on exports, on the S3 keys for them, and on rate limits.
 
 use mooseng_types::{Export, ExportId, FsError};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{export_table, s3_key};
+use crate::op::{export_table, rate_limit, s3_key};
+use crate::rate_limit::RateChange;
 use crate::reply::Reply;
 use crate::s3_key::S3Key;
 use crate::tables::Tables;
@@ -24,6 +25,8 @@ pub enum ExportCommand {
         /// Whether it is added.
         is_valid: bool,
     },
+    /// Sets or removes the rate limit of an export, or of other clients.
+    SetRateLimit(Box<RateChange>),
 }
 
 impl From<ExportCommand> for Command {
@@ -38,6 +41,7 @@ impl ExportCommand {
             Self::Put(export) => export_table::put(t, export),
             Self::Remove(id) => export_table::remove(t, *id),
             Self::SetS3Key { key, is_valid } => s3_key::set(t, key, *is_valid),
+            Self::SetRateLimit(change) => rate_limit::set(t, change),
         }
     }
 
@@ -52,6 +56,10 @@ impl ExportCommand {
                 w.s3_key(key);
                 w.u8((*is_valid).into());
             }
+            Self::SetRateLimit(change) => {
+                w.u8(tag::SET_RATE_LIMIT);
+                w.rate_change(change);
+            }
             Self::Remove(id) => {
                 w.u8(tag::REMOVE_EXPORT);
                 w.var(id.raw().into());
@@ -65,6 +73,7 @@ impl ExportCommand {
             tag::PUT_EXPORT => Ok(Self::Put(Box::new(r.export()?))),
             tag::REMOVE_EXPORT => Ok(Self::Remove(ExportId::from_raw(r.narrow()?))),
             tag::SET_S3_KEY => Ok(Self::SetS3Key { key: r.s3_key()?, is_valid: r.bool()? }),
+            tag::SET_RATE_LIMIT => Ok(Self::SetRateLimit(Box::new(r.rate_change()?))),
             _ => Err(CodecError::Value("command")),
         }
     }

@@ -142,6 +142,7 @@ pub(super) const SHARE_CHUNKS: u8 = 155;
 pub(super) const RECOVER_TAIL: u8 = 156;
 pub(super) const REPLACE: u8 = 157;
 pub(super) const SET_S3_KEY: u8 = 158;
+pub(super) const SET_RATE_LIMIT: u8 = 168;
 pub(super) const GRANT_CREDIT_BESIDE_UNLINKED: u8 = 159;
 pub(super) const CREATE_PREPAID: u8 = 143;
 pub(super) const END_SETTLE_SPARSE: u8 = 162;

@@ -15,6 +15,13 @@ impl MetaState {
         self.tables.s3_keys()
     }
 
+    /// Returns the rate limits. They change only together with [`MetaState::policy_version`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rate_limits(&self) -> crate::rate_limit::RateLimits {
+        self.tables.rate_limits()
+    }
+
     /// Returns the security policy. Only the root cell's has a meaning.
     #[must_use]
     pub fn security(&self) -> &Security {

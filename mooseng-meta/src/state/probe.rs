@@ -45,6 +45,7 @@ const TABLES: &[(&[u8], Decoder)] = &[
     (key::SESSION_RESERVATIONS, decodes::<SessionReservations>),
     (key::JOIN_TOKENS, decodes::<JoinToken>),
     (key::S3_KEYS, decodes::<Vec<crate::s3_key::S3Key>>),
+    (key::RATE_LIMITS, decodes::<crate::rate_limit::RateLimits>),
     (&key::INDEXED, decodes::<Indexed>),
     (&key::VALUES, decodes::<NamedValues>),
     (&key::TOPOLOGY, decodes::<Topology>),

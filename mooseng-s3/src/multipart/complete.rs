@@ -136,7 +136,9 @@ fn assemble(
     let label = label_of(call, upload, &parts)?;
     // A quota may have been set since the upload began.
     let is_paid = upload.depth() == place.accounting_depth()? && upload.plan.stat.uid == call.uid;
-    let file = if is_paid { content::begin_prepaid(call, place) } else { content::begin(call, place) }?;
+    let mut file = if is_paid { content::begin_prepaid(call, place) } else { content::begin(call, place) }?;
+    // The parts have counted towards the rate limits already.
+    file.set_view(&call.fs.unpaced());
     let mut at = 0;
     for source in sources(parts.iter().map(Part::slot)) {
         at += match source {
@@ -148,6 +150,7 @@ fn assemble(
             }
         };
     }
+    file.set_view(&call.fs);
     content::publish(call, place, &file, label)
 }
 

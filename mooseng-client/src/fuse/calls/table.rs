@@ -386,6 +386,16 @@ impl<R> Table<R> {
         if kind == Kind::Change && now < cancelled + UNWIND { None } else { self.abandon(key, now) }
     }
 
+    /// Like [`Table::cancel`], but only for read-ahead.
+    pub(super) fn cancel_read_ahead(&mut self, key: Key, now: Duration) -> Option<R> {
+        let entry = self.slots.get(key.slot)?.as_ref().filter(|entry| entry.serial == key.serial)?;
+        let Kind::ReadPages(range) = &entry.request.kind else { return None };
+        if entry.deadline.is_some() || is_repeated(&self.failed_ranges, entry.request.objects[0], range) {
+            return None;
+        }
+        self.cancel(key, now)
+    }
+
     fn abandon(&mut self, key: Key, now: Duration) -> Option<R> {
         let entry = self.entry(key).filter(|entry| entry.is_cancellable())?;
         entry.token.raise();
@@ -478,15 +488,18 @@ fn condition<R>(
         (Some(_), Kind::ReadPage(_) | Kind::ReadPages(_)) => Some(Condition::KilledOrNotFaulting),
         (Some(_), _) => Some(Condition::Signalled),
         (None, Kind::ReadPages(range)) if age >= READ_AHEAD_TIMEOUT + link_allowance => {
-            // A kernel with large folios repeats a failed read with several pages, and reports a second failure.
-            let is_repeated = failed.iter().any(|(inode, failed)| {
-                *inode == objects[0] && failed.start <= range.start && range.end <= failed.end
-            });
-            (!is_repeated).then_some(Condition::Always)
+            (!is_repeated(failed, objects[0], range)).then_some(Condition::Always)
         }
         // A dying process may have taken its signal before it closes its files.
         (None, _) => ((*is_direct || *kind == Kind::Flush) && age >= GRACE).then_some(Condition::Killed),
     }
+}
+
+/// A kernel with large folios repeats a failed read with several pages, and reports a second failure.
+fn is_repeated(failed: &VecDeque<(InodeId, Range<u64>)>, file: InodeId, range: &Range<u64>) -> bool {
+    failed
+        .iter()
+        .any(|(inode, failed)| *inode == file && failed.start <= range.start && range.end <= failed.end)
 }
 
 fn remember<T>(history: &mut VecDeque<T>, item: T) {

@@ -29,15 +29,16 @@ pub(crate) fn run_invalidator(
 ) {
     let threads = Threads::default();
     while let Some((inode, written)) = changes.next() {
+        let await_reads = || kernel.while_pending(inode, || calls.await_reads(inode));
         // The kernel would ignore the length from a queued read, and that of a partly written page cannot be refused. Other
         // files must not keep stale pages for this.
         let may_wait = |_: &u32| kernel.may_lower_unannounced(inode) && !changes.has_due();
         for _ in (0..LOWERING_READS).take_while(may_wait) {
             kernel.await_applied(inode);
             dispatcher.await_queued(QUEUE_WAIT, &**clock);
-            calls.await_reads(inode);
+            await_reads();
         }
-        if calls.await_reads(inode) {
+        if await_reads() {
             match written {
                 Some(ranges) => ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range)),
                 None if kernel.begin_drop(inode) => kernel.invalidate_content(inode),

@@ -53,6 +53,10 @@ impl Gate {
         })
     }
 
+    pub(in crate::fuse) fn is_closed(&self) -> bool {
+        self.lanes.lock()[0].is_closed
+    }
+
     pub(super) fn open(&self) {
         self.lanes.lock().iter_mut().for_each(|lane| lane.is_closed = false);
         self.changed.notify_all();

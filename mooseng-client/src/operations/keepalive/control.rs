@@ -64,7 +64,7 @@ fn call(
     mux: &Arc<Mux>,
     request: &schema::ResumeSessionRequest,
     keep_waiting: impl Fn() -> bool,
-) -> std::result::Result<pb::ResumeSessionReply, CallError> {
+) -> std::result::Result<schema::ResumeSessionReply, CallError> {
     let (sender, receiver) = sync_channel(1);
     let timeout = masters.timers().keep_alive();
     let (metrics, link) = (masters.metrics(), Link::to(mux.peer()));
@@ -108,7 +108,7 @@ impl Control {
         masters: &MasterClient,
         request: &schema::ResumeSessionRequest,
         term: u64,
-    ) -> Option<std::result::Result<pb::ResumeSessionReply, CallError>> {
+    ) -> Option<std::result::Result<schema::ResumeSessionReply, CallError>> {
         let is_working = || !masters.failure().has_occurred();
         let mux = self.mux.as_ref().filter(|mux| !mux.is_closed() && is_working())?;
         let result = call(masters, mux, request, || masters.watch().term() == term && is_working());

@@ -3,8 +3,10 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::{CHUNK_SIZE, FILE_SIZE_MAX, FsError, INLINE_MAX, snapshot};
 use parking_lot::Mutex;
 
@@ -21,7 +23,10 @@ use crate::{Result, interrupt};
 const HELPERS_MAX: usize = 128;
 static HELPERS: AtomicUsize = AtomicUsize::new(0);
 
-/// Where a copy has ended early, and why: `Ok` at the end of the source.
+/// Under a rate limit, one call copies what the limit allows in this time.
+const LIMITED_STEP: Duration = Duration::from_millis(250);
+
+/// Where a copy has ended early, and why: `Ok` at the end of the source, and under a rate limit.
 type Stop = (u64, Result<()>);
 
 impl Ranges {
@@ -100,11 +105,22 @@ impl Transfer<'_> {
             let data = self.skip_hole(at..range.end).map_err(|error| (at, Err(error)))?;
             at = data.start;
             while at < data.end {
-                let end = data.end.min((at + 1).next_multiple_of(CHUNK_SIZE));
+                let mut end = data.end.min((at + 1).next_multiple_of(CHUNK_SIZE));
+                let throttle = self.ranges.masters.throttle();
+                let rate = throttle.rate(Resource::Write);
+                if let Some(rate) = rate {
+                    let step = (rate * LIMITED_STEP.as_secs_f64()) as u64;
+                    end = end.min((at + step.clamp(1, CHUNK_SIZE)).next_multiple_of(PIECE_SIZE));
+                    throttle.charge(Resource::Write, end - at);
+                }
                 let spent = self.ranges.writer.quotas.for_write(&self.target.inode, Some(at), end - at);
                 let _spent = spent.map_err(|error| (at, Err(error)))?;
                 self.copy_segment(at..end)?;
                 at = end;
+                if rate.is_some() {
+                    // The program's next call waits. Here it would keep quota credit and a switch of the cell waiting.
+                    return Err((at, Ok(())));
+                }
             }
         }
         Ok(())

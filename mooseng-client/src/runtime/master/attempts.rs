@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mooseng_protocol::pb;
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Progress;
@@ -68,6 +69,10 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
+        // The client polls with these whatever its programs do, so they could use up a small limit by themselves.
+        if ![pb::GetExportRequest::KIND, pb::ServeS3Request::KIND].contains(&R::KIND) {
+            self.throttle().charge(Resource::Requests, 1);
+        }
         let start = self.clock.monotonic();
         self.pending_since.lock().push(start);
         let result = self.attempts_since(start, limit, what, make);
@@ -76,6 +81,11 @@ impl MasterClient {
             pending_since.swap_remove(at);
         }
         result
+    }
+
+    /// Charges for the further changes of a batch, as the leader counts them.
+    pub(super) fn charge_batch(&self, reply: &pb::BatchReply) {
+        self.throttle().charge(Resource::Requests, reply.answers.len().saturating_sub(1) as u64);
     }
 
     /// Returns how long the oldest pending request has waited.

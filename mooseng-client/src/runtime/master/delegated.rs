@@ -176,5 +176,6 @@ impl MasterClient {
         self.numbered(Kind::Query, "flush delegated operations", |meta| {
             Attributed::new(batch::request(meta, batch, &with_locks), &users)
         })
+        .inspect(|reply| self.charge_batch(reply))
     }
 }

@@ -39,7 +39,13 @@ mod tests {
     fn caller() -> Caller {
         let options = crate::config::ClientOptions::default();
         let credentials = Credentials::open(&options, Some(PrincipalKey::new(&[7; 32]))).unwrap();
-        Identity::of(&options, credentials, &SystemEntropy).caller()
+        Identity::of(
+            &options,
+            credentials,
+            &SystemEntropy,
+            std::sync::Arc::new(mooseng_env::SystemClock::default()),
+        )
+        .caller()
     }
 
     #[test]

@@ -116,6 +116,7 @@ impl MasterClient {
         };
         let reply =
             self.mutate_bound(what, |meta| pb::BatchRequest { meta: Some(meta), changes: changes(meta) })?;
+        self.charge_batch(&reply);
         let mut results = reply.answers.into_iter();
         let written = results.next().ok_or(BadMessage { field: "answers" })?;
         combined_result(inode, written, results.next())
@@ -132,6 +133,7 @@ impl MasterClient {
             meta: Some(meta),
             changes: files.clone().flat_map(|file| file.changes(meta)).collect(),
         })?;
+        self.charge_batch(&reply);
         let mut results = reply.answers.into_iter();
         let saved: Vec<_> = files.map_while(|file| file.result(&mut results)).collect();
         if saved.is_empty() { Err(BadMessage { field: "answers" }.into()) } else { Ok(saved) }
@@ -159,6 +161,7 @@ impl MasterClient {
                 changes: [commit].into_iter().chain(set).map(late).collect(),
             }
         })?;
+        self.charge_batch(&reply);
         let mut results = reply.answers.into_iter();
         let committed = results.next().ok_or(BadMessage { field: "answers" })?;
         combined_result(inode, committed, results.next())

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mooseng_env::waits;
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb::follower_read_request::Query;
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{Attributes, Consistency, FileName, FormatVersion, FsError, InodeId};
@@ -136,6 +137,7 @@ impl MasterClient {
         request: &pb::FollowerReadRequest,
     ) -> Option<std::result::Result<pb::FollowerReadReply, CallError>> {
         let mux = self.watch.link(address)?;
+        self.throttle().charge(Resource::Requests, 1);
         waits::begin();
         let call = || mux.call(request, &[], self.timers().follower_read());
         Some(self.metrics.pass::<pb::FollowerReadRequest, _>(address, call))

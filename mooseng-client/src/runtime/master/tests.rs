@@ -156,10 +156,16 @@ fn client_and_clock(masters: &[&MockMaster]) -> (Arc<MasterClient>, Arc<Stoppabl
         &options,
         Credentials::open(&options, Some(Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone())).unwrap(),
         &SystemEntropy,
+        Arc::clone(&clock),
     );
     let metrics = RpcMetrics::new(Arc::clone(&clock));
     let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
-    let op_queue = SharedOpQueue::new(config.name_delay(), meta_cache, Arc::clone(&clock));
+    let op_queue = SharedOpQueue::new(
+        config.name_delay(),
+        meta_cache,
+        Arc::clone(&identity.throttle),
+        Arc::clone(&clock),
+    );
     let client =
         MasterClient::connect(&options, identity, LIMIT, metrics, op_queue, clock, Arc::new(SystemEntropy));
     (Arc::new(client.unwrap()), stoppable)

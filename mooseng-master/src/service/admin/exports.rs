@@ -165,7 +165,7 @@ fn remove(state: &MetaState, it: &pb::RemoveExportRequest) -> Result<Action, Cal
     }
 }
 
-pub(super) fn propose(command: ExportCommand, context: Context) -> Action {
+pub(in crate::service) fn propose(command: ExportCommand, context: Context) -> Action {
     Action::Propose { cell: CellId::ROOT, request: None, command: Box::new(command.into()), context }
 }
 
@@ -196,6 +196,9 @@ pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(St
             let (name, done) =
                 (mooseng_protocol::s3::access_key(key.id), if *is_valid { "created" } else { "revoked" });
             return Some((name.clone(), format!("S3 key {name} of user {} was {done}", key.uid)));
+        }
+        ExportCommand::SetRateLimit(change) => {
+            return Some(crate::service::rate_limits::describe(state, change));
         }
         ExportCommand::Remove(id) => (&state.export_by_id(*id)?.name, "removed".to_owned()),
         ExportCommand::Put(export) => {

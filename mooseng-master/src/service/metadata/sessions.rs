@@ -16,12 +16,14 @@ use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, Context, at_most, respond};
 use crate::service::placement::copies;
 use crate::service::reply::{master_addresses, region_map_for};
-use crate::service::{ServiceConfig, locks};
+use crate::service::{ServiceConfig, locks, rate_limits};
 use crate::wire::read_cell;
 
 /// A client's clock may be off by this much. The time that a keep-alive is on its way counts too.
 const CLIENT_SKEW_MAX_S: i64 = 60;
 const HAZARDS_MAX: usize = 8;
+/// A gateway reports its own demand, and that for each export.
+const DEMANDS_MAX: usize = 1 + mooseng_types::export::EXPORTS_MAX;
 
 /// Opens a session. With `replaces`, a disconnected session of the same name is assumed to belong to the mount's dead
 /// predecessor. That session expires soon, so that its leases block no one, unless it shows activity first: two mounts
@@ -103,6 +105,7 @@ impl Operation for schema::ResumeSessionRequest {
         call.may_use(id)?;
         at_most(self.open_inodes.len(), OPEN_MAX, "open_inodes")?;
         at_most(self.delegated.len(), WRITE_BACK_MAX, "delegated")?;
+        at_most(self.rates.as_ref().map_or(0, |report| report.demands.len()), DEMANDS_MAX, "demands")?;
         let cell = call.cells.state(group.cell());
         if cell.sessions.is_evicted(id) {
             return Err(CallError::Unavailable { message: "the session is being evicted".into() });
@@ -130,7 +133,15 @@ impl Operation for schema::ResumeSessionRequest {
         }
         cell.recaller(call.out).send_recalls(now);
         cell.invalidator(call.out).poll_invalidations(now);
-        respond(&pb::ResumeSessionReply {
+        let address = call.cluster.versions.address(call.conn);
+        let mut shares = Vec::new();
+        // A probe for the leader has no report either, so the last one stays.
+        if let Some(report) = self.rates {
+            shares =
+                rate_limits::shares(groups.root().state(), group.state(), cell, id, address, &report, now);
+        }
+        respond(&schema::ResumeSessionReply {
+            shares,
             policy: crate::service::policy_version(groups.root().state()),
             timeout_ms: timeout_ms(&call.cluster.config),
             masters: master_addresses(group),

@@ -21,6 +21,7 @@ mod members;
 mod mirror;
 pub(crate) mod pin;
 mod quota;
+pub(crate) mod rate_limit;
 mod region;
 mod role;
 pub(crate) mod s3_key;

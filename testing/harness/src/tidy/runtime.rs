@@ -3,7 +3,7 @@
 use super::Finding;
 use super::source::{Tree, has_word};
 
-const PURE: [&str; 10] = [
+const PURE: [&str; 11] = [
     "mooseng-types/",
     "mooseng-meta/",
     "mooseng-client/src/rpc",
@@ -13,6 +13,7 @@ const PURE: [&str; 10] = [
     "mooseng-client/src/file.rs",
     "mooseng-client/src/file/",
     "mooseng-client/src/file_request.rs",
+    "mooseng-client/src/rate_limit",
     "mooseng-master/src/lease",
 ];
 const FORBIDDEN: [&str; 5] = ["tokio", "std::fs", "std::net", "Instant::now", "SystemTime::now"];

@@ -1,0 +1,169 @@
+//! The token bucket that holds a client to its share of a rate limit (docs/design/rate-limits.md). Pure.
+//!
+//! A call proceeds as soon as the bucket is not in debt, and its cost delays the next one. A call may thus cost more
+//! than the bucket holds, and its cost need not be known in advance.
+
+use std::time::Duration;
+
+/// An idle client saves this much of its rate, which makes up for late wake-ups and short pauses.
+const BURST: Duration = Duration::from_millis(100);
+/// Work that cannot wait, such as the kernel's write-back, delays later calls by at most this long.
+const DEBT_MAX: Duration = Duration::from_secs(30);
+/// A client that uses this part of its rate would probably use more.
+const USED_UP: f64 = 0.9;
+
+#[derive(Debug)]
+pub(crate) struct Bucket {
+    /// Tokens per second; positive and finite.
+    rate: f64,
+    /// Negative for a debt.
+    balance: f64,
+    updated: Duration,
+    /// Tokens that were charged before the work that they pay for.
+    prepaid: f64,
+    /// The period that the next demand covers.
+    period: Period,
+}
+
+#[derive(Debug, Default)]
+struct Period {
+    length: Duration,
+    in_debt: Duration,
+    charged: f64,
+}
+
+impl Bucket {
+    pub(crate) fn new(rate: f64, now: Duration) -> Self {
+        Self { rate, balance: 0.0, updated: now, prepaid: 0.0, period: Period::default() }
+    }
+
+    pub(crate) fn rate(&self) -> f64 {
+        self.rate
+    }
+
+    /// Changes the rate, also for the debt that remains.
+    pub(crate) fn set_rate(&mut self, rate: f64, now: Duration) {
+        self.refill(now);
+        self.rate = rate;
+    }
+
+    /// Returns how long the next call must wait.
+    pub(crate) fn delay(&mut self, now: Duration) -> Duration {
+        self.refill(now);
+        self.time_to_repay()
+    }
+
+    pub(crate) fn charge(&mut self, cost: f64, now: Duration) {
+        let covered = cost.min(self.prepaid);
+        self.prepaid -= covered;
+        self.take(cost - covered, now);
+    }
+
+    /// Charges now for work that [`Bucket::charge`] will report later, such as a queued change.
+    pub(crate) fn prepay(&mut self, cost: f64, now: Duration) {
+        self.prepaid += cost;
+        self.take(cost, now);
+    }
+
+    /// Returns the part of a charge that a call has not used.
+    pub(crate) fn refund(&mut self, unused: f64, now: Duration) {
+        self.period.charged -= unused;
+        self.balance += unused;
+        self.refill(now);
+    }
+
+    /// Returns the rate used since the last call, or infinity if the limit has mostly been in the way.
+    pub(crate) fn take_demand(&mut self, now: Duration) -> f64 {
+        self.refill(now);
+        let period = std::mem::take(&mut self.period);
+        let used = period.charged.max(0.0) / period.length.max(BURST).as_secs_f64();
+        // At a low rate, a period may see no charge. At a high one, debts are repaid long before a caller wakes up.
+        if 2 * period.in_debt > period.length || used >= USED_UP * self.rate { f64::INFINITY } else { used }
+    }
+
+    fn take(&mut self, cost: f64, now: Duration) {
+        self.refill(now);
+        self.period.charged += cost;
+        // One call is always charged in full, or large calls would pass a small limit.
+        let lowest = self.balance.min(-cost.max(self.rate * DEBT_MAX.as_secs_f64()));
+        self.balance = (self.balance - cost).max(lowest);
+    }
+
+    fn refill(&mut self, now: Duration) {
+        let elapsed = now.saturating_sub(self.updated);
+        self.updated += elapsed;
+        self.period.length += elapsed;
+        self.period.in_debt += elapsed.min(self.time_to_repay());
+        let refilled = self.balance + self.rate * elapsed.as_secs_f64();
+        self.balance = refilled.min(self.rate * BURST.as_secs_f64());
+    }
+
+    fn time_to_repay(&self) -> Duration {
+        if self.balance >= 0.0 {
+            return Duration::ZERO;
+        }
+        Duration::try_from_secs_f64(-self.balance / self.rate).unwrap_or(Duration::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const MIB: f64 = 1_048_576.0;
+
+    #[test]
+    fn greedy_caller_gets_the_rate_whatever_its_calls_cost() {
+        // From a modem to 100 Gbit/s. Each sleep lasts a millisecond too long.
+        for (rate, cost) in [(1000.0, MIB), (250e3, 4096.0), (12.5e9, MIB), (3.0, 1.0)] {
+            let mut bucket = Bucket::new(rate, Duration::ZERO);
+            let mut now = Duration::ZERO;
+            for _ in 0..10_000 {
+                let delay = bucket.delay(now);
+                if !delay.is_zero() {
+                    now += delay + Duration::from_millis(1);
+                }
+                bucket.charge(cost, now);
+            }
+            let achieved = 10_000.0 * cost / now.as_secs_f64();
+            assert!((0.99..1.01).contains(&(achieved / rate)), "{achieved} for {rate}");
+            assert!(bucket.take_demand(now).is_infinite());
+        }
+    }
+
+    #[test]
+    fn idle_time_saves_only_a_burst() {
+        let mut bucket = Bucket::new(1000.0, Duration::ZERO);
+        bucket.charge(1100.0, 3600 * SECOND);
+        assert_eq!(bucket.delay(3600 * SECOND), SECOND);
+    }
+
+    #[test]
+    fn higher_rate_shortens_the_wait_at_once() {
+        let mut bucket = Bucket::new(1.0, Duration::ZERO);
+        bucket.charge(MIB, Duration::ZERO);
+        assert!(bucket.delay(Duration::ZERO) > 1_000_000 * SECOND);
+        bucket.set_rate(8.0 * MIB, Duration::ZERO);
+        assert_eq!(bucket.delay(Duration::ZERO), SECOND / 8);
+    }
+
+    #[test]
+    fn work_that_cannot_wait_leaves_a_bounded_debt() {
+        let mut bucket = Bucket::new(MIB, Duration::ZERO);
+        for _ in 0..10_000 {
+            bucket.charge(MIB, Duration::ZERO);
+        }
+        assert_eq!(bucket.delay(Duration::ZERO), DEBT_MAX);
+    }
+
+    #[test]
+    fn prepaid_and_refunded_tokens_count_once() {
+        let mut bucket = Bucket::new(1.0, Duration::ZERO);
+        bucket.prepay(3.0, Duration::ZERO);
+        bucket.charge(5.0, Duration::ZERO);
+        bucket.refund(1.0, Duration::ZERO);
+        assert_eq!(bucket.delay(Duration::ZERO), 4 * SECOND);
+        assert_eq!(bucket.take_demand(8 * SECOND).to_string(), "0.5");
+    }
+}
