@@ -51,6 +51,7 @@ mod pjdfstest;
 mod power_cuts;
 mod procedures;
 mod prometheus;
+mod rate_limits;
 mod regions;
 mod release_data;
 mod restart;
@@ -252,6 +253,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("migration", Idle, |context| minutes(context.scale(10, 30)), migration::run),
     suite("s3", Busy, |context| minutes(context.scale(20, 40)), s3::run),
     suite("csi", Idle, |context| minutes(context.scale(12, 40)), csi::run),
+    suite("rate_limits", Idle, |_| minutes(8), rate_limits::run),
     suite("hardware", Idle, |_| minutes(8), hardware::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("small_files", Idle, |_| minutes(12), small_files::run),

@@ -30,7 +30,7 @@ const ROTATION: [&str; 13] = [
     "model bit_rot cells health dead_mount",
     "shard_loss killed_mounts heal history counts",
     "simulator:schedules,determinism bare_client",
-    "doc rustdoc",
+    "doc rustdoc rate_limits",
 ];
 
 /// The shards with large loads. Each should take about ten minutes on two cores.
@@ -47,7 +47,7 @@ const LARGE: &[&str] = &[
     "s3 membership upgrade full_disk full_masters grpc migration web prometheus",
     "regions regions_packets cells",
     // Each of the next two shards has several clusters with regions. Together they starve the masters on two cores.
-    "mirrors tls exports",
+    "mirrors tls exports rate_limits",
     "shared_dirs procedures join release_data library",
     "package csi file_restores",
     "kubernetes",

@@ -35,6 +35,10 @@ const QUOTA_BYTES: u64 = 1 << 40;
 const MOUNT_PAUSE: Duration = Duration::from_millis(700);
 /// Makes one server a tenth fuller than the others.
 const BALLAST_BYTES: u64 = 200 << 20;
+/// Rates at which calls wait, but no step counts as a hang.
+const LIMITED_BANDWIDTHS: [&str; 2] = ["8MiB/s", "32MiB/s"];
+const LIMITED_REQUESTS: [&str; 3] = ["200", "1000", "none"];
+const LIMITED_STEPS: usize = 8;
 
 impl Run<'_> {
     fn top(&self) -> String {
@@ -81,10 +85,31 @@ impl Run<'_> {
             Element::Mirror if is_calm => self.audit(),
             Element::Drain if is_calm => self.drain(),
             Element::Balance => self.unbalance(),
+            Element::Limits => self.limit_clients(),
             Element::Upgrade | Element::KilledMount if is_calm => self.replace_worker(element),
             Element::Mirror | Element::Drain | Element::Upgrade | Element::KilledMount => Ok(false),
             _ => bail!("{element:?} is no step"),
         }
+    }
+
+    /// Makes some steps while all clients share a rate limit, and removes it.
+    fn limit_clients(&mut self) -> Result<bool> {
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let bandwidth = self.pick(&LIMITED_BANDWIDTHS);
+        let requests = self.pick(&LIMITED_REQUESTS);
+        self.admin(&["limit", "set", "--client", &host, "--bandwidth", bandwidth, "--requests", requests])?;
+        // An active client learns of it with its next keep-alive.
+        self.pause(1)?;
+        let mut steps = self.setup.swarm.steps();
+        steps.retain(|element| *element != Element::Limits);
+        for _ in 0..LIMITED_STEPS {
+            let element = self.pick(&steps);
+            self.perform(element)?;
+            self.read()?;
+        }
+        // Unlike `limit remove`, this can be repeated during a fault.
+        self.admin(&["limit", "set", "--client", &host, "--bandwidth", "none", "--requests", "none"])?;
+        Ok(true)
     }
 
     /// May stop a mount for a moment, while the next command runs.

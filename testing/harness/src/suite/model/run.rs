@@ -373,7 +373,7 @@ impl<'a> Run<'a> {
     }
 
     /// Reads a held file, or a path that may not exist.
-    fn read(&mut self) -> Result<()> {
+    pub(super) fn read(&mut self) -> Result<()> {
         let held = self.chance(50).then(|| self.take_held(|_| true)).flatten();
         let handle = if let Some(handle) = held {
             handle

@@ -43,6 +43,8 @@ pub(super) enum Element {
     Drain,
     Balance,
     Upgrade,
+    /// The clients have a rate limit for some steps.
+    Limits,
     // The faults.
     Killed,
     Frozen,
@@ -89,7 +91,7 @@ use Element as E;
 
 /// Each element, with the percentage of seeds that enable it and its weight among the steps. New ones go to the end,
 /// so that a seed keeps its elements.
-const ELEMENTS: [(Element, u64, usize); 55] = [
+const ELEMENTS: [(Element, u64, usize); 56] = [
     (E::Library, 50, 0),
     (E::S3, 50, 3),
     (E::Users, 40, 2),
@@ -145,6 +147,7 @@ const ELEMENTS: [(Element, u64, usize); 55] = [
     (E::AtServer, 60, 0),
     (E::AtMount, 60, 0),
     (E::Congestion, 50, 0),
+    (E::Limits, 35, 1),
 ];
 /// A cluster with regions has no gateway, no disks or hosts of its own, and only two servers for a cell.
 const NOT_WITH_MIRROR: [Element; 13] = [
