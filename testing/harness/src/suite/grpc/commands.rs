@@ -63,6 +63,9 @@ const SCRIPTS: &[&str] = &[
     "quota set --user 4242 --bytes 1GiB
      quota list
      quota remove --user 4242",
+    "limit set --client nobody --bandwidth 1MiB/s
+     limit list
+     limit remove --client nobody",
     "cluster status
      0,4: status
      0,4: health
