@@ -41,7 +41,7 @@ pub struct Config {
     pub reserve_bytes: u64,
     /// Days per scrub pass, which reads and verifies all copies on a disk; 0 disables scrubbing.
     pub scrub_days: u32,
-    /// Maximum concurrent fetches from other servers per disk; also the limit on concurrent transfers.
+    /// Maximum concurrent fetches from other servers per disk; on a slow link, also in total.
     pub fetches: usize,
     /// Total fetch bandwidth in bytes per second; 0 for unlimited.
     pub fetch_bytes_per_s: u64,

@@ -5,6 +5,7 @@
 //! - `store`: the copies and shards on local disks, their quarantine and crash recovery.
 //! - `identity` and `disk_set`: ownership and administrative state of the disks.
 //! - `scrub` and `repair` ([`Fetch`]): background verification and re-replication.
+//! - `scheduler`: the order of each disk's jobs.
 //! - `service`: data and admin requests ([`Request`], [`Completion`]).
 //! - `control`: heartbeats and reports ([`HeartbeatState`]), and the leader's commands.
 //! - `engine`: [`ChunkEngine`] combines these layers for the simulator.
@@ -27,6 +28,8 @@ mod per_disk;
 mod placement;
 mod repair;
 mod runtime;
+#[doc(hidden)]
+pub mod scheduler;
 mod scrub;
 mod service;
 mod store;

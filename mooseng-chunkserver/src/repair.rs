@@ -1,10 +1,8 @@
-//! Repair: fetches and rebuilds copies and shards on the leader's command, under a throttle. Uses no sockets, threads
-//! or clocks.
+//! Repair: fetches and rebuilds copies and shards on the leader's command. Uses no sockets, threads or clocks.
 
-pub(crate) mod client_latency;
 pub(crate) mod delivery;
 mod delta;
 pub(crate) mod fetch;
+pub(crate) mod link;
 pub(crate) mod patch;
 pub(crate) mod queue;
-pub(crate) mod throttle;

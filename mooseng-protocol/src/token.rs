@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! byte  0  u8   format: 1 for a full copy, 2 for a shard
-//!       1  u8   rights: 1 read, 2 write, 4 create the chunk if it is missing, 8 read no newer version
+//!       1  u8   rights: 1 read, 2 write, 4 create the chunk if it is missing, 8 read no newer version;
+//!               16, 32 or 48 in the leader's own tokens: low, repair or urgent priority
 //!       2  u8   format 2: shard index, 1 to 48; format 1: zero
 //!       3  u8   signing key: 0 the cluster key, 1 the token key
 //!       4  u32  base version: a copy older than this is stale and must not be used
@@ -37,6 +38,10 @@ const READ: u8 = 1;
 const WRITE: u8 = 2;
 const CREATE: u8 = 4;
 const EXACT: u8 = 8;
+const PRIORITY_LOW: u8 = 16;
+const PRIORITY_REPAIR: u8 = 32;
+const PRIORITY_URGENT: u8 = 48;
+const PRIORITY_MASK: u8 = 48;
 const BY_CLUSTER_KEY: u8 = 0;
 const BY_TOKEN_KEY: u8 = 1;
 const TOKEN_KEY_LABEL: &[u8] = b"MooseNG chunk tokens 1";
@@ -84,6 +89,18 @@ impl ReservationToken {
     pub fn covers(&self, chunk: ChunkId) -> bool {
         chunk.raw().checked_sub(self.first.raw()).is_some_and(|position| position < u64::from(self.count))
     }
+}
+
+/// The priority of a transfer that the leader has commanded. The token carries it to every server that takes part.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[doc(hidden)]
+pub enum Priority {
+    /// The chunk has no redundancy left, or a program waits for the transfer.
+    Urgent,
+    /// The chunk lacks a copy or a shard.
+    Repair,
+    /// The chunk is moved or encoded.
+    Low,
 }
 
 /// Why a token was not accepted.
@@ -170,6 +187,19 @@ impl TokenKey {
         let mut out = encode(token, 0);
         out[1] |= EXACT;
         self.seal(out)
+    }
+
+    /// Adds a priority to a token that these keys have signed. Earlier releases ignore it.
+    #[doc(hidden)]
+    pub fn with_priority(&self, token: &[u8], priority: Priority) -> Result<[u8; TOKEN_SIZE], TokenError> {
+        let mut out = *self.authenticate(token)?;
+        out[1] &= !PRIORITY_MASK;
+        out[1] |= match priority {
+            Priority::Urgent => PRIORITY_URGENT,
+            Priority::Repair => PRIORITY_REPAIR,
+            Priority::Low => PRIORITY_LOW,
+        };
+        Ok(self.seal(out))
     }
 
     /// The signed bytes of a reservation's token.
@@ -262,6 +292,18 @@ pub fn is_exact(bytes: &[u8]) -> bool {
     bytes.get(1).is_some_and(|rights| rights & EXACT != 0)
 }
 
+/// Returns the priority in the bytes of a [`Token`], if it has one.
+#[must_use]
+#[doc(hidden)]
+pub fn priority(bytes: &[u8]) -> Option<Priority> {
+    match bytes.get(1)? & PRIORITY_MASK {
+        PRIORITY_URGENT => Some(Priority::Urgent),
+        PRIORITY_REPAIR => Some(Priority::Repair),
+        PRIORITY_LOW => Some(Priority::Low),
+        _ => None,
+    }
+}
+
 /// Returns the bytes of a token without its signature.
 fn encode(token: &Token, origin: u32) -> [u8; TOKEN_SIZE] {
     let mut out = [0; TOKEN_SIZE];
@@ -288,6 +330,22 @@ fn long(bytes: &[u8; TOKEN_SIZE], at: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn priority_is_signed_and_changes_no_right() {
+        let key = TokenKey::new(&[1; 32]);
+        let plain = key.sign_exact(&token());
+        assert_eq!(priority(&plain), None);
+        for wanted in [Priority::Urgent, Priority::Repair, Priority::Low] {
+            let mut marked = key.with_priority(&plain, wanted).unwrap();
+            assert_eq!(
+                (priority(&marked), key.verify(&marked, 0), is_exact(&marked)),
+                (Some(wanted), Ok(token()), true)
+            );
+            marked[1] ^= PRIORITY_LOW;
+            assert_eq!(key.verify(&marked, 0), Err(TokenError::Forged));
+        }
+    }
 
     fn token() -> Token {
         Token {

@@ -35,7 +35,7 @@ pub struct Tuning {
     pub repair_delay: Duration,
     /// Bytes per second that a chunkserver fetches for repair and balancing; 0 is unlimited.
     pub repair_rate: u64,
-    /// Whether chunkservers throttle fetches while client requests are slower than usual.
+    /// Whether chunkservers throttle fetches while clients use their disks.
     pub repair_gives_way: bool,
     /// How long a surplus copy can be restored.
     pub quarantine: Duration,
@@ -120,7 +120,7 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "repair_gives_way",
-        meaning: "whether a chunkserver throttles repair while client requests are slower than usual",
+        meaning: "whether a chunkserver throttles repair while clients use its disks",
         field: Field::Switch(|tuning| &mut tuning.repair_gives_way),
     },
     Setting {

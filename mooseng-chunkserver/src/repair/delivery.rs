@@ -60,11 +60,6 @@ impl Deliveries {
         }
     }
 
-    /// Whether all queued pieces have been sent.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.unsent.is_empty()
-    }
-
     /// Takes the next piece to send.
     pub fn pop(&mut self) -> Option<Delivery> {
         self.unsent.pop()

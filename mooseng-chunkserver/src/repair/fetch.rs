@@ -2,13 +2,14 @@
 //! the transport: a connection or the simulated network.
 //!
 //! Data that no server stores is computed. A server with a full copy encodes a shard as it sends it. Shards are decoded
-//! locally, a few rows at a time, reading one server after another. The chunk's patches are then applied on top.
+//! locally, a few rows at a time. The chunk's patches are then applied on top.
 //!
 //! A range that is damaged on one source is read from the command's spare sources. If too few can supply all of it, it
 //! is fetched one block at a time.
 
 mod clone;
 mod error;
+mod pace;
 mod patched;
 mod small;
 
@@ -28,7 +29,7 @@ use crate::repair::delta::Delta;
 use crate::repair::patch::Patches;
 use crate::store::{Chunk, Relocation, StagedCopy, Store, StoreError};
 
-/// Bytes per read request.
+/// Bytes per read request, until the link has proved fast.
 const READ_LENGTH: u32 = 256 << 10;
 /// Seconds that a copy stays in quarantine after moving to another disk; the same as for a surplus copy.
 const RETENTION_S: u64 = 24 * 3600;
@@ -58,6 +59,8 @@ pub struct Fetch {
     is_last: bool,
     /// Bytes fetched so far.
     length: u64,
+    /// Bytes per read request.
+    piece_bytes: u64,
     /// The current piece failed its checksums, so the retry asks the source to verify it.
     verify_at_source: bool,
     /// A source has reported damage, so the spare sources are in use.
@@ -148,6 +151,7 @@ impl Fetch {
             shard_length: 0,
             is_last: false,
             length: 0,
+            piece_bytes: READ_LENGTH.into(),
             verify_at_source: false,
             found_damage: false,
             failures: 0,
@@ -208,7 +212,7 @@ impl Fetch {
     }
 
     fn read_length(&self) -> u64 {
-        if self.length < self.by_block_until { BLOCK_SIZE } else { READ_LENGTH.into() }
+        if self.length < self.by_block_until { BLOCK_SIZE } else { self.piece_bytes }
     }
 
     /// The version that the source must have.
@@ -247,13 +251,6 @@ impl Fetch {
             made_length: if source_encodes { self.command.length } else { 0 },
             digests_of: Vec::new(),
         }
-    }
-
-    /// Returns how many sources are read in turn, if the pieces after `request` are likely to be wanted next.
-    pub(crate) fn sequential_sources(&self, request: &pb::ReadChunkRequest) -> Option<usize> {
-        let is_regular =
-            request.chunk == self.source_chunk() && !request.verify && !self.found_damage && !self.is_patch();
-        is_regular.then(|| self.gathered.as_ref().map_or(1, |gathered| gathered.code().data().into()))
     }
 
     /// Bytes fetched so far.
@@ -426,7 +423,7 @@ impl Fetch {
         if self.length < self.by_block_until || !self.found_damage {
             return false;
         }
-        (self.failures, self.by_block_until) = (0, self.length + u64::from(READ_LENGTH));
+        (self.failures, self.by_block_until) = (0, self.length + self.piece_bytes);
         self.gathered = self.gathered.take().map(|gathered| ShardPieces::new(gathered.code()));
         true
     }

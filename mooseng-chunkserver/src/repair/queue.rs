@@ -34,6 +34,14 @@ struct Lane {
     is_claimed: bool,
 }
 
+/// Whether the network has room for another fetch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Network {
+    Free,
+    /// Only awaited fetches start.
+    Full,
+}
+
 /// A disk's fetch queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the disk's fetch queue is full")]
@@ -83,13 +91,14 @@ impl<O> FetchQueue<O> {
 
     /// Starts the next command and returns it with its lane. Returns `None` while every disk with queued commands has
     /// at least `limit` running. Awaited commands may exceed the limit.
-    pub(crate) fn start(&mut self, limit: usize) -> Option<(usize, ReplicaId, O)> {
+    pub(crate) fn start(&mut self, limit: usize, network: Network) -> Option<(usize, ReplicaId, O)> {
         let disks = self.lanes.len();
         for step in 0..disks {
             let disk = (self.next_disk + step) % disks;
             let lane = self.lanes.get_mut(disk)?;
             let awaited = if lane.running < limit + AWAITED_MAX { lane.awaited.pop_front() } else { None };
-            let next = awaited.or_else(|| if lane.running < limit { lane.waiting.pop_front() } else { None });
+            let has_room = lane.running < limit && network == Network::Free;
+            let next = awaited.or_else(|| if has_room { lane.waiting.pop_front() } else { None });
             if let Some((replica, command)) = next.and_then(|replica| self.waiting.remove_entry(&replica)) {
                 lane.running += 1;
                 self.running.insert(replica);
@@ -226,7 +235,7 @@ mod tests {
         }
         let mut of_other = 0;
         for _ in 0..8 {
-            while let Some((disk, replica, ())) = queue.start(2) {
+            while let Some((disk, replica, ())) = queue.start(2, Network::Free) {
                 // Fetches on disk 0 never finish.
                 if disk == 1 {
                     of_other += 1;
@@ -241,29 +250,30 @@ mod tests {
     fn command_replaces_queued_but_not_running_fetch() {
         let mut queue = FetchQueue::new(1);
         queue.push(0, replica(1), 1, false).unwrap();
-        assert_eq!(queue.start(1), Some((0, replica(1), 1)));
+        assert_eq!(queue.start(1, Network::Free), Some((0, replica(1), 1)));
         for command in [1, 2] {
             queue.push(0, replica(1), command, false).unwrap();
             queue.push(0, replica(2), command, false).unwrap();
         }
         queue.finished(0, replica(1));
-        assert_eq!(queue.start(1), Some((0, replica(2), 2)));
+        assert_eq!(queue.start(1, Network::Free), Some((0, replica(2), 2)));
         queue.finished(0, replica(2));
-        assert_eq!(queue.start(1), None);
+        assert_eq!(queue.start(1, Network::Free), None);
         for chunk in 0..WAITING_MAX as u64 {
             queue.push(0, replica(chunk), 3, false).unwrap();
         }
         assert_eq!(queue.push(0, replica(u64::MAX), 3, false), Err(QueueFull));
         queue.clear();
-        assert_eq!(queue.start(1), None);
+        assert_eq!(queue.start(1, Network::Free), None);
     }
 
     #[test]
     fn awaited_fetches_go_first_and_exceed_limit() {
         let mut queue = FetchQueue::new(1);
         (1..4).for_each(|chunk| queue.push(0, replica(chunk), (), false).unwrap());
-        let started =
-            |queue: &mut FetchQueue<()>| queue.start(1).map(|(_, replica, ())| replica.chunk().raw());
+        let started = |queue: &mut FetchQueue<()>| {
+            queue.start(1, Network::Free).map(|(_, replica, ())| replica.chunk().raw())
+        };
         assert_eq!(started(&mut queue), Some(1));
         queue.push(0, replica(9), (), true).unwrap();
         queue.push(0, replica(3), (), true).unwrap();
@@ -272,6 +282,14 @@ mod tests {
         assert_eq!(started(&mut queue), Some(2));
         (10..20).for_each(|chunk| queue.push(0, replica(chunk), (), true).unwrap());
         assert_eq!((0..20).filter_map(|_| started(&mut queue)).count(), AWAITED_MAX, "bounded");
+    }
+
+    #[test]
+    fn full_network_admits_only_awaited_fetches() {
+        let mut queue = FetchQueue::new(1);
+        queue.push(0, replica(1), (), false).unwrap();
+        queue.push(0, replica(2), (), true).unwrap();
+        assert_eq!([(); 2].map(|()| queue.start(4, Network::Full)), [Some((0, replica(2), ())), None]);
     }
 
     #[test]
@@ -311,7 +329,7 @@ mod tests {
                         }
                     }
                     1 => {
-                        if let Some((disk, replica, ())) = queue.start(limit) {
+                        if let Some((disk, replica, ())) = queue.start(limit, Network::Free) {
                             prop_assert!(waiting.remove(&replica));
                             running.insert(replica, disk);
                         }
@@ -330,7 +348,7 @@ mod tests {
                 while let Some((replica, disk)) = running.pop_first() {
                     queue.finished(disk, replica);
                 }
-                while let Some((disk, replica, ())) = queue.start(limit) {
+                while let Some((disk, replica, ())) = queue.start(limit, Network::Free) {
                     prop_assert!(waiting.remove(&replica));
                     running.insert(replica, disk);
                 }

@@ -31,6 +31,7 @@ use crate::runtime::link_order::{LinkOrder, is_chain_link};
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::pending_reply::{PendingReply, check_responsive};
 use crate::runtime::trace::{Awaited, Trace};
+use crate::scheduler::{Owner, Ticket};
 use crate::service::admin::{self, Admin, AdminReply};
 use crate::service::change::Change;
 use crate::service::completion::fault;
@@ -70,8 +71,7 @@ pub(crate) fn serve(
     let order = service.incoming_links.join(&principal, number);
     let (mut reader, writer) = stream.split();
     let (rpc_metrics, clock) = (Arc::clone(&service.rpc_metrics), Arc::clone(&service.clock));
-    let clients = Arc::clone(&service.clients);
-    let outbox = Arc::new(Outbox::new(writer, rpc_metrics, clock, (clients, principal.role)));
+    let outbox = Arc::new(Outbox::new(writer, rpc_metrics, clock));
     on_welcomed(&principal, &outbox);
     let sender = Threads::default();
     let sending = Arc::clone(&outbox);
@@ -280,7 +280,7 @@ impl Connection {
         next: Option<pb::ServerAddress>,
     ) -> Result<Result<(), CallError>, TransportError> {
         let store = &self.service.store;
-        let (disk, id) = change.queue(store);
+        let (disk, ticket) = change.queue(store);
         let Some(pool) = self.service.pools.get(disk) else { return Ok(Err(stopping())) };
         if let Err(error) = check_responsive(&store.disks()[disk]) {
             return Ok(Err(error));
@@ -306,7 +306,7 @@ impl Connection {
             service.replies[disk].finish(number, done);
         };
         // Queue the local write first so that it overlaps with forwarding.
-        if pool.submit(Some(id), job).is_err() {
+        if pool.submit(ticket, job).is_err() {
             self.service.replies[disk].finish(number, Err(stopping()));
             completion.finish_downstream(Ok(()));
             return Ok(Ok(()));
@@ -355,7 +355,7 @@ impl Connection {
             Ok(AdminReply::List(list)) => outbox.reply(in_flight, Reply::Quarantine(list)),
             Err(error) => outbox.refuse(in_flight, &error),
         };
-        self.run_on_disk(disk, job)
+        self.run_on_disk(disk, Owner::Server, job)
     }
 
     /// Runs on this thread, because a removal waits for the jobs on the disk's threads.
@@ -376,13 +376,18 @@ impl Connection {
     }
 
     /// Runs a job on a disk's threads, or inline if it accesses no disk.
-    fn run_on_disk(&self, disk: Option<usize>, job: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
+    fn run_on_disk(
+        &self,
+        disk: Option<usize>,
+        owner: Owner,
+        job: impl FnOnce() + Send + 'static,
+    ) -> Result<(), CallError> {
         match disk {
             None => job(),
             Some(disk) => {
                 let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
                 let (disk, wait) = (Arc::clone(&self.service.store.disks()[disk]), self.trace.wait());
-                pool.submit(None, move || wait.run(Awaited::Disk(disk.root()), job))
+                pool.submit(Ticket::transfer(owner), move || wait.run(Awaited::Disk(disk.root()), job))
                     .map_err(|_| stopping())?;
             }
         }
@@ -402,11 +407,12 @@ impl Connection {
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         check_responsive(short_circuit.chunk.disk())?;
         let disk = self.service.store.disk_index(&short_circuit.chunk);
+        let owner = short_circuit.owner;
         let job = move || match short_circuit.execute(service.clock.monotonic()) {
             Ok(reply) => outbox.reply(in_flight, Reply::ShortCircuit(reply)),
             Err(error) => outbox.refuse(in_flight, &error),
         };
-        self.run_on_disk(Some(disk), job)
+        self.run_on_disk(Some(disk), owner, job)
     }
 
     fn read(&self, in_flight: InFlight, read: Read) -> Result<(), CallError> {
@@ -414,6 +420,7 @@ impl Connection {
         check_responsive(read.chunk.disk())?;
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
         let (buffers, wait) = (Arc::clone(&pool.read_buffers), self.trace.wait());
+        let ticket = Ticket::transfer(read.owner);
         let job = move || {
             let execute = || read.execute(&service.store, service.clock.monotonic(), &buffers);
             let done = wait
@@ -423,7 +430,7 @@ impl Connection {
                 outbox.refuse(in_flight, &error);
             }
         };
-        pool.submit(None, job).map_err(|_| stopping())
+        pool.submit(ticket, job).map_err(|_| stopping())
     }
 }
 

@@ -273,8 +273,7 @@ mod tests {
             let client = Socket::connect(listener.local_addr().unwrap(), Duration::from_secs(20)).unwrap();
             let socket = Arc::new(Socket::accepted(listener.accept().unwrap().0));
             let (_, writer) = FrameStream::new(Arc::clone(&socket)).unwrap().split();
-            let times = (Arc::default(), Role::Client);
-            let outbox = Arc::new(Outbox::new(writer, Arc::default(), Arc::clone(&clock) as _, times));
+            let outbox = Arc::new(Outbox::new(writer, Arc::default(), Arc::clone(&clock) as _));
             connections.open.lock().sockets.insert(id, socket);
             connections.track(id, Role::Client, &outbox);
             (client, outbox)

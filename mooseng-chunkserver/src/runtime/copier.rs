@@ -16,6 +16,7 @@ use mooseng_types::ChunkCause;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::runtime::connection::{Service, stopping};
+use crate::scheduler::Ticket;
 use crate::service::completion::{error_chain, fault};
 use crate::service::copy::{RangeCopy, Sources, Take, Write};
 use crate::service::request::{Request, Tokens, Work};
@@ -141,9 +142,10 @@ impl Transfer<'_> {
         };
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
         let (service, buffers) = (Arc::clone(self.service), Arc::clone(&pool.read_buffers));
+        let ticket = Ticket::transfer(read.owner);
         let (done, result) = sync_channel(1);
         let job = move || drop(done.send(read.execute(&service.store, service.clock.monotonic(), &buffers)));
-        pool.submit(None, job).map_err(|_| stopping())?;
+        pool.submit(ticket, job).map_err(|_| stopping())?;
         let result = result.recv_timeout(READ_WINDOW).map_err(|_| late("the disk"))??;
         let reply = pb::ReadChunkReply {
             version: result.version.raw(),
@@ -243,12 +245,12 @@ impl Transfer<'_> {
             let Work::Change(change) = self.admit(&request, payload.len())? else {
                 unreachable!("a write request is admitted as a change")
             };
-            let (disk, id) = change.queue(&self.service.store);
+            let (disk, ticket) = change.queue(&self.service.store);
             let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
             let (service, bytes, done) = (Arc::clone(self.service), Arc::clone(&payload), done.clone());
             let job =
                 move || drop(done.send(change.execute(&service.store, service.clock.monotonic(), &bytes)));
-            pool.submit(Some(id), job).map_err(|_| stopping())?;
+            pool.submit(ticket, job).map_err(|_| stopping())?;
         }
         if let Some(next) = &next {
             let done = done.clone();

@@ -12,10 +12,10 @@ use mooseng_protocol::pb;
 
 use crate::control::command::{self, Command, QuarantineTarget};
 use crate::copy_events::{CopyEvent, CopyEvents};
-use crate::repair::throttle::ThrottleLimits;
 use crate::runtime::connection::Service;
 use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::start_scrubber;
+use crate::scheduler::RepairMode;
 use crate::store::Store;
 
 /// Copies that one disk job quarantines singly: enough to be fast, few enough to let other jobs interleave.
@@ -41,6 +41,8 @@ impl Dispatcher {
         let now_us = self.service.clock.monotonic().as_micros() as u64;
         self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
         self.fetcher.close_idle();
+        // Fetches that wait for a hung disk have left the link to others.
+        self.fetcher.start_queued();
     }
 
     /// Applies the cluster-wide settings from a heartbeat reply.
@@ -51,10 +53,11 @@ impl Dispatcher {
             disk.latency().is_slow = reply.slow_disks.contains(&number);
         }
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
-        self.fetcher.set_limits(ThrottleLimits {
-            bytes_per_s: reply.fetch_bytes_per_s,
-            adaptive: reply.fetch_gives_way,
-        });
+        self.fetcher.set_rate(reply.fetch_bytes_per_s);
+        let mode = if reply.fetch_gives_way { RepairMode::Yielding } else { RepairMode::Unthrottled };
+        for pool in self.service.pools.iter() {
+            pool.set_repair_mode(mode);
+        }
     }
 
     /// Returns the service on which the commands act.

@@ -1,39 +1,39 @@
-//! Runs fetches. Network threads read from the sources, and disk threads do the disk I/O as background work. A fetch
-//! alternates between them piece by piece, so network threads never block on a disk.
+//! Queues and starts fetches. Each runs as a [`transfer`] on a thread of its own, and takes turns at its disk, so that a slow
+//! source or a hung disk holds up no other.
 //!
-//! Imports for a replication round have their own queues and limits. Each waits for its piece on a thread of its own,
-//! because their round trips are long. [Small](small) copies of either kind are fetched in batches.
+//! Imports for a replication round have their own queues and limits. [Small](small) copies of either kind are fetched in
+//! batches.
 
 mod progress;
 mod small;
+mod transfer;
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use mooseng_env::Threads;
+use mooseng_env::token_bucket::TokenBucket;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::schema;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ReplicaId;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::progress::FetchProgress;
 use self::small::Sources;
+use self::transfer::Transfer;
 use crate::repair::fetch::{Fetch, FetchError, is_small, placed_like};
-use crate::repair::queue::FetchQueue;
-use crate::repair::throttle::{Throttle, ThrottleLimits};
+use crate::repair::link::Link;
+use crate::repair::queue::{FetchQueue, Network};
 use crate::runtime::connection::Service;
-use crate::runtime::pipeline::{Piece, Pipeline};
+use crate::runtime::pipeline::Pipeline;
 use crate::service::completion::error_chain;
-use mooseng_env::{BufferPool, Threads};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// In a cluster with regions, a server is distant if the handshake with it takes this long.
 const DISTANT_FROM: Duration = Duration::from_millis(4);
-/// Bytes that a fetch requests ahead from distant sources: 320 MiB/s at 100 ms.
-const AHEAD_BYTES: usize = 32 << 20;
 /// How long a connection to a distant server is kept for the next fetch. It is short, because one that has broken
 /// meanwhile fails that fetch.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -69,33 +69,23 @@ impl Kind {
     }
 }
 
-/// What a transfer uses a connection for: reading a chunk's copy or shard, or deliveries.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Use {
-    Read(u64, u32),
-    Deliver,
-}
-
-/// A transfer's connections, by address and use.
-type Pipelines = BTreeMap<(String, Use), Pipeline>;
-
 /// Fetches copies for all disks.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
     service: Arc<Service>,
     caller: Caller,
     state: Mutex<State>,
-    /// Signalled when a transfer is ready or the server is stopping.
-    work: Condvar,
     /// Maximum concurrent fetches per disk.
     limit: usize,
     /// The locally configured limit in bytes per second; 0 for unlimited.
     local_limit: u64,
-    throttle: Mutex<Throttle>,
+    rate_limit: Mutex<TokenBucket>,
+    /// The single fetches for repair that are at their disk, and so leave the link to others.
+    at_disk: AtomicUsize,
     pub(super) progress: FetchProgress,
-    /// The connections and threads of batches.
+    /// The connections of batches.
     sources: Sources,
-    small_threads: Threads,
+    threads: Threads,
 }
 
 #[derive(Debug)]
@@ -104,27 +94,10 @@ struct State {
     imports: FetchQueue<schema::CopyChunk>,
     small_repairs: FetchQueue<schema::CopyChunk>,
     small_imports: FetchQueue<schema::CopyChunk>,
-    /// Transfers ready to request their next piece.
-    ready: VecDeque<Transfer>,
+    link: Link,
     /// Unused connections to distant servers, each with its address and the time of its last use.
     idle: Vec<(String, Duration, Pipeline)>,
     stopping: bool,
-}
-
-/// A fetch in progress.
-#[derive(Debug)]
-struct Transfer {
-    fetch: Fetch,
-    kind: Kind,
-    /// The target disk, in whose lane it is counted unless it is an import.
-    disk: usize,
-    /// Connections to sources and targets, opened on first use.
-    streams: Pipelines,
-    /// The local copy is published; only deliveries remain.
-    published: bool,
-    /// The time before which an import's limit allows no further request.
-    due: Duration,
-    began_at: Duration,
 }
 
 impl State {
@@ -144,16 +117,16 @@ impl State {
 }
 
 impl Fetcher {
-    /// Creates a fetcher that runs up to `limit` fetches and batches per disk, or one each while clients are active,
-    /// at `bytes_per_s` in total (0 for unlimited).
+    /// Creates a fetcher that runs up to `limit` fetches and batches per disk, at `bytes_per_s` in total (0 for
+    /// unlimited). On a slow link, `limit` also bounds the fetches of all disks together.
     pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
-        let queue = FetchQueue::new(service.pools.len());
+        let limit = limit.max(1);
         let state = State {
-            queue,
+            queue: FetchQueue::new(service.pools.len()),
             imports: FetchQueue::new(1),
             small_repairs: FetchQueue::new(service.pools.len()),
             small_imports: FetchQueue::new(1),
-            ready: VecDeque::new(),
+            link: Link::new(limit),
             idle: Vec::new(),
             stopping: false,
         };
@@ -161,21 +134,20 @@ impl Fetcher {
             service,
             caller,
             state: Mutex::new(state),
-            work: Condvar::new(),
-            limit: limit.max(1),
+            limit,
             local_limit: bytes_per_s,
-            throttle: Mutex::new(Throttle::new(ThrottleLimits { bytes_per_s, adaptive: false })),
+            rate_limit: Mutex::new(TokenBucket::new(bytes_per_s)),
+            at_disk: AtomicUsize::new(0),
             progress: FetchProgress::default(),
             sources: Sources::default(),
-            small_threads: Threads::default(),
+            threads: Threads::default(),
         })
     }
 
-    /// Applies the leader's limit, or the local one if that is lower.
-    pub(crate) fn set_limits(&self, leader_limits: ThrottleLimits) {
-        let limits = [self.local_limit, leader_limits.bytes_per_s].into_iter().filter(|limit| *limit > 0);
-        let limits_in_force = ThrottleLimits { bytes_per_s: limits.min().unwrap_or(0), ..leader_limits };
-        self.lock_throttle().set_limits(limits_in_force);
+    /// Applies the leader's limit in bytes per second, or the local one if that is lower. 0 stands for no limit.
+    pub(crate) fn set_rate(&self, leader_limit: u64) {
+        let limits = [self.local_limit, leader_limit].into_iter().filter(|limit| *limit > 0);
+        self.rate_limit.lock().set(limits.min().unwrap_or(0));
     }
 
     /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
@@ -198,40 +170,7 @@ impl Fetcher {
         (counts.iter().map(|it| it.0).sum(), counts.iter().map(|it| it.1).sum())
     }
 
-    /// Runs a network thread until [`Self::stop`].
-    pub(crate) fn work(self: &Arc<Self>) {
-        std::thread::scope(|scope| {
-            loop {
-                let idle = |state: &mut State| state.ready.is_empty() && !state.stopping;
-                let mut state = self.lock();
-                self.work.wait_while(&mut state, idle);
-                if state.stopping {
-                    return;
-                }
-                let Some(transfer) = state.ready.pop_front() else { continue };
-                drop(state);
-                if transfer.fetch.is_import() {
-                    self.import_piece(scope, transfer);
-                } else {
-                    self.fetch_piece(transfer);
-                }
-            }
-        });
-    }
-
-    /// Fetches an import's next piece on a new thread, or on this one if none can be started.
-    fn import_piece<'s>(self: &'s Arc<Self>, scope: &'s std::thread::Scope<'s, '_>, transfer: Transfer) {
-        let slot = Arc::new(Mutex::new(Some(transfer)));
-        let run = move || {
-            let transfer = slot.lock().take();
-            transfer.into_iter().for_each(|transfer| self.fetch_piece(transfer));
-        };
-        if std::thread::Builder::new().name("import".into()).spawn_scoped(scope, run.clone()).is_err() {
-            run();
-        }
-    }
-
-    /// Stops the network threads after their current piece.
+    /// Ends the fetches after their current piece.
     pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stopping = true;
@@ -241,30 +180,19 @@ impl Fetcher {
         state.small_imports.clear();
         drop(state);
         self.sources.close();
-        self.work.notify_all();
     }
 
-    /// Drops unfinished transfers. Call after the disk threads have stopped.
+    /// Waits for the fetches to end. Call after the disk threads have stopped.
     pub(crate) fn clear(&self) {
-        self.small_threads.join();
+        self.threads.join();
         self.sources.close();
-        let ready = std::mem::take(&mut self.lock().ready);
-        drop(ready);
     }
 
-    /// Starts queued fetches up to the limit.
-    fn start_queued(self: &Arc<Self>) {
-        let limit = {
-            let (throttle, clients) = (self.lock_throttle(), self.service.clients.sample());
-            if throttle.must_serialize(clients) { 1 } else { self.limit }
-        };
-        self.start_batches(Kind::SmallRepair, limit);
+    /// Starts queued fetches, as far as their disks and the link have room.
+    pub(crate) fn start_queued(self: &Arc<Self>) {
+        self.start_batches(Kind::SmallRepair, self.limit);
         self.start_batches(Kind::SmallImport, SMALL_IMPORTS_MAX);
-        loop {
-            let mut state = self.lock();
-            let next = state.queue.start(limit).or_else(|| state.imports.start(IMPORTS_MAX));
-            drop(state);
-            let Some((lane, replica, command)) = next else { return };
+        while let Some((lane, replica, command)) = self.next_command() {
             let kind = Kind::of(&command);
             let Some(fetch) = self.prepare(replica, command) else {
                 self.lock().finished(kind, lane, replica);
@@ -274,16 +202,43 @@ impl Fetcher {
             if disk != lane && kind == Kind::Repair {
                 self.lock().queue.moved(lane, disk);
             }
-            let (streams, began_at) = (BTreeMap::new(), self.service.clock.monotonic());
-            self.open(Transfer {
-                fetch,
-                kind,
-                disk,
-                streams,
-                published: false,
-                due: Duration::ZERO,
-                began_at,
-            });
+            let fetcher = Arc::clone(self);
+            let run = move || {
+                Transfer::new(&fetcher, fetch).run();
+                fetcher.lock().finished(kind, disk, replica);
+                fetcher.start_queued();
+            };
+            if let Err(error) = self.threads.spawn("fetch", run) {
+                tracing::warn!(%error, "failed to start a thread; dropped a fetch command that the leader will resend");
+                self.lock().finished(kind, disk, replica);
+            }
+        }
+    }
+
+    /// Takes the next command that may start, with its lane.
+    fn next_command(&self) -> Option<(usize, ReplicaId, schema::CopyChunk)> {
+        let mut state = self.lock();
+        let network =
+            if self.on_link(&state) < state.link.fetches_max() { Network::Free } else { Network::Full };
+        state.queue.start(self.limit, network).or_else(|| state.imports.start(IMPORTS_MAX, Network::Free))
+    }
+
+    /// Returns the number of single fetches for repair that are using the link.
+    fn on_link(&self, state: &State) -> usize {
+        let (_, running) = state.queue.counts();
+        running.saturating_sub(self.at_disk.load(Ordering::Relaxed))
+    }
+
+    /// Tells the link how long a piece took to arrive, and starts another fetch if the link has gained room.
+    fn record_arrival(self: &Arc<Self>, bytes: usize, time: Duration) {
+        let mut state = self.lock();
+        let before = state.link.fetches_max();
+        let on_link = self.on_link(&state);
+        state.link.record(self.service.clock.monotonic(), bytes, time, on_link);
+        let has_grown = state.link.fetches_max() > before;
+        drop(state);
+        if has_grown {
+            self.start_queued();
         }
     }
 
@@ -301,130 +256,20 @@ impl Fetcher {
         tracing::warn!(%copy, error = error_chain(error), "failed to fetch a copy; the leader will schedule it again");
     }
 
-    fn open(self: &Arc<Self>, transfer: Transfer) {
-        self.on_disk(transfer, |this, mut transfer| match transfer.fetch.open() {
-            Ok(()) => this.requeue(transfer),
-            Err(error) => this.end(transfer, Err(error)),
-        });
+    /// Counts bytes against the administrator's limit, and returns how long to pause for it.
+    fn spend(&self, bytes: u64) -> Duration {
+        self.rate_limit.lock().spend(self.service.clock.monotonic(), bytes)
     }
 
-    /// Sends pending deliveries, reads the next piece and passes it to the disk.
-    fn fetch_piece(self: &Arc<Self>, mut transfer: Transfer) {
-        self.deliver(&mut transfer);
-        if transfer.published {
-            return self.on_disk(transfer, |this, transfer| this.end(transfer, Ok(())));
+    /// Sleeps, unless the server stops.
+    fn pause(&self, time: Duration) {
+        if !time.is_zero() {
+            self.service.events.wait_for_stop(time);
         }
-        let Some(pool) = self.service.pools.get(transfer.disk) else { return };
-        let delay = transfer.due.saturating_sub(self.service.clock.monotonic());
-        if !delay.is_zero() {
-            self.service.events.wait_for_stop(delay);
-        }
-        let begun = self.service.clock.monotonic();
-        match self.receive(&mut transfer, &pool.write_buffers) {
-            Ok(piece) => {
-                let is_import = transfer.fetch.is_import();
-                if !is_import {
-                    self.progress.received(transfer.fetch.replica(), self.service.clock.monotonic());
-                }
-                let before = transfer.fetch.received_bytes();
-                let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
-                self.service.counters.fetched_bytes.add(bytes);
-                self.on_disk(transfer, move |this, mut transfer| {
-                    match transfer.fetch.take(&piece.reply, &piece.bytes) {
-                        Ok(false) => {
-                            let due =
-                                begun + transfer.fetch.time_for(transfer.fetch.received_bytes() - before);
-                            this.requeue(Transfer { due, ..transfer });
-                        }
-                        Ok(true) if !transfer.fetch.deliveries().is_empty() => {
-                            this.requeue(Transfer { published: true, ..transfer })
-                        }
-                        ended => this.end(transfer, ended.map(drop)),
-                    }
-                });
-                if !is_import {
-                    self.throttle_after(bytes, awaited);
-                }
-            }
-            Err(error) => {
-                if transfer.fetch.fall_back(&error) {
-                    return self.requeue(transfer);
-                }
-                let error = transfer.fetch.source_failed(error);
-                // The disk's threads remove the files.
-                self.on_disk(transfer, move |this, transfer| this.end(transfer, Err(error)));
-            }
-        }
-    }
-
-    /// Sleeps as the throttle requires, unless writers are waiting for the copy.
-    fn throttle_after(&self, bytes: u64, awaited: bool) {
-        let now = self.service.clock.monotonic();
-        let clients = self.service.clients.sample();
-        let delay = self.lock_throttle().spend(now, bytes, clients);
-        if !delay.is_zero() && !awaited {
-            self.service.events.wait_for_stop(delay);
-        }
-    }
-
-    /// Runs a step of a transfer on its disk's threads.
-    fn on_disk(
-        self: &Arc<Self>,
-        transfer: Transfer,
-        step: impl FnOnce(&Arc<Self>, Transfer) + Send + 'static,
-    ) {
-        let Some(pool) = self.service.pools.get(transfer.disk) else { return };
-        let this = Arc::clone(self);
-        // The lane has already admitted the job. A stopped pool drops it, which ends the fetch.
-        if let Err(error) = pool.continue_background(move || step(&this, transfer)) {
-            tracing::debug!(%error, "cancelled a fetch because the server is stopping");
-        }
-    }
-
-    /// Queues the transfer to request its next piece.
-    fn requeue(&self, transfer: Transfer) {
-        self.lock().ready.push_back(transfer);
-        self.work.notify_one();
-    }
-
-    fn end(self: &Arc<Self>, transfer: Transfer, ended: Result<(), FetchError>) {
-        let Transfer { fetch, kind, disk, streams, .. } = transfer;
-        let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
-        drop(fetch);
-        self.progress.ended(copy);
-        match ended {
-            Ok(()) => {
-                self.service.counters.fetches_done.add(1);
-                self.keep_idle(streams);
-                tracing::info!(%copy, length, source, "copy fetched");
-            }
-            Err(error) => self.count_failure(copy, &error),
-        }
-        self.lock().finished(kind, disk, copy);
-        self.start_queued();
-    }
-
-    fn lock_throttle(&self) -> MutexGuard<'_, Throttle> {
-        self.throttle.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
-    }
-
-    /// Returns the transfer's connection to a server, opening it on first use.
-    fn pipeline<'a>(
-        &self,
-        open: &'a mut Pipelines,
-        key: (String, Use),
-    ) -> Result<&'a mut Pipeline, CallError> {
-        Ok(match open.entry(key) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => {
-                let pipeline = self.connect(&new.key().0)?;
-                new.insert(pipeline)
-            }
-        })
     }
 
     /// Takes an idle connection to a server, or opens one.
@@ -442,45 +287,12 @@ impl Fetcher {
         Ok(Pipeline::new(stream, is_distant))
     }
 
-    /// Keeps a finished transfer's connections to distant servers for the next one.
-    fn keep_idle(&self, pipelines: Pipelines) {
-        let (now, mut state) = (self.service.clock.monotonic(), self.lock());
-        for ((address, _), mut pipeline) in pipelines {
-            if pipeline.is_distant && state.idle.len() < IDLE_CONNECTIONS_MAX {
-                pipeline.reset();
-                state.idle.push((address, now, pipeline));
-            }
+    /// Keeps a finished transfer's connection to a distant server for the next one.
+    fn keep_idle(&self, address: String, mut pipeline: Pipeline) {
+        let mut state = self.lock();
+        if pipeline.is_distant && state.idle.len() < IDLE_CONNECTIONS_MAX {
+            pipeline.reset();
+            state.idle.push((address, self.service.clock.monotonic(), pipeline));
         }
-    }
-
-    fn deliver(&self, transfer: &mut Transfer) {
-        let deliveries = transfer.fetch.deliveries();
-        while let Some(delivery) = deliveries.pop() {
-            let key = (delivery.address.clone(), Use::Deliver);
-            let pipeline = self.pipeline(&mut transfer.streams, key.clone());
-            if let Err(error) = pipeline.and_then(|to| to.deliver(&delivery.request, &delivery.bytes)) {
-                transfer.streams.remove(&key);
-                deliveries.failed(&delivery, &error);
-            }
-        }
-    }
-
-    fn receive(&self, transfer: &mut Transfer, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
-        let request = transfer.fetch.request();
-        let key = (transfer.fetch.source().to_owned(), Use::Read(request.chunk, request.part));
-        let elapsed = self.service.clock.monotonic().saturating_sub(transfer.began_at);
-        let ahead_bytes = AHEAD_BYTES.min(transfer.fetch.ahead_max(elapsed));
-        let pipeline = self.pipeline(&mut transfer.streams, key.clone())?;
-        let piece = match transfer.fetch.following(ahead_bytes) {
-            Some(following) => pipeline.read_before(&request, following, buffers),
-            None => {
-                let sources = transfer.fetch.sequential_sources(&request);
-                pipeline.read(&request, sources.map_or(0, |sources| ahead_bytes / sources), buffers)
-            }
-        };
-        if matches!(piece, Err(CallError::Transport(_))) {
-            transfer.streams.remove(&key);
-        }
-        piece
     }
 }

@@ -1,33 +1,25 @@
-//! The I/O thread pool of one disk. Each disk has its own, so a hung disk does not block the others.
-//!
-//! Ordered jobs for one copy run one at a time in arrival order, because the copies in a chain stay identical only if
-//! every server applies writes in the same order. Other jobs run on any free thread.
-//!
-//! Background jobs have lower priority than client jobs ([`Arbiter`]) and use at most half of the threads, so a slow one,
-//! such as a sync, leaves threads for clients.
+//! The I/O thread pool of one disk, which runs jobs in the order that the disk's [`Scheduler`] chooses. Each disk has its
+//! own, so a hung disk does not block the others.
 
-mod priority;
-
-use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Instant;
 
-use mooseng_env::{Condvar, Threads};
+use mooseng_env::{BufferPool, Condvar, Threads};
+use mooseng_protocol::token::Priority;
 use mooseng_types::ReplicaId;
 use parking_lot::{Mutex, MutexGuard};
 
-use mooseng_env::BufferPool;
-use priority::{Arbiter, Class};
+use crate::scheduler::{Access, Owner, RepairMode, Scheduler, Ticket};
 
-/// Maximum number of queued jobs per disk. Beyond it the submitter blocks, which slows down one connection.
-const QUEUE_MAX: usize = 1024;
-/// Maximum number of queued background jobs per disk; more are refused.
-const BACKGROUND_MAX: usize = 1024;
 /// Budget for write payloads queued for one disk, in bytes.
 const WRITE_BUDGET_BYTES: usize = 96 << 20;
 /// Budget for bytes read from one disk and not yet sent. It is separate so that a thread waiting for a read buffer
 /// never depends on jobs queued behind it.
 const READ_BUDGET_BYTES: usize = 256 << 20;
+/// The owner of scrubbing, deletions and the server's other maintenance.
+const MAINTENANCE: Owner = Owner::Background(Priority::Low);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -47,50 +39,43 @@ pub(crate) struct IoPool {
     pub(crate) read_buffers: Arc<BufferPool>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Shared {
     queue: Mutex<Queue>,
     work: Condvar,
     not_full: Condvar,
+    /// The origin of the scheduler's time.
+    started_at: Instant,
 }
 
-#[derive(Default)]
 struct Queue {
-    ready: VecDeque<Ready>,
-    /// Ordered jobs by copy. A copy listed here is either in `ready` or running, never both.
-    ordered: HashMap<ReplicaId, VecDeque<Job>>,
-    waiting: usize,
-    /// The jobs for clients and peers so far.
+    scheduler: Scheduler<Job>,
+    /// The jobs for clients and repair so far.
     requests: u64,
-    background: VecDeque<Job>,
-    background_running: usize,
-    /// Maximum number of concurrent background jobs.
-    background_threads: usize,
-    arbiter: Arbiter,
     stopping: bool,
-}
-
-enum Ready {
-    Any(Job),
-    NextOf(ReplicaId),
 }
 
 impl std::fmt::Debug for Queue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Queue").field("waiting", &self.waiting).finish_non_exhaustive()
+        f.debug_struct("Queue").field("requests", &self.requests).finish_non_exhaustive()
     }
 }
 
 impl IoPool {
     /// Starts `threads` threads.
     pub(crate) fn start(name: &str, threads: usize) -> io::Result<Self> {
+        let shared = Shared {
+            queue: Mutex::new(Queue { scheduler: Scheduler::new(threads), requests: 0, stopping: false }),
+            work: Condvar::default(),
+            not_full: Condvar::default(),
+            started_at: Instant::now(),
+        };
         let pool = Self {
-            shared: Arc::default(),
+            shared: Arc::new(shared),
             threads: Threads::default(),
             write_buffers: BufferPool::new(WRITE_BUDGET_BYTES),
             read_buffers: BufferPool::new(READ_BUDGET_BYTES),
         };
-        pool.shared.lock().background_threads = (threads / 2).max(1);
         for number in 0..threads {
             let shared = Arc::clone(&pool.shared);
             pool.threads.spawn(&format!("{name}.{number}"), move || shared.work())?;
@@ -98,50 +83,65 @@ impl IoPool {
         Ok(pool)
     }
 
-    /// Queues a job, blocking while the queue is full. Jobs for one copy run in order.
-    pub(crate) fn submit(
-        &self,
-        replica: Option<ReplicaId>,
-        job: impl FnOnce() + Send + 'static,
-    ) -> Result<(), QueueError> {
-        let full = |queue: &mut Queue| queue.waiting >= QUEUE_MAX && !queue.stopping;
-        let mut queue = self.shared.lock();
-        queue.requests += 1;
-        self.shared.not_full.wait_while(&mut queue, full);
-        self.shared.add(queue, replica, Box::new(job))
+    /// Sets whether repair yields to clients.
+    pub(crate) fn set_repair_mode(&self, mode: RepairMode) {
+        self.shared.lock().scheduler.set_repair_mode(mode);
     }
 
-    /// Returns how many jobs [`Self::submit`] has been given. The server's own tasks use the other methods.
+    /// Queues a job, blocking while its owner has no room.
+    pub(crate) fn submit(
+        &self,
+        ticket: Ticket,
+        job: impl FnOnce() + Send + 'static,
+    ) -> Result<(), QueueError> {
+        let is_full = |queue: &mut Queue| !queue.scheduler.has_room(ticket.owner) && !queue.stopping;
+        let mut queue = self.shared.lock();
+        queue.requests += 1;
+        self.shared.not_full.wait_while(&mut queue, is_full);
+        self.shared.add(queue, ticket, Box::new(job))
+    }
+
+    /// Waits for a turn, and runs `step` on the calling thread in the place of one of the pool's. `step` must not wait for
+    /// another job of the pool.
+    pub(crate) fn run_in_turn<T>(&self, ticket: Ticket, step: impl FnOnce() -> T) -> Result<T, QueueError> {
+        let (grant, granted) = sync_channel::<()>(1);
+        let (release, released) = sync_channel::<()>(0);
+        self.submit(ticket, move || {
+            if grant.send(()).is_ok() {
+                // This returns when the caller drops its end.
+                released.recv().unwrap_or_default();
+            }
+        })?;
+        granted.recv().map_err(|_| QueueError)?;
+        let result = step();
+        drop(release);
+        Ok(result)
+    }
+
+    /// Returns how many jobs [`Self::submit`] has been given. The server's own tasks use the methods below.
     pub(crate) fn requests(&self) -> u64 {
         self.shared.lock().requests
     }
 
-    /// Queues a job unless the queue is full.
+    /// Queues a short job of the server unless the queue is full. Jobs for one copy run in order.
     pub(crate) fn try_submit(
         &self,
         replica: Option<ReplicaId>,
         job: impl FnOnce() + Send + 'static,
     ) -> Result<(), QueueError> {
-        let queue = self.shared.lock();
-        if queue.waiting >= QUEUE_MAX {
-            return Err(QueueError);
-        }
-        self.shared.add(queue, replica, Box::new(job))
+        let ticket = Ticket { owner: Owner::Server, access: Access::Commit, ordered_by: replica };
+        self.shared.add_if_room(ticket, Box::new(job))
     }
 
-    /// Queues a background job unless the queue is full.
+    /// Queues a job of maintenance unless the queue is full.
     pub(crate) fn submit_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueError> {
-        let queue = self.shared.lock();
-        if queue.background.len() >= BACKGROUND_MAX {
-            return Err(QueueError);
-        }
-        self.shared.add_background(queue, Box::new(job))
+        self.shared.add_if_room(Ticket::transfer(MAINTENANCE), Box::new(job))
     }
 
-    /// Queues the next step of an already admitted background task. The caller bounds the number of such tasks, so only
+    /// Queues the next step of an already admitted task of maintenance. The caller bounds the number of such tasks, so only
     /// a stopped pool refuses it.
     pub(crate) fn continue_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueError> {
-        self.shared.add_background(self.shared.lock(), Box::new(job))
+        self.shared.add(self.shared.lock(), Ticket::transfer(MAINTENANCE), Box::new(job))
     }
 
     /// Refuses new jobs, finishes the queued ones and joins the threads.
@@ -158,201 +158,130 @@ impl Shared {
         self.queue.lock()
     }
 
-    fn add(
-        &self,
-        mut queue: MutexGuard<'_, Queue>,
-        replica: Option<ReplicaId>,
-        job: Job,
-    ) -> Result<(), QueueError> {
-        if queue.stopping {
+    fn add_if_room(&self, ticket: Ticket, job: Job) -> Result<(), QueueError> {
+        let queue = self.lock();
+        if !queue.scheduler.has_room(ticket.owner) {
+            drop(queue);
             return Err(QueueError);
         }
-        debug_assert!(queue.waiting < QUEUE_MAX, "the submitter has checked the bound");
-        queue.waiting += 1;
-        match replica {
-            None => queue.ready.push_back(Ready::Any(job)),
-            Some(replica) => {
-                if let Some(others) = queue.ordered.get_mut(&replica) {
-                    others.push_back(job);
-                    return Ok(());
-                }
-                queue.ordered.insert(replica, VecDeque::from([job]));
-                queue.ready.push_back(Ready::NextOf(replica));
-            }
-        }
-        drop(queue);
-        self.work.notify_one();
-        Ok(())
+        self.add(queue, ticket, job)
     }
 
-    fn add_background(&self, mut queue: MutexGuard<'_, Queue>, job: Job) -> Result<(), QueueError> {
+    fn add(&self, mut queue: MutexGuard<'_, Queue>, ticket: Ticket, job: Job) -> Result<(), QueueError> {
         if queue.stopping {
             // Dropping the job may be slow, so release the lock first.
             drop(queue);
             return Err(QueueError);
         }
-        queue.background.push_back(job);
+        queue.scheduler.push(self.started_at.elapsed(), ticket, job);
+        let has_ready = queue.scheduler.has_ready();
         drop(queue);
-        self.work.notify_one();
+        if has_ready {
+            self.work.notify_one();
+        }
         Ok(())
     }
 
     fn work(&self) {
         let mut queue = self.lock();
         loop {
-            let idle =
-                |queue: &mut Queue| !(queue.has_client() || queue.has_background() || queue.is_drained());
-            self.work.wait_while(&mut queue, idle);
-            let (client, background) = (queue.has_client(), queue.has_background());
-            queue = match queue.arbiter.next(client, background) {
-                Some(Class::Client) => self.run_client_job(queue),
-                Some(Class::Background) => self.run_background_job(queue),
-                None => break,
+            let Some((running, job)) = queue.scheduler.start(self.started_at.elapsed()) else {
+                if queue.stopping && queue.scheduler.is_empty() {
+                    break;
+                }
+                self.work.wait(&mut queue);
+                continue;
             };
+            // The end of one job may have released several.
+            let has_ready = queue.scheduler.has_ready();
+            drop(queue);
+            if has_ready {
+                self.work.notify_one();
+            }
+            self.not_full.notify_all();
+            job();
+            let ended_at = self.started_at.elapsed();
+            queue = self.lock();
+            queue.scheduler.finish(ended_at, running);
         }
         drop(queue);
         // Other threads may be waiting for the queue that this one has just emptied.
         self.work.notify_all();
     }
-
-    fn run_client_job<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-        let (job, of) = match queue.ready.pop_front() {
-            Some(Ready::Any(job)) => (Some(job), None),
-            Some(Ready::NextOf(replica)) => {
-                (queue.ordered.get_mut(&replica).and_then(VecDeque::pop_front), Some(replica))
-            }
-            None => (None, None),
-        };
-        queue.waiting -= usize::from(job.is_some());
-        drop(queue);
-        self.not_full.notify_one();
-        if let Some(job) = job {
-            job();
-        }
-        let mut queue = self.lock();
-        if let Some(replica) = of {
-            if queue.ordered.get(&replica).is_some_and(VecDeque::is_empty) {
-                queue.ordered.remove(&replica);
-            } else {
-                queue.ready.push_back(Ready::NextOf(replica));
-            }
-        }
-        queue
-    }
-
-    fn run_background_job<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-        let Some(job) = queue.background.pop_front() else { return queue };
-        queue.background_running += 1;
-        drop(queue);
-        job();
-        let mut queue = self.lock();
-        queue.background_running -= 1;
-        queue
-    }
-}
-
-impl Queue {
-    fn has_client(&self) -> bool {
-        !self.ready.is_empty()
-    }
-
-    fn has_background(&self) -> bool {
-        !self.background.is_empty() && self.background_running < self.background_threads
-    }
-
-    /// Whether the threads should exit: the pool is stopping and its queues are empty.
-    fn is_drained(&self) -> bool {
-        self.stopping && self.waiting == 0 && self.background.is_empty()
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::ChunkId;
+    use std::collections::HashMap;
+
+    use mooseng_types::{ChunkId, SessionId};
 
     use super::*;
-    use std::sync::mpsc::sync_channel;
+
+    fn client(number: u64) -> Ticket {
+        Ticket::transfer(Owner::Client(SessionId::from_raw(number)))
+    }
 
     #[test]
     fn jobs_of_one_copy_stay_ordered_and_stop_drains_queue() {
         let pool = IoPool::start("test", 4).unwrap();
-        let done = Arc::new(Mutex::new(HashMap::<u64, Vec<u32>>::new()));
+        let done = Arc::new(Mutex::new(HashMap::<u64, Vec<u64>>::new()));
         for turn in 0..200 {
             for chunk in 0..3 {
                 let done = Arc::clone(&done);
                 let job = move || done.lock().entry(chunk).or_default().push(turn);
-                pool.submit(Some(ReplicaId::full_copy(ChunkId::from_raw(chunk))), job).unwrap();
+                let ordered_by = Some(ReplicaId::full_copy(ChunkId::from_raw(chunk)));
+                pool.submit(Ticket { ordered_by, ..client(turn % 5) }, job).unwrap();
             }
         }
         pool.stop();
-        assert_eq!(pool.submit(None, || ()), Err(QueueError));
-        let expected: Vec<u32> = (0..200).collect();
+        assert_eq!(pool.submit(client(1), || ()), Err(QueueError));
+        assert_eq!(pool.run_in_turn(client(1), || ()), Err(QueueError));
+        assert_eq!(pool.continue_background(|| ()), Err(QueueError));
+        let expected: Vec<u64> = (0..200).collect();
         let done = done.lock();
         assert_eq!(done.len(), 3);
         assert!(done.values().all(|sequence| *sequence == expected));
     }
 
     #[test]
-    fn try_submit_fails_on_full_queue() {
+    fn turn_occupies_a_thread_and_a_full_queue_refuses_only_new_tasks() {
         let pool = IoPool::start("test", 1).unwrap();
-        let (go, wait) = sync_channel::<()>(0);
-        let (started, is_started) = sync_channel::<()>(0);
-        let block = move || {
-            started.send(()).unwrap();
-            wait.recv().unwrap();
+        let done = Arc::new(Mutex::new(0));
+        let count = || {
+            let done = Arc::clone(&done);
+            move || *done.lock() += 1
         };
-        pool.submit(None, block).unwrap();
-        is_started.recv().unwrap();
-        for _ in 0..QUEUE_MAX {
-            pool.try_submit(None, || ()).unwrap();
-        }
-        assert_eq!(pool.try_submit(None, || ()), Err(QueueError));
-        go.send(()).unwrap();
+        let queued = pool.run_in_turn(client(1), || {
+            let short = std::iter::from_fn(|| pool.try_submit(None, count()).ok()).count();
+            let background = std::iter::from_fn(|| pool.submit_background(count()).ok()).count();
+            pool.continue_background(count()).unwrap();
+            (short, background, *done.lock())
+        });
+        assert_eq!(queued, Ok((1024, 1024, 0)));
         pool.stop();
+        assert_eq!(*done.lock(), 2049);
     }
 
     #[test]
-    fn background_jobs_leave_threads_for_clients_and_drain_on_stop() {
-        let pool = Arc::new(IoPool::start("test", 4).unwrap());
+    fn background_jobs_leave_a_thread_for_clients() {
+        let pool = IoPool::start("test", 4).unwrap();
         let (started, is_started) = sync_channel::<()>(8);
-        let (go, wait) = sync_channel::<()>(0);
-        let wait = Arc::new(Mutex::new(wait));
+        let gate = Arc::new(Mutex::new(()));
+        let closed = gate.lock();
         for _ in 0..4 {
-            let (started, wait) = (started.clone(), Arc::clone(&wait));
+            let started = started.clone();
+            let gate = Arc::clone(&gate);
             let slow = move || {
                 started.send(()).unwrap();
-                wait.lock().recv().unwrap();
+                drop(gate.lock());
             };
             pool.submit_background(slow).unwrap();
         }
-        for _ in 0..2 {
-            is_started.recv().unwrap();
-        }
-        let (done, is_done) = sync_channel::<()>(0);
-        pool.submit(None, move || done.send(()).unwrap()).unwrap();
-        is_done.recv().unwrap();
-        assert!(is_started.try_recv().is_err(), "no more than half of the threads");
-        for _ in 2..BACKGROUND_MAX {
-            pool.submit_background(|| ()).unwrap();
-        }
-        assert_eq!(pool.submit_background(|| ()), Err(QueueError));
-        let (again, more) = (Arc::clone(&pool), started.clone());
-        pool.continue_background(move || {
-            // A continuation is refused while the pool is stopping.
-            assert_eq!(again.continue_background(|| ()), Err(QueueError));
-            more.send(()).unwrap();
-        })
-        .unwrap();
-        let stopping = Arc::clone(&pool);
-        let stop = std::thread::spawn(move || stopping.stop());
-        while pool.submit(None, || ()).is_ok() {}
-        for _ in 0..4 {
-            go.send(()).unwrap();
-        }
-        for _ in 0..3 {
-            is_started.recv().unwrap();
-        }
-        stop.join().unwrap();
-        assert_eq!(pool.continue_background(|| ()), Err(QueueError));
+        assert_eq!(is_started.iter().take(3).count(), 3);
+        assert_eq!(pool.run_in_turn(client(1), || is_started.try_recv().is_ok()), Ok(false));
+        drop(closed);
+        pool.stop();
+        assert!(is_started.try_recv().is_ok());
     }
 }

@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 use mooseng_env::{Clock, Condvar};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::{self, Outcome, RpcMetrics};
 use mooseng_protocol::status::{CallError, TransportError};
@@ -30,7 +29,6 @@ use mooseng_protocol::transport::FrameWriter;
 use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use self::reply::Reply;
-use crate::repair::client_latency::ClientLatency;
 use crate::store::{FileBytes, StoreError};
 use crate::zero_copy::{COPIED_MAX, Failed};
 use mooseng_env::BufferPool;
@@ -62,8 +60,6 @@ pub(crate) struct Outbox {
     encrypted: bool,
     rpc_metrics: Arc<RpcMetrics>,
     clock: Arc<dyn Clock>,
-    /// The client latency counters, and the peer's role.
-    clients: (Arc<ClientLatency>, Role),
 }
 
 /// A request in flight. It must get exactly one reply.
@@ -101,17 +97,12 @@ struct Unconsumed {
 
 impl Outbox {
     /// Creates the sending side of a new connection.
-    pub(crate) fn new(
-        writer: FrameWriter,
-        rpc_metrics: Arc<RpcMetrics>,
-        clock: Arc<dyn Clock>,
-        clients: (Arc<ClientLatency>, Role),
-    ) -> Self {
+    pub(crate) fn new(writer: FrameWriter, rpc_metrics: Arc<RpcMetrics>, clock: Arc<dyn Clock>) -> Self {
         let state = Mutex::new(State { last_active: clock.monotonic(), ..State::default() });
         let encrypted = writer.socket().is_encrypted();
         let writer = Mutex::new(writer);
         let (ended, to_send, retired) = (Condvar::default(), Condvar::default(), AtomicBool::new(false));
-        Self { state, ended, to_send, retired, writer, encrypted, rpc_metrics, clock, clients }
+        Self { state, ended, to_send, retired, writer, encrypted, rpc_metrics, clock }
     }
 
     /// Registers a request, blocking while too many are in flight. One of the reply methods must end it.
@@ -422,10 +413,6 @@ impl Outbox {
     fn record_end(&self, request: InFlight, outcome: Outcome) -> Duration {
         let now = self.clock.monotonic();
         self.rpc_metrics.leave(request.entered, outcome, now);
-        if outcome == Outcome::Done {
-            let (times, role) = &self.clients;
-            times.record(request.header.kind, *role, request.entered.age(now));
-        }
         now
     }
 

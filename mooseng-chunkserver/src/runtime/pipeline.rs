@@ -1,10 +1,11 @@
-//! The connections of a fetch. A fetch asks for one piece at a time, which over a long link would cost a round trip
-//! each. To a distant server, the following pieces are therefore requested ahead, and deliveries are not awaited.
+//! The connections of a fetch. A fetch asks for one piece at a time, which would cost a round trip and a wait for the
+//! source's disk each. The following pieces are therefore requested ahead, and deliveries to a distant server are not
+//! awaited.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mooseng_env::{Buffer, BufferPool};
 use mooseng_protocol::frame::{FLAG_ERROR, Frame};
@@ -15,7 +16,7 @@ use prost::Message;
 
 /// How long a request may make no progress.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pieces requested ahead before the length of the source's copy is known.
+/// Pieces requested ahead from a distant server before the length of the source's copy is known.
 const FIRST_AHEAD: usize = 16;
 /// Deliveries to a distant server that may await their replies.
 const DELIVERIES_AHEAD: usize = 64;
@@ -24,6 +25,8 @@ const DELIVERIES_AHEAD: usize = 64;
 pub(super) struct Piece {
     pub(super) reply: pb::ReadChunkReply,
     pub(super) bytes: Buffer,
+    /// The time from its first byte to its last; `None` if it arrived before an earlier piece.
+    pub(super) receive_time: Option<Duration>,
 }
 
 /// A requested piece.
@@ -39,7 +42,7 @@ struct Slot {
 #[derive(Debug)]
 pub(super) struct Pipeline {
     stream: FrameStream,
-    /// Whether the server is far enough for pipelining.
+    /// Whether a round trip to the server is long.
     pub(super) is_distant: bool,
     slots: VecDeque<Slot>,
     /// The length of the copy that is read, once known.
@@ -53,32 +56,27 @@ impl Pipeline {
         Self { stream, is_distant, slots: VecDeque::new(), copy_length: None, delivering: Vec::new() }
     }
 
-    /// Reads a piece, and keeps requests for up to `ahead_bytes` after it in flight if the server is distant.
-    pub(super) fn read(
+    /// Requests a piece and up to `ahead_bytes` after it, except those that are requested already.
+    pub(super) fn request(
         &mut self,
         request: &pb::ReadChunkRequest,
         ahead_bytes: usize,
-        buffers: &Arc<BufferPool>,
-    ) -> Result<Piece, CallError> {
-        let pieces = ahead_bytes.checked_div(request.length as usize).unwrap_or(0);
-        let pieces = if self.copy_length.is_some() { pieces } else { pieces.min(FIRST_AHEAD) };
+    ) -> Result<(), CallError> {
+        let mut pieces = ahead_bytes.checked_div(request.length as usize).unwrap_or(0);
+        if self.copy_length.is_none() {
+            pieces = pieces.min(if self.is_distant { FIRST_AHEAD } else { 0 });
+        }
         let end = self.copy_length.unwrap_or(mooseng_types::CHUNK_SIZE as u32);
         let offsets = (request.offset..end).step_by(request.length.max(1) as usize).skip(1).take(pieces);
-        self.read_before(
-            request,
-            offsets.map(|offset| pb::ReadChunkRequest { offset, ..request.clone() }),
-            buffers,
-        )
+        self.request_before(request, offsets.map(|offset| pb::ReadChunkRequest { offset, ..request.clone() }))
     }
 
-    /// Reads a piece, and keeps the `following` requests in flight if the server is distant.
-    pub(super) fn read_before(
+    /// Requests a piece and the `following` ones, except those that are requested already.
+    pub(super) fn request_before(
         &mut self,
         request: &pb::ReadChunkRequest,
         following: impl IntoIterator<Item = pb::ReadChunkRequest>,
-        buffers: &Arc<BufferPool>,
-    ) -> Result<Piece, CallError> {
-        let following = self.is_distant.then_some(following).into_iter().flatten();
+    ) -> Result<(), CallError> {
         for (at, request) in std::iter::once(request.clone()).chain(following).enumerate() {
             if self.slots.get(at).is_none_or(|slot| slot.request != request) {
                 // Replies to the abandoned requests are skipped when they arrive.
@@ -87,9 +85,19 @@ impl Pipeline {
                 self.slots.push_back(Slot { id, request, early: None });
             }
         }
+        Ok(())
+    }
+
+    /// Returns the first requested piece.
+    pub(super) fn read(&mut self, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
         let piece = self.next_piece(buffers)?;
         self.copy_length = Some(piece.reply.copy_length);
         Ok(piece)
+    }
+
+    /// Whether pieces are requested and not yet read.
+    pub(super) fn has_requests(&self) -> bool {
+        !self.slots.is_empty()
     }
 
     /// Waits for the first requested piece. The source's disk threads may reply out of order.
@@ -100,15 +108,16 @@ impl Pipeline {
             let mut bytes = buffers.take(payload.len());
             let length = bytes.len();
             bytes.copy_from_slice(&payload[..length]);
-            return Ok(Piece { reply: self.decode(frame)?, bytes });
+            return Ok(Piece { reply: self.decode(frame)?, bytes, receive_time: None });
         }
         loop {
             let frame = self.receive()?;
             if Some(frame.header.request) == id {
                 let reply = self.decode(frame)?;
                 let mut bytes = buffers.take(self.stream.reader().payload_left());
+                let begun = Instant::now();
                 self.stream.reader().read_payload(&mut bytes)?;
-                return Ok(Piece { reply, bytes });
+                return Ok(Piece { reply, bytes, receive_time: Some(begun.elapsed()) });
             }
             // Not from the pool: waiting for a buffer while holding others could block the disk's writes for good.
             if let Some(slot) = self.slots.iter_mut().find(|slot| slot.id == frame.header.request) {
@@ -181,7 +190,8 @@ mod tests {
         let buffers = BufferPool::new(1 << 20);
         let mut read = |offset, verify| {
             let request = pb::ReadChunkRequest { offset, length: 10, verify, ..Default::default() };
-            pipeline.read(&request, if verify { 0 } else { 30 }, &buffers).map(|piece| piece.bytes.to_vec())
+            pipeline.request(&request, if verify { 0 } else { 30 })?;
+            pipeline.read(&buffers).map(|piece| piece.bytes.to_vec())
         };
         // The source answers only once it has four requests, the last first. The third fails.
         let mut answer = |count| {

@@ -150,7 +150,6 @@ impl ChunkServer {
             counters: Counters::default(),
             slow_warnings: Arc::default(),
             audit: Default::default(),
-            clients: Arc::default(),
             cluster_clock: ClusterClock::default(),
             balance_percent: AtomicU64::new(0),
         });
@@ -172,7 +171,7 @@ impl ChunkServer {
             stopped: AtomicBool::new(false),
             refusal: Arc::clone(&context.refusal),
         };
-        server.spawn_all(&context, config.fetches).map_err(StartError::io("start threads"))?;
+        server.spawn_all(&context).map_err(StartError::io("start threads"))?;
         tracing::info!(name = config.name, %address, copies = server.service.store.copies(), "serving");
         Ok(server)
     }
@@ -234,7 +233,7 @@ impl ChunkServer {
         tracing::info!("stopped");
     }
 
-    fn spawn_all(&self, context: &Arc<LinkContext>, fetches: usize) -> std::io::Result<()> {
+    fn spawn_all(&self, context: &Arc<LinkContext>) -> std::io::Result<()> {
         let (service, connections) = (Arc::clone(&self.service), Arc::clone(&self.connections));
         let listener = Arc::clone(&self.listener);
         self.threads.spawn("accept", move || accept(&service, &connections, &listener))?;
@@ -253,10 +252,6 @@ impl ChunkServer {
             .spawn("peer-probes", move || service.peer_probes.run(&*service.clock, &service.events))?;
         if let Some(admin) = self.local_admin.clone() {
             self.threads.spawn("local-admin", move || admin.run())?;
-        }
-        for _ in 0..fetches {
-            let fetcher = Arc::clone(&self.fetcher);
-            self.threads.spawn("fetch", move || fetcher.work())?;
         }
         let context = Arc::clone(context);
         self.threads.spawn("master-links", move || master_link::maintain_links(&context))

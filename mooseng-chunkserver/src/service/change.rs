@@ -8,6 +8,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::Token;
 use mooseng_types::ReplicaId;
 
+use crate::scheduler::{Access, Owner, Ticket};
 use crate::service::gathered::{self, PackedWrite};
 use crate::store::{Chunk, DeliveredPiece, Store, WriteDependency};
 
@@ -19,11 +20,18 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// Returns the disk whose threads run the modification, and the copy by which they order it.
-    pub(crate) fn queue(&self, store: &Store) -> (usize, ReplicaId) {
+    /// Returns the disk whose threads run the modification, and its ticket for that disk's scheduler.
+    pub(crate) fn queue(&self, store: &Store) -> (usize, Ticket) {
         match self {
-            Self::Copy(it) => (store.disk_index(&it.chunk), it.chunk.id()),
-            Self::Packed(it) => (it.disk, ReplicaId::full_copy(it.first)),
+            Self::Copy(change) => {
+                let ordered_by = Some(change.chunk.id());
+                let ticket = Ticket { owner: change.owner, access: change.kind.access(), ordered_by };
+                (store.disk_index(&change.chunk), ticket)
+            }
+            Self::Packed(write) => {
+                let ordered_by = Some(ReplicaId::full_copy(write.first));
+                (write.disk, Ticket { owner: write.owner, access: Access::Commit, ordered_by })
+            }
         }
     }
 
@@ -41,6 +49,7 @@ impl Change {
 pub(crate) struct CopyChange {
     pub(super) chunk: Arc<Chunk>,
     pub(super) token: Token,
+    pub(super) owner: Owner,
     /// The origin in the token; 0 if it has none.
     pub(super) origin: u32,
     pub(super) kind: ChangeKind,
@@ -56,6 +65,15 @@ pub(super) enum ChangeKind {
 }
 
 impl ChangeKind {
+    fn access(&self) -> Access {
+        match self {
+            Self::Write { sync: false, .. } | Self::Extents { sync: false, .. } | Self::Deliver(_) => {
+                Access::Transfer
+            }
+            Self::Write { .. } | Self::Extents { .. } | Self::Sync | Self::Truncate { .. } => Access::Commit,
+        }
+    }
+
     /// Whether the sender relies on earlier writes, so that a missing copy must not be created.
     pub(super) fn expects_data(&self) -> bool {
         matches!(self, Self::Write { dependency, .. } | Self::Extents { dependency, .. }

@@ -6,6 +6,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::ReservationToken;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, ReplicaId};
 
+use crate::scheduler::Owner;
 use crate::service::completion::fault;
 use crate::store::{PackedCopy, Store, StoreError};
 
@@ -16,6 +17,7 @@ pub(crate) struct PackedWrite {
     pub(super) disk: usize,
     /// The first chunk of the request.
     pub(super) first: ChunkId,
+    pub(super) owner: Owner,
     version: ChunkVersion,
     chunks: Vec<pb::PackedChunk>,
 }
@@ -46,7 +48,8 @@ impl PackedWrite {
             return Err(rejected(format!("a packed write names {} twice", twice[0])));
         }
         let disk = store.disk_for_packed(first).ok_or_else(|| no_disk(store, ReplicaId::full_copy(first)))?;
-        Ok(Self { disk, first, version: token.version, chunks: request.chunks.clone() })
+        let owner = Owner::Client(token.session);
+        Ok(Self { disk, first, owner, version: token.version, chunks: request.chunks.clone() })
     }
 
     /// Stores the copies durably.

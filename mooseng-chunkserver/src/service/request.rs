@@ -15,6 +15,7 @@ use mooseng_protocol::token::{Token, is_exact};
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 use crate::erasure_storage::EncodedShard;
+use crate::scheduler::Owner;
 use crate::service::change::{Change, ChangeKind, CopyChange};
 use crate::service::completion::fault;
 use crate::service::digests;
@@ -124,7 +125,10 @@ impl Request {
             }
         };
         let id = convert::replica(chunk, index)?;
-        let (token, origin) = (tokens.check(token, id, now_unix_s)?, mooseng_protocol::token::origin(token));
+        let token_bytes = token;
+        let token = tokens.check(token_bytes, id, now_unix_s)?;
+        let origin = mooseng_protocol::token::origin(token_bytes);
+        let owner = Owner::of_token(token.session, token_bytes);
         let kind = match self {
             Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
             Self::Write(it) => {
@@ -163,7 +167,7 @@ impl Request {
             None if token.create && !kind.expects_data() => store.find_or_place(id)?,
             None => return Err(StoreError::NotFound { part: id }.into()),
         };
-        Ok(Work::Change(Change::Copy(CopyChange { chunk, token, origin, kind })))
+        Ok(Work::Change(Change::Copy(CopyChange { chunk, token, owner, origin, kind })))
     }
 }
 
@@ -207,7 +211,8 @@ fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> R
     };
     let (offset, checksums) = (it.offset.into(), it.checksums.clone());
     let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
-    Ok(Change::Copy(CopyChange { chunk, token, origin: 0, kind: ChangeKind::Deliver(piece) }))
+    let owner = Owner::of_token(token.session, &it.token);
+    Ok(Change::Copy(CopyChange { chunk, token, owner, origin: 0, kind: ChangeKind::Deliver(piece) }))
 }
 
 fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Result<Read, CallError> {
@@ -226,7 +231,8 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
         not_in_doubt: read.whole,
     };
     let exact_version = is_exact(&read.token).then_some(token.version);
-    Ok(Read { chunk, range, exact_version, encoded, digested: digests::sections(&read.digests_of)? })
+    let owner = Owner::of_token(token.session, &read.token);
+    Ok(Read { chunk, owner, range, exact_version, encoded, digested: digests::sections(&read.digests_of)? })
 }
 
 /// Returns the shard to encode from a full copy, or `None` for a read of stored data.
@@ -261,6 +267,7 @@ pub(crate) enum Work {
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) chunk: Arc<Chunk>,
+    pub(crate) owner: Owner,
     range: ReadRequest,
     /// The only version that the token allows, if it excludes newer ones.
     exact_version: Option<ChunkVersion>,

@@ -12,6 +12,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{ChunkCause, ChunkVersion};
 
+use crate::scheduler::Owner;
 use crate::service::completion::fault;
 use crate::service::request::{Tokens, decode};
 use crate::store::{Chunk, Store, StoreError};
@@ -20,6 +21,7 @@ use crate::store::{Chunk, Store, StoreError};
 #[derive(Debug)]
 pub(crate) struct ShortCircuitRequest {
     pub(crate) chunk: Arc<Chunk>,
+    pub(crate) owner: Owner,
     oldest: ChunkVersion,
     not_in_doubt: bool,
     mailbox: Bytes,
@@ -54,7 +56,8 @@ impl ShortCircuitRequest {
         }
         let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
         let oldest = ChunkVersion::from_raw(it.version).max(token.base_version);
-        Ok(Self { chunk, oldest, not_in_doubt: it.whole, mailbox: it.mailbox })
+        let owner = Owner::of_token(token.session, &it.token);
+        Ok(Self { chunk, owner, oldest, not_in_doubt: it.whole, mailbox: it.mailbox })
     }
 
     /// Sends the descriptor and returns the copy's version, length and checksums.

@@ -176,15 +176,19 @@ fn clean_shutdown_leaves_all_copies_clean() {
     for chunk in 1..20u64 {
         assert!(read(&mut client, chunk, 1, 0, 1 << 20).unwrap().1 == bytes);
     }
-    // A short read goes through the kernel's cache, and straight from there into the socket.
-    assert!(read(&mut client, 1, 1, 0, 64 << 10).unwrap().1 == bytes[..64 << 10]);
-    let all = ByteCounts { received: 0, sent: (19 << 20) + (64 << 10), shortcut: 64 << 10 };
+    // A short read fills the kernel's cache, and the next goes straight from there into the socket.
+    for _ in 0..2 {
+        assert!(read(&mut client, 1, 1, 0, 64 << 10).unwrap().1 == bytes[..64 << 10]);
+    }
+    let sent = (19 << 20) + (128 << 10);
     // A reply may arrive before the server has counted it.
     let (begun, moved) = (Instant::now(), || server.server.rpc_metrics().snapshot().moved);
-    while moved() != all && begun.elapsed() < TIMEOUT {
+    while (moved().sent != sent || moved().shortcut == 0) && begun.elapsed() < TIMEOUT {
         std::thread::yield_now();
     }
-    assert_eq!(moved(), all);
+    // On a file system in memory, the first read is cached too.
+    let expected = [64 << 10, 128 << 10].map(|shortcut| ByteCounts { received: 0, sent, shortcut });
+    assert!(expected.contains(&moved()), "{:?}", moved());
 }
 
 #[test]

@@ -58,8 +58,9 @@ impl Connection {
         let collected = Arc::new(Collected { chunks, outbox: Arc::clone(&self.outbox), in_flight });
         for (disk, reads) in by_disk {
             let (service, collected) = (Arc::clone(&self.service), Arc::clone(&collected));
+            let Some(owner) = reads.first().map(|(_, read)| read.owner) else { continue };
             // The reads of a disk that has stopped stay unanswered.
-            drop(self.run_on_disk(Some(disk), move || {
+            drop(self.run_on_disk(Some(disk), owner, move || {
                 for (position, read) in reads {
                     let chunk = execute(&service, &read).unwrap_or_default();
                     collected.chunks.lock()[position] = chunk;

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::per_disk::PerDisk;
-use crate::repair::client_latency::ClientLatency;
 use crate::runtime::audit::AuditLog;
 use crate::runtime::backups::BackupService;
 use crate::runtime::cluster_clock::ClusterClock;
@@ -61,8 +60,6 @@ pub(crate) struct Service {
     pub(crate) slow_warnings: Arc<Mutex<WarningLimit>>,
     /// Administrators' requests, on their way to the event log.
     pub(crate) audit: AuditLog,
-    /// Client request latency.
-    pub(crate) clients: Arc<ClientLatency>,
     /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
     pub(crate) balance_percent: AtomicU64,
 }

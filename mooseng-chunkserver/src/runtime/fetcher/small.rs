@@ -17,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{CONNECT_TIMEOUT, Fetcher, Kind};
 use crate::repair::fetch::{Fetch, FetchError};
 use crate::runtime::pipeline::CALL_TIMEOUT;
+use crate::scheduler::{Owner, Ticket};
 use crate::service::completion::error_chain;
 
 /// The most copies of a batch, and the most bytes by their commands.
@@ -108,7 +109,7 @@ impl Fetcher {
                 this.lock().queue_of(kind).batch_finished(lane);
                 this.start_queued();
             };
-            if let Err(error) = self.small_threads.spawn("fetch-batch", run) {
+            if let Err(error) = self.threads.spawn("fetch-batch", run) {
                 tracing::warn!(%error, "failed to start a thread; dropped fetch commands that the leader will resend");
                 let batch = self.take_batch(kind, lane);
                 let mut state = self.lock();
@@ -162,12 +163,27 @@ impl Fetcher {
                 Err(error) => self.leave_batch(kind, member.fetch, Err(error)),
             }
         }
-        let results = Fetch::publish_all(&self.service.store, &mut complete);
+        let results = self.publish(kind, &mut complete);
         complete.into_iter().zip(results).for_each(|(fetch, result)| self.leave_batch(kind, fetch, result));
         if kind == Kind::SmallRepair {
-            self.throttle_after(bytes, false);
+            self.pause(self.spend(bytes));
         }
         unfinished
+    }
+
+    /// Publishes complete copies together. Those of repair wait for one turn at their disk.
+    fn publish(&self, kind: Kind, complete: &mut [Fetch]) -> Vec<Result<(), FetchError>> {
+        let store = &self.service.store;
+        let pool = complete.first().and_then(|first| self.service.pools.get(first.disk()));
+        let highest_priority = complete.iter().map(Fetch::priority).min();
+        if let (Kind::SmallRepair, Some(pool), Some(priority)) = (kind, pool, highest_priority) {
+            let ticket = Ticket::transfer(Owner::Background(priority));
+            if let Ok(results) = pool.run_in_turn(ticket, || Fetch::publish_all(store, complete)) {
+                return results;
+            }
+        }
+        // An import's copies go to any disk, and a pool that has stopped has no other work.
+        Fetch::publish_all(store, complete)
     }
 
     fn read_pieces(&self, source: &str, members: &[Member]) -> Vec<Piece> {

@@ -67,8 +67,8 @@ fn file_bytes_are_held_until_next_request_or_tcp_ack() {
     let mut receiver = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
     let rpc_metrics = Arc::<RpcMetrics>::default();
-    let (clock, clients) = (Arc::new(SystemClock::default()), (Arc::default(), Role::Client));
-    let outbox = Arc::new(Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients));
+    let clock = Arc::new(SystemClock::default());
+    let outbox = Arc::new(Outbox::new(writer, Arc::clone(&rpc_metrics), clock));
     let read = Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() };
     let send = |name: &str| {
         let root = dir.path().join(name);
@@ -108,7 +108,7 @@ fn slow_receiver_does_not_block_writers() {
     let mut receiver = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap();
     let (_, writer) = FrameStream::new(Socket::accepted(socket)).unwrap().split();
     let clock = Arc::new(SystemClock::default());
-    let outbox = Outbox::new(writer, Arc::default(), clock, (Arc::default(), Role::Client));
+    let outbox = Outbox::new(writer, Arc::default(), clock);
     let (chunk, bytes) = chunk_and_file_bytes(dir.path());
     let read = outbox.begin_request(Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() });
     outbox.reply(read, Reply::File(pb::ReadChunkReply::default(), bytes));
@@ -132,8 +132,8 @@ fn request_is_counted_once_on_reply_or_disconnect() {
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
     let rpc_metrics = Arc::<RpcMetrics>::default();
-    let (clock, clients) = (Arc::new(SystemClock::default()), (Arc::default(), Role::Client));
-    let outbox = Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients);
+    let clock = Arc::new(SystemClock::default());
+    let outbox = Outbox::new(writer, Arc::clone(&rpc_metrics), clock);
     let counts = || {
         let row = &rpc_metrics.snapshot().requests[0];
         (row.requests, row.refused, row.failed, row.lost, row.in_flight())
@@ -163,8 +163,7 @@ fn long_reply_never_blocks_its_producer() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = Socket::accepted(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
     let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
-    let clients = (Arc::default(), Role::Client);
-    let outbox = Outbox::new(writer, Arc::default(), Arc::new(SystemClock::default()), clients);
+    let outbox = Outbox::new(writer, Arc::default(), Arc::new(SystemClock::default()));
     let content = |number: usize| (0..LENGTH).map(|at| ((at + number) % 251) as u8).collect::<Vec<_>>();
     let mut replies = 0;
     while outbox.lock().pending.len() < 2 {

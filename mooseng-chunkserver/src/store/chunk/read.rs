@@ -1,6 +1,7 @@
 //! Reads copies, returning data in memory or as a file range for zero-copy sending.
 
 use std::fs::File;
+use std::io::IoSliceMut;
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use mooseng_env::DiskFile;
 use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion, ReplicaId};
+use rustix::io::{Errno, ReadWriteFlags};
 
 use super::packed::Body;
 use super::{Chunk, ReadPermit, State};
@@ -181,7 +183,11 @@ impl Chunk {
         let result = if exact || request.verify || plan.hot || plan.file.fd().is_none() {
             plan.read_and_verify(buffers, exact)
         } else if self.is_read_past_cache(&plan, now) {
-            plan.read_past_cache(buffers)
+            plan.read_unverified(buffers, Through::Direct)
+        } else if plan.needs_disk() {
+            // A zero-copy reply would leave the read to the sending thread, outside the disk's scheduler.
+            plan.read_ahead();
+            plan.read_unverified(buffers, Through::PageCache)
         } else {
             let (start, end) = plan.aligned;
             self.disk.meter().expect_read(&*plan.file, plan.base + start, end - start);
@@ -315,6 +321,13 @@ enum ReadFailure {
     Mismatch(u64),
 }
 
+/// The way from the disk to a buffer.
+#[derive(Clone, Copy)]
+enum Through {
+    Direct,
+    PageCache,
+}
+
 impl Plan {
     fn result(&self, offset: u64, checksums: Vec<u32>, bytes: ReadBytes) -> ReadResult {
         let (version, copy_length) = (self.version, self.copy_length);
@@ -339,12 +352,25 @@ impl Plan {
     }
 
     /// Reads whole blocks, which the receiver verifies.
-    fn read_past_cache(self, buffers: &Arc<BufferPool>) -> Result<ReadResult, ReadFailure> {
+    fn read_unverified(self, buffers: &Arc<BufferPool>, through: Through) -> Result<ReadResult, ReadFailure> {
         let (start, end) = self.aligned;
         let mut buffer = buffers.take((end - start) as usize);
-        self.file.read_bulk_at(&mut buffer, start).map_err(ReadFailure::Io)?;
+        let read = match through {
+            Through::Direct => self.file.read_bulk_at(&mut buffer, self.base + start),
+            Through::PageCache => self.file.read_exact_at(&mut buffer, self.base + start),
+        };
+        read.map_err(ReadFailure::Io)?;
         let length = buffer.len();
         Ok(self.result(start, self.checksums.clone(), ReadBytes::Memory { buffer, from: 0, length }))
+    }
+
+    /// Whether the last byte is missing from the page cache, or still on its way there. Unlike `cachestat(2)`, every
+    /// supported kernel can tell that.
+    fn needs_disk(&self) -> bool {
+        let Some(fd) = self.file.fd() else { return false };
+        let last = self.base + self.aligned.1 - 1;
+        let read = rustix::io::preadv2(fd, &mut [IoSliceMut::new(&mut [0])], last, ReadWriteFlags::NOWAIT);
+        read == Err(Errno::AGAIN)
     }
 
     /// Asks the kernel to read ahead for a sequential reader. This is only a hint, so errors are ignored.

@@ -17,8 +17,9 @@ use crate::store::error::StoreError;
 use crate::store::name::{DATA, META};
 use crate::store::sidecar::{SIDECAR_SIZE, TABLE_OFFSET, encode_table};
 
-/// Bytes written between syncs. Any other sync on the disk waits for all its unsaved data.
-const SYNC_EVERY: u64 = 4 << 20;
+/// Bytes written between syncs. Any other sync on the disk waits for all its unsaved data, but each costs a hard disk as
+/// much time as several MiB.
+const SYNC_EVERY: u64 = 16 << 20;
 /// The unit in which file systems allocate space.
 const PAGE: usize = 4096;
 /// Fewer zeros between two pieces of data are written, because a hole would cost more than it saves.

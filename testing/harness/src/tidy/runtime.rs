@@ -3,9 +3,10 @@
 use super::Finding;
 use super::source::{Tree, has_word};
 
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "mooseng-types/",
     "mooseng-meta/",
+    "mooseng-chunkserver/src/scheduler",
     "mooseng-client/src/rpc",
     "mooseng-client/src/lease",
     "mooseng-client/src/cache",

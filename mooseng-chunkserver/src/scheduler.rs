@@ -1,0 +1,331 @@
+//! The scheduler of one disk: decides which waiting job gets a free thread. It uses no threads or clocks.
+//!
+//! Each job is charged the time for which it has occupied a thread. The classes of work share that time by weight, and the
+//! clients share their class's part equally. Time that one does not use goes to the others. `docs/design/scheduler.md` has
+//! the reasons.
+//!
+//! Ordered jobs for one copy run one at a time in arrival order, because the copies in a chain stay identical only if
+//! every server applies writes in the same order.
+
+mod activity;
+mod fair_order;
+mod ticket;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use mooseng_protocol::token::Priority;
+use mooseng_types::ReplicaId;
+
+use self::activity::ClientActivity;
+use self::fair_order::FairOrder;
+use self::ticket::Class;
+pub use self::ticket::{Access, Owner, Ticket};
+
+/// The jobs of one class that may wait. Beyond it, the submitter blocks or is refused.
+const CLASS_WAITING_MAX: usize = 1024;
+/// A client with fewer waiting jobs is admitted although others have filled the queue,
+const CLIENT_WAITING_MIN: usize = 4;
+/// unless the clients have this many in all.
+const CLIENTS_WAITING_MAX: usize = 8192;
+/// On a shared disk, one owner starts no further transfer while its running ones take this long together. The disk
+/// serves them in its own order, so they would delay everybody else. A hard disk needs longer for a single one.
+const RUNNING_TIME_MAX: Duration = Duration::from_millis(8);
+/// A job is charged at most this, so that one slow job does not exclude its owner for long.
+const CHARGE_MAX: Duration = Duration::from_millis(250);
+/// An idle owner is forgotten after this time.
+const FORGET_AFTER: Duration = Duration::from_secs(2);
+
+/// Whether repair yields to clients, as the setting `repair_throttle` says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RepairMode {
+    /// Each class has its own share, and keeps few transfers running while clients are active.
+    Yielding,
+    /// All background work has the share of the most urgent, and may use its threads in full.
+    Unthrottled,
+}
+
+/// A job that has a thread. It must be passed to [`Scheduler::finish`].
+#[derive(Debug)]
+#[must_use]
+pub struct Running {
+    ticket: Ticket,
+    since: Duration,
+}
+
+/// The jobs of one owner.
+#[derive(Debug)]
+struct OwnerQueue<J> {
+    /// The jobs that wait only for a thread.
+    ready: VecDeque<(Ticket, J)>,
+    /// Those, and the jobs that wait for an earlier one of their copy.
+    waiting: usize,
+    running: usize,
+    running_transfers: u32,
+    /// A moving average of the duration of its transfers.
+    transfer_time: Duration,
+    active_at: Duration,
+}
+
+/// The jobs of one class.
+#[derive(Clone, Copy, Debug, Default)]
+struct ClassCounts {
+    ready: usize,
+    waiting: usize,
+    running: usize,
+}
+
+/// The waiting jobs of one disk.
+#[derive(Debug)]
+pub struct Scheduler<J> {
+    threads: usize,
+    repair_mode: RepairMode,
+    owners: BTreeMap<Owner, OwnerQueue<J>>,
+    counts: [ClassCounts; Class::COUNT],
+    class_order: FairOrder<Class>,
+    /// The owners in the clients' class.
+    client_order: FairOrder<Owner>,
+    /// For each copy with an ordered job that is ready or running, the jobs behind that one.
+    ordered: BTreeMap<ReplicaId, VecDeque<(Ticket, J)>>,
+    activity: ClientActivity,
+    next_pruning: Duration,
+}
+
+impl<J> Scheduler<J> {
+    /// Creates a scheduler for a disk with this many threads.
+    #[must_use]
+    pub fn new(threads: usize) -> Self {
+        Self {
+            threads,
+            repair_mode: RepairMode::Yielding,
+            owners: BTreeMap::new(),
+            counts: Default::default(),
+            class_order: FairOrder::default(),
+            client_order: FairOrder::default(),
+            ordered: BTreeMap::new(),
+            activity: ClientActivity::default(),
+            next_pruning: Duration::ZERO,
+        }
+    }
+
+    /// Sets whether repair yields to clients.
+    pub fn set_repair_mode(&mut self, mode: RepairMode) {
+        self.repair_mode = mode;
+    }
+
+    /// Whether this owner may add a job.
+    #[must_use]
+    pub fn has_room(&self, owner: Owner) -> bool {
+        let of_class = self.counts(owner.class()).waiting;
+        if of_class < CLASS_WAITING_MAX {
+            return true;
+        }
+        let own = self.owners.get(&owner).map_or(0, |queue| queue.waiting);
+        own < CLIENT_WAITING_MIN && of_class < CLIENTS_WAITING_MAX
+    }
+
+    /// Whether no job waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.counts.iter().all(|counts| counts.waiting == 0)
+    }
+
+    /// Whether a job waits for nothing but its turn.
+    #[must_use]
+    pub fn has_ready(&self) -> bool {
+        self.counts.iter().any(|counts| counts.ready > 0)
+    }
+
+    /// Adds a job. The caller checks [`Self::has_room`], or bounds its jobs in another way.
+    pub fn push(&mut self, now: Duration, ticket: Ticket, job: J) {
+        self.forget_idle_owners(now);
+        if let Owner::Client(session) = ticket.owner {
+            self.activity.record(now, session);
+        }
+        self.queue_mut(ticket.owner).waiting += 1;
+        self.counts_mut(ticket.owner.class()).waiting += 1;
+        if let Some(replica) = ticket.ordered_by {
+            match self.ordered.entry(replica) {
+                Entry::Occupied(mut behind) => return behind.get_mut().push_back((ticket, job)),
+                Entry::Vacant(first) => first.insert(VecDeque::new()),
+            };
+        }
+        self.make_ready(ticket, job);
+    }
+
+    /// Returns the job for a free thread. If it returns `None` although jobs wait, some job is running, and its end is the
+    /// time to ask again.
+    pub fn start(&mut self, now: Duration) -> Option<(Running, J)> {
+        let owner = self.next_owner(now)?;
+        let class = owner.class();
+        let queue = self.queue_mut(owner);
+        let (ticket, job) = queue.ready.pop_front()?;
+        queue.waiting -= 1;
+        queue.running += 1;
+        if ticket.access == Access::Transfer {
+            queue.running_transfers += 1;
+        }
+        let has_more = !queue.ready.is_empty();
+        if class == Class::Clients {
+            self.client_order.serve(owner);
+            if !has_more {
+                self.client_order.leave(owner);
+            }
+        }
+
+        let counts = self.counts_mut(class);
+        counts.ready -= 1;
+        counts.waiting -= 1;
+        counts.running += 1;
+        let class_has_more = counts.ready > 0;
+        self.class_order.serve(class);
+        if !class_has_more {
+            self.class_order.leave(class);
+        }
+        Some((Running { ticket, since: now }, job))
+    }
+
+    /// Charges a job that has ended, and releases the next one of its copy.
+    #[expect(clippy::needless_pass_by_value, reason = "a job ends only once")]
+    pub fn finish(&mut self, now: Duration, running: Running) {
+        let Running { ticket, since } = running;
+        let elapsed = now.saturating_sub(since);
+        let class = ticket.owner.class();
+        self.counts_mut(class).running -= 1;
+        let queue = self.queue_mut(ticket.owner);
+        queue.running -= 1;
+        queue.active_at = now;
+        if ticket.access == Access::Transfer {
+            queue.running_transfers -= 1;
+            // A single stall must not make a fast disk look slow for long.
+            let sample = elapsed.min(2 * RUNNING_TIME_MAX);
+            queue.transfer_time = (3 * queue.transfer_time + sample) / 4;
+        }
+
+        // Without a minimum, a clock that stands still would let one owner keep its place at the front.
+        let charge = elapsed.clamp(Duration::from_micros(1), CHARGE_MAX);
+        self.class_order.charge(class, charge * Class::Clients.weight() / self.weight(class));
+        if class == Class::Clients {
+            self.client_order.charge(ticket.owner, charge);
+        }
+        if let Owner::Client(session) = ticket.owner {
+            self.activity.record(now, session);
+        }
+        if let Some(replica) = ticket.ordered_by {
+            match self.ordered.get_mut(&replica).and_then(VecDeque::pop_front) {
+                Some((next_ticket, next_job)) => self.make_ready(next_ticket, next_job),
+                None => drop(self.ordered.remove(&replica)),
+            }
+        }
+    }
+
+    fn next_owner(&self, now: Duration) -> Option<Owner> {
+        for class in self.class_order.iter() {
+            match class {
+                // If every waiting client has enough jobs running, a class that is ahead of them still waits. It would
+                // otherwise take the disk's time that is theirs.
+                Class::Clients => {
+                    return self.client_order.iter().find(|owner| self.may_start_client(now, *owner));
+                }
+                Class::Background(priority) => {
+                    if self.may_start_background(now, priority) {
+                        return Some(Owner::Background(priority));
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn may_start_client(&self, now: Duration, owner: Owner) -> bool {
+        match owner {
+            Owner::Client(session) if self.activity.has_other_than(now, session) => {
+                !self.is_saturating(owner)
+            }
+            _ => true,
+        }
+    }
+
+    fn may_start_background(&self, now: Duration, priority: Priority) -> bool {
+        let clients = self.counts(Class::Clients);
+        let running: usize = self.counts.iter().map(|counts| counts.running).sum();
+        let background_running = running - clients.running;
+        // Slow background jobs, such as syncs, must leave a thread for clients.
+        if background_running >= self.threads.saturating_sub(1).max(1) {
+            return false;
+        }
+        if self.repair_mode == RepairMode::Unthrottled || !self.activity.has_any(now) {
+            return true;
+        }
+        // Beside clients that keep many jobs at the disk, one transfer at a time would not reach the class's share.
+        let clients_outstanding = clients.ready + clients.running;
+        if background_running < clients_outstanding {
+            return true;
+        }
+        !self.is_saturating(Owner::Background(priority))
+    }
+
+    /// Whether the owner's next job is a transfer, and its running ones suffice to keep the disk busy.
+    fn is_saturating(&self, owner: Owner) -> bool {
+        let Some(queue) = self.owners.get(&owner) else { return false };
+        let is_transfer = queue.ready.front().is_some_and(|(ticket, _)| ticket.access == Access::Transfer);
+        is_transfer && queue.transfer_time * queue.running_transfers >= RUNNING_TIME_MAX
+    }
+
+    fn weight(&self, class: Class) -> u32 {
+        match (class, self.repair_mode) {
+            (Class::Background(_), RepairMode::Unthrottled) => Class::Background(Priority::Urgent).weight(),
+            _ => class.weight(),
+        }
+    }
+
+    fn make_ready(&mut self, ticket: Ticket, job: J) {
+        let class = ticket.owner.class();
+        self.queue_mut(ticket.owner).ready.push_back((ticket, job));
+        self.counts_mut(class).ready += 1;
+        self.class_order.join(class);
+        if class == Class::Clients {
+            self.client_order.join(ticket.owner);
+        }
+    }
+
+    /// Bounds the table of owners. One that was forgotten between two jobs would lose its debt, and starve others.
+    fn forget_idle_owners(&mut self, now: Duration) {
+        if now < self.next_pruning {
+            return;
+        }
+        self.next_pruning = now + FORGET_AFTER;
+        self.owners.retain(|owner, queue| {
+            let is_idle = queue.waiting == 0 && queue.running == 0 && now >= queue.active_at + FORGET_AFTER;
+            // The background classes are few, and should remember how slow the disk is.
+            let is_forgotten = is_idle && owner.class() == Class::Clients;
+            if is_forgotten {
+                self.client_order.forget(*owner);
+            }
+            !is_forgotten
+        });
+    }
+
+    fn queue_mut(&mut self, owner: Owner) -> &mut OwnerQueue<J> {
+        self.owners.entry(owner).or_insert_with(|| OwnerQueue {
+            ready: VecDeque::new(),
+            waiting: 0,
+            running: 0,
+            running_transfers: 0,
+            transfer_time: Duration::ZERO,
+            active_at: Duration::ZERO,
+        })
+    }
+
+    fn counts(&self, class: Class) -> ClassCounts {
+        self.counts[class.index()]
+    }
+
+    fn counts_mut(&mut self, class: Class) -> &mut ClassCounts {
+        &mut self.counts[class.index()]
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+//! The description of a job for the scheduler: who is charged for it, and what it does to the disk.
+
+use mooseng_protocol::token::{self, Priority};
+use mooseng_types::{ReplicaId, SessionId};
+
+/// Who is charged for a job.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Owner {
+    /// A mount or a gateway, also when another server forwards its write.
+    Client(SessionId),
+    /// The server's own short jobs, and an administrator's requests. They share like one more client.
+    Server,
+    /// Repair, moves and the server's maintenance.
+    Background(Priority),
+}
+
+/// What a job does to the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// It reads or writes. Several at once finish no sooner on a disk that one keeps busy.
+    Transfer,
+    /// It syncs or changes metadata. Several at once share a commit of the file system.
+    Commit,
+}
+
+/// What the scheduler knows of a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ticket {
+    /// Who is charged for it.
+    pub owner: Owner,
+    /// What it does to the disk.
+    pub access: Access,
+    /// The copy whose ordered jobs run one at a time, in arrival order; `None` if the job may run at any time.
+    pub ordered_by: Option<ReplicaId>,
+}
+
+/// A class of work, which has a guaranteed share of the disk.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Class {
+    Clients,
+    Background(Priority),
+}
+
+impl Owner {
+    /// Returns the owner of a request whose verified token has this session and these bytes.
+    pub(crate) fn of_token(session: SessionId, bytes: &[u8]) -> Self {
+        match token::priority(bytes) {
+            Some(priority) => Self::Background(priority),
+            // The leader's own tokens have no session. Those of an earlier release have no priority either.
+            None if session.raw() == 0 => Self::Background(Priority::Repair),
+            None => Self::Client(session),
+        }
+    }
+
+    pub(super) fn class(self) -> Class {
+        match self {
+            Self::Client(_) | Self::Server => Class::Clients,
+            Self::Background(priority) => Class::Background(priority),
+        }
+    }
+}
+
+impl Ticket {
+    /// Returns the ticket of a read or write that needs no order.
+    #[must_use]
+    pub fn transfer(owner: Owner) -> Self {
+        Self { owner, access: Access::Transfer, ordered_by: None }
+    }
+
+    /// Returns the ticket of a sync or a change of metadata that needs no order.
+    #[must_use]
+    pub fn commit(owner: Owner) -> Self {
+        Self { owner, access: Access::Commit, ordered_by: None }
+    }
+}
+
+impl Class {
+    pub(super) const COUNT: usize = 4;
+
+    pub(super) fn index(self) -> usize {
+        match self {
+            Self::Clients => 0,
+            Self::Background(Priority::Urgent) => 1,
+            Self::Background(Priority::Repair) => 2,
+            Self::Background(Priority::Low) => 3,
+        }
+    }
+
+    /// Beside busy clients, urgent repair gets 60% of the disk, other repair 40%, and the rest 10%.
+    pub(super) fn weight(self) -> u32 {
+        match self {
+            Self::Clients => 18,
+            Self::Background(Priority::Urgent) => 27,
+            Self::Background(Priority::Repair) => 12,
+            Self::Background(Priority::Low) => 2,
+        }
+    }
+}
