@@ -2,6 +2,7 @@
 
 mod backup;
 mod cells;
+mod repair;
 mod replication;
 mod screen;
 mod tls;
@@ -12,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use mooseng_protocol::{health, pb};
+use mooseng_protocol::{health, pb, schema};
 use mooseng_types::{FormatVersion, TimeNs};
 use serde::Serialize;
 
@@ -56,6 +57,8 @@ pub(crate) struct Overview {
     pub(crate) versions: Versions,
     pub(crate) backup: Option<Backup>,
     pub(crate) activity: Vec<Activity>,
+    /// The estimated time until the missing copies and shards are rebuilt.
+    pub(crate) repair_left_s: Option<u64>,
     /// The URLs of the S3 gateways.
     pub(crate) gateways: Vec<String>,
     /// The worst first.
@@ -110,16 +113,18 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let findings = start(&masters, move |masters| admin::findings(masters, &status))?;
     let status = cluster.clone();
     let map = start(&masters, move |masters| admin::map_after(masters, &status))?;
-    let ask_chunks = |masters: &Masters| admin::call_leader(masters, &pb::ChunkHealthRequest {});
+    let ask_chunks = |masters: &Masters| admin::call_leader(masters, &schema::ChunkHealthRequest {});
     let chunks = has_details.then(|| start(&masters, ask_chunks)).transpose()?;
     let regions = has_regions.then(|| start(&masters, admin::region_status)).transpose()?;
     let (deadline, mut incomplete) = (Instant::now() + DETAILS_TIMEOUT, None);
     let findings = wait(&findings, deadline, &mut incomplete).unwrap_or_default();
     let map = wait(&map, deadline, &mut incomplete);
     // Without the map, the root cell's chunks may be only a part.
-    let mut chunks =
+    let chunks =
         chunks.and_then(|pending| wait(&pending, deadline, &mut incomplete)).filter(|_| map.is_some());
     let map = map.unwrap_or_default();
+    let repair_left_s = chunks.as_ref().and_then(|root| repair::seconds_left(root, &map));
+    let mut chunks = chunks.map(pb::ChunkHealthReply::from);
     health::add_reports(&map, &mut cluster.reply, chunks.as_mut());
     if cluster.inodes.is_some() {
         let pb::ClusterStatusReply { inodes, chunks, used_bytes, .. } = cluster.reply;
@@ -162,7 +167,8 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         tls: Tls::of(&cluster),
         gateways: cluster.reply.gateways.clone(),
         versions: Versions::of(&cluster),
-        activity: activity(&cluster, chunks.as_ref(), &cells),
+        activity: activity(&cluster, chunks.as_ref(), repair_left_s, &cells),
+        repair_left_s,
         findings,
         incomplete,
         cluster,
@@ -231,12 +237,17 @@ fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option
     }
 }
 
-fn activity(cluster: &ClusterStatus, chunks: Option<&ChunkHealth>, cells: &[Cell]) -> Vec<Activity> {
+fn activity(
+    cluster: &ClusterStatus,
+    chunks: Option<&ChunkHealth>,
+    repair_left_s: Option<u64>,
+    cells: &[Cell],
+) -> Vec<Activity> {
     let mut all = Vec::new();
     let mut add = |kind, what| all.push(Activity { kind, what });
     if let Some(chunks) = chunks {
         if chunks.todo > 0 {
-            add("repair", format!("{} chunks to copy, move or trim", chunks.todo));
+            add("repair", repair::describe(chunks.todo, repair_left_s));
         }
         // A cell without a leader also leaves the totals incomplete.
         if !chunks.complete && cells.iter().all(|it| it.state != "no-leader") {

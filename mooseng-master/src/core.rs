@@ -32,6 +32,8 @@ use mooseng_types::{CellId, MasterId};
 pub use self::hosting::StoreEffect;
 pub use crate::conn::ConnId;
 pub use crate::group::{Group, GroupConfig, Groups, Now, PeerHello};
+#[doc(hidden)]
+pub use crate::repair::{Handling, TransferWindow};
 pub use crate::service::{Limits, RepairProgress, Service, ServiceConfig};
 
 #[doc(hidden)]

@@ -15,8 +15,9 @@
 //! - `sweeps`: the reassessments of many chunks, and their order.
 //! - `balance`: which copies move from fuller servers to emptier ones.
 //! - `quiesce`: which actively written chunks must be quiesced so that they can be repaired.
-//! - `plan`: which steps run now: the most urgent first, within limits, without starvation; `load`: those limits;
+//! - `plan`: which steps run now: the most urgent first, within limits, without starvation; `load` and `window`: those limits;
 //!   `job`: the commands for a step; `attempts`: the transfers that have failed.
+//! - `forecast`: when repair will end.
 //!
 //! Each step is derived from the row and the reports alone, so a new leader continues where the old one stopped and no
 //! work is lost.
@@ -28,6 +29,7 @@ mod balance;
 mod chunk_state;
 mod coverage;
 mod demand;
+mod forecast;
 mod holder_scans;
 mod job;
 mod ledger;
@@ -53,12 +55,14 @@ mod tests;
 mod trash_search;
 mod uncommitted;
 mod view;
+mod window;
 
 pub(crate) use self::assess::{Condition, Step, Tally, Urgency, assess};
 pub(crate) use self::availability::{Availabilities, Availability, Seen};
 pub(crate) use self::balance::{Fill, Fills, Transfer};
 pub(crate) use self::chunk_state::{ChunkState, Inspector, holes_to_confirm};
 pub(crate) use self::coverage::contributing;
+pub(crate) use self::forecast::Forecast;
 pub(crate) use self::holder_scans::HolderScans;
 pub(crate) use self::job::Job;
 pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion};
@@ -78,3 +82,4 @@ pub(crate) use self::stuck::{Obstacle, Stuck};
 pub(crate) use self::sweeps::{Pace, Scope, Sweep, Sweeps};
 pub(crate) use self::trash_search::TrashSearch;
 pub(crate) use self::view::{ChunkView, CopyState};
+pub use self::window::{Handling, TransferWindow};

@@ -32,6 +32,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_meta::{Command, MetaState, Reply};
+use mooseng_protocol::token::Priority;
 use mooseng_types::{ChunkId, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs};
 
 pub(crate) use self::expire_sessions::REVOKED_SILENCE;
@@ -177,6 +178,8 @@ pub(crate) struct Fetch {
     pub(crate) replace: bool,
     /// Whether writes to the chunk are blocked until the copy arrives.
     pub(crate) awaited: bool,
+    /// Its share of the disks that take part.
+    pub(crate) priority: Priority,
 }
 
 /// The source of a copy or shard.

@@ -10,8 +10,8 @@ use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, ServerId, invariant};
 
 use super::{
-    Availabilities, Condition, Encoding, Expectations, HolderScans, Obstacle, Pace, Quiescer, Scope, Stuck,
-    Sweeps, Tally, Transfer, TrashSearch, Urgency,
+    Availabilities, Condition, Encoding, Expectations, Forecast, HolderScans, Obstacle, Pace, Quiescer,
+    Scope, Stuck, Sweeps, Tally, Transfer, TrashSearch, Urgency,
 };
 use crate::chunk_table::{ChunkSet, ChunkTable};
 use crate::invariants::sample;
@@ -79,6 +79,7 @@ pub(crate) struct Ledger {
     pub(crate) holder_scans: HolderScans,
     pub(crate) expectations: Expectations,
     pub(crate) stuck: Stuck,
+    pub(crate) forecast: Forecast,
     /// The chunks whose transfers keep failing. The planner goes on trying these.
     pub(crate) failing: ChunkSet,
     tallies: ChunkTable<Tally>,
@@ -344,6 +345,13 @@ impl Ledger {
     /// Returns the number of chunks that need work.
     pub(crate) fn todo_len(&self) -> usize {
         self.todo.values().map(ChunkSet::len).sum::<usize>() + self.stuck.len()
+    }
+
+    /// Returns the number of chunks that wait for a missing copy or shard, without the stuck ones.
+    pub(crate) fn backlog(&self) -> usize {
+        let lists =
+            [Urgency::LastCopy, Urgency::TooFew].into_iter().filter_map(|urgency| self.todo.get(&urgency));
+        lists.map(ChunkSet::len).sum()
     }
 
     /// Chunks by copies wanted and live.

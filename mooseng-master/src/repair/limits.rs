@@ -24,11 +24,11 @@ pub struct Limits {
     pub report_lag: Duration,
     /// A job without a result after this time is reissued. The time doubles for a transfer that has timed out before.
     pub job_timeout: Duration,
-    /// Copies that one server may fetch, or be the source of, at a time.
+    /// Copies that one server may fetch, or be the source of, at a time. A fast server gets this for each of its disks.
     pub fetches: usize,
-    /// Bytes that one server may fetch, or be the source of, at a time. The last copy may exceed the limit.
+    /// The same in bytes. The last copy may exceed the limit.
     pub fetch_bytes: u64,
-    /// Copies that one server may verify at a time.
+    /// Copies that one server may verify at a time, for each of its disks.
     pub verifications: usize,
     /// Copies that one server may be commanded to quarantine at a time.
     pub removals: usize,

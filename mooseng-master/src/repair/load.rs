@@ -1,10 +1,9 @@
 //! The repair work that is assigned to a server, and its limits.
 
-use super::{Limits, is_small};
+use std::time::Duration;
 
-/// The small copies that one server may fetch or be the source of at a time, and likewise verify and remove. It handles
-/// them in batches, so its rate is this number divided by the time until the leader has the results.
-const SMALL_MAX: usize = 1024;
+use super::window::{Handling, SMALL_MAX, TransferWindow};
+use super::{Limits, is_small};
 
 /// A kind of work. Each has its own limits, so that none waits for another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,8 +18,7 @@ pub(super) enum Work {
 pub(super) struct Task {
     pub(super) work: Work,
     bytes: u64,
-    /// Whether the server does it in a batch with others.
-    pub(super) is_batched: bool,
+    pub(super) handling: Handling,
 }
 
 impl Task {
@@ -28,44 +26,65 @@ impl Task {
     /// row have no known size, but removing them costs the same at any size.
     pub(super) fn new(work: Work, bytes: u64, may_batch: bool) -> Self {
         let is_batched = may_batch && (is_small(bytes) || (work, bytes) == (Work::Removal, 0));
-        Self { work, bytes: if work == Work::Fetch { bytes } else { 0 }, is_batched }
+        let handling = if is_batched { Handling::Batched } else { Handling::Single };
+        Self { work, bytes, handling }
     }
 }
 
 /// The work assigned to a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Load {
-    /// The tasks by kind of work: single ones, and batched ones.
-    tasks: [[usize; 2]; 3],
-    pub(super) fetch_bytes: u64,
+    pub(super) transfers: TransferWindow,
+    /// The other tasks, by their handling.
+    verifications: [usize; 2],
+    removals: [usize; 2],
+    disks: usize,
 }
 
 impl Load {
+    pub(super) fn set_disks(&mut self, disks: usize) {
+        self.disks = disks;
+        self.transfers.set_disks(disks);
+    }
+
     pub(super) fn add(&mut self, task: Task) {
-        self.tasks[task.work as usize][usize::from(task.is_batched)] += 1;
-        self.fetch_bytes = self.fetch_bytes.saturating_add(task.bytes);
+        match task.work {
+            Work::Fetch => self.transfers.begin(task.handling, task.bytes),
+            Work::Verification => self.verifications[task.handling as usize] += 1,
+            Work::Removal => self.removals[task.handling as usize] += 1,
+        }
     }
 
     pub(super) fn remove(&mut self, task: Task) {
-        let count = &mut self.tasks[task.work as usize][usize::from(task.is_batched)];
+        let count = match task.work {
+            Work::Fetch => return self.transfers.end(task.handling, task.bytes),
+            Work::Verification => &mut self.verifications[task.handling as usize],
+            Work::Removal => &mut self.removals[task.handling as usize],
+        };
         *count = count.saturating_sub(1);
-        self.fetch_bytes = self.fetch_bytes.saturating_sub(task.bytes);
     }
 
-    /// Whether the server can take another task. One fetch of each size is always allowed. The last fetch may pass the
-    /// limit on bytes, or smaller and less urgent ones would take the room before it sufficed for a large one.
-    pub(super) fn has_space(&self, task: Task, limits: &Limits) -> bool {
-        let count = self.tasks[task.work as usize][usize::from(task.is_batched)];
-        let single = match task.work {
-            Work::Fetch => limits.fetches,
-            Work::Verification => limits.verifications,
-            Work::Removal => limits.removals,
-        };
-        let most = if task.is_batched { single.max(SMALL_MAX) } else { single };
-        match task.work {
-            Work::Fetch if count == 0 => true,
-            Work::Fetch => count < most && self.fetch_bytes < limits.fetch_bytes,
-            Work::Verification | Work::Removal => count < most,
+    /// Adapts the limits to a task that has succeeded, or has reached its timeout, after `time`.
+    pub(super) fn adapt(&mut self, task: Task, time: Duration, limits: &Limits) {
+        if task.work == Work::Fetch {
+            self.transfers.adapt(task.handling, task.bytes, time, limits);
         }
+    }
+
+    /// Whether the server can take another task.
+    pub(super) fn has_space(&self, task: Task, limits: &Limits) -> bool {
+        let (counts, single_max) = match task.work {
+            Work::Fetch => return self.transfers.has_space(task.handling, limits),
+            // Each disk verifies its own copies, and no link is involved.
+            Work::Verification => {
+                (self.verifications, limits.verifications.saturating_mul(self.disks.max(1)))
+            }
+            Work::Removal => (self.removals, limits.removals),
+        };
+        let most = match task.handling {
+            Handling::Single => single_max,
+            Handling::Batched => single_max.max(SMALL_MAX),
+        };
+        counts[task.handling as usize] < most
     }
 }

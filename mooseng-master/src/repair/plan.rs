@@ -74,6 +74,11 @@ pub(crate) trait ClusterView {
         false
     }
 
+    /// Returns the number of a server's working disks.
+    fn disks(&self, _server: ServerId) -> usize {
+        1
+    }
+
     /// Whether all servers handle small copies in batches.
     fn has_batches(&self) -> bool {
         false
@@ -118,6 +123,9 @@ pub(crate) struct Jobs {
     /// The urgencies for which another pass in this round is worthwhile.
     open: Vec<Urgency>,
     passes_left: usize,
+    /// The time and the limits of the last round.
+    planned_at: Duration,
+    limits: Limits,
 }
 
 fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
@@ -142,13 +150,24 @@ impl Jobs {
             self.attempts.forget(chunk);
         }
         let serves = |job: &RunningJob| step.is_some_and(|step| job.serves(step));
-        if self.running.get(&chunk).is_some_and(|job| !serves(job))
-            && let Some(job) = self.end(chunk)
-        {
-            if is_transfer(&job.tasks) {
-                self.attempts.succeeded(chunk);
+        if self.running.get(&chunk).is_none_or(serves) {
+            return;
+        }
+        self.adapt_loads(chunk);
+        if self.end(chunk).is_some_and(|job| is_transfer(&job.tasks)) {
+            self.attempts.succeeded(chunk);
+        }
+        self.continued.extend(step.map(|_| chunk));
+    }
+
+    /// Tells the servers' limits how long a chunk's job has taken.
+    fn adapt_loads(&mut self, chunk: ChunkId) {
+        let Some(job) = self.running.get(&chunk) else { return };
+        let time = self.planned_at.saturating_sub(job.since);
+        for (server, task) in &job.tasks {
+            if let Some(load) = self.loads.get_mut(server) {
+                load.adapt(*task, time, &self.limits);
             }
-            self.continued.extend(step.map(|_| chunk));
         }
     }
 
@@ -198,6 +217,7 @@ impl Jobs {
         while let Some(&(until, chunk)) = self.by_time.first()
             && until <= now
         {
+            self.adapt_loads(chunk);
             let Some(job) = self.end(chunk) else { continue };
             // A second transfer would only share the slow link with the first.
             if job.targets.iter().any(|server| cluster.is_fetching(*server, chunk)) {
@@ -243,6 +263,8 @@ impl Jobs {
         ledger: &Ledger,
         cluster: &mut dyn ClusterView,
     ) -> Plan {
+        self.planned_at = now;
+        self.limits = *limits;
         self.expire(now, limits, cluster);
         self.proposed.clear();
         (self.open, self.passes_left) = (Urgency::ALL.to_vec(), PASSES_MAX);
@@ -350,6 +372,9 @@ impl Jobs {
         let job = RunningJob::new(step, &assigned, now, limits.job_timeout * factor);
         if is_transfer(&job.tasks) {
             self.attempts.started(chunk, &job.targets, now);
+        }
+        for (server, _) in &job.tasks {
+            self.loads.entry(*server).or_default().set_disks(cluster.disks(*server));
         }
         self.begin(chunk, job);
         plan.jobs.extend(assigned.0.into_iter().map(|job| (chunk, job)));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_meta::chunk_reservation::{ChunkReservation, RESERVED_VERSION};
 use mooseng_meta::{MetaState, WriteGrant};
-use mooseng_protocol::token::{ReservationToken, Token, TokenKey};
+use mooseng_protocol::token::{Priority, ReservationToken, Token, TokenKey};
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, SessionId};
 
 use crate::group::Now;
@@ -61,6 +61,14 @@ impl Tokens {
     pub(super) fn for_fetching(&self, now: Now, chunk: ChunkId, version: ChunkVersion, origin: u32) -> Bytes {
         let token = read_token(now, SessionId::from_raw(0), chunk, version);
         Bytes::copy_from_slice(&self.key.sign_with_origin(&token, origin))
+    }
+
+    /// Adds the priority of a transfer to a token from this signer.
+    pub(super) fn with_priority(&self, token: Bytes, priority: Priority) -> Bytes {
+        match self.key.with_priority(&token, priority) {
+            Ok(marked) => Bytes::copy_from_slice(&marked),
+            Err(_) => token,
+        }
     }
 
     /// Returns a token with this date for a session to write the granted full copy or shard.

@@ -212,6 +212,7 @@ impl Worker for Heal {
         self.runs = Runs::default();
         round.ledger.expire_write_requests(round.now);
         self.examine_due(round, EXAMINED_MAX, Pace::Round);
+        round.ledger.forecast.record(round.now, round.ledger.backlog() as u64);
         Self::scan_holders(round, HOLDERS_MAX.1);
         Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal: None }.poll_quiesced();
         self.issue(round, |jobs, view| {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use mooseng_meta::staged_chunks::{Position, StagedChunk, WantedExtent};
 use mooseng_meta::{ChunkRow, MetaState, STAGE_STEPS_MAX, ServerMode, StageCommand, StageStep};
+use mooseng_protocol::token::Priority;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, CellId, ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::{CloneChunk, Fetch, Round, ServerCommand, Source, Worker};
@@ -132,7 +133,14 @@ fn send(round: &mut Round<'_>, transfer: Transfer) {
                 (ReplicaId::full_copy(chunk), Source::Staged { address: from.address.clone(), length });
             ServerCommand::Fetch(
                 server,
-                Fetch { replica, version: VERSION, source, replace: false, awaited: true },
+                Fetch {
+                    replica,
+                    version: VERSION,
+                    source,
+                    replace: false,
+                    awaited: true,
+                    priority: Priority::Urgent,
+                },
             )
         }
     };

@@ -7,6 +7,7 @@ use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 use super::{ClusterView, Jobs, Occupancy, Targets};
 use crate::repair::job::{Assigned, Job};
 use crate::repair::load::{Task, Work};
+use crate::repair::window::Handling;
 use crate::repair::{Build, Limits, Origin, Step};
 
 impl Jobs {
@@ -130,7 +131,9 @@ impl Jobs {
             }
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
                 let task = Task::new(Work::Fetch, bytes, may_batch);
-                let busy = |server: ServerId| self.loads.get(&server).map_or(0, |load| load.fetch_bytes);
+                let busy = |server: ServerId| {
+                    self.loads.get(&server).map_or(0, |load| load.transfers.bytes_per_disk())
+                };
                 let has_time = |source: &&(ServerId, ChunkVersion)| has_space(source.0, task);
                 sources.iter().find(has_time)?;
                 let (server, replace) = match step {
@@ -152,7 +155,7 @@ impl Jobs {
                     .filter(|(source, _)| cluster.distance(server, *source) == nearest);
                 let &(source, version) = near.min_by_key(|(source, _)| busy(*source))?;
                 let tasks = vec![(server, task), (source, task)];
-                let small_bytes = u32::try_from(bytes).ok().filter(|_| task.is_batched);
+                let small_bytes = u32::try_from(bytes).ok().filter(|_| task.handling == Handling::Batched);
                 Some((vec![Job::Fetch { server, source, version, replace, small_bytes }], tasks))
             }
         }

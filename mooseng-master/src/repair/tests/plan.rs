@@ -21,6 +21,35 @@ impl ClusterView for Steps {
     fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
         false
     }
+
+    fn disks(&self, _: ServerId) -> usize {
+        12
+    }
+}
+
+#[test]
+fn servers_with_many_disks_get_more_transfers_while_those_end_promptly() {
+    let mut jobs = Jobs::default();
+    let mut ledger = Ledger::default();
+    (1..=1000).for_each(|raw| ledger.note(ChunkId::from_raw(raw), None, Some(Urgency::TooFew)));
+    let fetch = (Step::Fetch { sources: vec![(server(1), version(1))] }, 64 << 20);
+    let mut steps = Steps((1..=1000).map(|raw| (raw, fetch.clone())).collect());
+    let mut now = Duration::ZERO;
+    let mut running = std::collections::VecDeque::new();
+    let mut running_after = |completions: usize, interval: Duration| {
+        for _ in 0..completions {
+            now += interval;
+            let plan = jobs.plan(now, &Limits::default(), &ledger, &mut steps);
+            running.extend(plan.jobs.into_iter().map(|(chunk, _)| chunk));
+            let done = running.pop_front().unwrap();
+            ledger.note(done, None, None);
+            jobs.follow(done, None);
+        }
+        running.len() + 1
+    };
+    assert_eq!(running_after(1, Duration::ZERO), 4);
+    assert_eq!(running_after(100, Duration::from_millis(100)), 48);
+    assert!((15..=31).contains(&running_after(200, Duration::from_secs(1))));
 }
 
 #[test]

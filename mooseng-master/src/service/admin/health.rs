@@ -59,6 +59,7 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.holds_deletions = view.timelines.holds_deletions(group, now);
     reply.unknown = ledger.unknown();
     reply.todo = ledger.todo_len() as u64;
+    reply.repair_left_s = ledger.forecast.time_left().map(|left| left.as_secs());
     reply.complete = ledger.is_complete();
     reply.is_counted = ledger.is_counted();
     reply.omitted_files = group.state().sources().iter().map(|(_, it)| it.omitted.total()).sum();

@@ -1,6 +1,7 @@
 //! Encodes the workers' commands and pushes them to chunkservers.
 
 use mooseng_protocol::convert::ranges_to_wire;
+use mooseng_protocol::token::Priority;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::{ChunkVersion, Code, ReplicaId, SessionId};
 
@@ -68,7 +69,7 @@ pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, comman
 
 fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> schema::CopyChunk {
     let only = if let CloneScope::Only(ranges) = &clone.scope { ranges_to_wire(ranges) } else { Vec::new() };
-    schema::CopyChunk {
+    let mut command = schema::CopyChunk {
         length: only.last().map_or(clone.source.length, |last| last.to),
         only,
         compares: clone.scope == CloneScope::WholeUnlessSimilar,
@@ -80,7 +81,11 @@ fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> schema::CopyCh
         is_remote: clone.is_remote,
         base: clone.base.map(|base| Box::new(clone_source(tokens, now, *base))),
         ..clone_source(tokens, now, clone.source)
+    };
+    if command.awaited {
+        command.token = tokens.with_priority(command.token, Priority::Urgent);
     }
+    command
 }
 
 /// Returns the fields of a clone's command that say where to read.
@@ -136,8 +141,13 @@ fn encoding(source: &Source) -> Option<pb::ShardEncoding> {
 }
 
 fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
-    let Fetch { replica, version, source, replace, awaited } = fetch;
-    let token = |version| tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version);
+    let Fetch { replica, version, source, replace, awaited, priority } = fetch;
+    let token = |version| {
+        tokens.with_priority(
+            tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version),
+            priority,
+        )
+    };
     let command = schema::CopyChunk {
         chunk: replica.chunk().raw(),
         part: replica.index().into(),
@@ -162,7 +172,8 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
             schema::CopyChunk { source: address, length, token: token(version), ..command }
         }
         Source::Leased { address, origin } => {
-            let token = tokens.for_fetching(now, replica.chunk(), version, origin);
+            let token =
+                tokens.with_priority(tokens.for_fetching(now, replica.chunk(), version, origin), priority);
             schema::CopyChunk { source: address, token, ..command }
         }
         Source::Staged { address, length } => {
@@ -177,7 +188,7 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
             let other = |(address, replica): (String, ReplicaId)| pb::PartTarget {
                 address,
                 index: replica.index().into(),
-                token: tokens.for_delivering(now, replica, version),
+                token: tokens.with_priority(tokens.for_delivering(now, replica, version), priority),
             };
             let others = others.into_iter().map(other).collect();
             let patch = patch.map(|patch| patch_source(tokens, now, patch));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState};
 use mooseng_protocol::pb;
+use mooseng_protocol::token::Priority;
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, Goal, ReplicaId, ServerId, Strictness};
 
 use crate::group::Now;
@@ -242,7 +243,14 @@ impl Placer<'_> {
             return Ok(Some(Remedy::Renew));
         }
         let source = Source::Leased { address: source.address.clone(), origin: it.state.origin_of(it.chunk) };
-        let fetch = Fetch { replica, version: copy.version, source, replace: true, awaited: true };
+        let fetch = Fetch {
+            replica,
+            version: copy.version,
+            source,
+            replace: true,
+            awaited: true,
+            priority: Priority::Urgent,
+        };
         send_command(self.cluster, self.recaller.out, now, ServerCommand::Fetch(target, fetch));
         self.cluster.registry.record_assignment(target);
         let wait = self.space_wait(it.state, at, now.mono);

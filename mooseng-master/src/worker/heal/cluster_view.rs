@@ -274,6 +274,11 @@ impl ClusterView for RoundView<'_, '_> {
             .is_some_and(|known| known.fetching.contains(&chunk) && !known.is_slow())
     }
 
+    fn disks(&self, server: ServerId) -> usize {
+        let Some(known) = self.round.registry.get(server) else { return 1 };
+        known.disks.iter().filter(|disk| !disk.failed).count()
+    }
+
     fn has_batches(&self) -> bool {
         self.round.state().format_version() >= FormatVersion::RESILIENCE
     }

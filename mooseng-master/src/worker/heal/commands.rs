@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use mooseng_meta::command::TreeCommand;
 use mooseng_meta::{RepairCommand, TimelineCommand};
+use mooseng_protocol::token::Priority;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::sources::source;
-use crate::repair::{Job, Plan, holes_to_confirm};
+use crate::repair::{Job, Ledger, Plan, Urgency, holes_to_confirm};
 use crate::worker::{Fetch, Round, ServerCommand, Source};
 
 /// Starts the jobs of a plan.
@@ -37,19 +38,21 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
                     }
                 };
                 let awaited = round.ledger.quiescer.is_held(chunk);
+                let priority = priority(round.ledger, chunk, awaited);
                 round.send_command(ServerCommand::Fetch(
                     server,
-                    Fetch { replica, version, source, replace, awaited },
+                    Fetch { replica, version, source, replace, awaited, priority },
                 ));
             }
             Job::Build { server, index, build, others } => {
                 let (version, replace) = (build.version, build.replaces);
                 let awaited = round.ledger.is_decode_wanted(chunk);
+                let priority = priority(round.ledger, chunk, awaited);
                 let source = source(round, chunk, server, index, build, &others);
                 if let (Some(replica), Some(source)) = (replica_at(index), source) {
                     round.registry.record_assignment(server);
                     others.iter().for_each(|(_, other)| round.registry.record_assignment(*other));
-                    let fetch = Fetch { replica, version, source, replace, awaited };
+                    let fetch = Fetch { replica, version, source, replace, awaited, priority };
                     round.send_command(ServerCommand::Fetch(server, fetch));
                 }
             }
@@ -79,6 +82,17 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
         }
     }
     server_commands.issue(round);
+}
+
+/// Returns the priority of a chunk's transfer at the disks that take part.
+fn priority(ledger: &Ledger, chunk: ChunkId, awaited: bool) -> Priority {
+    if awaited || ledger.needs(chunk, Urgency::LastCopy) {
+        Priority::Urgent
+    } else if ledger.needs(chunk, Urgency::TooFew) || ledger.needs(chunk, Urgency::Doubt) {
+        Priority::Repair
+    } else {
+        Priority::Low
+    }
 }
 
 /// Has a server's copy adopt the reserved version, and confirm the chunk's holes.
