@@ -9,6 +9,7 @@ mod cells;
 pub(crate) mod counts;
 mod csi;
 mod disk;
+mod disks;
 mod empty;
 mod everyday;
 mod failover;
@@ -172,6 +173,7 @@ pub(crate) fn run(
         Some(SuiteName::Scale) => return scale::run(root, args, scratch.path()),
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
+        Some(SuiteName::Disks) => return disks::run(root, args, scratch.path()),
         Some(SuiteName::SmallCopies) => return small_copies::run(root, args, scratch.path()),
         Some(SuiteName::S3) => return s3::run(root, args, scratch.path()),
         Some(SuiteName::Csi) => return csi::run(root, args, scratch.path()),

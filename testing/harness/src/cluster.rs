@@ -375,7 +375,12 @@ impl Cluster {
 
     /// Sets a configuration key to this TOML value, from the next remount on.
     pub(crate) fn set_mount_key(&self, key: &str, value: &str) -> Result<()> {
-        let config = self.config("mount");
+        self.set_key("mount", key, value)
+    }
+
+    /// Sets a daemon's configuration key to this TOML value, from its next start on.
+    pub(crate) fn set_key(&self, daemon: &str, key: &str, value: &str) -> Result<()> {
+        let config = self.config(daemon);
         let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
         Ok(fs::write(&config, with_key(&text, key, value))?)
     }

@@ -27,9 +27,12 @@ pub(crate) struct BenchArgs {
     /// Measure this `mooseng` binary instead of making a release build.
     #[arg(long, value_name = "PATH", conflicts_with = "dir")]
     pub(super) binary: Option<PathBuf>,
-    /// MiB of files in the `rebuild` suite; needs about 2.5 times as much disk space.
+    /// MiB of files in the `rebuild` and `disks` suites; they need about 2.5 and 4 times as much disk space.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
     pub(super) stored: u64,
+    /// How many times slower than hard disks those of the `disks` suite are.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
+    pub(super) slowdown: u32,
     /// Measure this directory instead of starting a cluster.
     #[arg(long)]
     pub(super) dir: Option<PathBuf>,
@@ -133,6 +136,8 @@ pub(crate) enum SuiteName {
     Servers,
     /// Time to re-replicate a lost chunkserver's copies, and the impact on clients.
     Rebuild,
+    /// Repair and the shares of clients on 24 disks that are slowed to the speed of hard disks.
+    Disks,
     /// A million small files: the chunkservers' memory, and the time to replace a lost one's copies.
     SmallCopies,
     /// `mooseng import` from MooseFS, beside `rsync`.

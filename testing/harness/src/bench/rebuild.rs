@@ -4,7 +4,7 @@
 //! All servers share one disk, which reads and writes each new copy, as it does for the baseline file copy. Clients run
 //! a light load and pause after each operation, since the suite does not measure peak throughput.
 
-mod copies;
+pub(super) mod copies;
 mod system;
 
 use std::path::Path;

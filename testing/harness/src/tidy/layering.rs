@@ -44,6 +44,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("testing/script", &["env", "client"]),
     ("testing/harness", &["types", "history"]),
     ("testing/features", &[]),
+    ("testing/hard-disk", &[]),
     ("xtask", &[]),
 ];
 

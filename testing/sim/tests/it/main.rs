@@ -6,6 +6,7 @@ mod delegated_ops;
 mod determinism;
 mod leases;
 mod paths;
+mod rebuild;
 mod seeds;
 mod shared_dirs;
 mod worlds;

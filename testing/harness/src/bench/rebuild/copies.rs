@@ -19,18 +19,18 @@ const SIDECAR: &str = ".meta";
 type Lengths = BTreeMap<(usize, String), u64>;
 
 /// A snapshot of the copies on some disks.
-pub(super) struct Copies {
+pub(in crate::bench) struct Copies {
     disks: Vec<PathBuf>,
     before: Lengths,
 }
 
 impl Copies {
-    pub(super) fn of(disks: Vec<PathBuf>) -> Result<Copies> {
+    pub(in crate::bench) fn of(disks: Vec<PathBuf>) -> Result<Copies> {
         let before = scan(&disks)?;
         Ok(Copies { disks, before })
     }
 
-    pub(super) fn total(&self) -> u64 {
+    pub(in crate::bench) fn total(&self) -> u64 {
         self.before.values().sum()
     }
 
@@ -40,7 +40,7 @@ impl Copies {
     }
 
     /// Returns the total length of the new copies.
-    pub(super) fn more(&self) -> Result<u64> {
+    pub(in crate::bench) fn more(&self) -> Result<u64> {
         let now = scan(&self.disks)?;
         Ok(now.iter().filter(|(copy, _)| !self.before.contains_key(*copy)).map(|(_, bytes)| bytes).sum())
     }
