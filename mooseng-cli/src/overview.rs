@@ -133,20 +133,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let (chunks, cells) = (chunks.map(ChunkHealth::from), cells::table(&map));
     let regions = regions.and_then(|pending| wait(&pending, deadline, &mut incomplete));
     let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
-    let verdict = match (cluster.leader(), &chunks) {
-        (None, _) => (Safety::Unavailable, "no leader; programs wait until there is one".into()),
-        _ if cluster.is_confined() => (Safety::Unknown, "not shown to a client of an export".into()),
-        (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
-        (_, Some(chunks)) => {
-            let lost_region = regions.as_ref().and_then(|regions| regions.degraded.as_deref());
-            judge(
-                chunks,
-                cluster.reply.chunks,
-                cluster.voters.saturating_sub(cluster.voters_reachable),
-                lost_region,
-            )
-        }
-    };
+    let verdict = verdict(&cluster, chunks.as_ref(), regions.as_ref());
     let (mut safety, mut summary) = cells::judge(&cells, is_led, verdict);
     if safety == Safety::Safe
         && let Some(finding) = findings.iter().find(|finding| finding.id == "DATA_ON_ONE_HOST")
@@ -177,6 +164,28 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         cells,
         map,
     })
+}
+
+/// Says how safe the data is, and why, apart from the other cells.
+fn verdict(
+    cluster: &ClusterStatus,
+    chunks: Option<&ChunkHealth>,
+    regions: Option<&RegionStatus>,
+) -> (Safety, String) {
+    match (cluster.leader(), chunks) {
+        (None, _) => (Safety::Unavailable, "no leader; programs wait until there is one".into()),
+        _ if cluster.is_confined() => (Safety::Unknown, "not shown to a client of an export".into()),
+        (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
+        (_, Some(chunks)) => {
+            let lost_region = regions.and_then(|regions| regions.degraded.as_deref());
+            judge(
+                chunks,
+                cluster.reply.chunks,
+                cluster.voters.saturating_sub(cluster.voters_reachable),
+                lost_region,
+            )
+        }
+    }
 }
 
 /// Runs a query on a thread that ends with the query's own timeouts, whether or not anyone still waits.

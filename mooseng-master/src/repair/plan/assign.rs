@@ -15,6 +15,10 @@ impl Jobs {
         self.loads.get(&server).copied().unwrap_or_default().has_space(task, limits)
     }
 
+    fn bytes_per_disk(&self, server: ServerId) -> u64 {
+        self.loads.get(&server).map_or(0, |load| load.transfers.bytes_per_disk())
+    }
+
     fn occupancy(&self, server: ServerId, task: Task, limits: &Limits, now: Duration) -> Occupancy {
         match () {
             () if self.has_space(server, task, limits) => Occupancy::Free,
@@ -131,9 +135,6 @@ impl Jobs {
             }
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
                 let task = Task::new(Work::Fetch, bytes, may_batch);
-                let busy = |server: ServerId| {
-                    self.loads.get(&server).map_or(0, |load| load.transfers.bytes_per_disk())
-                };
                 let has_time = |source: &&(ServerId, ChunkVersion)| has_space(source.0, task);
                 sources.iter().find(has_time)?;
                 let (server, replace) = match step {
@@ -153,7 +154,7 @@ impl Jobs {
                     .iter()
                     .filter(has_time)
                     .filter(|(source, _)| cluster.distance(server, *source) == nearest);
-                let &(source, version) = near.min_by_key(|(source, _)| busy(*source))?;
+                let &(source, version) = near.min_by_key(|(source, _)| self.bytes_per_disk(*source))?;
                 let tasks = vec![(server, task), (source, task)];
                 let small_bytes = u32::try_from(bytes).ok().filter(|_| task.handling == Handling::Batched);
                 Some((vec![Job::Fetch { server, source, version, replace, small_bytes }], tasks))
