@@ -42,7 +42,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(2);
 pub enum RepairMode {
     /// Each class has its own share, and keeps few transfers running while clients are active.
     Yielding,
-    /// All background work has the share of the most urgent, and may use its threads in full.
+    /// All transfers have the share of the most urgent, and may use its threads in full.
     Unthrottled,
 }
 
@@ -222,17 +222,17 @@ impl<J> Scheduler<J> {
 
     fn next_owner(&self, now: Duration) -> Option<Owner> {
         for class in self.class_order.iter() {
-            match class {
+            let owner = match class {
                 // If every waiting client has enough jobs running, a class that is ahead of them still waits. It would
                 // otherwise take the disk's time that is theirs.
                 Class::Clients => {
                     return self.client_order.iter().find(|owner| self.may_start_client(now, *owner));
                 }
-                Class::Background(priority) => {
-                    if self.may_start_background(now, priority) {
-                        return Some(Owner::Background(priority));
-                    }
-                }
+                Class::Background(priority) => Owner::Background(priority),
+                Class::Maintenance => Owner::Maintenance,
+            };
+            if self.has_thread_for(class) && !self.would_delay_clients(now, owner) {
+                return Some(owner);
             }
         }
         None
@@ -247,23 +247,33 @@ impl<J> Scheduler<J> {
         }
     }
 
-    fn may_start_background(&self, now: Duration, priority: Priority) -> bool {
-        let clients = self.counts(Class::Clients);
+    /// Returns the number of running jobs of all classes but the clients'.
+    fn background_running(&self) -> usize {
         let running: usize = self.counts.iter().map(|counts| counts.running).sum();
-        let background_running = running - clients.running;
-        // Slow background jobs, such as syncs, must leave a thread for clients.
-        if background_running >= self.threads.saturating_sub(1).max(1) {
+        running - self.counts(Class::Clients).running
+    }
+
+    /// Whether a background class may occupy another thread. Slow jobs, such as syncs, must leave one for clients.
+    fn has_thread_for(&self, class: Class) -> bool {
+        let background = self.background_running();
+        let maintenance = self.counts(Class::Maintenance).running;
+        let leaves_one = background + 1 < self.threads;
+        if class == Class::Maintenance {
+            return background == 0 || (leaves_one && maintenance < self.threads / 2);
+        }
+        // A batch of deletions can take longer than another server waits for a piece.
+        leaves_one || background == maintenance
+    }
+
+    /// Whether a further job of a background owner would only lengthen the clients' wait.
+    fn would_delay_clients(&self, now: Duration, owner: Owner) -> bool {
+        let is_unthrottled = self.repair_mode == RepairMode::Unthrottled && owner != Owner::Maintenance;
+        if is_unthrottled || !self.activity.has_any(now) {
             return false;
         }
-        if self.repair_mode == RepairMode::Unthrottled || !self.activity.has_any(now) {
-            return true;
-        }
         // Beside clients that keep many jobs at the disk, one transfer at a time would not reach the class's share.
-        let clients_outstanding = clients.ready + clients.running;
-        if background_running < clients_outstanding {
-            return true;
-        }
-        !self.is_saturating(Owner::Background(priority))
+        let clients = self.counts(Class::Clients);
+        self.background_running() >= clients.ready + clients.running && self.is_saturating(owner)
     }
 
     /// Whether the owner's next job is a transfer, and its running ones suffice to keep the disk busy.

@@ -7,7 +7,6 @@ use std::sync::mpsc::sync_channel;
 use std::time::Instant;
 
 use mooseng_env::{BufferPool, Condvar, Threads};
-use mooseng_protocol::token::Priority;
 use mooseng_types::ReplicaId;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -18,8 +17,6 @@ const WRITE_BUDGET_BYTES: usize = 96 << 20;
 /// Budget for bytes read from one disk and not yet sent. It is separate so that a thread waiting for a read buffer
 /// never depends on jobs queued behind it.
 const READ_BUDGET_BYTES: usize = 256 << 20;
-/// The owner of scrubbing, deletions and the server's other maintenance.
-const MAINTENANCE: Owner = Owner::Background(Priority::Low);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -135,13 +132,13 @@ impl IoPool {
 
     /// Queues a job of maintenance unless the queue is full.
     pub(crate) fn submit_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueError> {
-        self.shared.add_if_room(Ticket::transfer(MAINTENANCE), Box::new(job))
+        self.shared.add_if_room(Ticket::transfer(Owner::Maintenance), Box::new(job))
     }
 
     /// Queues the next step of an already admitted task of maintenance. The caller bounds the number of such tasks, so only
     /// a stopped pool refuses it.
     pub(crate) fn continue_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueError> {
-        self.shared.add(self.shared.lock(), Ticket::transfer(MAINTENANCE), Box::new(job))
+        self.shared.add(self.shared.lock(), Ticket::transfer(Owner::Maintenance), Box::new(job))
     }
 
     /// Refuses new jobs, finishes the queued ones and joins the threads.
@@ -214,6 +211,7 @@ impl Shared {
 mod tests {
     use std::collections::HashMap;
 
+    use mooseng_protocol::token::Priority;
     use mooseng_types::{ChunkId, SessionId};
 
     use super::*;
@@ -264,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn background_jobs_leave_a_thread_for_clients() {
+    fn maintenance_leaves_threads_for_clients_and_repair() {
         let pool = IoPool::start("test", 4).unwrap();
         let (started, is_started) = sync_channel::<()>(8);
         let gate = Arc::new(Mutex::new(()));
@@ -278,8 +276,11 @@ mod tests {
             };
             pool.submit_background(slow).unwrap();
         }
-        assert_eq!(is_started.iter().take(3).count(), 3);
-        assert_eq!(pool.run_in_turn(client(1), || is_started.try_recv().is_ok()), Ok(false));
+        assert_eq!(is_started.iter().take(2).count(), 2);
+        let repair = Ticket::transfer(Owner::Background(Priority::Low));
+        let has_third =
+            pool.run_in_turn(repair, || pool.run_in_turn(client(1), || is_started.try_recv().is_ok()));
+        assert_eq!(has_third, Ok(Ok(false)));
         drop(closed);
         pool.stop();
         assert!(is_started.try_recv().is_ok());

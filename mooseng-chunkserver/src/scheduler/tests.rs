@@ -125,7 +125,7 @@ fn clients_share_equally_whatever_their_depth() {
 
 #[test]
 fn quiet_client_waits_for_one_transfer_of_a_greedy_neighbour() {
-    for neighbour in [client(2), URGENT, REPAIR, LOW] {
+    for neighbour in [client(2), URGENT, REPAIR, LOW, Owner::Maintenance] {
         let outcomes = run(&[quiet(client(1)), greedy(neighbour, 32)], RepairMode::Yielding);
         assert!(outcomes[0].longest <= BULK + SMALL, "{neighbour:?}: {outcomes:?}");
         assert!(outcomes[0].share + outcomes[1].share > 0.97, "the disk idles: {outcomes:?}");
@@ -158,6 +158,19 @@ fn slow_syncs_of_one_client_run_together() {
 }
 
 #[test]
+fn long_maintenance_holds_up_no_transfer() {
+    for threads in 2..=8 {
+        let mut scheduler = Scheduler::new(threads);
+        let mut started = |owner| {
+            (0..8).for_each(|_| scheduler.push(Duration::ZERO, Ticket::transfer(owner), ()));
+            std::iter::from_fn(|| scheduler.start(Duration::ZERO)).count()
+        };
+        assert_eq!(started(Owner::Maintenance), threads / 2);
+        assert!(started(LOW) >= 1, "{threads} threads");
+    }
+}
+
+#[test]
 fn full_queue_refuses_only_those_who_filled_it() {
     let mut scheduler = Scheduler::new(THREADS);
     let mut fill = |owner| {
@@ -186,7 +199,8 @@ fn idle_clients_are_forgotten() {
 }
 
 fn any_ticket() -> impl Strategy<Value = Ticket> {
-    let owners = vec![client(1), client(2), client(3), Owner::Server, URGENT, REPAIR, LOW];
+    let owners =
+        vec![client(1), client(2), client(3), Owner::Server, URGENT, REPAIR, LOW, Owner::Maintenance];
     let accesses = vec![Access::Transfer, Access::Commit];
     let copies = prop::option::of((0..3_u64).prop_map(|raw| ReplicaId::full_copy(ChunkId::from_raw(raw))));
     (prop::sample::select(owners), prop::sample::select(accesses), copies)
@@ -221,7 +235,7 @@ proptest! {
                 running.push((job, number));
             }
             let background = running.iter().filter(|(job, _)| job.ticket.owner.class() != Class::Clients).count();
-            prop_assert!(threads == 1 || background < threads);
+            prop_assert!(threads <= 2 || background < threads);
             prop_assert!(scheduler.is_empty() || !running.is_empty(), "jobs wait for an idle disk");
         }
         prop_assert!(unfinished.is_empty() && scheduler.ordered.is_empty());

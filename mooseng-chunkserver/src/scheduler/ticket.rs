@@ -10,8 +10,10 @@ pub enum Owner {
     Client(SessionId),
     /// The server's own short jobs, and an administrator's requests. They share like one more client.
     Server,
-    /// Repair, moves and the server's maintenance.
+    /// The transfers of repair and of moves.
     Background(Priority),
+    /// Scrubbing, deletions and the server's other long jobs.
+    Maintenance,
 }
 
 /// What a job does to the disk.
@@ -39,6 +41,7 @@ pub struct Ticket {
 pub(super) enum Class {
     Clients,
     Background(Priority),
+    Maintenance,
 }
 
 impl Owner {
@@ -56,6 +59,7 @@ impl Owner {
         match self {
             Self::Client(_) | Self::Server => Class::Clients,
             Self::Background(priority) => Class::Background(priority),
+            Self::Maintenance => Class::Maintenance,
         }
     }
 }
@@ -75,7 +79,7 @@ impl Ticket {
 }
 
 impl Class {
-    pub(super) const COUNT: usize = 4;
+    pub(super) const COUNT: usize = 5;
 
     pub(super) fn index(self) -> usize {
         match self {
@@ -83,16 +87,17 @@ impl Class {
             Self::Background(Priority::Urgent) => 1,
             Self::Background(Priority::Repair) => 2,
             Self::Background(Priority::Low) => 3,
+            Self::Maintenance => 4,
         }
     }
 
-    /// Beside busy clients, urgent repair gets 60% of the disk, other repair 40%, and the rest 10%.
+    /// Beside busy clients, urgent repair gets 60% of the disk, other repair 40%, and moves and maintenance 10% each.
     pub(super) fn weight(self) -> u32 {
         match self {
             Self::Clients => 18,
             Self::Background(Priority::Urgent) => 27,
             Self::Background(Priority::Repair) => 12,
-            Self::Background(Priority::Low) => 2,
+            Self::Background(Priority::Low) | Self::Maintenance => 2,
         }
     }
 }
