@@ -21,6 +21,27 @@ impl ClusterView for Steps {
     fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
         false
     }
+}
+
+/// Steps among servers with twelve disks each.
+struct ManyDisks(Steps);
+
+impl ClusterView for ManyDisks {
+    fn step(&mut self, chunk: ChunkId, failing: &[ServerId]) -> Option<(Step, u64)> {
+        self.0.step(chunk, failing)
+    }
+
+    fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
+        self.0.target(chunk, targets)
+    }
+
+    fn places(&mut self, chunk: ChunkId, indexes: &[u8], targets: &Targets<'_>) -> Vec<(u8, ServerId)> {
+        self.0.places(chunk, indexes, targets)
+    }
+
+    fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
+        false
+    }
 
     fn disks(&self, _: ServerId) -> usize {
         12
@@ -33,7 +54,7 @@ fn servers_with_many_disks_get_more_transfers_while_those_end_promptly() {
     let mut ledger = Ledger::default();
     (1..=1000).for_each(|raw| ledger.note(ChunkId::from_raw(raw), None, Some(Urgency::TooFew)));
     let fetch = (Step::Fetch { sources: vec![(server(1), version(1))] }, 64 << 20);
-    let mut steps = Steps((1..=1000).map(|raw| (raw, fetch.clone())).collect());
+    let mut steps = ManyDisks(Steps((1..=1000).map(|raw| (raw, fetch.clone())).collect()));
     let mut now = Duration::ZERO;
     let mut running = std::collections::VecDeque::new();
     let mut running_after = |completions: usize, interval: Duration| {
