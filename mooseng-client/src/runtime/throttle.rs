@@ -200,7 +200,9 @@ impl Throttle {
         waiter: &Arc<Condvar>,
         patience: &mut impl FnMut() -> Result<Patience>,
     ) -> Result<()> {
-        let mut polled = self.clock.monotonic();
+        // The first check comes at once. An invalidation follows a reader through its file, and would wait anew for each
+        // of its reads.
+        let mut next_poll = Duration::ZERO;
         loop {
             let now = self.clock.monotonic();
             // The limit may have been removed, and even set again.
@@ -214,11 +216,11 @@ impl Throttle {
                 return Ok(());
             }
             interrupt::check()?;
-            if now < polled + POLL_INTERVAL {
-                waiter.wait_for(lanes, pause.min(polled + POLL_INTERVAL - now));
+            if now < next_poll {
+                waiter.wait_for(lanes, pause.min(next_poll - now));
                 continue;
             }
-            polled = now;
+            next_poll = now + POLL_INTERVAL;
             if MutexGuard::unlocked(lanes, &mut *patience)? == Patience::Overtake {
                 return Ok(());
             }
