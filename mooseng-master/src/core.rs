@@ -33,7 +33,7 @@ pub use self::hosting::StoreEffect;
 pub use crate::conn::ConnId;
 pub use crate::group::{Group, GroupConfig, Groups, Now, PeerHello};
 #[doc(hidden)]
-pub use crate::repair::{Handling, TransferWindow};
+pub use crate::service::{Handling, TransferWindow};
 pub use crate::service::{Limits, RepairProgress, Service, ServiceConfig};
 
 #[doc(hidden)]

@@ -113,6 +113,8 @@ pub use self::scans::{Scan, ScanResult};
 pub(crate) use self::security::policy_version;
 
 pub use crate::repair::Limits;
+#[doc(hidden)]
+pub use crate::repair::{Handling, TransferWindow};
 
 /// The configuration of the service.
 #[derive(Clone, Debug)]

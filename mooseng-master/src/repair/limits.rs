@@ -24,7 +24,7 @@ pub struct Limits {
     pub report_lag: Duration,
     /// A job without a result after this time is reissued. The time doubles for a transfer that has timed out before.
     pub job_timeout: Duration,
-    /// Copies that one server may fetch, or be the source of, at a time. A fast server gets this for each of its disks.
+    /// Copies that one server may fetch, or be the source of, at a time. A fast server with several disks gets more.
     pub fetches: usize,
     /// The same in bytes. The last copy may exceed the limit.
     pub fetch_bytes: u64,

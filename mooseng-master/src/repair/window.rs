@@ -45,7 +45,8 @@ impl Allowance {
         if 2 * self.used >= base.saturating_add(self.extra) {
             self.extra += amount;
         }
-        self.extra = self.extra.min(base.saturating_mul(further_disks));
+        // Transfers fall on disks at random. With only the base for each, a quarter of the disks would be idle.
+        self.extra = self.extra.min(base.saturating_mul(2 * further_disks));
     }
 }
 
@@ -144,7 +145,7 @@ mod tests {
     #[test]
     fn window_grows_to_the_disks_only_as_far_as_the_link_allows() {
         for (disks, mib_per_s, expected) in
-            [(1, 1e4, 4), (12, 1e4, 48), (60, 1e4, 240), (60, 110.0, 26), (60, 0.25, 4)]
+            [(1, 1e4, 4), (12, 1e4, 92), (60, 1e4, 476), (60, 110.0, 26), (60, 0.25, 4)]
         {
             assert_eq!(
                 settle(&mut with_disks(disks), CHUNK_SIZE, mib_per_s),
@@ -157,7 +158,7 @@ mod tests {
     #[test]
     fn window_shrinks_when_the_server_slows_down() {
         let mut window = with_disks(12);
-        assert_eq!([1e4, 8.0].map(|mib_per_s| settle(&mut window, CHUNK_SIZE, mib_per_s)), [48, 4]);
+        assert_eq!([1e4, 8.0].map(|mib_per_s| settle(&mut window, CHUNK_SIZE, mib_per_s)), [92, 4]);
     }
 
     #[test]

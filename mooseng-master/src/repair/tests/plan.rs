@@ -69,8 +69,8 @@ fn servers_with_many_disks_get_more_transfers_while_those_end_promptly() {
         running.len() + 1
     };
     assert_eq!(running_after(1, Duration::ZERO), 4);
-    assert_eq!(running_after(100, Duration::from_millis(100)), 48);
-    assert!((15..=31).contains(&running_after(200, Duration::from_secs(1))));
+    assert_eq!(running_after(100, Duration::from_millis(100)), 92);
+    assert!((25..=51).contains(&running_after(300, Duration::from_millis(600))));
 }
 
 #[test]
