@@ -8,18 +8,17 @@
 //! every server applies writes in the same order.
 
 mod activity;
-mod fair_order;
 mod ticket;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use mooseng_env::fair_order::FairOrder;
 use mooseng_protocol::token::Priority;
 use mooseng_types::ReplicaId;
 
 use self::activity::ClientActivity;
-use self::fair_order::FairOrder;
 use self::ticket::Class;
 pub use self::ticket::{Access, Owner, Ticket};
 
@@ -34,6 +33,9 @@ const CLIENTS_WAITING_MAX: usize = 8192;
 const RUNNING_TIME_MAX: Duration = Duration::from_millis(8);
 /// A job is charged at most this, so that one slow job does not exclude its owner for long.
 const CHARGE_MAX: Duration = Duration::from_millis(250);
+/// How far an owner or a class may fall behind. Jobs are charged when they end, so a lower limit than the cost of all
+/// running ones would cut the share of an owner that never pauses.
+const CREDIT_MAX: Duration = Duration::from_secs(1);
 /// An idle owner is forgotten after this time.
 const FORGET_AFTER: Duration = Duration::from_secs(2);
 
@@ -101,8 +103,8 @@ impl<J> Scheduler<J> {
             repair_mode: RepairMode::Yielding,
             owners: BTreeMap::new(),
             counts: Default::default(),
-            class_order: FairOrder::default(),
-            client_order: FairOrder::default(),
+            class_order: FairOrder::new(CREDIT_MAX),
+            client_order: FairOrder::new(CREDIT_MAX),
             ordered: BTreeMap::new(),
             activity: ClientActivity::default(),
             next_pruning: Duration::ZERO,

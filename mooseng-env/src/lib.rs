@@ -15,6 +15,8 @@ pub mod disk;
 pub mod entropy;
 #[doc(hidden)]
 pub mod excerpt;
+#[doc(hidden)]
+pub mod fair_order;
 pub mod fd_passing;
 pub mod host;
 pub mod http;

@@ -3,8 +3,10 @@
 //! This is start-time fair queuing. Each client is charged the time that its requests take, and the one that has had the
 //! least goes next. More connections, or dearer requests, thus earn a client nothing.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+
+use mooseng_env::fair_order::FairOrder;
 
 /// How long one client is served in a turn while others are active. Their replies leave, and their new requests are
 /// noticed, only between turns.
@@ -19,8 +21,6 @@ const EXPIRIES_MAX: usize = 4;
 #[derive(Debug)]
 struct Account<T> {
     waiting: VecDeque<T>,
-    /// The virtual time at which its next request starts.
-    start: Duration,
     last_cost: Duration,
     last_served: Duration,
     /// The turn in which it was last served, and for how long.
@@ -32,12 +32,10 @@ struct Account<T> {
 #[derive(Debug)]
 pub(super) struct FairQueue<C, T> {
     accounts: BTreeMap<C, Account<T>>,
-    /// The clients that have items, by their start.
-    order: BTreeSet<(Duration, C)>,
+    /// The clients that have items. A client saves nothing while it is idle.
+    order: FairOrder<C>,
     /// Each account once, with a time not after its last use.
     expiries: VecDeque<(Duration, C)>,
-    /// The start of the item that was taken last.
-    virtual_time: Duration,
     len: usize,
     turn: u64,
     /// The time that one client gets in this turn, if others are active.
@@ -48,13 +46,12 @@ pub(super) struct FairQueue<C, T> {
     spent_in_turn: Duration,
 }
 
-impl<C, T> Default for FairQueue<C, T> {
+impl<C: Copy + Ord, T> Default for FairQueue<C, T> {
     fn default() -> Self {
         Self {
             accounts: BTreeMap::new(),
-            order: BTreeSet::new(),
+            order: FairOrder::new(Duration::ZERO),
             expiries: VecDeque::new(),
-            virtual_time: Duration::ZERO,
             len: 0,
             turn: 0,
             quantum: QUANTUM,
@@ -83,7 +80,6 @@ impl<C: Copy + Ord, T> FairQueue<C, T> {
             self.expiries.push_front((Duration::ZERO, client));
             Account {
                 waiting: VecDeque::new(),
-                start: Duration::ZERO,
                 last_cost: Duration::ZERO,
                 last_served: Duration::ZERO,
                 turn: 0,
@@ -91,9 +87,7 @@ impl<C: Copy + Ord, T> FairQueue<C, T> {
             }
         });
         if account.waiting.is_empty() {
-            // A client saves nothing while it is idle.
-            account.start = account.start.max(self.virtual_time);
-            self.order.insert((account.start, client));
+            self.order.join(client);
         }
         account.waiting.push_back(item);
         self.len += 1;
@@ -113,7 +107,7 @@ impl<C: Copy + Ord, T> FairQueue<C, T> {
 
     /// Takes the next item, which must then be charged. Returns `None` if none waits, or the turn should end first.
     pub(super) fn pop(&mut self) -> Option<Next<C, T>> {
-        let (start, client) = *self.order.first()?;
+        let client = self.order.iter().next()?;
         let is_alone = self.accounts.len() == 1;
         let account = self.accounts.get_mut(&client)?;
         if account.turn != self.turn {
@@ -130,25 +124,21 @@ impl<C: Copy + Ord, T> FairQueue<C, T> {
         }
         let item = account.waiting.pop_front()?;
         if account.waiting.is_empty() {
-            self.order.pop_first();
+            self.order.leave(client);
         }
         self.len -= 1;
-        self.virtual_time = start;
+        self.order.serve(client);
         Some(Next { client, item, time })
     }
 
     /// Records the time that a client's item has taken.
     pub(super) fn charge(&mut self, client: C, cost: Duration, now: Duration) {
         let Some(account) = self.accounts.get_mut(&client) else { return };
-        let was_queued = self.order.remove(&(account.start, client));
-        account.start += cost.min(COST_MAX);
+        self.order.charge(client, cost.min(COST_MAX));
         account.last_cost = cost;
         account.last_served = now;
         account.spent_in_turn += cost;
         self.spent_in_turn += cost;
-        if was_queued {
-            self.order.insert((account.start, client));
-        }
         self.expire(now);
     }
 
@@ -160,6 +150,7 @@ impl<C: Copy + Ord, T> FairQueue<C, T> {
             let Some(account) = self.accounts.get(&client) else { continue };
             if account.waiting.is_empty() && account.last_served + ACTIVE_FOR <= now {
                 self.accounts.remove(&client);
+                self.order.forget(client);
             } else {
                 self.expiries.push_back((now, client));
             }
