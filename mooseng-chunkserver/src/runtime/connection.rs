@@ -9,6 +9,7 @@ mod service;
 use std::cell::Cell;
 use std::io::IoSlice;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mooseng_env::{Threads, nonce};
 use mooseng_protocol::frame::Frame;
@@ -41,6 +42,9 @@ use crate::service::short_circuit::ShortCircuitRequest;
 use crate::service::tokens::Presenter;
 use crate::store::{ReadBytes, ReadResult};
 use mooseng_env::BufferPool;
+
+/// After a read has waited this long for its disk, a system call checks that its client still waits.
+const LONG_QUEUED: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. Its `number` rises
 /// with each accepted connection. `admit` may refuse an authenticated peer, and `on_welcomed` follows if it does not.
@@ -421,8 +425,16 @@ impl Connection {
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
         let (buffers, wait) = (Arc::clone(&pool.read_buffers), self.trace.wait());
         let ticket = Ticket::transfer(read.owner);
+        let socket = Arc::clone(&self.socket);
+        let queued_at = service.clock.monotonic();
         let job = move || {
-            let execute = || read.execute(&service.store, service.clock.monotonic(), &buffers);
+            let now = service.clock.monotonic();
+            // A client repeats a read that has timed out. An overloaded disk would soon serve only reads that have no reader.
+            if now >= queued_at + LONG_QUEUED && is_hung_up(&socket) {
+                let message = "the client has hung up while its read waited for the disk".into();
+                return outbox.refuse(in_flight, &CallError::Unavailable { message });
+            }
+            let execute = || read.execute(&service.store, now, &buffers);
             let done = wait
                 .run(Awaited::Disk(read.chunk.disk().root()), execute)
                 .and_then(|result| reply_to_read(&outbox, in_flight, result, &buffers));

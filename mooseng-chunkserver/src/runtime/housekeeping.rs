@@ -51,11 +51,10 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
                 queue_catalogue_rewrite(service, number);
             }
         }
-        service
-            .replies
-            .iter()
-            .zip(service.store.disks().iter())
-            .for_each(|(replies, disk)| replies.watch(disk));
+        let disks = service.store.disks().iter().zip(service.pools.iter());
+        for (replies, (disk, pool)) in service.replies.iter().zip(disks) {
+            replies.watch(disk, pool);
+        }
         clean_idle(service);
         connections.expire(service.clock.monotonic());
         service.store.report_failed_disks();

@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mooseng_env::{BufferPool, Condvar, Threads};
 use mooseng_types::ReplicaId;
@@ -49,6 +49,8 @@ struct Queue {
     scheduler: Scheduler<Job>,
     /// The jobs for clients and repair so far.
     requests: u64,
+    /// For each thread, when its job began.
+    running_since: Vec<Option<Instant>>,
     stopping: bool,
 }
 
@@ -61,8 +63,14 @@ impl std::fmt::Debug for Queue {
 impl IoPool {
     /// Starts `threads` threads.
     pub(crate) fn start(name: &str, threads: usize) -> io::Result<Self> {
+        let queue = Queue {
+            scheduler: Scheduler::new(threads),
+            requests: 0,
+            running_since: vec![None; threads],
+            stopping: false,
+        };
         let shared = Shared {
-            queue: Mutex::new(Queue { scheduler: Scheduler::new(threads), requests: 0, stopping: false }),
+            queue: Mutex::new(queue),
             work: Condvar::default(),
             not_full: Condvar::default(),
             started_at: Instant::now(),
@@ -75,7 +83,7 @@ impl IoPool {
         };
         for number in 0..threads {
             let shared = Arc::clone(&pool.shared);
-            pool.threads.spawn(&format!("{name}.{number}"), move || shared.work())?;
+            pool.threads.spawn(&format!("{name}.{number}"), move || shared.work(number))?;
         }
         Ok(pool)
     }
@@ -118,6 +126,12 @@ impl IoPool {
     /// Returns how many jobs [`Self::submit`] has been given. The server's own tasks use the methods below.
     pub(crate) fn requests(&self) -> u64 {
         self.shared.lock().requests
+    }
+
+    /// Returns the age of the oldest running job; zero if none runs.
+    pub(crate) fn oldest_running(&self) -> Duration {
+        let oldest = self.shared.lock().running_since.iter().flatten().min().copied();
+        oldest.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Queues a short job of the server unless the queue is full. Jobs for one copy run in order.
@@ -179,16 +193,18 @@ impl Shared {
         Ok(())
     }
 
-    fn work(&self) {
+    fn work(&self, thread: usize) {
         let mut queue = self.lock();
         loop {
-            let Some((running, job)) = queue.scheduler.start(self.started_at.elapsed()) else {
+            let now = Instant::now();
+            let Some((running, job)) = queue.scheduler.start(now - self.started_at) else {
                 if queue.stopping && queue.scheduler.is_empty() {
                     break;
                 }
                 self.work.wait(&mut queue);
                 continue;
             };
+            queue.running_since[thread] = Some(now);
             // The end of one job may have released several.
             let has_ready = queue.scheduler.has_ready();
             drop(queue);
@@ -199,6 +215,7 @@ impl Shared {
             job();
             let ended_at = self.started_at.elapsed();
             queue = self.lock();
+            queue.running_since[thread] = None;
             queue.scheduler.finish(ended_at, running);
         }
         drop(queue);

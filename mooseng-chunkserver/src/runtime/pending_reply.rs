@@ -6,6 +6,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ChunkCause;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::watchdog::Watchdog;
 use crate::service::completion::{Completion, fault};
@@ -86,9 +87,11 @@ impl DiskReplies {
 
     /// Fails the waiting replies if the disk hangs. Call it once per round of housekeeping. Their changes may still
     /// run, as after any timeout.
-    pub(super) fn watch(&self, disk: &ChunkDisk) {
+    pub(super) fn watch(&self, disk: &ChunkDisk, pool: &IoPool) {
+        let oldest_job = pool.oldest_running();
         let mut watchdog = self.lock();
-        let (overdue, is_stalled) = (watchdog.round(), watchdog.is_stalled());
+        let overdue = watchdog.round(oldest_job);
+        let is_stalled = watchdog.is_stalled();
         drop(watchdog);
         disk.set_stalled(is_stalled);
         overdue.iter().for_each(|reply| reply.finish_local(Err(stalled(disk))));

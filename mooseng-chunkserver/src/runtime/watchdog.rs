@@ -2,9 +2,12 @@
 //! Counts rounds of housekeeping instead of time: a pause of the whole process says nothing about a disk.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Rounds without a completed change after which a disk is stalled.
 const PATIENCE: u32 = 6;
+/// A round counts only if a job has been at the disk for this long. Otherwise the changes merely wait for their turn.
+const LONG_JOB: Duration = Duration::from_millis(500);
 /// Each recovery doubles the patience up to this, so that a very slow disk still completes requests.
 const PATIENCE_MAX: u32 = 64;
 /// Rounds after a recovery until the patience is normal again.
@@ -52,13 +55,15 @@ impl<W> Watchdog<W> {
         self.stuck_rounds >= self.patience
     }
 
-    /// Counts a round, and returns the callers to turn away.
-    pub(super) fn round(&mut self) -> Vec<W> {
+    /// Counts a round, given the age of the disk's oldest running job. Returns the callers to turn away.
+    pub(super) fn round(&mut self, oldest_job: Duration) -> Vec<W> {
         self.probation = self.probation.saturating_sub(1);
         if self.probation == 0 {
             self.patience = PATIENCE;
         }
-        self.stuck_rounds += u32::from(!self.waiting.is_empty());
+        if !self.waiting.is_empty() && oldest_job >= LONG_JOB {
+            self.stuck_rounds += 1;
+        }
         if self.is_stalled() { std::mem::take(&mut self.waiting).into_values().collect() } else { Vec::new() }
     }
 }
@@ -68,7 +73,17 @@ mod tests {
     use super::*;
 
     fn rounds(watchdog: &mut Watchdog<char>, count: u32) -> String {
-        (0..count).flat_map(|_| watchdog.round()).collect()
+        (0..count).flat_map(|_| watchdog.round(LONG_JOB)).collect()
+    }
+
+    #[test]
+    fn change_behind_many_short_reads_is_not_turned_away() {
+        let mut watchdog = Watchdog::default();
+        watchdog.begin('a');
+        for _ in 0..100 {
+            assert!(watchdog.round(Duration::from_millis(60)).is_empty());
+        }
+        assert_eq!(rounds(&mut watchdog, PATIENCE), "a");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Whole chunkservers on the loopback interface, with a scripted client and a scripted master.
 #![expect(clippy::unwrap_used, reason = "tests; the lint knows only functions marked as such")]
 
+mod abandoned_reads;
 mod authentication;
 mod certificates;
 mod chain;
