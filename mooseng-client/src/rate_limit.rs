@@ -1,7 +1,8 @@
 //! The token bucket that holds a client to its share of a rate limit (docs/design/rate-limits.md). Pure.
 //!
 //! A call proceeds as soon as the bucket is not in debt, and its cost delays the next one. A call may thus cost more
-//! than the bucket holds, and its cost need not be known in advance.
+//! than the bucket holds, and its cost need not be known in advance. Unlike `mooseng_env::token_bucket`, it keeps the debt in
+//! tokens and not as a time, so that a raised limit frees a call that waits.
 
 use std::time::Duration;
 
@@ -9,6 +10,9 @@ use std::time::Duration;
 const BURST: Duration = Duration::from_millis(100);
 /// Work that cannot wait, such as the kernel's write-back, delays later calls by at most this long.
 const DEBT_MAX: Duration = Duration::from_secs(30);
+/// The next call waits at most this many times as long as it takes at the rate. Work that cannot wait may keep the bucket in
+/// debt for ever.
+const SLOWDOWN_MAX: f64 = 10.0;
 /// A client that uses this part of its rate would probably use more.
 const USED_UP: f64 = 0.9;
 
@@ -19,6 +23,8 @@ pub(crate) struct Bucket {
     /// Negative for a debt.
     balance: f64,
     updated: Duration,
+    /// The tokens for which the next call waits at most.
+    longest_wait: f64,
     /// Tokens that were charged before the work that they pay for.
     prepaid: f64,
     /// The period that the next demand covers.
@@ -34,7 +40,14 @@ struct Period {
 
 impl Bucket {
     pub(crate) fn new(rate: f64, now: Duration) -> Self {
-        Self { rate, balance: 0.0, updated: now, prepaid: 0.0, period: Period::default() }
+        Self {
+            rate,
+            balance: 0.0,
+            updated: now,
+            longest_wait: f64::INFINITY,
+            prepaid: 0.0,
+            period: Period::default(),
+        }
     }
 
     pub(crate) fn rate(&self) -> f64 {
@@ -47,10 +60,16 @@ impl Bucket {
         self.rate = rate;
     }
 
+    /// Bounds the wait of the call that has become the next. One without a size waits for the present debt.
+    pub(crate) fn begin_wait(&mut self, size: f64, now: Duration) {
+        self.refill(now);
+        self.longest_wait = if size > 0.0 { SLOWDOWN_MAX * size } else { -self.balance };
+    }
+
     /// Returns how long the next call must wait.
     pub(crate) fn delay(&mut self, now: Duration) -> Duration {
         self.refill(now);
-        self.time_to_repay()
+        self.time_for(self.longest_wait.min(-self.balance))
     }
 
     pub(crate) fn charge(&mut self, cost: f64, now: Duration) {
@@ -93,16 +112,17 @@ impl Bucket {
         let elapsed = now.saturating_sub(self.updated);
         self.updated += elapsed;
         self.period.length += elapsed;
-        self.period.in_debt += elapsed.min(self.time_to_repay());
-        let refilled = self.balance + self.rate * elapsed.as_secs_f64();
-        self.balance = refilled.min(self.rate * BURST.as_secs_f64());
+        self.period.in_debt += elapsed.min(self.time_for(-self.balance));
+        let earned = self.rate * elapsed.as_secs_f64();
+        self.longest_wait -= earned;
+        self.balance = (self.balance + earned).min(self.rate * BURST.as_secs_f64());
     }
 
-    fn time_to_repay(&self) -> Duration {
-        if self.balance >= 0.0 {
+    fn time_for(&self, tokens: f64) -> Duration {
+        if tokens <= 0.0 {
             return Duration::ZERO;
         }
-        Duration::try_from_secs_f64(-self.balance / self.rate).unwrap_or(Duration::MAX)
+        Duration::try_from_secs_f64(tokens / self.rate).unwrap_or(Duration::MAX)
     }
 }
 
@@ -120,6 +140,7 @@ mod tests {
             let mut bucket = Bucket::new(rate, Duration::ZERO);
             let mut now = Duration::ZERO;
             for _ in 0..10_000 {
+                bucket.begin_wait(cost, now);
                 let delay = bucket.delay(now);
                 if !delay.is_zero() {
                     now += delay + Duration::from_millis(1);
@@ -155,6 +176,23 @@ mod tests {
             bucket.charge(MIB, Duration::ZERO);
         }
         assert_eq!(bucket.delay(Duration::ZERO), DEBT_MAX);
+    }
+
+    #[test]
+    fn work_that_cannot_wait_starves_no_call() {
+        // A call with a size gets a tenth of the rate, and one without waits for the longest debt.
+        for (size, expected_s) in [(20.0, 10), (0.0, 30)] {
+            let mut bucket = Bucket::new(20.0, Duration::ZERO);
+            for _ in 0..1000 {
+                bucket.charge(1.0, Duration::ZERO);
+            }
+            bucket.begin_wait(size, Duration::ZERO);
+            let waited_s = (0..100).find(|second| {
+                bucket.charge(40.0, *second * SECOND);
+                bucket.delay(*second * SECOND).is_zero()
+            });
+            assert_eq!(waited_s, Some(expected_s));
+        }
     }
 
     #[test]

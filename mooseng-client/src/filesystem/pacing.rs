@@ -22,7 +22,7 @@ impl FileSystem {
     #[doc(hidden)]
     #[must_use]
     pub fn unpaced(&self) -> Self {
-        Self { payer: Payer::Nobody, ..self.clone() }
+        Self { payer: Payer::Exempt, ..self.clone() }
     }
 
     /// Returns the bytes per second to which this view's reads are limited.

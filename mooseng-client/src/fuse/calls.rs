@@ -6,6 +6,7 @@
 //! request, and the handler undoes or records its late result.
 
 mod queue;
+mod request;
 mod table;
 
 use std::cell::Cell;
@@ -21,8 +22,8 @@ use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
 use self::queue::Queue;
+pub(crate) use self::request::{Kind, Phase, Request};
 use self::table::{Condition, Key, Place, Table};
-pub(crate) use self::table::{Kind, Phase, Request};
 use super::caller;
 use super::convert::errno;
 use super::reply::{AnyReply, Reply};
@@ -302,8 +303,8 @@ impl Calls {
         (state.table.received(), state.table.in_progress())
     }
 
-    /// Like [`Calls::counts`], without the requests for other cells that take no place in the background queue.
-    pub(super) fn counts_for(&self, cell: CellId) -> (u64, usize) {
+    /// Like [`Calls::counts`], without the requests that a sync of one cell, or of all, can ignore.
+    pub(super) fn counts_for(&self, cell: Option<CellId>) -> (u64, usize) {
         let state = self.state.lock();
         (state.table.received(), state.table.in_progress_for(cell))
     }
@@ -423,6 +424,11 @@ impl<R: Reply> Call<'_, R> {
     ) -> Result<()> {
         let (received, _) = self.calls.counts();
         self.calls.wait_while(|table| table.has_read(inode, received, &counts))
+    }
+
+    /// Records that the request waits for a rate limit.
+    pub(super) fn note_throttled(&self) {
+        self.calls.state.lock().table.note_throttled(self.key);
     }
 
     /// Fails the request if it is read-ahead, which the kernel repeats without an error for the program.

@@ -63,8 +63,7 @@ impl Router {
     }
 
     pub(super) fn status(&self, cell: Option<CellId>) -> String {
-        let (received, in_progress) =
-            cell.map_or_else(|| self.calls.counts(), |cell| self.calls.counts_for(cell));
+        let (received, in_progress) = self.calls.counts_for(cell);
         let open_files = self.cells.all().iter().map(|fs| fs.files.count() as u64).sum::<u64>()
             + self.succession.handles_to_restore();
         Status { received, in_progress: in_progress as u64, open_files }.encode()

@@ -117,6 +117,7 @@ impl FuseFs {
             if !is_retry {
                 return self.client.dirs.lookup_current(self.id(parent), &name);
             }
+            self.stale_retries.searches(thread, self.id(parent));
             // Prefetched entries may be stale too.
             let attr = match self.stale_retries.may_precede_use(thread) {
                 true => self.client.handles.lookup_and_retain(self.id(parent), &name),

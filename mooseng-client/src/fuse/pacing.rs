@@ -8,7 +8,7 @@ use super::Router;
 use super::calls::{Call, Kind, Phase, Request};
 use super::reply::Reply;
 use crate::Result;
-use crate::runtime::recording::Operation::Plain;
+use crate::runtime::recording::Operation::{OnNames, Plain};
 use crate::runtime::throttle::{Patience, Throttle};
 
 /// The limits for which a request waits.
@@ -39,12 +39,31 @@ impl Router {
             {
                 Cost::Nothing
             }
+            Kind::Query | Kind::Change if self.repeats_stale_call(request.thread) => Cost::Nothing,
             Kind::Query | Kind::Change => Cost::Requests,
             // A sync pays for the write-back that has preceded it.
             Kind::Sync => Cost::WriteAndRequests(0),
             // A close releases locks, and a killed process waits for it.
             _ => Cost::Nothing,
         }
+    }
+
+    /// Whether the kernel is repeating a call that has met a replaced file. It does so only once, and would report
+    /// `ESTALE` if the file were replaced again during a wait.
+    fn repeats_stale_call(&self, thread: u32) -> bool {
+        if !self.throttle().is_limited() {
+            return false;
+        }
+        self.cells.all().iter().any(|fs| fs.stale_retries.take_pass(thread, fs.now()))
+    }
+
+    /// Whether such a repeated call has reached one of the request's objects, and so may wait for it in the kernel.
+    fn may_block_retry(&self, request: &Request) -> bool {
+        if request.kind != Kind::Change && request.operation != OnNames("lookup") {
+            return false;
+        }
+        let Some(fs) = self.cells.get(request.cell()) else { return false };
+        request.objects.iter().any(|object| fs.stale_retries.may_wait_for(*object, fs.now()))
     }
 
     pub(super) fn cost_of_write(&self, request: &Request, flags: OpenFlags, length: u64) -> Cost {
@@ -89,11 +108,15 @@ impl Router {
     }
 
     fn patience<R: Reply>(&self, request: &Request, call: &Call<'_, R>) -> Result<Patience> {
+        call.note_throttled();
         if self.calls.phase() != Phase::Serving || self.succession.gate.is_closed() {
             return Ok(Patience::Overtake);
         }
-        // The kernel holds a directory's or a page's lock for the request, and another client may be waiting for that.
-        if !request.objects.iter().any(|object| self.kernel.is_held_up(*object)) {
+        if self.may_block_retry(request) {
+            return Ok(Patience::Overtake);
+        }
+        // The kernel holds locks for the request, and another client may be waiting for those.
+        if !self.kernel.is_held_up_by(&request.objects) {
             return Ok(Patience::Wait);
         }
         // The kernel then asks only for the page that the program needs, so that little passes the limit.

@@ -7,6 +7,7 @@ use std::collections::hash_map::Entry;
 use std::sync::atomic::Ordering;
 
 use ahash::HashMap;
+use bytes::Bytes;
 use fuser::{FileHandle, OpenAccMode};
 use mooseng_types::{Attributes, FileKind, FsError, InodeId};
 use parking_lot::Mutex;
@@ -120,6 +121,21 @@ impl FuseFs {
             (libc::SEEK_HOLE, true) => self.seek_hole_in_pages(&file, offset),
             _ => Err(FsError::Invalid.into()),
         }
+    }
+
+    /// Serves a read that bypasses the page cache, and so holds no page's lock. The kernel has written back only the range
+    /// that it reads, and a dirty page behind that may hold the real end of the file.
+    pub(super) fn read_past_pages(&self, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
+        let data = self.client.read(file, offset, length)?;
+        let may_end_early = self.features.writes_back
+            && (data.len() as u64) < length
+            && file.bypasses_pages.load(Ordering::Relaxed)
+            && self.has_page_writer(file.inode());
+        if !may_end_early {
+            return Ok(data);
+        }
+        self.kernel.invalidate_pages(file.inode(), offset..u64::MAX);
+        self.client.read(file, offset, length)
     }
 
     /// Finds data after the kernel has written back the pages in the hole before it.

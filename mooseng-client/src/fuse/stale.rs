@@ -14,6 +14,9 @@ const THREADS_MAX: usize = 4096;
 const TRIES_FOR: Duration = Duration::from_secs(1);
 /// A retry may look its file up several times while other threads do too. Later lookups belong to other calls.
 const FILE_LOOKUPS_MAX: u8 = 8;
+/// The requests with which a retry may pass a rate limit: enough for a deep path, and fewer once it has found a regular file.
+const PASSES: u8 = 128;
+const PASSES_AFTER_FILE: u8 = 2 * FILE_LOOKUPS_MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct Retry {
@@ -22,6 +25,9 @@ struct Retry {
     found: Option<Attributes>,
     /// The lookups that have found anything but a directory, up to the maximum.
     file_lookups: u8,
+    passes_left: u8,
+    /// The directory of the last lookup.
+    directory: Option<InodeId>,
 }
 
 /// How a retrying thread reached an object.
@@ -45,7 +51,10 @@ impl StaleRetries {
         if threads.len() >= THREADS_MAX {
             threads.clear();
         }
-        threads.insert(thread, Retry { at: now, found: None, file_lookups: 0 });
+        threads.insert(
+            thread,
+            Retry { at: now, found: None, file_lookups: 0, passes_left: PASSES, directory: None },
+        );
     }
 
     /// Whether the thread received `ESTALE` and may be about to retry.
@@ -67,10 +76,40 @@ impl StaleRetries {
     pub(super) fn found(&self, thread: u32, attr: Attributes, now: Duration) {
         if let Some(retry) = self.0.lock().get_mut(&thread) {
             retry.found = Some(attr);
+            if attr.kind == FileKind::File {
+                retry.passes_left = retry.passes_left.min(PASSES_AFTER_FILE);
+            }
             if attr.kind != FileKind::Directory && retry.file_lookups < FILE_LOOKUPS_MAX {
                 (retry.at, retry.file_lookups) = (now, retry.file_lookups + 1);
             }
         }
+    }
+
+    /// Whether the thread's request may pass a rate limit, which it then counts. A wait would outlast the retry.
+    pub(super) fn take_pass(&self, thread: u32, now: Duration) -> bool {
+        let mut threads = self.0.lock();
+        let Some(retry) = threads.get_mut(&thread) else { return false };
+        if now >= retry.at + TRIES_FOR || retry.passes_left == 0 {
+            return false;
+        }
+        retry.passes_left -= 1;
+        true
+    }
+
+    /// Records the directory in which the retrying thread looks a name up.
+    pub(super) fn searches(&self, thread: u32, directory: InodeId) {
+        if let Some(retry) = self.0.lock().get_mut(&thread) {
+            retry.directory = Some(directory);
+        }
+    }
+
+    /// Whether a retry may be waiting in the kernel for a request on this object: for its lock, or for a lookup of the
+    /// same name.
+    pub(super) fn may_wait_for(&self, object: InodeId, now: Duration) -> bool {
+        let has_reached = |retry: &Retry| {
+            retry.directory == Some(object) || retry.found.is_some_and(|found| found.inode == object)
+        };
+        self.0.lock().values().any(|retry| now < retry.at + TRIES_FOR && has_reached(retry))
     }
 
     /// Whether some thread's retry would accept this object without links.
@@ -141,6 +180,29 @@ mod tests {
         assert!(!retry.may_precede_use(1));
         retry.found(1, file, at(FILE_LOOKUPS_MAX + 1));
         assert!(retry.has(1, at(FILE_LOOKUPS_MAX + 1)) && !retry.has(1, at(FILE_LOOKUPS_MAX + 2)));
+    }
+
+    #[test]
+    fn retry_passes_a_rate_limit_only_with_a_few_requests() {
+        let retry = StaleRetries::default();
+        let passes = || (0..1000).filter(|_| retry.take_pass(1, NOW)).count();
+        assert_eq!(passes(), 0);
+        retry.note(1, NOW);
+        assert_eq!(passes(), usize::from(PASSES));
+        retry.note(1, NOW);
+        retry.found(1, attr(7).with(|attr| attr.kind = FileKind::File), NOW);
+        assert_eq!(passes(), usize::from(PASSES_AFTER_FILE));
+    }
+
+    #[test]
+    fn retry_may_wait_for_its_file_and_its_directory() {
+        let retry = StaleRetries::default();
+        retry.note(1, NOW);
+        retry.searches(1, InodeId::from_raw(6));
+        retry.found(1, attr(7), NOW);
+        let blockers = |now| [6, 7, 8].map(|inode| retry.may_wait_for(InodeId::from_raw(inode), now));
+        assert_eq!(blockers(NOW), [true, true, false]);
+        assert_eq!(blockers(NOW + TRIES_FOR), [false; 3]);
     }
 
     #[test]

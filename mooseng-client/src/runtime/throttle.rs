@@ -41,7 +41,7 @@ pub(crate) enum Payer {
     /// Those of a gateway, and of the export for which it works.
     Export(ExportId),
     /// None.
-    Nobody,
+    Exempt,
 }
 
 impl Payer {
@@ -121,11 +121,11 @@ impl Throttle {
 
     /// Returns the lanes through which this thread's calls may have to pass.
     fn lanes_of(&self, resource: Resource) -> impl Iterator<Item = LaneId> {
-        let payer = if self.is_limited() { PAYER.get() } else { Payer::Nobody };
+        let payer = if self.is_limited() { PAYER.get() } else { Payer::Exempt };
         let exports = match payer {
             Payer::Client => [None, Some(WHOLE_CLIENT)],
             Payer::Export(export) => [Some(export.raw()), Some(WHOLE_CLIENT)],
-            Payer::Nobody => [None, None],
+            Payer::Exempt => [None, None],
         };
         exports.into_iter().flatten().map(move |export| (export, resource))
     }
@@ -176,12 +176,14 @@ impl Throttle {
         cost: u64,
         mut patience: impl FnMut() -> Result<Patience>,
     ) -> Result<()> {
+        // A call's requests are charged when they are sent. It is taken to need one.
+        let size = if resource == Resource::Requests { 1 } else { cost };
         for id in self.lanes_of(resource) {
             let mut lanes = self.lanes.lock();
             let waiter = Arc::new(Condvar::default());
             let Some(lane) = lanes.get_mut(&id) else { continue };
             lane.waiters.push_back(Arc::clone(&waiter));
-            let outcome = self.await_turn(&mut lanes, id, &waiter, &mut patience);
+            let outcome = self.await_turn(&mut lanes, id, &waiter, size, &mut patience);
             if let Some(lane) = lanes.get_mut(&id) {
                 if outcome.is_ok() {
                     lane.bucket.charge(cost as f64, self.clock.monotonic());
@@ -198,18 +200,26 @@ impl Throttle {
         lanes: &mut MutexGuard<'_, Lanes>,
         id: LaneId,
         waiter: &Arc<Condvar>,
+        size: u64,
         patience: &mut impl FnMut() -> Result<Patience>,
     ) -> Result<()> {
         // The first check comes at once. An invalidation follows a reader through its file, and would wait anew for each
         // of its reads.
         let mut next_poll = Duration::ZERO;
+        let mut is_first = false;
         loop {
             let now = self.clock.monotonic();
             // The limit may have been removed, and even set again.
             let Some(lane) = lanes.get_mut(&id) else { return Ok(()) };
             let pause = match lane.waiters.iter().position(|other| Arc::ptr_eq(other, waiter)) {
                 None => return Ok(()),
-                Some(0) => lane.bucket.delay(now),
+                Some(0) => {
+                    if !is_first {
+                        is_first = true;
+                        lane.bucket.begin_wait(size as f64, now);
+                    }
+                    lane.bucket.delay(now)
+                }
                 Some(_) => POLL_INTERVAL,
             };
             if pause < WAIT_MIN {

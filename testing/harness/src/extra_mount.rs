@@ -159,6 +159,7 @@ impl Drop for ExtraMount {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
+        mounts::abort(&self.point);
         mounts::unmount(&self.point);
         fs::remove_file(&self.pid_file).ok();
     }

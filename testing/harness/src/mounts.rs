@@ -78,6 +78,15 @@ pub(crate) fn unmount(point: &Path) {
     eprintln!("xtask: {} is still mounted", point.display());
 }
 
+/// Fails the calls that wait for a killed supervisor. A worker that dies in an invalidation would keep them waiting, even
+/// after a lazy unmount (docs/mount.md).
+pub(crate) fn abort(point: &Path) {
+    if is_mounted(point) {
+        // It reports a busy target, or lacks the privilege.
+        rustix::mount::unmount(point, rustix::mount::UnmountFlags::FORCE).ok();
+    }
+}
+
 /// Takes down everything mounted at or below `top`.
 pub(crate) fn unmount_below(top: &Path) {
     for point in below(top) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use mooseng_types::{CellId, InodeId};
 
+use super::request::{Kind, Phase, Request};
 use crate::interrupt::Interrupt;
-use crate::runtime::recording::Operation;
 
 /// A request that has run for this long is stalled, and no longer counts towards the concurrency limit.
 const STALLED: Duration = Duration::from_millis(10);
@@ -31,58 +31,6 @@ const HISTORY_MAX: usize = 4096;
 const OFFLOADED_MAX: usize = 16_384;
 /// Bytes of names and data that those requests may hold.
 const OFFLOADED_BYTES_MAX: usize = 512 << 20;
-
-/// What a request does, as far as cancellation and shutdown depend on it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Changes nothing that a program can see.
-    Query,
-    /// Reads the mount's own counters, before a sync.
-    Status,
-    /// Fills one page of the kernel's cache.
-    ReadPage(Range<u64>),
-    /// Fills several pages: read-ahead, unless it repeats a range that has failed.
-    ReadPages(Range<u64>),
-    /// Changes names, attributes or data.
-    Change,
-    /// Stores what the kernel has already accepted from a program.
-    WriteBack,
-    /// `close(2)`.
-    Flush,
-    /// `fsync(2)` and its relatives.
-    Sync,
-    /// Frees a handle. The kernel has its reply already.
-    Release,
-}
-
-/// A request of the kernel.
-#[derive(Debug, Clone)]
-pub(crate) struct Request {
-    pub(crate) id: u64,
-    /// The calling thread; 0 if it is outside this process's pid namespace.
-    pub(crate) thread: u32,
-    /// Its user, before squash.
-    pub(crate) uid: Option<u32>,
-    pub(crate) operation: Operation,
-    pub(crate) kind: Kind,
-    /// The file, or the directories whose entries it uses.
-    pub(crate) objects: [InodeId; 2],
-    /// `O_DIRECT` I/O, for which the kernel sends no interrupt.
-    pub(crate) is_direct: bool,
-}
-
-/// The shutdown phase of the mount.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Phase {
-    /// Serves everything.
-    Serving,
-    /// Refuses changes.
-    ReadOnly,
-    /// Serves only requests that save data.
-    Draining,
-    /// Serves nothing.
-    Stopped,
-}
 
 /// Where a request runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,6 +76,8 @@ struct Entry<R> {
     inspected: Option<Duration>,
     /// The handler no longer waits, and is building its reply.
     is_committed: bool,
+    /// It has had to wait for a rate limit.
+    is_throttled: bool,
     /// The kernel has had an error for it, but its handler is still running.
     is_abandoned: bool,
 }
@@ -150,38 +100,6 @@ pub(super) struct Table<R> {
     failed_ranges: VecDeque<(InodeId, Range<u64>)>,
     /// How much longer read-ahead may take, because the mount's link is slow.
     pub(super) link_allowance: Duration,
-}
-
-impl Request {
-    /// The cell that serves it.
-    pub(crate) fn cell(&self) -> CellId {
-        self.objects[0].cell()
-    }
-
-    /// Returns its range, if it reads into the pages of this file.
-    fn pages_of(&self, inode: InodeId) -> Option<&Range<u64>> {
-        match &self.kind {
-            Kind::ReadPage(range) | Kind::ReadPages(range) if self.objects[0] == inode => Some(range),
-            _ => None,
-        }
-    }
-}
-
-impl Kind {
-    pub(super) fn saves_data(&self) -> bool {
-        matches!(self, Self::WriteBack | Self::Flush | Self::Sync | Self::Release)
-    }
-}
-
-impl Phase {
-    pub(super) fn serves(self, kind: &Kind) -> bool {
-        match self {
-            Self::Serving => true,
-            Self::ReadOnly => *kind != Kind::Change,
-            Self::Draining => kind.saves_data(),
-            Self::Stopped => false,
-        }
-    }
 }
 
 impl<R> Entry<R> {
@@ -238,6 +156,7 @@ impl<R> Table<R> {
             cancelled: None,
             inspected: Some(now),
             is_committed: false,
+            is_throttled: false,
             is_abandoned: false,
         });
         (Key { slot, serial: self.received }, token)
@@ -452,12 +371,23 @@ impl<R> Table<R> {
         self.slots.len() - self.free.len()
     }
 
-    /// Requests in progress that are for this cell, or may be in the kernel's background queue.
-    pub(super) fn in_progress_for(&self, cell: CellId) -> usize {
-        let counts = |it: &Request| {
-            it.cell() == cell || it.is_direct || matches!(it.kind, Kind::ReadPages(_) | Kind::WriteBack)
+    /// Records that a request waits for a rate limit.
+    pub(super) fn note_throttled(&mut self, key: Key) {
+        if let Some(entry) = self.entry(key) {
+            entry.is_throttled = true;
+        }
+    }
+
+    /// Requests in progress that a sync of `cell`, or of all cells, counts: those that may be in the kernel's background
+    /// queue, and the cell's others unless they wait for a rate limit.
+    pub(super) fn in_progress_for(&self, cell: Option<CellId>) -> usize {
+        let counts = |entry: &Entry<R>| {
+            let request = &entry.request;
+            let is_background =
+                request.is_direct || matches!(request.kind, Kind::ReadPages(_) | Kind::WriteBack);
+            is_background || (!entry.is_throttled && cell.is_none_or(|cell| request.cell() == cell))
         };
-        self.entries().filter(|(_, entry)| counts(&entry.request)).count()
+        self.entries().filter(|(_, entry)| counts(entry)).count()
     }
 
     /// Write-back requests received so far.

@@ -1,6 +1,7 @@
 //! Locks: one typed function for each request.
 
 use mooseng_protocol::pb;
+use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::InodeId;
 
 use super::MasterClient;
@@ -9,10 +10,20 @@ use crate::locks::{Job, Outcome};
 use crate::rpc::Kind;
 use crate::runtime::messages::locks::{self, LockRequest};
 use crate::runtime::revocations::Subject;
+use crate::runtime::throttle::Payer;
 
 impl MasterClient {
     /// Sends the requests of jobs: one of any kind, or several that return delegations.
     pub(crate) fn send_lock_jobs(&self, jobs: &[Job]) -> Result<Outcome> {
+        // Programs that wait or poll for a lock would use up a limit on requests, and so hold up the lock's holder.
+        let outcome = Payer::Exempt.run(|| self.request_locks(jobs))?;
+        if matches!(outcome, Outcome::Granted | Outcome::Delegated) {
+            self.throttle().charge(Resource::Requests, 1);
+        }
+        Ok(outcome)
+    }
+
+    fn request_locks(&self, jobs: &[Job]) -> Result<Outcome> {
         let mut files = Vec::new();
         for job in jobs {
             let reply = match locks::request(job) {

@@ -1,12 +1,28 @@
 //! Tests of the throttle. Their shares are so small that no debt is repaid while they run.
 
 use mooseng_env::SystemClock;
+use mooseng_types::TimeNs;
 
 use super::*;
 use crate::ClientError;
 
 const EXPORT_ID: u32 = 7;
 const LARGE: u64 = 1 << 40;
+
+#[derive(Debug)]
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn monotonic(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn wall(&self) -> TimeNs {
+        TimeNs::default()
+    }
+
+    fn sleep(&self, _duration: Duration) {}
+}
 
 fn limited(export: u32) -> Arc<Throttle> {
     let throttle = Throttle::new(Arc::new(SystemClock::default()));
@@ -64,4 +80,14 @@ fn call_that_overtakes_is_charged_and_one_that_fails_is_not() {
     assert!(waits(&throttle, Resource::Write));
     throttle.refund(Resource::Write, LARGE);
     assert!(!waits(&throttle, Resource::Write));
+}
+
+#[test]
+fn call_may_overtake_before_its_first_sleep() {
+    let throttle = Throttle::new(Arc::new(StoppedClock));
+    throttle.adopt(CellId::ROOT, &[ClientRates::uniform(WHOLE_CLIENT, 1.0)]);
+    throttle.charge(Resource::Read, LARGE);
+    // The clock stands still, so a call that first waited for a poll would wait until it is interrupted.
+    let overtake = || throttle.wait(Resource::Read, 1, || Ok(Patience::Overtake));
+    interrupt::within(Duration::from_secs(10), overtake).unwrap();
 }

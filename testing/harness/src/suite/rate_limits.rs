@@ -37,6 +37,10 @@ const STEPS: &[Step] = &[
     ("requests", requests),
     ("blocked", blocked),
     ("others", others),
+    ("bystander", bystander),
+    ("locks", locks),
+    ("replaced", replaced),
+    ("descriptors", descriptors),
     ("export", export),
     ("s3", s3),
     ("failover", failover),
@@ -258,6 +262,90 @@ fn others(bed: &Bed) -> Result<()> {
     mount.stop()
 }
 
+/// A rename holds its directory's lock while it waits for a blocked write. The mount must still see other clients' changes.
+fn bystander(bed: &Bed) -> Result<()> {
+    let free = bed.cluster.mount_point();
+    sh(free, "mkdir busy calm; touch busy/written busy/removed; echo old >calm/replaced; sync busy calm")?;
+    let mount = bed.limited_mount("bystander", "", &["--write", "1"])?;
+    sh(mount.point(), "cat busy/removed calm/replaced")?;
+    let mut writer =
+        Program::start(mount.point(), "exec dd if=/dev/zero of=busy/written bs=1M count=64 status=none")?;
+    bed.await_state(&mount, "throttled")?;
+    let mut rename = Program::start(mount.point(), "exec mv busy/written busy/renamed")?;
+    wait::sleep(KEEP_ALIVE)?;
+
+    sh(free, "rm busy/removed; cd calm; mv replaced former; echo new >replaced; sync . replaced")?;
+    wait::until(LIMIT, "the limited mount to show the new file", || {
+        Ok(fs::read(mount.point().join("calm/replaced")).is_ok_and(|content| content == b"new\n"))
+    })?;
+    ensure!(writer.0.try_wait()?.is_none(), "the writer was not blocked");
+    bed.cluster.admin(&["limit", "remove", "--client", &mount.point().to_string_lossy()])?;
+    ensure!(writer.await_end()? && rename.await_end()?, "a program has failed");
+    mount.stop()
+}
+
+/// More programs wait for a lock than the limit has requests per second. Each gets the lock in turn.
+fn locks(bed: &Bed) -> Result<()> {
+    let lock = File::create(bed.cluster.mount_point().join("lock"))?;
+    lock.sync_all()?;
+    lock.lock()?;
+    let mount = bed.limited_mount("locks", "", &["--requests", "20"])?;
+    let jobs = "for job in $(seq 40); do flock lock sh -c 'echo >>jobs' & done; wait";
+    let mut queue = Program::start(mount.point(), jobs)?;
+    // The programs open the file, and their queries then have time to run up a debt.
+    wait::sleep(2 * KEEP_ALIVE)?;
+    // Without a waiter elsewhere, the limited mount would get the right to grant the lock by itself.
+    let mut neighbour = Program::start(bed.cluster.mount_point(), "exec flock lock true")?;
+    wait::sleep(KEEP_ALIVE)?;
+    lock.unlock()?;
+    ensure!(queue.await_end()? && neighbour.await_end()?, "a job has failed");
+    ensure!(fs::read(mount.point().join("jobs"))?.len() == 40, "a job is missing");
+    mount.stop()
+}
+
+/// Another client keeps replacing a file, while each request of its users waits for more than a second.
+fn replaced(bed: &Bed) -> Result<()> {
+    let free = bed.cluster.mount_point();
+    sh(free, "mkdir settings; echo text >settings/file; sync settings settings/file")?;
+    let mount = bed.limited_mount("replaced", "", &["--requests", "20"])?;
+    let _writer =
+        Program::start(free, "cd settings; while :; do echo text >new; mv new file; sleep .2; done")?;
+    let mut load = Vec::new();
+    for _ in 0..30 {
+        load.push(Program::start(mount.point(), "while stat -f . >/dev/null 2>&1; do :; done")?);
+    }
+    let mut users =
+        vec![Program::start(mount.point(), "for round in 1 2 3; do grep -q text settings/file; done")?];
+    // Each of these holds the file's lock in the kernel while it waits.
+    for number in 0..8 {
+        let script = format!("sleep .{number}; for round in 1 2 3; do chmod 644 settings/file; done");
+        users.push(Program::start(mount.point(), &script)?);
+    }
+    for user in &mut users {
+        ensure!(user.await_end()?, "a call on a replaced file has failed");
+    }
+    drop(load);
+    bed.cluster.admin(&["limit", "remove", "--client", &mount.point().to_string_lossy()])?;
+    mount.stop()
+}
+
+/// On an exclusive mount, a descriptor from before the limit caches its writes, and a later one bypasses the cache.
+fn descriptors(bed: &Bed) -> Result<()> {
+    let mount = ExtraMount::start(&bed.cluster, "descriptors", EXCLUSIVE)?;
+    let path = mount.point().join("mixed");
+    let cached = File::create(&path)?;
+    bed.set(&mount, &["--write", "1GiB/s"])?;
+    bed.await_state(&mount, "limited")?;
+    wait::sleep(KEEP_ALIVE)?;
+    let direct = File::options().read(true).write(true).open(&path)?;
+    cached.write_all_at(b"end", 100_000)?;
+    let mut hole = [1; 4096];
+    direct.read_exact_at(&mut hole, 0).context("read the hole before a dirty page")?;
+    ensure!(hole == [0; 4096], "the hole has data");
+    drop((cached, direct));
+    mount.stop()
+}
+
 /// Creates a limited export, and mounts it.
 fn mount_export(bed: &Bed, name: &str, mounts: &[&str]) -> Result<Vec<ExtraMount>> {
     let credential = bed.scratch.join(format!("{name}.pem")).display().to_string();
@@ -292,7 +380,7 @@ fn s3(bed: &Bed) -> Result<()> {
     // The gateway connects at its first request.
     unlimited.put("/objects/bucket/source", &bed.data)?;
     in_parallel(
-        || transfer("S3 upload in parts", || limited.put_multipart("/bucket/parts", &bed.data)),
+        || transfer("S3 multipart upload", || limited.put_multipart("/bucket/parts", &bed.data)),
         || transfer("S3 download", || bed.check(&limited.get("/bucket/source")?)),
     )?;
     bed.cluster.admin(&["limit", "set", "--export", "objects", "--read", "1"])?;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::interrupt;
+use crate::runtime::recording::Operation;
 
 const START: Duration = Duration::from_secs(100);
 const MS: Duration = Duration::from_millis(1);
@@ -204,4 +205,15 @@ fn read_counts_until_its_reply_is_sent() {
     }
     let (key, _) = insert(&mut table, 3, Kind::ReadPage(0..100), START);
     assert_eq!((table.cancel(key, START), has_read(&table, 9)), (Some(3), false));
+}
+
+#[test]
+fn sync_ignores_throttled_requests_outside_the_background_queue() {
+    let mut table = Table::new(4);
+    let (write, _) = insert(&mut table, 1, Kind::Change, START);
+    let (read_ahead, _) = insert(&mut table, 2, Kind::ReadPages(0..8192), START);
+    assert_eq!(table.in_progress_for(None), 2);
+    table.note_throttled(write);
+    table.note_throttled(read_ahead);
+    assert_eq!(table.in_progress_for(None), 1);
 }
