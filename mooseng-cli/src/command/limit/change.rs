@@ -1,5 +1,7 @@
 //! `mooseng limit set` and `remove`.
 
+use std::net::IpAddr;
+
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgGroup, Args};
 use mooseng_protocol::schema;
@@ -60,6 +62,9 @@ fn parse_rate(text: &str, parse: fn(&str) -> anyhow::Result<u64>) -> anyhow::Res
 }
 
 fn bandwidth(text: &str) -> anyhow::Result<u64> {
+    // Read as bytes, such a rate would be eight times what its author has probably meant.
+    let is_in_bits = ["Kb", "Mb", "Gb"].iter().any(|unit| text.contains(unit));
+    ensure!(!is_in_bits, "a bandwidth is in bytes: write MB/s or MiB/s, and divide a rate in bits by 8");
     parse_rate(text, units::rate)
 }
 
@@ -67,9 +72,21 @@ fn requests(text: &str) -> anyhow::Result<u64> {
     parse_rate(text, units::count)
 }
 
+/// Refuses text that looks like a way to select clients, but would be stored as a name that none has.
+fn check_selector(typed: &str) -> anyhow::Result<()> {
+    let first = typed.split('/').next().unwrap_or_default();
+    ensure!(first != "." && first != "..", "give the absolute path of the mount point");
+    ensure!(
+        first == typed || first.parse::<IpAddr>().is_err(),
+        "a limit cannot select a network: give one address or host, or limit an export"
+    );
+    Ok(())
+}
+
 /// Returns the name under which a client keeps its limit when it mounts again.
 fn client_name(cells: &Cells, typed: &str) -> anyhow::Result<String> {
     let typed = typed.trim();
+    check_selector(typed)?;
     if typed.starts_with('/') {
         // The path is not resolved, because a mount that is slowed down may not answer soon.
         return Ok(format!("{}:{typed}", mooseng_env::host::name()));
@@ -166,13 +183,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn relative_paths_and_networks_select_nothing() {
+        for typed in [".", "./mnt", "../mnt", "10.0.0.0/8", "fd00::/8"] {
+            assert!(check_selector(typed).is_err(), "{typed}");
+        }
+        for typed in ["/mnt", "ws7:/mnt", "10.0.0.7", "10.0.0.7:/mnt", "team/backup"] {
+            check_selector(typed).unwrap();
+        }
+    }
+
+    #[test]
     fn rates_take_units_and_only_a_word_removes_one() {
         for text in ["2MiB/s", " 2 mib/S\r\n", "2MiB", "2097152"] {
             assert_eq!(bandwidth(text).unwrap(), 2 << 20, "{text}");
         }
         assert_eq!(requests("1.5K/s").unwrap(), 1500);
         assert_eq!(requests(" None ").unwrap(), UNLIMITED);
-        for text in ["0", "0MiB/s", "-1", "10Mbit/s", "10MiB/h", ""] {
+        for text in ["0", "0MiB/s", "-1", "10Mbit/s", "10Mb/s", "10MiB/h", ""] {
             assert!(bandwidth(text).is_err() && requests(text).is_err(), "{text}");
         }
     }
