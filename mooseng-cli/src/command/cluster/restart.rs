@@ -157,9 +157,10 @@ impl Rollout {
         if force {
             accepted = self.accept(status)?;
             // The leader counts the chunks of a dead server only moments after its death.
-            if self.wait_for_health(ASSESSMENT_LAG, ASSESSMENT_LAG).is_err() {
-                accepted.extend(self.accept(status)?);
+            if self.wait_for_health(ASSESSMENT_LAG, ASSESSMENT_LAG).is_ok() {
+                return Ok(accepted);
             }
+            accepted.extend(self.accept(status)?);
         } else {
             let (found, _) = self.assess(status, &mut BTreeMap::new())?;
             if found.iter().any(|hazard| hazard.lasts) {
