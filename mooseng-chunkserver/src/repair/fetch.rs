@@ -423,7 +423,8 @@ impl Fetch {
         if self.length < self.by_block_until || !self.found_damage {
             return false;
         }
-        (self.failures, self.by_block_until) = (0, self.length + self.piece_bytes);
+        self.failures = 0;
+        self.by_block_until = self.length + self.piece_bytes;
         self.gathered = self.gathered.take().map(|gathered| ShardPieces::new(gathered.code()));
         true
     }

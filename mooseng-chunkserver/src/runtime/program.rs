@@ -74,7 +74,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Checks what a start would check, and prints the effective values.
 fn check_config(path: &Path, host: &HostConfig) -> Result<(), StartError> {
     let configs = || host.servers().iter().map(|server| &server.config);
-    let credentials = Credentials::open(host.first(), None).and_then(|it| it.check_expiry());
+    let credentials =
+        Credentials::open(host.first(), None).and_then(|credentials| credentials.check_expiry());
     credentials
         .and_then(|()| configs().try_for_each(Config::check_machine))
         .map_err(|error| error.in_file(path))?;

@@ -69,7 +69,9 @@ pub(crate) fn with_disk(
         return Ok(None);
     }
     disks.retain(|other| other != disk);
-    disks.extend(is_listed.then(|| disk.to_owned()));
+    if is_listed {
+        disks.push(disk.to_owned());
+    }
     if disks.is_empty() {
         ensure!(at > 0, "this is the only disk: add another first, or remove the whole server");
         wanted.remove(at);
@@ -148,7 +150,8 @@ fn replaced(text: &str, place: Range<usize>, value: &str) -> String {
 
 /// Adds an entry at the end of the list, so that each comment stays with its entry.
 fn appended<T>(text: &str, list: &List<T>, entry: &str) -> Option<String> {
-    let (last, end) = (list.get_ref().last()?.span().end, list.span().end - 1);
+    let last = list.get_ref().last()?.span().end;
+    let end = list.span().end - 1;
     let rest = text.get(last..end)?;
     let comma = if rest.trim_start().starts_with(',') { "" } else { "," };
     let entry = if rest.contains('\n') { format!("  {entry},\n") } else { format!(" {entry}") };
@@ -157,11 +160,12 @@ fn appended<T>(text: &str, list: &List<T>, entry: &str) -> Option<String> {
 
 /// Removes an entry and its comma, and no comment.
 fn without(text: &str, entry: Range<usize>) -> String {
-    let (before, after) = (&text[..entry.start], text[entry.end..].trim_start_matches(' '));
-    let (before, after) = match after.strip_prefix(',') {
-        Some(after) => (before, after.trim_start_matches(' ')),
-        None => (before.strip_suffix(", ").unwrap_or(before), after),
-    };
+    let mut before = &text[..entry.start];
+    let mut after = text[entry.end..].trim_start_matches(' ');
+    match after.strip_prefix(',') {
+        Some(rest) => after = rest.trim_start_matches(' '),
+        None => before = before.strip_suffix(", ").unwrap_or(before),
+    }
     [if after.starts_with('\n') { before.trim_end() } else { before }, after].concat()
 }
 

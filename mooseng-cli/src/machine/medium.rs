@@ -23,7 +23,8 @@ impl Medium {
     pub(crate) fn of(directory: &Path) -> Option<Self> {
         let opened = directory.ancestors().find_map(|path| File::open(path).ok())?;
         let of_device = |device: u64| {
-            let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+            let major = rustix::fs::major(device);
+            let minor = rustix::fs::minor(device);
             Self::of_device(Path::new(&format!("/sys/dev/block/{major}:{minor}")), DEPTH_MAX)
         };
         if let Some(medium) = of_device(opened.metadata().ok()?.dev()) {

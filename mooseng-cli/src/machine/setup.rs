@@ -161,8 +161,12 @@ impl Setup {
     }
 
     fn directories(&self, node: &Node, role: Role) -> Vec<PathBuf> {
-        let disks = node.disks_by_server().flatten().filter(|_| role == Role::Chunkserver).cloned();
-        disks.chain([self.machine.data(role)]).collect()
+        let mut directories = Vec::new();
+        if role == Role::Chunkserver {
+            directories.extend(node.disks_by_server().flatten().cloned());
+        }
+        directories.push(self.machine.data(role));
+        directories
     }
 
     /// Fails if this machine is configured for another cluster.

@@ -172,9 +172,10 @@ impl Inspector<'_> {
 
     /// Moves a shard off a host that has more than the code can lose, if nothing else must move.
     pub(super) fn separate_shards(self, chunk: ChunkId, row: &ChunkRow, goal: &Goal, view: &mut ShardView) {
-        let Some(code) = view.code.filter(|_| view.wanted == view.code && goal.code() == view.code) else {
+        let Some(code) = view.code else { return };
+        if view.wanted != view.code || goal.code() != view.code {
             return;
-        };
+        }
         let servers = good_servers(&view.listed);
         let is_at_rest = view.transfer.is_none() && view.leaving.is_empty() && view.inside.is_empty();
         if !is_at_rest || servers.len() < view.listed.len() || row.is_detached() {

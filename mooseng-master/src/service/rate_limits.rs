@@ -188,7 +188,9 @@ fn limited_clients(
         let identity =
             Identity { name: &row.name, client: row.client, address: cluster.versions.address(conn) };
         let mut subjects = identity.subjects();
-        if let Some(report) = report.filter(|_| identity.is_gateway()) {
+        if let Some(report) = report
+            && identity.is_gateway()
+        {
             subjects.extend(report.exports.iter().copied().map(Subject::Export));
         }
         let applied: Vec<u32> = subjects.iter().filter_map(|subject| indexes.get(subject).copied()).collect();

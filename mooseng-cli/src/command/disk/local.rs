@@ -127,7 +127,11 @@ pub(super) fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let added = server.add(&new, args.force)?;
-    let retired = (new != old).then(|| server.retire(&old, args.old.abandon).map(|()| old)).transpose()?;
+    let mut retired = None;
+    if new != old {
+        server.retire(&old, args.old.abandon)?;
+        retired = Some(old);
+    }
     print(&args.old.host, &Changed { added: server.find(&new)?.or(Some(added)), retired })
 }
 

@@ -451,7 +451,7 @@ impl Host {
         }
         let further_servers = self.further_servers()?;
         let servers = self.daemons.get(&Role::Chunkserver).into_iter().chain(&further_servers);
-        for own in servers.filter(|it| !it.announced.is_wildcard()) {
+        for own in servers.filter(|server| !server.announced.is_wildcard()) {
             let is_up =
                 status.servers.iter().any(|it| it.address == own.announced.to_string() && it.state == "up");
             ensure!(is_up, "the chunkserver has not registered with the masters: see its log");

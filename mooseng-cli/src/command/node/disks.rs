@@ -42,8 +42,9 @@ impl LabelledDisk {
         let bytes = typed.as_os_str().as_bytes();
         let equals = bytes.iter().position(|byte| *byte == b'=').filter(|at| !bytes[..*at].contains(&b'/'));
         // The name of an existing directory may have an equals sign.
-        let Some(equals) = equals.filter(|_| !typed.exists()) else {
-            return Ok(Self { labels: common, path: typed.to_owned() });
+        let equals = match equals {
+            Some(equals) if !typed.exists() => equals,
+            _ => return Ok(Self { labels: common, path: typed.to_owned() }),
         };
         let path = PathBuf::from(OsStr::from_bytes(bytes[equals + 1..].trim_ascii_start()));
         if path.as_os_str().is_empty() {

@@ -156,7 +156,10 @@ impl Jobs {
                     .filter(|(source, _)| cluster.distance(server, *source) == nearest);
                 let &(source, version) = near.min_by_key(|(source, _)| self.bytes_per_disk(*source))?;
                 let tasks = vec![(server, task), (source, task)];
-                let small_bytes = u32::try_from(bytes).ok().filter(|_| task.handling == Handling::Batched);
+                let small_bytes = match task.handling {
+                    Handling::Batched => u32::try_from(bytes).ok(),
+                    Handling::Single => None,
+                };
                 Some((vec![Job::Fetch { server, source, version, replace, small_bytes }], tasks))
             }
         }

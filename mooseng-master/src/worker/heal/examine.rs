@@ -155,7 +155,9 @@ impl Examiner<'_, '_> {
                 }
                 let (tally, next) = assess_shards(&view, code);
                 let step = self.record(chunk, &row, Some(tally), search.map_or(next, Search::step));
-                self.note_misplacement(chunk, view.obstacle.filter(|_| step.is_none()));
+                if step.is_none() {
+                    self.note_misplacement(chunk, view.obstacle);
+                }
                 step
             }
             ChunkState::Unknown(copies) => {
@@ -208,7 +210,9 @@ impl Examiner<'_, '_> {
         let (tally, next) = next_step(self.round, chunk, view, shards);
         let step = self.record(chunk, row, tally, search.map_or(next, Search::step));
         self.follow_writer(chunk, view);
-        self.note_misplacement(chunk, view.moves.blocked_by().filter(|_| step.is_none()));
+        if step.is_none() {
+            self.note_misplacement(chunk, view.moves.blocked_by());
+        }
         let round = &mut *self.round;
         if !round.ledger.awaits_report(chunk, round.now)
             && view.listed.iter().any(|copy| !has_reported(round, copy))
