@@ -5,10 +5,13 @@
 //! writes before it. Nothing stays in the page cache, as on a server that stores far more than its memory holds.
 //!
 //! `MOOSENG_HARD_DISK` names a file that contains a number: how many times slower than a hard disk the directories are. They
-//! have their own speed while the file does not exist.
+//! have their own speed while the file does not exist. The file `disk-N.busy` beside each directory has the microseconds for
+//! which the disk has worked, in eight little-endian bytes.
 #![expect(unsafe_code, reason = "it replaces functions of the C library")]
 
 use std::ffi::{c_int, c_void};
+use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,6 +29,8 @@ struct Head {
     free_at: Option<Instant>,
     /// The file and the offset at which the last one ends.
     position: Option<(PathBuf, i64)>,
+    /// The time of all requests so far.
+    busy: Duration,
 }
 
 /// What a call asks of the disk.
@@ -36,7 +41,7 @@ enum Request {
 }
 
 static HEADS: [Mutex<Head>; DISKS_MAX] =
-    [const { Mutex::new(Head { free_at: None, position: None }) }; DISKS_MAX];
+    [const { Mutex::new(Head { free_at: None, position: None, busy: Duration::ZERO }) }; DISKS_MAX];
 static SLOWDOWN: OnceLock<u32> = OnceLock::new();
 
 fn slowdown() -> Option<u32> {
@@ -48,22 +53,33 @@ fn slowdown() -> Option<u32> {
     Some(*SLOWDOWN.get_or_init(|| factor))
 }
 
-fn head_of(path: &Path) -> Option<&'static Mutex<Head>> {
-    let number = path.iter().find_map(|name| name.to_str()?.strip_prefix("disk-")?.parse::<usize>().ok())?;
-    HEADS.get(number)
+/// Returns the directory and the head of a file's disk.
+fn disk_of(path: &Path) -> Option<(&Path, &'static Mutex<Head>)> {
+    path.ancestors().find_map(|directory| {
+        let number: usize = directory.file_name()?.to_str()?.strip_prefix("disk-")?.parse().ok()?;
+        Some((directory, HEADS.get(number)?))
+    })
+}
+
+/// Overwrites the figure in place, so that a reader never finds the file empty.
+fn publish_busy(disk: &Path, busy: Duration) -> std::io::Result<()> {
+    let mut file =
+        File::options().write(true).create(true).truncate(false).open(disk.with_extension("busy"))?;
+    file.write_all(&(busy.as_micros() as u64).to_le_bytes())
 }
 
 /// Queues a request at its file's disk, and returns when it will end; `None` if the file is not slowed.
 fn enqueue(fd: c_int, request: Request) -> Option<Instant> {
     let slowdown = slowdown()?;
     let path = std::fs::read_link(format!("/proc/self/fd/{fd}")).ok()?;
-    let mut head = head_of(&path)?.lock().unwrap_or_else(PoisonError::into_inner);
+    let (disk, head) = disk_of(&path)?;
+    let mut head = head.lock().unwrap_or_else(PoisonError::into_inner);
     let last_position = head.position.take();
     let cost = match request {
         Request::Sync => SEEK,
         Request::Transfer { offset, bytes } => {
             let continues = last_position.is_some_and(|(file, end)| file == path && end == offset);
-            head.position = Some((path, offset + bytes as i64));
+            head.position = Some((path.clone(), offset + bytes as i64));
             let transfer = Duration::from_secs_f64(bytes as f64 / BYTES_PER_S);
             if continues { transfer } else { SEEK + transfer }
         }
@@ -71,6 +87,9 @@ fn enqueue(fd: c_int, request: Request) -> Option<Instant> {
     let now = Instant::now();
     let ends_at = head.free_at.map_or(now, |free_at| free_at.max(now)) + cost * slowdown;
     head.free_at = Some(ends_at);
+    head.busy += cost * slowdown;
+    // The benchmark then reports an idle disk.
+    publish_busy(disk, head.busy).ok();
     Some(ends_at)
 }
 

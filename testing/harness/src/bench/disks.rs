@@ -44,6 +44,22 @@ enum Clients {
     Saturating,
 }
 
+/// The measured part of a repair.
+struct RepairPeriod {
+    length: Duration,
+    restored_bytes: u64,
+    /// The mean time for which a disk has worked.
+    busy: Duration,
+    /// Those of the clients' reads, sorted.
+    latencies: Vec<Duration>,
+}
+
+impl RepairPeriod {
+    fn rate(&self) -> f64 {
+        self.restored_bytes as f64 / self.length.as_secs_f64()
+    }
+}
+
 impl Layout {
     /// Returns the bytes that the disks read and write for each restored one.
     fn transfers(self) -> f64 {
@@ -113,9 +129,9 @@ fn repair_beside_quiet_client(site: &Site, args: &BenchArgs, layout: Layout) -> 
     let mount = site.mount("reader")?;
     let quiet = Readers::start(mount.point(), site.files(), Pattern::Quiet, 2)?;
     let idle = quiet.measure(WARM_UP, LATENCY_PERIOD)?;
-    let (rate, beside) = repair(site, &[&quiet])?;
-    report_repair(args, layout, "on an idle cluster", rate, 0.8);
-    report_latency("that repair", &idle, &beside);
+    let period = repair(site, &[&quiet])?;
+    report_repair(args, layout, "on an idle cluster", &period, 0.8);
+    report_latency("that repair", &idle, &period.latencies);
     quiet.stop()
 }
 
@@ -128,23 +144,16 @@ fn repair_beside_saturating_clients(site: &Site, args: &BenchArgs, layout: Layou
         mounts.push(mount);
     }
     wait::sleep(WARM_UP)?;
-    loads.iter().for_each(|load| drop(load.take()));
-    wait::sleep(LATENCY_PERIOD / 2)?;
-    let reads: usize = loads.iter().map(|load| load.take().len()).sum();
-    let alone = (reads * Pattern::Greedy.bytes()) as f64 / (LATENCY_PERIOD / 2).as_secs_f64();
-    let (rate, _) = repair(site, &Vec::from_iter(&loads))?;
-    report_repair(args, layout, "under saturating clients", rate, 0.3);
-    println!(
-        "  before it, the clients read {:.0} MB/s: {:.2} of the disks",
-        alone / 1e6,
-        alone / disks_rate(args, SERVERS)
-    );
+    let period = repair(site, &Vec::from_iter(&loads))?;
+    report_repair(args, layout, "under saturating clients", &period, 0.3);
+    let read_rate = (period.latencies.len() * Pattern::Greedy.bytes()) as f64 / period.length.as_secs_f64();
+    println!("  meanwhile, the clients read {:.0} MB/s", read_rate / 1e6);
     loads.into_iter().try_for_each(Readers::stop)
 }
 
-/// Kills a server. Returns the restored bytes per second and the loads' latencies, while repair is between a fifth and
-/// four fifths done. The start and the end would not count in a repair of hours.
-fn repair(site: &Site, loads: &[&Readers]) -> Result<(f64, Vec<Duration>)> {
+/// Kills a server, and measures the time in which repair is between a fifth and four fifths done. The start and the end would
+/// not count in a repair of hours.
+fn repair(site: &Site, loads: &[&Readers]) -> Result<RepairPeriod> {
     let progress = site.lose_server()?;
     let killed_at = Instant::now();
     let wait_for = |share: f64| loop {
@@ -158,11 +167,18 @@ fn repair(site: &Site, loads: &[&Readers]) -> Result<(f64, Vec<Duration>)> {
         wait::sleep(POLL_INTERVAL)?;
     };
     let (began_at, first_bytes) = wait_for(0.2)?;
+    let first_busy = site.busy_time();
     loads.iter().for_each(|load| drop(load.take()));
     let (ended_at, last_bytes) = wait_for(0.8)?;
+    let busy = site.busy_time() - first_busy;
     let mut latencies: Vec<Duration> = loads.iter().flat_map(|load| load.take()).collect();
     latencies.sort_unstable();
-    Ok(((last_bytes - first_bytes) as f64 / (ended_at - began_at).as_secs_f64(), latencies))
+    Ok(RepairPeriod {
+        length: ended_at - began_at,
+        restored_bytes: last_bytes - first_bytes,
+        busy,
+        latencies,
+    })
 }
 
 /// Returns the bytes per second that the disks of this many servers move.
@@ -170,13 +186,15 @@ fn disks_rate(args: &BenchArgs, servers: u32) -> f64 {
     f64::from(servers * DISKS_PER_SERVER) * DISK_BYTES_PER_S / f64::from(args.slowdown)
 }
 
-fn report_repair(args: &BenchArgs, layout: Layout, circumstance: &str, rate: f64, target: f64) {
+fn report_repair(args: &BenchArgs, layout: Layout, circumstance: &str, period: &RepairPeriod, target: f64) {
+    let rate = period.rate();
     let allowed = disks_rate(args, SERVERS - 1) / layout.transfers();
     println!(
-        "repair of {} {circumstance}: {:.0} MB/s, {:.2} of what the disks allow (target: {target})",
+        "repair of {} {circumstance}: {:.0} MB/s, {:.2} of what the disks allow (target: {target}); they were {:.0}% busy",
         if layout == Layout::Copies { "copies" } else { "shards" },
         rate / 1e6,
-        rate / allowed
+        rate / allowed,
+        100.0 * period.busy.div_duration_f64(period.length)
     );
 }
 

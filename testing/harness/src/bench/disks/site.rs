@@ -83,10 +83,25 @@ impl Site {
     /// Kills the first server for good.
     pub(super) fn lose_server(&self) -> Result<Progress> {
         let lost_bytes = Copies::of(self.disks(VICTIM))?.total();
-        let others = (1..=SERVERS).filter(|server| *server != VICTIM);
-        let survivors = Copies::of(others.flat_map(|server| self.disks(server)).collect())?;
+        let survivors = Copies::of(self.surviving_disks())?;
         self.cluster.kill(&format!("chunkserver-{VICTIM}"))?;
         Ok(Progress { lost_bytes, survivors })
+    }
+
+    /// Returns the mean time for which the disks of the surviving servers have worked.
+    pub(super) fn busy_time(&self) -> Duration {
+        let disks = self.surviving_disks();
+        let mut micros = 0;
+        for disk in &disks {
+            let bytes = fs::read(disk.with_extension("busy")).unwrap_or_default();
+            micros += u64::from_le_bytes(bytes.try_into().unwrap_or_default());
+        }
+        Duration::from_micros(micros / disks.len() as u64)
+    }
+
+    fn surviving_disks(&self) -> Vec<PathBuf> {
+        let others = (1..=SERVERS).filter(|server| *server != VICTIM);
+        others.flat_map(|server| self.disks(server)).collect()
     }
 
     fn disks(&self, server: u32) -> Vec<PathBuf> {
