@@ -422,6 +422,10 @@ fn configs() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("master", input(&[0], master.as_bytes())),
         ("chunkserver", input(&[1], chunkserver.as_bytes())),
+        (
+            "further-servers",
+            input(&[1], chunkserver.replace("# further_servers", "further_servers").as_bytes()),
+        ),
         ("mount", input(&[2], mount.as_bytes())),
     ]
 }

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use mooseng_chunkserver::Config as ChunkserverConfig;
+use mooseng_chunkserver::local::HostConfig;
 use mooseng_client::ClientConfig;
 use mooseng_master::config::ConfigFile;
 
@@ -12,9 +12,9 @@ fuzz_target!(|data: &[u8]| {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let error = match selector % 3 {
         0 => ConfigFile::parse(text).err().map(|error| error.to_string()),
-        1 => match ChunkserverConfig::parse(text) {
-            Ok(config) => {
-                assert!(config.check().is_ok());
+        1 => match HostConfig::parse(text) {
+            Ok(host) => {
+                assert!(host.servers().iter().all(|server| server.config.check().is_ok()));
                 None
             }
             Err(error) => Some(error.to_string()),

@@ -385,6 +385,17 @@ impl Cluster {
         Ok(fs::write(&config, with_key(&text, key, value))?)
     }
 
+    /// Changes the host on which a daemon listens, from its next start.
+    pub(crate) fn change_host(&self, daemon: &str, from: &str, to: &str) -> Result<()> {
+        let config = self.config(daemon);
+        let text = fs::read_to_string(&config)?;
+        let changed = text.replace(&format!("\nlisten = \"{from}:"), &format!("\nlisten = \"{to}:"));
+        if changed == text {
+            bail!("{daemon} does not listen on {from}");
+        }
+        Ok(fs::write(config, changed)?)
+    }
+
     /// Restarts the mount daemon, to empty its caches.
     pub(crate) fn remount(&mut self) -> Result<()> {
         let pid = self.pid("mount")?;

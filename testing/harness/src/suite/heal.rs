@@ -1,6 +1,8 @@
 //! Checks automatic repair: chunkservers lose their disks in turn, one returns with its data, a disk is drained and
 //! replaced, and a server is drained and removed. Every chunk must regain its copies, and no data may be lost.
 
+mod progress;
+
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -33,6 +35,7 @@ const HOT_FILES: usize = 12;
 const HOT_WRITES_MAX: usize = 100_000;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
+    progress::check(context)?;
     let mut options = context.options();
     options.chunkservers = SERVERS;
     let mut cluster = Cluster::start(&options)?;

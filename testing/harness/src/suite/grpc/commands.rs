@@ -63,9 +63,9 @@ const SCRIPTS: &[&str] = &[
     "quota set --user 4242 --bytes 1GiB
      quota list
      quota remove --user 4242",
-    "limit set --client nobody --bandwidth 1MiB/s
+    "limit set --client absent --bandwidth 1MiB/s
      limit list
-     limit remove --client nobody",
+     limit remove --client absent",
     "cluster status
      0,4: status
      0,4: health
