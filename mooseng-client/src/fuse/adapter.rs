@@ -457,13 +457,8 @@ impl Filesystem for Adapter {
             reply,
             [],
             move |fs, call, []| {
-                let read = fs.files.get(fh).and_then(|file| {
-                    let data = match lock_owner {
-                        Some(_) => fs.read_past_pages(&file, offset, size.into())?,
-                        None => fs.client.read(&file, offset, size.into())?,
-                    };
-                    Ok((data, file))
-                });
+                let read =
+                    fs.files.get(fh).and_then(|file| Ok((fs.client.read(&file, offset, size.into())?, file)));
                 let found = read.as_ref().map_or(0, |(data, _)| data.len() as u64);
                 fs.client.masters.throttle().refund(Resource::Read, u64::from(size).saturating_sub(found));
                 if read.is_ok() {

@@ -12,6 +12,7 @@ use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
 use super::rollback::WatchedReply;
+use super::sparse::Caching;
 use super::stale::RetryPath;
 use crate::file::{Pages, Syscall};
 use crate::ledger::Handle;
@@ -179,7 +180,7 @@ impl FuseFs {
             self.unreported.keep(Scope::Handle(handle.number), Loss::Restarted.into());
         }
         let access = OpenFlags(handle.flags).acc_mode();
-        self.add_page_writer(handle.inode, access);
+        self.add_page_writer(handle.inode, access, if bypasses { Caching::Direct } else { Caching::Cached });
         if !self.features.writes_back {
             self.bypass.lock().open(handle.inode, bypasses && access == OpenAccMode::O_WRONLY);
         }
@@ -208,14 +209,19 @@ impl FuseFs {
     /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle does, because only the masters
     /// know the end of the file.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
-        self.add_page_writer(inode, flags.acc_mode());
         if self.features.writes_back {
             // The kernel would accept writes beyond a quota or a rate limit.
             let has_rate = self.client.masters.throttle().rate(Resource::Write).is_some();
             let is_limited = flags.acc_mode() != OpenAccMode::O_RDONLY
                 && (has_rate || self.client.quotas.may_limit(inode));
-            return if is_limited { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
+            let wanted = if is_limited { Caching::Direct } else { Caching::Cached };
+            // A direct read would miss another handle's dirty pages behind its range, and report the end of the file.
+            return match self.add_page_writer(inode, flags.acc_mode(), wanted) {
+                Caching::Direct => FopenFlags::FOPEN_DIRECT_IO,
+                Caching::Cached => FopenFlags::empty(),
+            };
         }
+        self.add_page_writer(inode, flags.acc_mode(), Caching::Cached);
         let bypasses =
             self.bypass.lock().open(inode, self.may_bypass() && flags.acc_mode() == OpenAccMode::O_WRONLY);
         let appends_directly = match flags.acc_mode() {

@@ -7,7 +7,6 @@ use std::collections::hash_map::Entry;
 use std::sync::atomic::Ordering;
 
 use ahash::HashMap;
-use bytes::Bytes;
 use fuser::{FileHandle, OpenAccMode};
 use mooseng_types::{Attributes, FileKind, FsError, InodeId};
 use parking_lot::Mutex;
@@ -21,9 +20,23 @@ use crate::posix::Allocation;
 /// After this many holes that turn out to be dirty pages, a search has the rest of the file written back.
 const FALSE_HOLES_MAX: usize = 64;
 
-/// The number of open handles per file through which the kernel can get dirty pages.
+/// The open handles per file through which the kernel can get dirty pages.
 #[derive(Debug, Default)]
-pub(super) struct PageWriters(Mutex<HashMap<InodeId, usize>>);
+pub(super) struct PageWriters(Mutex<HashMap<InodeId, Writers>>);
+
+#[derive(Debug)]
+struct Writers {
+    handles: usize,
+    /// That of the first handle.
+    caching: Caching,
+}
+
+/// Whether a handle's reads and writes use the page cache.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Caching {
+    Cached,
+    Direct,
+}
 
 impl PageWriters {
     pub(super) fn inodes(&self) -> Vec<InodeId> {
@@ -36,21 +49,25 @@ impl FuseFs {
         access == OpenAccMode::O_RDWR || (self.features.writes_back && access == OpenAccMode::O_WRONLY)
     }
 
-    /// Registers a new handle.
-    pub(super) fn add_page_writer(&self, inode: InodeId, access: OpenAccMode) {
-        if self.dirties_pages(access) {
-            *self.page_writers.0.lock().entry(inode).or_default() += 1;
+    /// Registers a new handle. Returns the caching of the file's page writers, which is `wanted` if it is the first.
+    pub(super) fn add_page_writer(&self, inode: InodeId, access: OpenAccMode, wanted: Caching) -> Caching {
+        if !self.dirties_pages(access) {
+            return wanted;
         }
+        let mut files = self.page_writers.0.lock();
+        let writers = files.entry(inode).or_insert(Writers { handles: 0, caching: wanted });
+        writers.handles += 1;
+        writers.caching
     }
 
     /// Unregisters a released handle.
     pub(super) fn remove_page_writer(&self, inode: InodeId, access: OpenAccMode) {
         if self.dirties_pages(access)
-            && let Entry::Occupied(mut handles) = self.page_writers.0.lock().entry(inode)
+            && let Entry::Occupied(mut writers) = self.page_writers.0.lock().entry(inode)
         {
-            *handles.get_mut() -= 1;
-            if *handles.get() == 0 {
-                handles.remove();
+            writers.get_mut().handles -= 1;
+            if writers.get().handles == 0 {
+                writers.remove();
             }
         }
     }
@@ -121,21 +138,6 @@ impl FuseFs {
             (libc::SEEK_HOLE, true) => self.seek_hole_in_pages(&file, offset),
             _ => Err(FsError::Invalid.into()),
         }
-    }
-
-    /// Serves a read that bypasses the page cache, and so holds no page's lock. The kernel has written back only the range
-    /// that it reads, and a dirty page behind that may hold the real end of the file.
-    pub(super) fn read_past_pages(&self, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
-        let data = self.client.read(file, offset, length)?;
-        let may_end_early = self.features.writes_back
-            && (data.len() as u64) < length
-            && file.bypasses_pages.load(Ordering::Relaxed)
-            && self.has_page_writer(file.inode());
-        if !may_end_early {
-            return Ok(data);
-        }
-        self.kernel.invalidate_pages(file.inode(), offset..u64::MAX);
-        self.client.read(file, offset, length)
     }
 
     /// Finds data after the kernel has written back the pages in the hole before it.

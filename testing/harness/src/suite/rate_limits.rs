@@ -329,7 +329,7 @@ fn replaced(bed: &Bed) -> Result<()> {
     mount.stop()
 }
 
-/// On an exclusive mount, a descriptor from before the limit caches its writes, and a later one bypasses the cache.
+/// On an exclusive mount, a descriptor from before the limit caches its writes. A later one must see them.
 fn descriptors(bed: &Bed) -> Result<()> {
     let mount = ExtraMount::start(&bed.cluster, "descriptors", EXCLUSIVE)?;
     let path = mount.point().join("mixed");
@@ -337,12 +337,12 @@ fn descriptors(bed: &Bed) -> Result<()> {
     bed.set(&mount, &["--write", "1GiB/s"])?;
     bed.await_state(&mount, "limited")?;
     wait::sleep(KEEP_ALIVE)?;
-    let direct = File::options().read(true).write(true).open(&path)?;
+    let later = File::options().read(true).write(true).open(&path)?;
     cached.write_all_at(b"end", 100_000)?;
     let mut hole = [1; 4096];
-    direct.read_exact_at(&mut hole, 0).context("read the hole before a dirty page")?;
+    later.read_exact_at(&mut hole, 0).context("read the hole before a dirty page")?;
     ensure!(hole == [0; 4096], "the hole has data");
-    drop((cached, direct));
+    drop((cached, later));
     mount.stop()
 }
 
