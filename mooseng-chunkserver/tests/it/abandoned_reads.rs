@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::time::Duration;
 
 use mooseng_chunkserver::{ChunkServer, Config};
+use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use mooseng_protocol::transport::FrameStream;
 use rustix::fs::{CWD, Mode};
@@ -23,7 +24,7 @@ fn queued_read(server: &Server) -> (FrameStream, u64) {
         if stream.receive_reply::<pb::ReadChunkRequest>(id, UNANSWERED).is_err() {
             return (stream, id);
         }
-        std::thread::sleep(Duration::from_millis(100));
+        SystemClock::default().sleep(Duration::from_millis(100));
     }
     panic!("the disk's thread does not block");
 }

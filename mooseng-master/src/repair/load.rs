@@ -29,6 +29,14 @@ impl Task {
         let handling = if is_batched { Handling::Batched } else { Handling::Single };
         Self { work, bytes, handling }
     }
+
+    /// Returns its size, if it is handled in a batch.
+    pub(super) fn batched_bytes(self) -> Option<u32> {
+        match self.handling {
+            Handling::Batched => u32::try_from(self.bytes).ok(),
+            Handling::Single => None,
+        }
+    }
 }
 
 /// The work assigned to a server.

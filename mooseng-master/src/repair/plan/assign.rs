@@ -7,7 +7,6 @@ use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 use super::{ClusterView, Jobs, Occupancy, Targets};
 use crate::repair::job::{Assigned, Job};
 use crate::repair::load::{Task, Work};
-use crate::repair::window::Handling;
 use crate::repair::{Build, Limits, Origin, Step};
 
 impl Jobs {
@@ -156,10 +155,7 @@ impl Jobs {
                     .filter(|(source, _)| cluster.distance(server, *source) == nearest);
                 let &(source, version) = near.min_by_key(|(source, _)| self.bytes_per_disk(*source))?;
                 let tasks = vec![(server, task), (source, task)];
-                let small_bytes = match task.handling {
-                    Handling::Batched => u32::try_from(bytes).ok(),
-                    Handling::Single => None,
-                };
+                let small_bytes = task.batched_bytes();
                 Some((vec![Job::Fetch { server, source, version, replace, small_bytes }], tasks))
             }
         }
