@@ -36,7 +36,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     no_space(cluster.mount_point())?;
     let exclusive = ExtraMount::start(&cluster, "exclusive", EXCLUSIVE)?;
     dirty_data(&exclusive.point().join("cached"), &data).context("an exclusive mount")?;
-    drop(exclusive);
+    // The session of a killed mount could keep the file open, and so its chunks on the disks.
+    exclusive.stop()?;
     dirty_data(&cluster.mount_point().join("dirty"), &data)?;
     listed_while_dirty(&cluster.mount_point().join("listed"), &data).context("a listing")?;
     for is_coded in [false, true] {
