@@ -185,7 +185,15 @@ mod tests {
     #[test]
     fn retry_passes_a_rate_limit_only_with_a_few_requests() {
         let retry = StaleRetries::default();
-        let passes = || (0..1000).filter(|_| retry.take_pass(1, NOW)).count();
+        let passes = || {
+            let mut taken = 0;
+            for _ in 0..1000 {
+                if retry.take_pass(1, NOW) {
+                    taken += 1;
+                }
+            }
+            taken
+        };
         assert_eq!(passes(), 0);
         retry.note(1, NOW);
         assert_eq!(passes(), usize::from(PASSES));
