@@ -13,10 +13,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, MountOption, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, Mode, MountOption, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr,
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyWrite, ReplyXattr, Request, SessionACL, TimeOrNow, WriteFlags,
+    ReplyWrite, ReplyXattr, Request, SecurityContext, SessionACL, SetAttr, TimeOrNow, WriteFlags,
 };
 
 /// How long the kernel caches names and attributes.
@@ -67,7 +67,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(ino: INodeNo, kind: FileType, mode: u32, (uid, gid): (u32, u32)) -> Node {
+    fn new(ino: INodeNo, kind: FileType, mode: Mode, (uid, gid): (u32, u32)) -> Node {
         let now = SystemTime::now();
         let attr = FileAttr {
             ino,
@@ -78,7 +78,7 @@ impl Node {
             ctime: now,
             crtime: now,
             kind,
-            perm: permissions(mode),
+            perm: mode.bits(),
             nlink: 1,
             uid,
             gid,
@@ -116,7 +116,7 @@ impl Node {
 
 impl Tree {
     fn new() -> Tree {
-        let root = Node::new(INodeNo::ROOT, FileType::Directory, 0o755, (0, 0));
+        let root = Node::new(INodeNo::ROOT, FileType::Directory, Mode::from_bits_truncate(0o755), (0, 0));
         Tree { nodes: HashMap::from([(INodeNo::ROOT, root)]), last: INodeNo::ROOT.0 }
     }
 
@@ -139,7 +139,7 @@ impl Tree {
         parent: INodeNo,
         name: &OsStr,
         kind: FileType,
-        mode: u32,
+        mode: Mode,
     ) -> Result<FileAttr> {
         let ino = INodeNo(self.last + 1);
         self.node_mut(parent)?.add(name, ino);
@@ -191,10 +191,6 @@ impl Tree {
         }
         Ok(())
     }
-}
-
-fn permissions(mode: u32) -> u16 {
-    (mode & 0o7777) as u16
 }
 
 impl Memory {
@@ -253,21 +249,12 @@ impl Filesystem for Memory {
         &self,
         _req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
         let mut tree = self.tree();
         let node = match tree.node_mut(ino) {
             Ok(node) => node,
@@ -284,7 +271,7 @@ impl Filesystem for Memory {
             node.attr.mtime = now;
         }
         let attr = &mut node.attr;
-        attr.perm = mode.map_or(attr.perm, permissions);
+        attr.perm = mode.map_or(attr.perm, |mode| mode.bits());
         attr.uid = uid.unwrap_or(attr.uid);
         attr.gid = gid.unwrap_or(attr.gid);
         attr.atime = atime.map_or(attr.atime, time);
@@ -299,10 +286,12 @@ impl Filesystem for Memory {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        _kind: FileType,
+        mode: Mode,
+        _umask: Mode,
         _rdev: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         entry(self.tree().make(owner, parent, name, FileType::RegularFile, mode), reply);
@@ -313,9 +302,10 @@ impl Filesystem for Memory {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: Mode,
+        _umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         entry(self.tree().make(owner, parent, name, FileType::Directory, mode), reply);
@@ -359,11 +349,12 @@ impl Filesystem for Memory {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        _flags: i32,
+        mode: Mode,
+        _umask: Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         match self.tree().make(owner, parent, name, FileType::RegularFile, mode) {
@@ -434,9 +425,7 @@ impl Filesystem for Memory {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
-        let add = |attr: &FileAttr, name: &OsStr| {
-            reply.add(attr.ino, attr.ino.0, name, &CACHE_TTL, attr, GENERATION)
-        };
+        let add = |attr: &FileAttr, name: &OsStr| reply.add(attr.ino.0, name, &CACHE_TTL, attr, GENERATION);
         match self.tree().list(ino, offset, add) {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(error),

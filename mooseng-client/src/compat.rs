@@ -10,7 +10,7 @@ mod methods;
 pub mod session;
 
 use crate::OpenFile;
-use crate::file::Pages;
+use crate::pure::file::Pages;
 
 /// The error of [`ClientConfig::parse`](crate::ClientConfig::parse) and
 /// [`ClientConfig::check`](crate::ClientConfig::check).

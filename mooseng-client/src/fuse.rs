@@ -1,45 +1,17 @@
-//! The FUSE file system: the state of one cell in a mount.
+//! The FUSE file system, and the state of one cell in a mount.
+//!
+//! | module | content |
+//! |---|---|
+//! | `serving` | reads the kernel's requests, and runs each in its cell |
+//! | `requests` | the handlers |
+//! | `caches` | keeps the kernel's pages, lengths and attributes coherent |
+//! | `cells` | junctions and mirrors |
+//! | `succession` | the hand-over to a new worker |
 
-mod acl;
-mod adapter;
-mod append;
-mod backup;
-mod bypass;
-mod caller;
-mod calls;
-mod coherence;
-pub(crate) mod control;
-mod convert;
-mod copy;
-mod dir;
-mod direct_io;
-mod dispatch;
-mod entry;
-mod export;
-mod features;
-mod file_requests;
-mod files;
-mod flags;
-mod handles;
-mod invalidate;
-mod junctions;
-mod killable;
-mod listings;
-mod locks;
-mod lost_root;
-mod pacing;
-mod pinned;
-mod recheck;
-mod reply;
-mod roles;
-mod rollback;
-mod root;
-mod router;
-mod settling;
-mod short_read;
-mod sparse;
-mod squash;
-mod stale;
+mod caches;
+mod cells;
+mod requests;
+mod serving;
 pub(crate) mod succession;
 
 use std::sync::Arc;
@@ -51,31 +23,34 @@ use mooseng_env::Clock;
 use mooseng_types::InodeId;
 use parking_lot::Mutex;
 
-pub(crate) use self::adapter::Adapter;
-use self::bypass::Bypass;
-use self::calls::{Call, Request};
-pub(crate) use self::calls::{Calls, Phase};
-use self::dir::OpenDir;
-pub(crate) use self::features::BACKGROUND_MAX;
-use self::features::Features;
-use self::handles::Handles;
-use self::invalidate::Kernel;
-use self::junctions::Junctions;
-use self::listings::Listings;
-use self::locks::LockUsers;
-use self::reply::Reply;
-pub(crate) use self::router::{Mounted, Router};
-use self::stale::StaleRetries;
+use self::caches::Kernel;
+use self::caches::followers::Followers;
+use self::caches::state::bypass::Bypass;
+use self::cells::junctions::Junctions;
+pub(crate) use self::requests::adapter::Adapter;
+pub(crate) use self::requests::control;
+use self::requests::dir::OpenDir;
+use self::requests::handles::Handles;
+use self::requests::listings::Listings;
+use self::requests::locks::LockUsers;
+use self::requests::stale::StaleRetries;
+use self::requests::{backup, export, killable, rollback, sparse};
+use self::serving::calls::{Call, Request};
+pub(crate) use self::serving::calls::{Calls, Phase};
+pub(crate) use self::serving::features::BACKGROUND_MAX;
+use self::serving::features::Features;
+use self::serving::reply::Reply;
+pub(crate) use self::serving::router::{Mounted, Router};
 use self::succession::Succession;
-use crate::operations::Client;
-use crate::operations::inode::OpenFile;
-use crate::posix::{CellFs, Duties, FrontEnd, Ids, Root};
-pub(crate) use crate::posix::{Scope, Unreported};
+use crate::library::operations::Client;
+use crate::library::operations::inode::OpenFile;
+use crate::library::posix::{CellFs, Duties, FrontEnd, Ids, Root};
+pub(crate) use crate::library::posix::{Scope, Unreported};
 use crate::runtime::recording::Trace;
 
 /// The state that the requests for one cell share.
 #[derive(Debug)]
-struct FuseFs {
+pub(crate) struct FuseFs {
     posix: CellFs,
     client: Arc<Client>,
     /// The root of the mount, which may be in another cell.
@@ -88,16 +63,14 @@ struct FuseFs {
     lock_users: Arc<LockUsers>,
     killable: killable::Killable,
     bypass: Mutex<Bypass>,
-    followers: direct_io::Followers,
+    followers: Followers,
     writers: rollback::Writers,
-    settling: settling::Settling,
     /// Until when the write-back of mappings does not ask for lengths, because no master has replied.
     skips_revalidation_until: Mutex<std::time::Duration>,
     page_writers: sparse::PageWriters,
     attr_timeout: Duration,
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
-    dispatcher: Arc<dispatch::Dispatcher>,
     stale_retries: Arc<StaleRetries>,
     succession: Arc<Succession>,
     trace: Arc<Trace>,
@@ -133,15 +106,13 @@ impl FuseFs {
             lock_users: LockUsers::new(Arc::clone(&client.locks), router.namespace.ledger().clone()),
             killable: killable::Killable::default(),
             bypass: Mutex::default(),
-            followers: direct_io::Followers::default(),
+            followers: Followers::default(),
             writers: rollback::Writers::default(),
-            settling: Default::default(),
             skips_revalidation_until: Mutex::default(),
             page_writers: sparse::PageWriters::default(),
             attr_timeout: Duration::from_millis(client.config().attr_timeout_ms),
             entry_timeout: Duration::from_millis(client.config().entry_timeout_ms),
             kernel: Arc::clone(&router.kernel),
-            dispatcher: Arc::clone(&router.dispatcher),
             stale_retries,
             succession: Arc::clone(&router.succession),
             trace: Arc::clone(&router.trace),
@@ -194,11 +165,11 @@ struct KernelCaches {
 
 impl FrontEnd for KernelCaches {
     fn may_be_sticky(&self, directory: InodeId) -> Option<bool> {
-        Some(self.kernel.may_be_sticky(directory))
+        Some(self.kernel.state(directory).sent.may_be_sticky())
     }
 
     fn has_seen(&self, object: InodeId) -> bool {
-        self.kernel.has_seen(object)
+        self.kernel.state(object).sent.is_known()
     }
 
     fn changed(&self, object: InodeId) {

@@ -4,64 +4,43 @@
 //! inode numbers, and [`Namespace`] has a client for each cell. Without the default features the crate needs no FUSE,
 //! command-line parser or allocator.
 //!
-//! Each layer imports only from those above it in this table. The pure modules have no I/O, threads or clocks; the
-//! simulator drives them too.
+//! The source has these layers. Each imports only from those above it.
 //!
-//! | module | content |
+//! | directory | content |
 //! |---|---|
-//! | `types`, [`chunk`], [`cell_map`], `file_request`, `program` | shared types |
-//! | [`rpc`] | pure: the leader hint, retries, request numbers and server liveness |
-//! | [`lease`] | pure: the rights on an inode, recalls and open files |
-//! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
-//! | [`writeback`] | pure: buffered operations and closed files that await write-back |
-//! | [`file`](mod@file) | pure: the state machine of one file's data |
-//! | [`locks`] | pure: advisory locks, their delegations and their waiters |
+//! | `common` | settings, errors and shared types |
+//! | `pure` | state machines without I/O, threads or clocks: [`rpc`], [`lease`], [`cache`], [`writeback`], [`file`](mod@file), [`locks`], [`chunk`] and [`cell_map`] |
 //! | `runtime` | connections, threads and queues |
-//! | `operations` | [`Client`] and its operations |
-//! | `namespace` | [`Namespace`]: one client per cell, and the cell map |
-//! | `posix` | permissions, the other POSIX rules and the routing between cells, for both front ends |
-//! | [`filesystem`] | the front end for programs |
-//! | `fuse`, `mount` | the front end for the kernel, and the mount daemon |
+//! | `library` | [`Client`], [`Namespace`], the POSIX rules and [`filesystem`] |
+//! | `fuse` | the front end for the kernel |
+//! | `mount` | the mount daemon |
 #![cfg_attr(
     not(feature = "fuse"),
     expect(dead_code, reason = "the lower layers also serve the kernel's caches")
 )]
 
-pub mod cache;
-pub mod cell_map;
-pub mod chunk;
+mod common;
 mod compat;
-mod config;
-mod error;
-pub mod file;
-mod file_request;
-pub mod filesystem;
 #[cfg(feature = "fuse")]
 mod fuse;
-mod interrupt;
-pub mod lease;
-mod ledger;
-pub mod locks;
+mod library;
 #[cfg(feature = "fuse")]
 mod mount;
-mod namespace;
-mod operations;
-mod posix;
-mod program;
-mod rate_limit;
-pub mod rpc;
+mod pure;
 mod runtime;
-mod types;
-pub mod writeback;
 
+pub use common::config::{ClientConfig, ClientOptions, FsyncMode};
+pub use common::error::{ClientError, Loss, Unreadable};
+pub use common::file_request::{FileRequest, FileRequestError};
+pub use common::types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 #[expect(deprecated, reason = "exported for programs that still use it")]
 pub use compat::ConfigError;
 #[doc(hidden)]
 pub use compat::session;
-pub use config::{ClientConfig, ClientOptions, FsyncMode};
-pub use error::{ClientError, Loss, Unreadable};
-pub use file_request::{FileRequest, FileRequestError};
-pub use filesystem::FileSystem;
+pub use library::filesystem::{self, FileSystem};
+pub use library::namespace::Namespace;
+pub use library::operations::Client;
+pub use library::operations::inode::OpenFile;
 #[cfg(feature = "fuse")]
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[doc(hidden)]
@@ -70,11 +49,8 @@ pub use mount::{
     MOUNTED, Tracer, UnmountMode, command, is_on_backup_mount, mount_points, mount_source, run_supervised,
     sync_mount_at, unmount_unsynced, upgrade_mount,
 };
-pub use namespace::Namespace;
-pub use operations::Client;
-pub use operations::inode::OpenFile;
+pub use pure::{cache, cell_map, chunk, file, lease, locks, rpc, writeback};
 pub use runtime::messages;
-pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, ClientError>;

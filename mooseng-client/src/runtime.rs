@@ -39,7 +39,6 @@ pub(crate) mod timers;
 pub(crate) mod trace;
 pub(crate) mod wire;
 pub(crate) mod workers;
-pub(crate) mod write_call;
 pub(crate) mod write_gate;
 pub(crate) mod write_recalls;
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use mooseng_types::{Attr, FileName, InodeId, NewObject, SetAttr};
 
-use crate::cache::{
+use crate::pure::cache::{
     AttrReply, CachedAttr, Dentry, KernelLease, LookupResult, MetaCache, OpTime, PostOpAttrs, RequestStamp,
 };
-use crate::chunk::Opened;
-use crate::file::{DataMap, Event, EventTime, File, PackedJob, SmallOutcome};
-use crate::writeback::OpQueue;
+use crate::pure::chunk::Opened;
+use crate::pure::file::{DataMap, Event, EventTime, File, PackedJob, SmallOutcome};
+use crate::pure::writeback::OpQueue;
 use crate::{ClientError, DirPage};
 
 impl MetaCache {

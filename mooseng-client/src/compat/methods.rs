@@ -8,16 +8,16 @@ use mooseng_env::BufferPool;
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_types::{Attr, FileName, InodeId, ServerId, TimeNs};
 
-use crate::cache::{
+use crate::pure::cache::{
     AttrReply, CachedAttr, Dentry, EndedLease, Invalidation, KernelLease, MetaCache, RequestStamp,
 };
-use crate::chunk::Opened;
-use crate::file::{
+use crate::pure::chunk::Opened;
+use crate::pure::file::{
     ErrorCursor, Event, EventTime, File, HedgePolicy, KeptLosses, RangeRead, ReadReply, Split, Syscall,
 };
-use crate::lease::{OpenFiles, Recalls};
-use crate::rpc::LeaderHint;
-use crate::writeback::{DirtyFiles, OpQueue, OpResult, RejectedOp};
+use crate::pure::lease::{OpenFiles, Recalls};
+use crate::pure::rpc::LeaderHint;
+use crate::pure::writeback::{DirtyFiles, OpQueue, OpResult, RejectedOp};
 use crate::{Client, ClientConfig, ClientError};
 
 #[doc(hidden)]

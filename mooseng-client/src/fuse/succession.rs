@@ -31,10 +31,10 @@ pub(crate) use self::stand_in::{StandIn, fail_requests_while};
 use self::upgrades::Upgrades;
 pub(crate) use self::waiting::WaitingRoom;
 use super::Router;
-use super::calls::{Kind, Request};
-use super::rollback::FailedWrites;
-use crate::interrupt::{self, POLL_INTERVAL};
-use crate::ledger::{Handle, Ledger, Log, Record, Records, Slot, Topic};
+use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::common::ledger::{Handle, Ledger, Log, Record, Records, Slot, Topic};
+use crate::fuse::requests::rollback::FailedWrites;
+use crate::fuse::serving::calls::{Kind, Request};
 use crate::{ClientError, Loss, Result};
 
 /// The bit that the kernel adds to the id of a request when it resends it.

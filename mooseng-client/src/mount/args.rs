@@ -10,8 +10,10 @@ use mooseng_types::time;
 use super::options::{Options, Patience};
 use super::source::Source;
 use super::stop;
-use crate::config::discovery::{anchor_certificate, default_config, default_name, prefer_users_credentials};
-use crate::config::{ClientOptions, MountFlag};
+use crate::common::config::discovery::{
+    anchor_certificate, default_config, default_name, prefer_users_credentials,
+};
+use crate::common::config::{ClientOptions, MountFlag};
 
 /// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
 #[derive(Debug, Parser)]

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::config::discovery::users_directory;
+use crate::common::config::discovery::users_directory;
 
 /// The byte that a daemon started with `--detach` writes to standard error once it has mounted.
 #[doc(hidden)]

@@ -9,12 +9,12 @@ use mooseng_protocol::principal::PrincipalKey;
 
 use super::source::Source;
 use super::{RECONNECT_PAUSE, warn_of_no_successor};
-use crate::config::ClientOptions;
-use crate::error::ClientError;
+use crate::common::config::ClientOptions;
+use crate::common::error::ClientError;
+use crate::common::ledger::{Ledger, Memory};
 use crate::fuse::Mounted;
-use crate::ledger::{Ledger, Memory};
-use crate::namespace::Namespace;
-use crate::posix::Root;
+use crate::library::namespace::Namespace;
+use crate::library::posix::Root;
 
 /// No leader was found while mounting.
 #[derive(Debug, thiserror::Error)]

@@ -200,7 +200,7 @@ fn open_directory(path: &Path) -> Result<OwnedFd> {
 fn sync(directory: &OwnedFd) -> Result<()> {
     let mut before = status(directory)?;
     // Only open files, which include mapped ones, have dirty pages in the kernel.
-    if before.open_files == 0 {
+    if before.open_files == 0 || before.writes_pages_back {
         return sync_daemon(directory);
     }
     // This queues a write for each dirty page of the kernel, but does not wait for the replies.

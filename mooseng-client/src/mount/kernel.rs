@@ -5,7 +5,7 @@ use fuser::{Filesystem, MountOption, Session, SessionACL};
 use super::place::Place;
 use super::point;
 use super::source::Source;
-use crate::config::{ClientConfig, MountFlag};
+use crate::common::config::{ClientConfig, MountFlag};
 
 /// The first kernel whose `mount(2)` takes the option `subtype`.
 const SUBTYPE_SINCE: (u32, u32) = (5, 4);
@@ -59,7 +59,6 @@ fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
         // The type may be just `fuse`, so the source has to identify the file system.
         return vec![MountOption::FSName("mooseng".into()), MountOption::Subtype("mooseng".into())];
     }
-    // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use.
     vec![MountOption::FSName(source), MountOption::CUSTOM("subtype=mooseng".into())]
 }
 

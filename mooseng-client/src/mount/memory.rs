@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::config::{ClientConfig, WRITE_BUFFER_MIN};
+use crate::common::config::{ClientConfig, WRITE_BUFFER_MIN};
 
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 /// The kernel kills every other process first. With -1000, a control group that holds only the mount would stall.

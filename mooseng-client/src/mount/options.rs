@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 
-use crate::config::{ClientConfig, MountFlag};
+use crate::common::config::{ClientConfig, MountFlag};
 
 /// Options for `mount(8)` itself, and those that state what always holds.
 const IGNORED: [&str; 15] = [

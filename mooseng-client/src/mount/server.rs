@@ -19,7 +19,7 @@ use super::stop::{self, Event, Mount};
 use super::{hazards, kernel};
 use crate::fuse::succession::Protocol;
 use crate::fuse::{Adapter, Mounted, Router};
-use crate::namespace::Namespace;
+use crate::library::namespace::Namespace;
 
 /// The serving side of a mount.
 pub(super) struct Server {

@@ -11,11 +11,11 @@ use mooseng_types::InodeId;
 use prost::Message as _;
 
 use super::place::Place;
-use crate::config::ClientOptions;
+use crate::common::config::ClientOptions;
+use crate::common::ledger::FORMAT;
 use crate::fuse::Mounted;
 use crate::fuse::succession::Protocol;
-use crate::ledger::FORMAT;
-use crate::posix::Root;
+use crate::library::posix::Root;
 
 #[derive(Clone, prost::Message)]
 #[prost(skip_debug)]

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use mooseng_types::{CellId, FileKind, FileName, FsError, InodeId};
 
-use crate::namespace::Namespace;
+use crate::library::namespace::Namespace;
 
 /// The cluster and the directory to mount.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

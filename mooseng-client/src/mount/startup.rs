@@ -21,7 +21,7 @@ use super::setup::Setup;
 use super::{background, kernel, stop, warn_of_no_successor};
 use crate::fuse::succession::Protocol;
 use crate::fuse::{Adapter, Mounted};
-use crate::posix::Root;
+use crate::library::posix::Root;
 
 pub(super) struct Startup<'a> {
     target: &'a Target,

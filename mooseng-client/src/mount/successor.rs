@@ -15,10 +15,10 @@ use super::server::Server;
 use super::setup::Setup;
 use super::supervisor::worker::Program;
 use super::{RECONNECT_PAUSE, instance, memory, stop};
-use crate::config::ClientOptions;
+use crate::common::config::ClientOptions;
+use crate::common::ledger::{Ledger, Memory, Topic};
 use crate::fuse::control::UPGRADED;
 use crate::fuse::succession::{StandIn, invalidate_inherited};
-use crate::ledger::{Ledger, Memory, Topic};
 use crate::{ClientError, Namespace};
 
 /// The masters that a successor starts with: the leader, and then the most recently learnt.
@@ -60,7 +60,7 @@ pub(super) fn run(
     let cached = shared.entries(Topic::KernelCache);
     let ledger = Ledger::adopt(shared, setup.client_id[..].try_into()?, generation)?;
     setup.protocol.requeue(device.as_fd()).context("have the kernel resend its requests")?;
-    let repetition = invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
+    invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
     let namespace = reconnect(&setup, &options, device.as_fd(), &ledger)?;
     let server = Server::new(&namespace, setup.mounted(), Some(supervisor))?;
     let session = server.resume(setup.protocol, device.as_fd())?;
@@ -70,7 +70,6 @@ pub(super) fn run(
         device.as_fd(),
         if message.text.is_empty() { format!("{UPGRADED}{version}") } else { message.text },
     )?;
-    repetition.join(&server.router);
     tracing::info!(version, "took over the mount");
     await_exit(message.predecessor);
     let endpoint = Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::control::{ControlError, locate};
-use crate::file_request::VALUE_MAX;
+use crate::common::file_request::VALUE_MAX;
 use crate::fuse::control::TRACE;
 
 /// A watcher. It holds no descriptor, which would make the mount busy.

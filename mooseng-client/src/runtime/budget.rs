@@ -6,7 +6,7 @@ use std::time::Duration;
 use mooseng_env::Condvar;
 use parking_lot::Mutex;
 
-use crate::writeback::budget::{Budget, Group, Share};
+use crate::pure::writeback::budget::{Budget, Group, Share};
 
 /// The budget of all cells together.
 #[derive(Debug)]

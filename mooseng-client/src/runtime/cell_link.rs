@@ -8,7 +8,7 @@ use mooseng_types::{CellId, FileName, FsError};
 
 use super::write_gate::WriteGate;
 use crate::Result;
-use crate::cell_map::roles::{Access, millis};
+use crate::pure::cell_map::roles::{Access, millis};
 
 /// The cell that a client serves. The map's reader updates it.
 pub(crate) struct CellLink {

@@ -37,11 +37,11 @@ use super::metrics::RpcMetrics;
 use super::timers::SharedTimers;
 use super::wire::Identity;
 use super::{messages, wire};
-use crate::chunk::{Fault, Grant, Placement};
-use crate::config::ClientConfig;
-use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
-use crate::rpc::Timers;
-use crate::rpc::congestion::{BULK_BYTES, QUEUE_DELAY_MIN};
+use crate::common::config::ClientConfig;
+use crate::pure::chunk::{Fault, Grant, Placement};
+use crate::pure::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
+use crate::pure::rpc::Timers;
+use crate::pure::rpc::congestion::{BULK_BYTES, QUEUE_DELAY_MIN};
 
 /// How long a write may make no progress. A silent server of the chain is cut off sooner, by the server before it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::failure::{Failure, PanicGuard};
 use super::lockout::Lockout;
 use super::remembered::Remembered;
-use crate::config::ClientOptions;
+use crate::common::config::ClientOptions;
 use crate::{ClientError, Result};
 
 /// What authenticates a client.

@@ -14,9 +14,9 @@ use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::file::read::ahead::Position;
-use crate::file::write::buffer::PIECE_SIZE;
-use crate::interrupt::{self, POLL_INTERVAL};
+use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::pure::file::read::ahead::Position;
+use crate::pure::file::write::buffer::PIECE_SIZE;
 
 /// A piece that has not been read for this long may be evicted.
 const IDLE: Duration = Duration::from_secs(5);

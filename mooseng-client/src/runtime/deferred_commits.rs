@@ -7,7 +7,7 @@ use mooseng_types::InodeId;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Ack;
-use crate::writeback::DeferredCommits;
+use crate::pure::writeback::DeferredCommits;
 
 /// The locked table.
 pub(crate) struct SharedCommits {

@@ -12,7 +12,7 @@ use super::Ack;
 use super::failure::Failure;
 use super::op_queue::SharedOpQueue;
 use super::workers::Workers;
-use crate::writeback::{CONTENT_WAIT, DirtyFiles};
+use crate::pure::writeback::{CONTENT_WAIT, DirtyFiles};
 
 /// Number of threads that save files concurrently.
 const SAVERS: usize = 8;

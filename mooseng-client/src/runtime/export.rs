@@ -12,7 +12,8 @@ use mooseng_types::Export;
 use parking_lot::RwLock;
 
 use super::wire::Identity;
-use crate::{ClientError, Result, interrupt};
+use crate::common::interrupt;
+use crate::{ClientError, Result};
 
 const WHAT: &str = "read the export";
 /// The time for connecting to one master, and again for its reply.

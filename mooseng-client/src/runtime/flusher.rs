@@ -13,7 +13,7 @@ use mooseng_types::{Attributes, InodeId};
 
 use super::failure::Failure;
 use super::thread_pool::{JobQueue, ThreadPool};
-use crate::file::Piece;
+use crate::pure::file::Piece;
 
 const THREADS: usize = 8;
 /// The pause before a stalled file is retried.

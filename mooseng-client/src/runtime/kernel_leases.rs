@@ -17,7 +17,7 @@ use super::failure::Failure;
 use super::meta_cache::SharedCache;
 use super::stale_pages::StalePages;
 use super::workers::Workers;
-use crate::cache::{EndedLease, IN_FLIGHT};
+use crate::pure::cache::{EndedLease, IN_FLIGHT};
 
 /// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
 /// delays. The last one suffices on a very busy machine.
@@ -44,8 +44,8 @@ pub(crate) trait KernelCache: std::fmt::Debug + Send + Sync {
     fn invalidate_name(&self, directory: InodeId, name: &[u8]);
     /// Invalidates a directory listing.
     fn invalidate_listing(&self, directory: InodeId);
-    /// Raises a file's length. Waits for readers of its last page.
-    fn extend(&self, inode: InodeId, length: u64);
+    /// Raises a file's length, but not beyond its `size` at that moment. Waits for readers of its last page.
+    fn extend(&self, inode: InodeId, length: u64, size: &dyn Fn() -> u64);
 }
 
 /// The invalidation that an acknowledgement refers to.
@@ -97,10 +97,9 @@ impl KernelLeases {
     /// would show zeros behind the old end. An invalidation is not enough, because `copy_file_range`, `sendfile` and page
     /// faults use the length without refreshing it.
     pub(crate) fn raise_length(&self, inode: InodeId, before: u64, length: impl Fn() -> u64) {
-        let sent = before.min(length());
-        self.kernel.extend(inode, sent);
-        if length() < sent {
-            // A truncation came between. The next short read corrects the length.
+        self.kernel.extend(inode, before, &length);
+        if length() < before {
+            // A truncation may have come between. The next short read corrects the length.
             self.pages.note(inode);
         }
     }
@@ -239,7 +238,7 @@ mod tests {
 
         fn invalidate_listing(&self, _: InodeId) {}
 
-        fn extend(&self, _: InodeId, _: u64) {}
+        fn extend(&self, _: InodeId, _: u64, _: &dyn Fn() -> u64) {}
     }
 
     /// Returns the order of events when the oldest request has waited for `waited`. The directory is unlocked after the

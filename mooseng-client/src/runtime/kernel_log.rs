@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use mooseng_types::InodeId;
 
-use crate::cache::MetaCache;
-use crate::ledger::{Ledger, Log, Topic};
+use crate::common::ledger::{Ledger, Log, Topic};
+use crate::pure::cache::MetaCache;
 
 /// Entries that a list may have beyond twice the necessary ones.
 const SLACK: usize = 8192;

@@ -52,11 +52,12 @@ use super::revocations::Revocations;
 use super::throttle::Throttle;
 use super::timers::SharedTimers;
 use super::wire::Identity;
-use crate::cache::inline::Contents;
-use crate::config::ClientOptions;
-use crate::rpc::{AcrossSessions, Kind, ReadRouter, RequestIds, Timers, WithinSession};
-use crate::writeback::credits::Credits;
-use crate::{ClientError, Result, interrupt};
+use crate::common::config::ClientOptions;
+use crate::common::interrupt;
+use crate::pure::cache::inline::Contents;
+use crate::pure::rpc::{AcrossSessions, Kind, ReadRouter, RequestIds, Timers, WithinSession};
+use crate::pure::writeback::credits::Credits;
+use crate::{ClientError, Result};
 
 pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
 pub(crate) use self::map_reader::MapReader;

@@ -23,8 +23,12 @@ use mooseng_types::{
     TimeNs,
 };
 
-use crate::chunk::{ChunkRef, Commit, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement};
-use crate::file::{ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, Source, SyncJob, WriteJob};
+use crate::pure::chunk::{
+    ChunkRef, Commit, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement,
+};
+use crate::pure::file::{
+    ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, Source, SyncJob, WriteJob,
+};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
@@ -139,7 +143,7 @@ fn patch_base(it: pb::Below) -> Result<PatchBase, BadMessage> {
 /// Builds the request that commits written data.
 #[must_use]
 pub fn commit(meta: pb::RequestMeta, inode: InodeId, commit: &Commit) -> pb::CommitWriteRequest {
-    let chunk = |chunk: &crate::chunk::CommitChunk| pb::CommittedChunk {
+    let chunk = |chunk: &crate::pure::chunk::CommitChunk| pb::CommittedChunk {
         index: chunk.index.raw(),
         chunk: chunk.chunk.raw(),
         version: chunk.version.raw(),

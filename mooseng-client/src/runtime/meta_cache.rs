@@ -11,8 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::kernel_leases::KernelLeases;
 use super::kernel_log::KernelLog;
-use crate::cache::{AttrReply, EndedLease, KernelLease, MetaCache, NameChange, RequestStamp};
-use crate::ledger::Ledger;
+use crate::common::ledger::Ledger;
+use crate::pure::cache::{AttrReply, EndedLease, KernelLease, MetaCache, NameChange, RequestStamp};
 
 /// Maximum wait before rechecking read lease expiry: a wait is extended while the machine is suspended, but leases are
 /// not.

@@ -12,7 +12,7 @@ use super::master::MasterClient;
 use super::reservations::SharedReservations;
 use super::workers::Workers;
 use super::write_recalls::WriteRecallPool;
-use crate::config::ClientOptions;
+use crate::common::config::ClientOptions;
 
 /// Full pieces that wait for a flusher; the write buffer bounds them too.
 const FLUSHES_QUEUED: usize = 256;

@@ -1,4 +1,4 @@
-//! The recall path of inode leases, the same for every right (see [`crate::lease`]).
+//! The recall path of inode leases, the same for every right (see [`crate::pure::lease`]).
 //!
 //! 1. The metadata cache is invalidated. That ends the rights, so nothing more is buffered under them.
 //! 2. The kernel's cache is invalidated.
@@ -26,8 +26,8 @@ use super::meta_cache::SharedCache;
 use super::op_queue::SharedOpQueue;
 use super::stale_pages::Written;
 use super::{Ack, AckChannel};
-use crate::lease::OpenFiles;
-use crate::writeback::OpQueue;
+use crate::pure::lease::OpenFiles;
+use crate::pure::writeback::OpQueue;
 
 /// Wakes a thread.
 pub(crate) type Wake = Arc<dyn Fn() + Send + Sync>;

@@ -6,7 +6,7 @@ use mooseng_env::FsDisk;
 use mooseng_env::known_masters::{self, KnownMasters};
 use parking_lot::Mutex;
 
-use crate::config::ClientOptions;
+use crate::common::config::ClientOptions;
 
 /// Does nothing for a client without a configuration file.
 #[derive(Debug)]

@@ -9,9 +9,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::master::MasterClient;
 use super::workers::Workers;
-use crate::chunk::Fault;
-use crate::interrupt::POLL_INTERVAL;
-use crate::writeback::reservations::{Reservation, Reservations, Slot};
+use crate::common::interrupt::POLL_INTERVAL;
+use crate::pure::chunk::Fault;
+use crate::pure::writeback::reservations::{Reservation, Reservations, Slot};
 
 /// Packed writes in flight, besides those of the threads that store files.
 const WRITERS: usize = 8;

@@ -14,8 +14,8 @@ use mooseng_types::{FsError, InodeId};
 use parking_lot::Mutex;
 
 use super::scoped::with_value;
-use crate::interrupt::{self, POLL_INTERVAL};
-use crate::program::Program;
+use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::common::program::Program;
 use crate::{Loss, Result};
 
 /// Revoked files and fenced programs that are remembered one by one. Beyond it, every change in progress counts as fenced.

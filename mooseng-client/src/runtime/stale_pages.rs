@@ -10,18 +10,26 @@ use parking_lot::{Condvar, Mutex};
 
 /// With more ranges of one file, all of its pages are dropped.
 const RANGES_MAX: usize = 1024;
-/// The time for a reply to reach the kernel.
-const LATER: Duration = Duration::from_millis(100);
+/// The time in which a program's thread is expected to apply a reply.
+pub(crate) const APPLY_TIME: Duration = Duration::from_millis(100);
 
 /// The ranges that other clients have written.
 pub(crate) type Written = Vec<Range<u64>>;
+
+/// A drop that must not overtake a reply.
+#[derive(Debug, Clone, Copy)]
+struct Later {
+    at: Instant,
+    /// The first byte to drop.
+    from: u64,
+}
 
 #[derive(Debug, Default)]
 struct State {
     /// `None` stands for all pages.
     files: BTreeMap<InodeId, Option<Written>>,
     /// The files that join them at these times, or once they are awaited.
-    later: BTreeMap<InodeId, Instant>,
+    later: BTreeMap<InodeId, Later>,
     /// The file whose cache is being dropped.
     in_progress: Option<InodeId>,
     /// Whether a consumer with a cache is registered.
@@ -35,9 +43,21 @@ impl State {
     }
 
     fn advance(&mut self, is_due: impl Fn(InodeId, Instant) -> bool) {
-        self.files.extend(
-            self.later.extract_if(.., |inode, at| is_due(*inode, *at)).map(|(inode, _)| (inode, None)),
-        );
+        let due: Vec<_> = self.later.extract_if(.., |inode, later| is_due(*inode, later.at)).collect();
+        for (inode, later) in due {
+            let end = later.from..u64::MAX;
+            self.queue(inode, if later.from == 0 { None } else { Some(vec![end]) });
+        }
+    }
+
+    fn queue(&mut self, inode: InodeId, written: Option<Written>) {
+        match self.files.entry(inode) {
+            Entry::Vacant(entry) => drop(entry.insert(written)),
+            Entry::Occupied(mut entry) => match (entry.get_mut(), written) {
+                (Some(queued), Some(more)) if queued.len() < RANGES_MAX => queued.extend(more),
+                (queued, _) => *queued = None,
+            },
+        }
     }
 }
 
@@ -60,9 +80,15 @@ impl StalePages {
 
     /// Queues a file once it is awaited, or once the kernel has taken the attributes that are on their way.
     pub(crate) fn note_later(&self, inode: InodeId) {
+        self.note_end_later(inode, 0);
+    }
+
+    /// The same for the pages from an offset on.
+    pub(crate) fn note_end_later(&self, inode: InodeId, from: u64) {
         let mut state = self.state.lock();
         if state.listening {
-            state.later.entry(inode).or_insert_with(|| Instant::now() + LATER);
+            let later = state.later.entry(inode).or_insert(Later { at: Instant::now() + APPLY_TIME, from });
+            later.from = later.from.min(from);
             self.changed.notify_all();
         }
     }
@@ -73,13 +99,7 @@ impl StalePages {
         if !state.listening {
             return false;
         }
-        match state.files.entry(inode) {
-            Entry::Vacant(entry) => drop(entry.insert(written)),
-            Entry::Occupied(mut entry) => match (entry.get_mut(), written) {
-                (Some(queued), Some(more)) if queued.len() < RANGES_MAX => queued.extend(more),
-                (queued, _) => *queued = None,
-            },
-        }
+        state.queue(inode, written);
         self.changed.notify_all();
         true
     }
@@ -92,7 +112,7 @@ impl StalePages {
         self.changed.notify_all();
         loop {
             state.advance(|_, at| at <= Instant::now());
-            match state.later.values().min().copied() {
+            match state.later.values().map(|later| later.at).min() {
                 _ if state.stopped || !state.files.is_empty() => break,
                 Some(due) => drop(self.changed.wait_until(&mut state, due)),
                 None => self.changed.wait(&mut state),
@@ -101,11 +121,6 @@ impl StalePages {
         let next = if state.stopped { None } else { state.files.pop_first() };
         state.in_progress = next.as_ref().map(|(inode, _)| *inode);
         next
-    }
-
-    /// Whether a file waits for the consumer.
-    pub(crate) fn has_due(&self) -> bool {
-        !self.state.lock().files.is_empty()
     }
 
     /// Whether a cache of the file has yet to be dropped.

@@ -21,8 +21,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::reporter::Reporter;
 use super::scoped::with_value;
-use crate::rate_limit::Bucket;
-use crate::{Result, interrupt};
+use crate::Result;
+use crate::common::interrupt;
+use crate::pure::rate_limit::Bucket;
 
 /// How often a waiting call checks whether it must go on.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

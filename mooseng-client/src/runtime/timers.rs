@@ -2,7 +2,7 @@
 
 use parking_lot::RwLock;
 
-use crate::rpc::Timers;
+use crate::pure::rpc::Timers;
 
 /// Timers that the keep-alive thread replaces when the cluster's round-trip time changes.
 #[derive(Debug)]

@@ -25,8 +25,8 @@ use super::failure::Failure;
 use super::metrics::RpcMetrics;
 use super::throttle::Throttle;
 use super::trace::{Link, Trace};
-use crate::config::ClientOptions;
-use crate::ledger::Ledger;
+use crate::common::config::ClientOptions;
+use crate::common::ledger::Ledger;
 
 /// The identity that this client presents to its peers.
 #[derive(Debug, Clone)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::failure::Failure;
 use super::thread_pool::{JobQueue, ThreadPool};
-use crate::interrupt;
+use crate::common::interrupt;
 
 type Job = Box<dyn FnOnce() + Send>;
 

@@ -7,8 +7,8 @@ use mooseng_types::FsError;
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::cell_map::roles::Access;
-use crate::interrupt::{self, POLL_INTERVAL};
+use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::pure::cell_map::roles::Access;
 
 thread_local! {
     /// The thread is within an admitted change, whose further steps must not wait for a flush that waits for them.

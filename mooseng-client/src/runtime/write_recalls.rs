@@ -14,7 +14,7 @@ use prost::Message as _;
 use super::AckChannel;
 use super::failure::Failure;
 use super::thread_pool::{JobQueue, ThreadPool};
-use crate::lease::Recalls;
+use crate::pure::lease::Recalls;
 
 /// Number of recalls served concurrently. One may take long if the chunkservers of its file do not reply, and
 /// a mirror's cut recalls the lease of every recently written file.

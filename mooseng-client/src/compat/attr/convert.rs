@@ -2,9 +2,9 @@
 
 use mooseng_types::Attributes;
 
-use crate::cache::{AttrReply, CachedAttr, LookupResult, PostOpAttrs};
-use crate::chunk::{Granted, Opened};
-use crate::file::{Event, SmallOutcome};
+use crate::pure::cache::{AttrReply, CachedAttr, LookupResult, PostOpAttrs};
+use crate::pure::chunk::{Granted, Opened};
+use crate::pure::file::{Event, SmallOutcome};
 
 impl AttrReply {
     pub(super) fn convert(&self) -> AttrReply<Attributes> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fuser::{OpenAccMode, OpenFlags};
 
-use crate::ledger::{Record, Risks};
+use crate::common::ledger::{Record, Risks};
 
 /// How long after the successor's first change a loss is reported. Later the process id may be reused.
 const REPORT_WITHIN: Duration = Duration::from_secs(60);

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::Generation;
@@ -13,10 +13,11 @@ use mooseng_env::{Clock as _, SystemClock, Threads};
 use mooseng_types::{Attributes, InodeId};
 
 use super::RESENT;
-use crate::cache::IN_FLIGHT;
-use crate::fuse::invalidate::Kernel;
-use crate::fuse::{FuseFs, Root, Router, convert};
-use crate::ledger::{Ledger, Record, Risks, Slot, Topic};
+use crate::common::ledger::{Ledger, Record, Risks, Slot, Topic};
+use crate::fuse::caches::Kernel;
+use crate::fuse::requests::convert;
+use crate::fuse::{FuseFs, Root};
+use crate::pure::cache::IN_FLIGHT;
 use crate::runtime::kernel_leases::KernelCache as _;
 
 /// How long to wait for names and pages. A program may hold their locks until this process answers it.
@@ -24,7 +25,7 @@ const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// The files that have lost data on an exclusive mount. Its kernel accepts a shorter length only for a new generation.
 #[derive(Debug)]
-pub(in crate::fuse) struct Renewed(BTreeMap<InodeId, Renewal>);
+pub(crate) struct Renewed(BTreeMap<InodeId, Renewal>);
 
 #[derive(Debug)]
 struct Renewal {
@@ -64,7 +65,7 @@ impl Renewed {
 
 impl FuseFs {
     /// Returns the generation by which the kernel knows an object.
-    pub(in crate::fuse) fn generation(&self, attr: &Attributes) -> Generation {
+    pub(crate) fn generation(&self, attr: &Attributes) -> Generation {
         let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |it| {
             it.is_sent.store(true, Ordering::Relaxed);
             it.by
@@ -73,20 +74,9 @@ impl FuseFs {
     }
 
     /// Whether an open may be for the kernel's inode from before the loss, where appends would leave a hole.
-    pub(in crate::fuse) fn opens_former_inode(&self, inode: InodeId, request: u64) -> bool {
+    pub(crate) fn opens_former_inode(&self, inode: InodeId, request: u64) -> bool {
         let renewal = self.succession.renewed.0.get(&inode);
         renewal.is_some_and(|it| request & RESENT != 0 || !it.is_sent.load(Ordering::Relaxed))
-    }
-}
-
-/// The repetition of [`invalidate_inherited`] that is still to come.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Repetition(Arc<OnceLock<Arc<Kernel>>>);
-
-impl Repetition {
-    /// Makes it take turns with the reads that a running mount answers.
-    pub(crate) fn join(&self, router: &Router) {
-        self.0.get_or_init(|| Arc::clone(&router.kernel));
     }
 }
 
@@ -96,7 +86,7 @@ pub(crate) fn invalidate_inherited(
     root: Root,
     ledger: &Ledger,
     entries: Vec<(u64, Vec<u8>)>,
-) -> io::Result<Repetition> {
+) -> io::Result<()> {
     let kernel = Arc::new(Kernel::new(root, Duration::ZERO, Arc::new(SystemClock::default())));
     kernel.connect(device)?;
     let file = |record| if let Record::Handle(handle) = record { Some(handle.inode) } else { None };
@@ -110,20 +100,17 @@ pub(crate) fn invalidate_inherited(
         open.into_iter().for_each(|file| for_pages.invalidate_content(file));
         drop(on_pages);
     })?;
-    let repetition = Repetition::default();
-    let Repetition(serving) = repetition.clone();
     threads.spawn("inval-names", move || {
         invalidate_names(&kernel, &entries);
         drop(working);
         // The kernel may apply the predecessor's last replies late.
         SystemClock::default().sleep(IN_FLIGHT);
-        let kernel = serving.get().unwrap_or(&kernel);
         objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
-        invalidate_names(kernel, &entries);
+        invalidate_names(&kernel, &entries);
         ledger.drop_inherited_entries(Topic::KernelCache);
     })?;
     ended.recv_timeout(WAIT_MAX).ok();
-    Ok(repetition)
+    Ok(())
 }
 
 fn invalidate_names(kernel: &Kernel, entries: &[(u64, Vec<u8>)]) {

@@ -12,9 +12,9 @@ use std::sync::{Arc, OnceLock};
 use fuser::{Config, Filesystem, InitFlags, KernelConfig, Request, Session};
 
 use super::closer;
-use crate::config::ClientOptions;
-use crate::fuse::features::Features;
-use crate::fuse::invalidate::notify;
+use crate::common::config::ClientOptions;
+use crate::fuse::caches::notify;
+use crate::fuse::serving::features::Features;
 
 const FUSE_INIT: u32 = 26;
 const FUSE_DEV_IOC_CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
@@ -54,7 +54,7 @@ impl Filesystem for Negotiator {
 }
 
 impl Protocol {
-    pub(in crate::fuse) fn offered(config: &KernelConfig) -> Self {
+    pub(crate) fn offered(config: &KernelConfig) -> Self {
         let can_resend = config.capabilities().contains(InitFlags::FUSE_HAS_RESEND);
         Self { minor: config.kernel_abi().1, capabilities: config.capabilities().bits(), can_resend }
     }
@@ -137,6 +137,8 @@ mod tests {
             (offer.accepted(&usual, true).unwrap(), offer.accepted(&exclusive, true).unwrap());
         assert_eq!(plain.capabilities ^ cached.capabilities, InitFlags::FUSE_WRITEBACK_CACHE.bits());
         assert_ne!(plain.capabilities & InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP.bits(), 0);
+        assert_ne!(plain.capabilities & InitFlags::FUSE_HAS_SYNCFS.bits(), 0);
+        assert_eq!(plain.capabilities & InitFlags::FUSE_SETXATTR_EXT.bits(), 0);
         assert_eq!(plain.accepted(&exclusive, true).unwrap(), plain);
         assert_ne!(cached.accepted(&usual, true).unwrap(), cached);
     }

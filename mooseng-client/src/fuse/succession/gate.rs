@@ -6,8 +6,8 @@ use mooseng_env::Condvar;
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::fuse::calls::Kind;
-use crate::interrupt::{self, POLL_INTERVAL};
+use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::fuse::serving::calls::Kind;
 
 #[derive(Debug, Default)]
 struct Lane {
@@ -17,17 +17,17 @@ struct Lane {
 
 /// The lanes of programs' requests and of the kernel's write-back, for which the former may wait.
 #[derive(Debug, Default)]
-pub(in crate::fuse) struct Gate {
+pub(crate) struct Gate {
     lanes: Mutex<[Lane; 2]>,
     changed: Condvar,
 }
 
 /// A request that has passed, until it is answered.
-pub(in crate::fuse) struct Passing<'a>(&'a Gate, usize);
+pub(crate) struct Passing<'a>(&'a Gate, usize);
 
 impl Gate {
     /// Waits while the gate is closed. A request that can simply be repeated needs no gate.
-    pub(in crate::fuse) fn pass(&self, kind: &Kind) -> Result<Option<Passing<'_>>> {
+    pub(crate) fn pass(&self, kind: &Kind) -> Result<Option<Passing<'_>>> {
         let lane = match kind {
             // A sync consumes errors.
             Kind::Change | Kind::Sync => 0,
@@ -53,7 +53,7 @@ impl Gate {
         })
     }
 
-    pub(in crate::fuse) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.lanes.lock()[0].is_closed
     }
 

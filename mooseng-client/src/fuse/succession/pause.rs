@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use fuser::FileHandle;
 use mooseng_env::Threads;
 
+use crate::common::interrupt;
+use crate::common::ledger::{Record, Risks};
 use crate::fuse::{Phase, Router, Scope};
-use crate::interrupt;
-use crate::ledger::{Record, Risks};
-use crate::operations::Client;
+use crate::library::operations::Client;
 use crate::runtime::parallel;
 
 /// How long each cell's leader may take to answer.

@@ -9,12 +9,13 @@ use fuser::{OpenAccMode, OpenFlags};
 use mooseng_types::{CellId, FsError, InodeId};
 use parking_lot::Mutex;
 
-use crate::fuse::router::start_locks;
+use crate::common::interrupt;
+use crate::common::ledger::{Handle, LockUse, Record, Risks};
+use crate::fuse::serving::router::start_locks;
 use crate::fuse::{FuseFs, Router, Scope};
-use crate::ledger::{Handle, LockUse, Record, Risks};
-use crate::locks::Fate;
+use crate::pure::locks::Fate;
 use crate::runtime::parallel;
-use crate::{ClientError, Loss, Result, interrupt};
+use crate::{ClientError, Loss, Result};
 
 /// How long requests stay unread for the cells. Later ones occupy a thread each while they wait.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -191,7 +192,9 @@ impl Router {
         }
         inheritance.restore_locks(&fs, &records);
         inheritance.handles.into_values().for_each(|handle| fs.inherit_handle(handle));
-        self.retry(cell, || start_locks(&fs.client, &self.kernel).map_err(crate::operations::no_thread));
+        self.retry(cell, || {
+            start_locks(&fs.client, &self.kernel).map_err(crate::library::operations::no_thread)
+        });
         // The masters may have revoked locks while no process was listening.
         fs.client.masters.revocations.heard();
         fs.client.locks.tick();

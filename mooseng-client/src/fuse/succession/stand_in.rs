@@ -15,10 +15,10 @@ use rustix::io::{Errno, ioctl_fionbio};
 
 use super::{RESENT, locked_files};
 use crate::ClientError;
+use crate::common::ledger::{Ledger, Record, Risks};
 use crate::fuse::Root;
-use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, VALUE_MAX};
-use crate::fuse::features::REQUEST_MAX;
-use crate::ledger::{Ledger, Record, Risks};
+use crate::fuse::requests::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, VALUE_MAX};
+use crate::fuse::serving::features::REQUEST_MAX;
 
 pub(super) const FUSE_FORGET: u32 = 2;
 const FUSE_WRITE: u32 = 16;
@@ -147,7 +147,7 @@ impl<'a> StandIn<'a> {
         Some(match str::from_utf8(name).ok()? {
             STATUS => {
                 let open_files = records().filter(|it| matches!(it, Record::Handle(_))).count() as u64;
-                Status { received: 0, in_progress: 0, open_files }.encode()
+                Status { received: 0, in_progress: 0, open_files, writes_pages_back: false }.encode()
             }
             SYNC if !records().any(is_loss) => SYNCED.into(),
             SYNC | UPGRADE => {

@@ -6,7 +6,7 @@ use fuser::{Errno, ReplyXattr, Request};
 use parking_lot::Mutex;
 
 use super::RESENT;
-use crate::fuse::control::{VALUE_MAX, is_operator};
+use crate::fuse::requests::control::{VALUE_MAX, is_operator};
 
 /// The requests that may wait for the same upgrade.
 const WAITING_MAX: usize = 64;
@@ -36,7 +36,7 @@ impl Upgrades {
         self.supervisor.get_or_init(|| (ask, outcome));
     }
 
-    pub(in crate::fuse) fn request(&self, request: &Request, size: u32, reply: ReplyXattr) {
+    pub(crate) fn request(&self, request: &Request, size: u32, reply: ReplyXattr) {
         let Some((ask, outcome)) = self.supervisor.get() else { return reply.error(Errno::EOPNOTSUPP) };
         let mut waiting = self.waiting.lock();
         if size == 0 {

@@ -14,9 +14,9 @@ use super::stand_in::{
     FUSE_BATCH_FORGET, FUSE_FORGET, FUSE_GETXATTR, FUSE_INTERRUPT, answer_next, encode_reply, field,
     request_buffer,
 };
-use crate::config::ClientOptions;
-use crate::fuse::caller;
-use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE};
+use crate::common::config::ClientOptions;
+use crate::fuse::requests::control::{STATUS, SYNC, SYNCED, Status, UPGRADE};
+use crate::fuse::serving::caller;
 
 const FUSE_GETATTR: u32 = 3;
 const FUSE_DESTROY: u32 = 38;
@@ -176,7 +176,9 @@ fn manages_mounts(program: &str) -> bool {
 /// Returns the value of a control attribute. Nothing was written, so everything is durable.
 fn control(name: &[u8]) -> Option<String> {
     match str::from_utf8(name).ok()? {
-        STATUS => Some(Status { received: 0, in_progress: 0, open_files: 0 }.encode()),
+        STATUS => {
+            Some(Status { received: 0, in_progress: 0, open_files: 0, writes_pages_back: false }.encode())
+        }
         SYNC => Some(SYNCED.into()),
         UPGRADE => Some("the mount has not reached its cluster yet; its log says why".into()),
         _ => None,

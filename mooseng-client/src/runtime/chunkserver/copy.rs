@@ -9,10 +9,10 @@ use mooseng_types::ChunkCause;
 
 use super::ChunkClient;
 use super::wait::Wait;
-use crate::chunk::{Fault, Placement};
-use crate::file::WriteJob;
-use crate::file::write::buffer::PIECE_SIZE;
-use crate::file::write::copy::CopySpan;
+use crate::pure::chunk::{Fault, Placement};
+use crate::pure::file::WriteJob;
+use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::file::write::copy::CopySpan;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::{messages, wire};
 

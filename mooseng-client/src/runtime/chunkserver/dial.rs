@@ -11,8 +11,8 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 
 use super::ChunkClient;
-use crate::chunk::Placement;
-use crate::interrupt::POLL_INTERVAL;
+use crate::common::interrupt::POLL_INTERVAL;
+use crate::pure::chunk::Placement;
 
 impl ChunkClient {
     /// Probes a server on a new connection. A refusal also counts as an answer.

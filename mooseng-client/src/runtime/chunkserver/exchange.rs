@@ -5,7 +5,7 @@ use mooseng_protocol::transport::FrameStream;
 
 use super::ChunkClient;
 use super::pool::ServerConnections;
-use crate::chunk::Placement;
+use crate::pure::chunk::Placement;
 
 /// Whether a request is sent again if its idle connection turns out to be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::io::IoSlice;
 use mooseng_types::ChunkId;
 
 use super::{ChunkClient, SYNC_TIMEOUT, WRITE_TIMEOUT};
-use crate::chunk::{Fault, Grant};
+use crate::pure::chunk::{Fault, Grant};
 use crate::runtime::messages::{WriteOptions, gathered};
 
 impl ChunkClient {

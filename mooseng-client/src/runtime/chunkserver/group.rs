@@ -9,9 +9,9 @@ use mooseng_protocol::transport::{FrameStream, Progress};
 use mooseng_types::{ReplicaId, ServerId};
 
 use super::{ChunkClient, Repetition};
-use crate::chunk::Placement;
-use crate::file::read::group::Member;
-use crate::file::{ReadReply, ReadRequest};
+use crate::pure::chunk::Placement;
+use crate::pure::file::read::group::Member;
+use crate::pure::file::{ReadReply, ReadRequest};
 use crate::runtime::{messages, wire};
 
 /// How often the progress of a reply is sampled. Readers decide by it whether to wait for the group.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use parking_lot::Mutex;
 
-use crate::rpc::liveness::Liveness;
+use crate::pure::rpc::liveness::Liveness;
 use crate::runtime::wire;
 
 /// Maximum idle connections per server, and separately those with a late reply: as many as pieces can be in flight.

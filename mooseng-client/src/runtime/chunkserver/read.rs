@@ -1,6 +1,6 @@
 //! Reads copies from chunkservers. Requests are sent without waiting, and the reading thread receives the replies. A
 //! single request blocks like any other; the thread polls only after a second one is sent, as
-//! [`RangeRead`](crate::file::RangeRead) decides.
+//! [`RangeRead`](crate::pure::file::RangeRead) decides.
 //!
 //! A read that has its data waits for no other server. A connection with a late reply is kept: its next user skips that
 //! reply, and until then the reply's arrival shows that the server is responsive again. On a slow link it is closed
@@ -21,9 +21,9 @@ use mooseng_types::{ChunkCause, ReplicaId, ServerId};
 
 use super::ChunkClient;
 use super::pool::ServerConnections;
-use crate::chunk::Fault;
-use crate::file::{ReadReply, ReadRequest, Source};
-use crate::interrupt::{self, POLL_INTERVAL};
+use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::pure::chunk::Fault;
+use crate::pure::file::{ReadReply, ReadRequest, Source};
 use crate::runtime::trace::{Link, Trace};
 use crate::runtime::{messages, wire};
 

@@ -19,7 +19,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{BLOCK_SIZE, ReplicaId, ServerId};
 use parking_lot::Mutex;
 
-use crate::file::{ReadReply, ReadRequest, Source};
+use crate::pure::eviction::Sieve;
+use crate::pure::file::{ReadReply, ReadRequest, Source};
 
 /// How long a short-circuit descriptor is valid.
 const DESCRIPTOR_TTL: Duration = Duration::from_secs(1);
@@ -180,7 +181,8 @@ impl LocalCopies {
             copies
                 .retain(|_, copy| copy.descriptor.as_ref().is_some_and(|descriptor| now < descriptor.until));
             if copies.len() >= COPIES_MAX {
-                copies.clear();
+                let mut sieve = Sieve::default();
+                copies.retain(|_, _| sieve.keeps());
             }
         }
         let copy = copies.entry(key).or_default();

@@ -5,8 +5,8 @@ use std::time::Duration;
 use mooseng_protocol::transport::{Progress, Socket};
 
 use super::ChunkClient;
-use crate::chunk::Placement;
-use crate::rpc::liveness::ProbeStep;
+use crate::pure::chunk::Placement;
+use crate::pure::rpc::liveness::ProbeStep;
 
 /// The wait for one request.
 #[derive(Debug)]

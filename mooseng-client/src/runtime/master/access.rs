@@ -5,7 +5,7 @@ use mooseng_protocol::pb;
 use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
 use super::MasterClient;
-use crate::cache::AttrReply;
+use crate::pure::cache::AttrReply;
 use crate::runtime::messages::names::attr_reply;
 use crate::{ClientError, Result};
 

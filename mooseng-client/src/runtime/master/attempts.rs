@@ -14,9 +14,10 @@ use mooseng_types::FsError;
 use super::pool::{Acquired, Bounds, SLICE, Slot};
 use super::watch::Connection;
 use super::{MasterClient, dial};
-use crate::rpc::{LeaderView, Next, Retry};
+use crate::common::interrupt;
+use crate::pure::rpc::{LeaderView, Next, Retry};
 use crate::runtime::wire;
-use crate::{ClientError, Result, interrupt};
+use crate::{ClientError, Result};
 
 /// Timeout of one attempt, counted from its last progress.
 const TRY_MAX: Duration = Duration::from_secs(10);

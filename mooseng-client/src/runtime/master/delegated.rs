@@ -9,16 +9,17 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FsError, InodeId};
 
 use super::MasterClient;
-use crate::cache::RequestStamp;
-use crate::file::SmallOutcome;
-use crate::rpc::Kind;
+use crate::common::interrupt;
+use crate::pure::cache::RequestStamp;
+use crate::pure::file::SmallOutcome;
+use crate::pure::rpc::Kind;
+use crate::pure::writeback::{Entry, Goal, Needs, OpQueue, Step};
 use crate::runtime::messages::batch::{self, Item};
 use crate::runtime::op_queue::{ContentHost, Task};
 use crate::runtime::reservations::HeldSlot;
 use crate::runtime::revocations::{Revocations, Subject};
 use crate::runtime::scoped::with_value;
-use crate::writeback::{Entry, Goal, Needs, OpQueue, Step};
-use crate::{ClientError, Result, interrupt};
+use crate::{ClientError, Result};
 
 thread_local! {
     /// What this thread's requests depend on; `None` for all queued operations.

@@ -37,7 +37,7 @@ mod tests {
     const SLICE: Duration = Duration::from_millis(5);
 
     fn caller() -> Caller {
-        let options = crate::config::ClientOptions::default();
+        let options = crate::common::config::ClientOptions::default();
         let credentials = Credentials::open(&options, Some(PrincipalKey::new(&[7; 32]))).unwrap();
         Identity::of(
             &options,

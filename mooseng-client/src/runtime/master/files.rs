@@ -9,13 +9,13 @@ use mooseng_types::{Attributes, ChunkIndex, InodeId, SetAttr, TimeNs};
 
 use super::{Limits, MasterClient};
 use crate::Result;
-use crate::chunk::{Granted, Located, Opened};
-use crate::file::{ChainReport, CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
-use crate::rpc::Kind;
+use crate::pure::chunk::{Granted, Located, Opened};
+use crate::pure::file::{ChainReport, CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
+use crate::pure::rpc::Kind;
+use crate::pure::writeback::OpQueue;
 use crate::runtime::messages;
 use crate::runtime::messages::small_file::combined_result;
 use crate::runtime::reservations::SmallFile;
-use crate::writeback::OpQueue;
 
 impl MasterClient {
     pub(crate) fn open(&self, inode: InodeId, number: u64) -> Result<Opened<Attributes>> {

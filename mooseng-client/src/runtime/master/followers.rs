@@ -1,5 +1,5 @@
 //! Follower reads: requests to the nearest master at a weaker consistency level, over its control connection, which is
-//! always open. [`ReadRouter`](crate::rpc::ReadRouter) chooses the master.
+//! always open. [`ReadRouter`](crate::pure::rpc::ReadRouter) chooses the master.
 
 use std::time::Duration;
 
@@ -15,8 +15,9 @@ use prost::Message;
 
 use super::MasterClient;
 use super::names::dir_page;
-use crate::types::DirPage;
-use crate::{Result, interrupt};
+use crate::Result;
+use crate::common::interrupt;
+use crate::common::types::DirPage;
 
 /// The answer to a follower read.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
 
 use super::MasterClient;
 use crate::Result;
-use crate::cache::PostOpAttrs;
+use crate::pure::cache::PostOpAttrs;
 
 /// What a name refers to before and after it is replaced; see `ReplaceRequest`.
 #[derive(Debug)]

@@ -4,11 +4,11 @@ use mooseng_protocol::pb;
 use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::MasterClient;
-use crate::cache::{AttrReply, PostOpAttrs};
+use crate::common::types::{Caller, NewNode, RenameMode};
+use crate::pure::cache::{AttrReply, PostOpAttrs};
+use crate::pure::writeback::access_times::Access;
 use crate::runtime::messages::names::attr_reply;
 use crate::runtime::messages::names::rename;
-use crate::types::{Caller, NewNode, RenameMode};
-use crate::writeback::access_times::Access;
 use crate::{ClientError, Result};
 
 /// Masters of an earlier release reject these requests; a cluster below format version 16 refuses the changes.

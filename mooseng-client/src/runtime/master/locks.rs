@@ -6,8 +6,8 @@ use mooseng_types::InodeId;
 
 use super::MasterClient;
 use crate::Result;
-use crate::locks::{Job, Outcome};
-use crate::rpc::Kind;
+use crate::pure::locks::{Job, Outcome};
+use crate::pure::rpc::Kind;
 use crate::runtime::messages::locks::{self, LockRequest};
 use crate::runtime::revocations::Subject;
 use crate::runtime::throttle::Payer;

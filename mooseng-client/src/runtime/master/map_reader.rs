@@ -11,13 +11,14 @@ use mooseng_types::{CellId, FormatVersion, FsError};
 use parking_lot::Mutex;
 
 use super::dial;
-use crate::cell_map::CellMap;
-use crate::rpc::{MASTERS_MAX, Timers};
+use crate::Result;
+use crate::common::interrupt;
+use crate::pure::cell_map::CellMap;
+use crate::pure::rpc::{MASTERS_MAX, Timers};
 use crate::runtime::metrics::RpcMetrics;
 use crate::runtime::wire;
 use crate::runtime::wire::Identity;
 use crate::runtime::workers::Workers;
-use crate::{Result, interrupt};
 
 /// How long the nearest master may take before the others are asked too, in addition to twice its last latency.
 const HEAD_START: Duration = Duration::from_millis(50);

@@ -8,13 +8,13 @@ use mooseng_protocol::{convert, pb, schema};
 use mooseng_types::{Attributes, FileKind, FileName, InodeId, SetAttr};
 
 use super::MasterClient;
-use crate::cache::{AttrReply, PostOpAttrs};
+use crate::common::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
+use crate::pure::cache::{AttrReply, PostOpAttrs};
+use crate::pure::writeback::{Needs, OpQueue};
 use crate::runtime::messages;
 use crate::runtime::messages::names::{
     attr_reply, create, delegates_directory, post_op, rename, rmdir, unlink,
 };
-use crate::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
-use crate::writeback::{Needs, OpQueue};
 use crate::{ClientError, Result};
 
 fn bytes(name: &[u8]) -> Bytes {

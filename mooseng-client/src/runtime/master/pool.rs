@@ -14,7 +14,7 @@ use mooseng_env::Condvar;
 use mooseng_protocol::status::{CallError, TransportError};
 use parking_lot::Mutex;
 
-use crate::rpc::Timers;
+use crate::pure::rpc::Timers;
 
 /// How long a caller waits before checking whether the leader has changed, and between checks.
 pub(super) const SLICE: Duration = Duration::from_millis(50);

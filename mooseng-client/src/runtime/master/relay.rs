@@ -7,7 +7,7 @@ use prost::Message as _;
 
 use super::MasterClient;
 use crate::Result;
-use crate::file_request::{FileRequest, VALUE_MAX};
+use crate::common::file_request::{FileRequest, VALUE_MAX};
 use crate::runtime::export;
 
 /// Chunks per page. A page of erasure-coded chunks may be shorter, to fit an attribute.

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use super::MasterClient;
-use crate::interrupt;
-use crate::rpc::Kind;
+use crate::common::interrupt;
+use crate::pure::rpc::Kind;
+use crate::pure::writeback::reservations::{ReserveOutcome, ReserveRequest};
 use crate::runtime::messages::packed as messages;
 use crate::runtime::revocations::Subject;
-use crate::writeback::reservations::{ReserveOutcome, ReserveRequest};
 
 impl MasterClient {
     /// Whether the cluster's format version is known to have packed chunks. Never reverts to `false`.

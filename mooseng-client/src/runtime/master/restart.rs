@@ -4,8 +4,8 @@ use mooseng_protocol::pb;
 use mooseng_types::FsError;
 
 use super::{Kind, MasterClient};
-use crate::cache::MetaCache;
-use crate::ledger::{Ledger, Record, Risks};
+use crate::common::ledger::{Ledger, Record, Risks};
+use crate::pure::cache::MetaCache;
 use crate::{ClientError, Result};
 
 fn is_unsupported(error: &ClientError) -> bool {

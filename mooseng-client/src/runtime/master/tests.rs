@@ -13,7 +13,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 
 use super::*;
-use crate::config::ClientConfig;
+use crate::common::config::ClientConfig;
 use crate::runtime::meta_cache::SharedCache;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];

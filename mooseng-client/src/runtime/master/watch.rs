@@ -16,7 +16,7 @@ use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 use mooseng_types::SessionId;
 use parking_lot::{Condvar, Mutex};
 
-use crate::rpc::{LeaderHint, LeaderView, Next, Retry, Timers};
+use crate::pure::rpc::{LeaderHint, LeaderView, Next, Retry, Timers};
 use crate::runtime::metrics::RpcMetrics;
 
 /// Minimum interval between probe rounds, however many callers wait. It grows with a caller's wait up to the second

@@ -10,8 +10,8 @@ use mooseng_types::{Attributes, FsError, InodeId};
 
 use super::names::{delegated_op, op_result};
 use super::small_file::SmallFile;
-use crate::writeback::reservations::Slot;
-use crate::writeback::{DelegatedOp, OpResult};
+use crate::pure::writeback::reservations::Slot;
+use crate::pure::writeback::{DelegatedOp, OpResult};
 use crate::{ClientError, Result};
 
 /// An entry of the batch.

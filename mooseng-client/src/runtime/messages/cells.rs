@@ -6,8 +6,8 @@ use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId};
 
-use crate::cell_map::roles::{Reported, Role, millis};
-use crate::cell_map::{Cell, CellMap, CellMaster, Junction, PinnedDirectory};
+use crate::pure::cell_map::roles::{Reported, Role, millis};
+use crate::pure::cell_map::{Cell, CellMap, CellMaster, Junction, PinnedDirectory};
 
 fn cell_id(raw: u32) -> Result<CellId, BadMessage> {
     u16::try_from(raw).map(CellId::from_raw).map_err(|_| BadMessage { field: "cell" })

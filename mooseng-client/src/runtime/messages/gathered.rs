@@ -5,7 +5,7 @@ use mooseng_protocol::{checksum, pb};
 use mooseng_types::{ChunkId, ReplicaId};
 
 use super::{WriteOptions, chain_tail, narrow};
-use crate::chunk::Grant;
+use crate::pure::chunk::Grant;
 
 /// Builds the request that creates small chunks. `reservation` has the first chunk of a reservation, its version, its
 /// token and its chain.

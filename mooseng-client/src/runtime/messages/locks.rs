@@ -7,7 +7,7 @@ use mooseng_types::lock::Lock;
 use mooseng_types::{InodeId, SessionId};
 use prost::Message as _;
 
-use crate::locks::{Action, Job, Outcome, Query};
+use crate::pure::locks::{Action, Job, Outcome, Query};
 
 /// The request of a job, without its session or number.
 #[derive(Clone, Debug)]

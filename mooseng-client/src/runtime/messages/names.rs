@@ -6,10 +6,10 @@ use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
 use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
 
-use crate::cache::{AttrReply, Invalidation, PostOpAttrs};
-use crate::lease::OpenFiles;
-use crate::types::{NewNode, RenameMode};
-use crate::writeback::{DelegatedOp, EntryName, OpKind, OpResult};
+use crate::common::types::{NewNode, RenameMode};
+use crate::pure::cache::{AttrReply, Invalidation, PostOpAttrs};
+use crate::pure::lease::OpenFiles;
+use crate::pure::writeback::{DelegatedOp, EntryName, OpKind, OpResult};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::{foreign_changes, own_answer, own_change};

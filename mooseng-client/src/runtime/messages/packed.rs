@@ -6,8 +6,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{ChunkId, ChunkVersion, InodeId};
 
 use super::{narrow, placements};
-use crate::file::PackedJob;
-use crate::writeback::reservations::{Reservation, ReserveRequest};
+use crate::pure::file::PackedJob;
+use crate::pure::writeback::reservations::{Reservation, ReserveRequest};
 
 /// Builds the request that reserves chunk ids and returns reservations.
 #[must_use]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_protocol::pb;
 use mooseng_types::Consistency;
 
-use crate::rpc::{LogPosition, ReadRouter, Timers};
+use crate::pure::rpc::{LogPosition, ReadRouter, Timers};
 
 fn position(pb::ReplyIndex { epoch, index }: pb::ReplyIndex) -> LogPosition {
     LogPosition { epoch, index }

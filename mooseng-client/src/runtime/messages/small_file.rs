@@ -7,8 +7,8 @@ use mooseng_protocol::{convert, pb};
 use mooseng_types::{Attributes, FsError, InodeId, SetAttr, SetTime, TimeNs};
 
 use crate::Result;
-use crate::file::SmallContent;
-use crate::writeback::reservations::Slot;
+use crate::pure::file::SmallContent;
+use crate::pure::writeback::reservations::Slot;
 
 /// An upper bound on the size of one change in a log entry, without inline data.
 const CHANGE_BYTES: usize = 128;

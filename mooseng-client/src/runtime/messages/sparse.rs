@@ -5,7 +5,7 @@ use mooseng_protocol::pb;
 use mooseng_types::{CHUNK_SIZE, InodeId};
 
 use super::WriteOptions;
-use crate::file::{CommitJob, DataMap, WriteJob};
+use crate::pure::file::{CommitJob, DataMap, WriteJob};
 
 /// Builds a commit that reports the written and punched blocks. After [`super::commit`], a chunk has no holes.
 #[must_use]

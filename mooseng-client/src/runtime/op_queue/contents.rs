@@ -6,11 +6,12 @@ use std::time::Duration;
 use mooseng_types::{Attributes, InodeId};
 
 use super::SharedOpQueue;
-use crate::cache::RequestStamp;
-use crate::file::SmallOutcome;
+use crate::Result;
+use crate::common::interrupt;
+use crate::pure::cache::RequestStamp;
+use crate::pure::file::SmallOutcome;
+use crate::pure::writeback::{Goal, OpQueue, Step};
 use crate::runtime::reservations::SmallFile;
-use crate::writeback::{Goal, OpQueue, Step};
-use crate::{Result, interrupt};
 
 /// The owner of the files whose contents are in the queue. Its methods are called without any lock, and do not wait for
 /// servers.

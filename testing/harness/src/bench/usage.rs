@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn kernel_threads_are_not_counted() {
-        let seconds = |parent| cpu_seconds(&Stat { state: 'S', parent, ticks: 200, threads: 1 });
+        let seconds =
+            |parent| cpu_seconds(&Stat { state: 'S', parent, ticks: 200, threads: 1, start_ticks: 0 });
         assert_eq!([1, 2].map(seconds), [Some(2.0), None]);
     }
 

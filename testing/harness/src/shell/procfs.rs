@@ -1,6 +1,10 @@
 //! Facts about processes, from `/proc` (`proc(5)`).
 
 use std::fs;
+use std::time::Duration;
+
+/// The unit of the times in `stat`.
+const TICK_MS: u64 = 10;
 
 /// Returns one of a process's files, which is empty if the process has ended. Names need not be UTF-8.
 pub(crate) fn read(pid: u32, file: &str) -> String {
@@ -19,6 +23,13 @@ pub(crate) fn memory_kib(pid: u32, name: &str) -> Option<f64> {
     status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
+/// Returns the time since a process or thread has started.
+pub(crate) fn age(pid: u32) -> Option<Duration> {
+    let started_at = Duration::from_millis(Stat::of(pid)?.start_ticks * TICK_MS);
+    let now = Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime)).ok()?;
+    Some(now.saturating_sub(started_at))
+}
+
 /// Fields of a process's `stat`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Stat {
@@ -27,6 +38,8 @@ pub(crate) struct Stat {
     /// User and system time.
     pub(crate) ticks: u64,
     pub(crate) threads: u64,
+    /// The time from the boot to the start.
+    pub(crate) start_ticks: u64,
 }
 
 impl Stat {
@@ -43,6 +56,7 @@ impl Stat {
             parent: field(4)?,
             ticks: field(14)? + field(15)?,
             threads: field(20)?,
+            start_ticks: field(22)?,
         })
     }
 }
@@ -53,7 +67,7 @@ mod tests {
 
     #[test]
     fn stat_parser_skips_parentheses_in_name() {
-        let stat = Stat::parse("12 (a) b (c) S 1 12 12 0 -1 4194560 1 2 3 4 150 50 9 9 20 0 7 0");
-        assert_eq!(stat, Some(Stat { state: 'S', parent: 1, ticks: 200, threads: 7 }));
+        let stat = Stat::parse("12 (a) b (c) S 1 12 12 0 -1 4194560 1 2 3 4 150 50 9 9 20 0 7 0 900");
+        assert_eq!(stat, Some(Stat { state: 'S', parent: 1, ticks: 200, threads: 7, start_ticks: 900 }));
     }
 }

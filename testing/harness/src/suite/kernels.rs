@@ -21,7 +21,7 @@ const SUITES: [(&str, &[&str]); 4] = [
     ("model", &["model", "--rounds", "2"]),
 ];
 /// The steps of `two_mounts` that depend on the kernel, and not on its speed.
-const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reader,removed,access,length,dirty page,\
+const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reader,removed,access,length,gap,dirty gap,dirty page,\
                          new end,listings,capabilities,direct";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {

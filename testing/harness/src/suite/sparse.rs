@@ -36,6 +36,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     no_space(cluster.mount_point())?;
     let exclusive = ExtraMount::start(&cluster, "exclusive", EXCLUSIVE)?;
     dirty_data(&exclusive.point().join("cached"), &data).context("an exclusive mount")?;
+    hole_before_dirty_pages(exclusive.point()).context("an append-only file")?;
     // The session of a killed mount could keep the file open, and so its chunks on the disks.
     exclusive.stop()?;
     dirty_data(&cluster.mount_point().join("dirty"), &data)?;
@@ -50,6 +51,25 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
 fn create(path: &Path) -> Result<File> {
     Ok(File::options().read(true).write(true).create_new(true).open(path)?)
+}
+
+/// A descriptor of an append-only file bypasses the cache, and must not miss the length that a later one gives the file.
+fn hole_before_dirty_pages(directory: &Path) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        crate::skip::note("the append-only flag needs root");
+        return Ok(());
+    }
+    let path = directory.join("append-only");
+    drop(create(&path)?);
+    rustix::fs::ioctl_setflags(File::open(&path)?, rustix::fs::IFlags::APPEND)?;
+    let appender = File::options().read(true).append(true).open(&path)?;
+    rustix::fs::ioctl_setflags(&appender, rustix::fs::IFlags::empty())?;
+    let writer = File::options().write(true).open(&path)?;
+    writer.write_all_at(&[1; 4096], MIB)?;
+    let mut hole = [1; 4096];
+    appender.read_exact_at(&mut hole, 0)?;
+    ensure!(hole == [0; 4096], "the hole has data");
+    Ok(fs::remove_file(path)?)
 }
 
 /// Returns the ranges of data, as `lseek` reports them.

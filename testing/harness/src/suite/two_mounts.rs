@@ -9,6 +9,7 @@ mod concurrent;
 mod content;
 mod direct_io;
 mod driver;
+mod epochs;
 mod exclusive;
 mod first_write;
 mod followed;
@@ -17,6 +18,7 @@ mod kernel_cache;
 mod length;
 mod listings;
 mod model;
+mod narrow;
 mod open_files;
 mod own_listings;
 mod races;
@@ -82,6 +84,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("races", &|| races::races(points)),
         ("access", &|| access::changed_with_content(points)),
         ("length", &|| length::extended(points, false)),
+        ("gap", &|| length::written_past_an_append(points)),
+        ("dirty gap", &|| length::extended_under_a_dirty_page(points)),
         ("turns", &|| turns::beside_bystanders(points, rounds(context), seed)),
         ("dirty page", &|| turns::truncated_under_dirty_page(points)),
         ("new end", &|| turns::written_at_the_new_end(points, rounds(context), seed)),
@@ -89,6 +93,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),
         ("long listings", &|| listings::long(points)),
+        ("32 bits", &|| narrow::fits_32_bits(points)),
+        ("epochs", &|| epochs::second_pass(&cluster, points[0], context.scale(100, 70_000))),
         ("own listings", &|| own_listings::run(&cluster, seed)),
         ("reopened", &|| with_cache_timeouts(&cluster, rounds(context))),
         ("no kernel leases", &|| without_kernel_leases(&cluster)),

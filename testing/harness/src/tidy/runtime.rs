@@ -3,18 +3,13 @@
 use super::Finding;
 use super::source::{Tree, has_word};
 
-const PURE: [&str; 12] = [
+const PURE: [&str; 7] = [
     "mooseng-types/",
     "mooseng-meta/",
     "mooseng-chunkserver/src/scheduler",
-    "mooseng-client/src/rpc",
-    "mooseng-client/src/lease",
-    "mooseng-client/src/cache",
-    "mooseng-client/src/writeback",
-    "mooseng-client/src/file.rs",
-    "mooseng-client/src/file/",
-    "mooseng-client/src/file_request.rs",
-    "mooseng-client/src/rate_limit",
+    "mooseng-client/src/pure/",
+    "mooseng-client/src/common/file_request.rs",
+    "mooseng-client/src/fuse/caches/state",
     "mooseng-master/src/lease",
 ];
 const FORBIDDEN: [&str; 5] = ["tokio", "std::fs", "std::net", "Instant::now", "SystemTime::now"];

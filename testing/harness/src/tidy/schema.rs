@@ -16,7 +16,7 @@ const RUNTIMES: [&str; 18] = [
     "mooseng-master/src/backup/",
     "mooseng-chunkserver/",
     "mooseng-client/src/runtime",
-    "mooseng-client/src/operations/keepalive",
+    "mooseng-client/src/library/operations/keepalive",
     // A load that speaks to the masters as any client may.
     "mooseng-client/examples/wire.rs",
     "mooseng-client/examples/lookups.rs",
@@ -60,7 +60,7 @@ mod tests {
     fn schema_in_core_is_rejected() {
         let files = [
             ("mooseng-meta/src/apply.rs", "use mooseng_protocol::pb::Attr;"),
-            ("mooseng-client/src/cache.rs", "let x = pb::Attr::default();"),
+            ("mooseng-client/src/pure/cache.rs", "let x = pb::Attr::default();"),
             ("mooseng-master/src/group/apply.rs", "use pb::RaftMessage;"),
         ];
         assert_eq!(check(&Tree::of(&files)).len(), 3);

@@ -15,6 +15,7 @@ use super::super::syscall::{self, Mapping};
 use super::content::{difference, to_index};
 use crate::emulation::repetitions;
 use crate::random::Random;
+use crate::suite::applications::repeating;
 use crate::wait;
 
 const BLOCK: usize = 4096;
@@ -132,7 +133,47 @@ fn own_blocks(path: &Path, owner: usize, count: u32) -> Result<(u32, Vec<String>
 
 /// Records appended through both mounts at once are all there, each once and whole.
 pub(super) fn appends(points: [&Path; 2], rounds: u32) -> Result<()> {
+    cached_append_leaves_no_copy(points)?;
+    cached_append_beside_a_reader(points[0])?;
     RECORD_SIZES.into_iter().try_for_each(|size| appends_of(size, points, rounds))
+}
+
+/// The kernel copies such an append to the end that it knows, where the other mount's record is.
+fn cached_append_leaves_no_copy(points: [&Path; 2]) -> Result<()> {
+    for round in 0..60 {
+        let [ours, theirs] = points.map(|point| point.join(format!("misplaced-{round}")));
+        let mut file = File::options().read(true).write(true).create_new(true).open(ours)?;
+        rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::APPEND)?;
+        file.sync_all()?;
+        let mut other = File::options().append(true).open(theirs)?;
+        other.write_all(&[1; 5 * BLOCK])?;
+        other.sync_all()?;
+        file.write_all(&[2; 5 * BLOCK])?;
+        let mut first = [0];
+        file.read_exact_at(&mut first, 0)?;
+        ensure!(first == [1], "round {round}: an append shows in place of the other mount's record");
+    }
+    Ok(())
+}
+
+/// A reader must not bring the padding of the old last page back into the cache.
+fn cached_append_beside_a_reader(point: &Path) -> Result<()> {
+    let path = point.join("appended-and-read");
+    let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+    rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::APPEND)?;
+    let read_end = || {
+        let start = file.metadata()?.len().saturating_sub(100);
+        Ok(file.read_at(&mut [0; 100], start).map(drop)?)
+    };
+    repeating(read_end, || {
+        let mut record = [1; 5000];
+        for number in 0..repetitions(300) {
+            (&file).write_all(&record)?;
+            file.read_exact_at(&mut record, u64::from(number) * 5000)?;
+            ensure!(record == [1; 5000], "record {number} has zeros");
+        }
+        Ok(())
+    })
 }
 
 fn appends_of(size: usize, points: [&Path; 2], rounds: u32) -> Result<()> {

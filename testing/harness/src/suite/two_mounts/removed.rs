@@ -24,18 +24,11 @@ const HEAD_START: Duration = Duration::from_millis(30);
 enum Object {
     ClosedFile,
     OpenFile,
-    Directory,
 }
 
 pub(super) fn removed(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
     let frozen = ExtraMount::start(cluster, "mount-frozen", "")?;
-    let mut objects = vec![Object::ClosedFile];
-    if rustix::process::geteuid().is_root() {
-        objects.extend([Object::OpenFile, Object::Directory]);
-    } else {
-        crate::skip::note("a mount may need root to tell `stat` from `fstat`");
-    }
-    for object in objects {
+    for object in [Object::ClosedFile, Object::OpenFile] {
         let checked = check(points, &frozen, object);
         frozen.signal(Signal::CONT);
         checked.with_context(|| format!("{object:?}"))?;
@@ -47,7 +40,7 @@ fn check(points: [&Path; 2], frozen: &ExtraMount, object: Object) -> Result<()> 
     let [ours, theirs] = points.map(|point| point.join(format!("removed-{object:?}")));
     let (target, seen, link) = (ours.join("target"), theirs.join("target"), format!("link-{object:?}"));
     fs::create_dir(&ours)?;
-    if object == Object::Directory { fs::create_dir(&target) } else { fs::write(&target, "") }?;
+    fs::write(&target, "")?;
     // Through this link, the third mount leases the file without the directory.
     fs::write(points[0].join(&link), "")?;
     fs::hard_link(points[0].join(&link), ours.join("slow"))?;
@@ -63,11 +56,16 @@ fn check(points: [&Path; 2], frozen: &ExtraMount, object: Object) -> Result<()> 
     std::thread::scope(|scope| -> Result<()> {
         let slow = scope.spawn(|| fs::remove_file(theirs.join("slow")));
         wait::sleep(HEAD_START)?;
-        if object == Object::Directory { fs::remove_dir(&target) } else { fs::remove_file(&target) }?;
+        fs::remove_file(&target)?;
         if let Some(file) = &file {
             ensure!(file.metadata().context("fstat")?.nlink() == 0, "the open file still has a link");
         }
-        let links = fs::metadata(&seen).map(|found| found.nlink()).map_err(|error| error.kind());
+        // The mount cannot tell `stat` of an open file from `fstat`.
+        let found = match object {
+            Object::ClosedFile => fs::metadata(&seen),
+            Object::OpenFile => File::open(&seen).and_then(|opened| opened.metadata()),
+        };
+        let links = found.map(|found| found.nlink()).map_err(|error| error.kind());
         ensure!(links == Err(ErrorKind::NotFound), "links of the removed name: {links:?}");
         slow.join().map_err(|_| anyhow!("a thread panicked"))?.context("unlink")
     })

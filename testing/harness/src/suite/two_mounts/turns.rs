@@ -1,5 +1,6 @@
 //! One mount resizes an open file and the other reads it, in turns, beside a bystander. The bystander's calls make the
-//! kernel discard a length that is on its way.
+//! kernel discard a length that is on its way, so a read may get zeros behind a truncated end (docs/design/races.md). They
+//! must not stay, and all other bytes must be right.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -16,6 +17,7 @@ use crate::wait;
 const TURNS: u32 = 80;
 const PAGE: usize = 4096;
 const PAUSE: Duration = Duration::from_millis(2);
+const HEAL_LIMIT: Duration = Duration::from_secs(10);
 /// The start of the file, which no truncation removes.
 const HEADER: &[u8] = b"H";
 
@@ -97,9 +99,13 @@ fn beside(bystander: Bystander, points: [&Path; 2], turns: u32, seed: u64) -> Re
         })
     };
     let (mut random, mut content, mut buffer) = (Random::seeded(seed), HEADER.to_vec(), vec![0; 1 << 20]);
+    // The most that the kernel may take the length for.
+    let mut longest = 0;
+    let mut padded_reads = 0;
     repeating(disturb, || {
         for turn in 0..turns {
             let before = content.len();
+            longest = longest.max(before);
             if random.below(2) == 0 {
                 content.resize(before + 1 + random.index(20_000), turn as u8 | 1);
                 writer.write_all_at(&content[before..], before as u64)?;
@@ -123,11 +129,29 @@ fn beside(bystander: Bystander, points: [&Path; 2], turns: u32, seed: u64) -> Re
             let reads = [(0, buffer.len()), (0, before.max(length)), (length.saturating_sub(50), 100)];
             let (start, count) = reads[random.index(reads.len())];
             let read = reader.read_at(&mut buffer[..count], start as u64)?;
+            let padding = buffer[..read].strip_prefix(&content[start..]);
             ensure!(
-                buffer[..read] == content[start..],
+                padding.is_some_and(|zeros| zeros.iter().all(|byte| *byte == 0))
+                    && start + read <= longest.max(length),
                 "turn {turn}: wrong read of {read} bytes at {start}, after a change from {before} to {length}"
             );
+            if start + read > length {
+                padded_reads += 1;
+                await_end(&reader, length as u64).with_context(|| format!("turn {turn}"))?;
+            }
+            longest = length;
         }
         Ok(())
+    })?;
+    println!(
+        "two_mounts: turns: {bystander:?}: {padded_reads} reads with zeros behind the end in {turns} turns"
+    );
+    Ok(())
+}
+
+/// Reads below the kernel's length, which asks for no attributes.
+fn await_end(file: &File, length: u64) -> Result<()> {
+    wait::until(crate::stall::limit(HEAL_LIMIT), "the zeros behind the end to go", || {
+        Ok(file.read_at(&mut [0], length)? == 0)
     })
 }

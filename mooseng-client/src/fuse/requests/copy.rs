@@ -1,0 +1,74 @@
+//! The `copy_file_range` request. After `EOPNOTSUPP` the kernel copies that one range itself, with reads and writes.
+
+use fuser::{FileHandle, ReplyCopyFileRange};
+use mooseng_types::FsError;
+
+use crate::Result;
+use crate::fuse::FuseFs;
+use crate::fuse::serving::caller::Ids;
+use crate::fuse::serving::calls::Call;
+use crate::library::operations::inode::OpenFile;
+use crate::library::posix::Cause;
+use crate::pure::file::Pages;
+use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::runtime::kernel_leases::KernelCache as _;
+
+/// Before Linux 6.18 the reply counts bytes in 32 bits, and the system call ends below 2 GiB anyway.
+const LENGTH_MAX: u64 = 1 << 31;
+
+/// A copy request. Each side is a handle and an offset.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CopyRange {
+    pub(crate) from: (FileHandle, u64),
+    pub(crate) to: (FileHandle, u64),
+    pub(crate) length: u64,
+    pub(crate) ids: Ids,
+}
+
+impl FuseFs {
+    pub(crate) fn copy_range(&self, call: &Call<'_, ReplyCopyFileRange>, request: CopyRange) {
+        call.finish(self.copy(request), |reply, length| reply.copied(length));
+    }
+
+    fn copy(&self, CopyRange { from, to, length, ids }: CopyRange) -> Result<u64> {
+        let (source, target) = (self.files.get(from.0)?, self.files.get(to.0)?);
+        let length = length.min(LENGTH_MAX);
+        if !source.is_in_snapshot() && self.suits_kernel(&source, from.1, length) {
+            return Err(FsError::NotSupported.into());
+        }
+        // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
+        self.posix.admit_write(ids, &target, Some(to.1), Some(Cause::Allocate))?;
+        let copied = self.client.copy_range((&source, from.1), (&target, to.1), length);
+        if let Ok(copied @ 1..) = copied {
+            let end = to.1.saturating_add(copied);
+            let in_gap = self.kernel.state(target.inode()).take_bytes_in_gap(to.1);
+            self.drop_gap(target.inode(), in_gap);
+            let mut state = self.kernel.state(target.inode());
+            state.begin_write(end);
+            state.length.end_write(end);
+        }
+        if copied.as_ref().ok() != Some(&length) {
+            // The kernel invalidates only the range that the reply reports.
+            self.kernel.invalidate_attributes(target.inode());
+            self.client.stale_pages.note(target.inode());
+        }
+        if copied.is_ok() && self.client.access_times.record_read(source.inode()) {
+            self.kernel.invalidate_own_change(source.inode());
+        }
+        copied
+    }
+
+    /// Whether the kernel knows the source better than the client does.
+    fn suits_kernel(&self, source: &OpenFile, offset: u64, length: u64) -> bool {
+        let core = source.inode.lock();
+        // A kernel that caches writes has sent only this range, and may know of data after it.
+        if self.features.writes_back && offset.saturating_add(length) > core.file.size() {
+            return true;
+        }
+        // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.
+        let may_be_cached = source.at_open().is_none_or(|(_, pages)| pages == Pages::Right);
+        let is_dense =
+            core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
+        length < PIECE_SIZE && may_be_cached && is_dense && !core.file.is_in_memory(offset, length)
+    }
+}

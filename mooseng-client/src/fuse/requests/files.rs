@@ -1,0 +1,354 @@
+//! Requests on open files: open, create, write, sync, release.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, WriteFlags};
+use mooseng_env::disk::page_size;
+use mooseng_protocol::rate_limit::Resource;
+use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
+
+use super::rollback::WatchedReply;
+use super::sparse::Caching;
+use super::stale::RetryPath;
+use crate::common::interrupt;
+use crate::common::ledger::Handle;
+use crate::common::types::NewNode;
+use crate::fuse::FuseFs;
+use crate::fuse::serving::caller::Ids;
+use crate::fuse::serving::calls::Call;
+use crate::library::operations::inode::OpenFile;
+use crate::library::posix::Scope;
+use crate::library::posix::{Cause, Name, OpenMode};
+use crate::pure::file::{Pages, Syscall};
+use crate::runtime::kernel_leases::KernelCache as _;
+use crate::{Loss, Result};
+
+/// A write request without its data.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Write {
+    pub(crate) handle: FileHandle,
+    pub(crate) offset: u64,
+    pub(crate) write_flags: WriteFlags,
+    pub(crate) flags: OpenFlags,
+    pub(crate) ids: Ids,
+}
+
+impl FuseFs {
+    fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
+        if let Some(path) = self.stale_retries.again(thread, self.id(ino), self.now()) {
+            // The kernel does not retry again once it has found an object.
+            self.stale_retries.end(thread);
+            let opened = self.client.open(self.id(ino));
+            // The lookup may have belonged to a later call than the retry, and then has not retained the file.
+            return if path == RetryPath::Directly { opened } else { self.stale_if_gone(thread, opened) };
+        }
+        self.client.open_named(self.id(ino), only_reads).inspect_err(|error| {
+            if error.is(FsError::Stale) {
+                self.stale_retries.note(thread, self.now());
+            }
+        })
+    }
+
+    pub(crate) fn open_file(
+        &self,
+        ino: INodeNo,
+        flags: OpenFlags,
+        ids: Ids,
+        request: u64,
+    ) -> Result<(FileHandle, FopenFlags)> {
+        if self.opens_former_inode(self.id(ino), request) {
+            // The kernel looks the name up again.
+            return Err(FsError::Stale.into());
+        }
+        self.kernel.update(self.id(ino), |state| state.note_request(ids.thread));
+        let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
+        let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
+        self.recheck_access(ids, self.id(ino), OpenMode(flags.0).wanted())?;
+        let open = || self.open_current(ino, only_reads, ids.thread);
+        let file = self.posix.open(ids, self.id(ino), OpenMode(flags.0), open)?;
+        let mut open_flags =
+            self.cache_flags(self.id(ino), file.at_open().map(|(attr, _)| attr).as_ref(), flags);
+        if let Some((attr, pages)) = file.at_open() {
+            if self.features.writes_back && !only_reads && attr.blocks() == 0 {
+                // The kernel would keep `st_blocks` at 0 while it has dirty pages.
+                self.kernel.invalidate_own_change(attr.inode);
+            }
+            let is_cacheable = self.prepare_cache(&file, &attr, self.pages_for_open(&attr, pages, flags));
+            if pages == Pages::Right {
+                open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
+                // Reads of cached pages cause no request, so the open stands for them.
+                if only_reads && self.record_read(ino, flags) {
+                    self.kernel.invalidate_own_change(attr.inode);
+                }
+            }
+            if !is_cacheable && self.features.direct_maps {
+                open_flags |= FopenFlags::FOPEN_DIRECT_IO;
+            }
+        }
+        // A read-only handle has nothing to flush at close, but a close also releases locks.
+        if only_reads && !self.lock_users.needs_flush(file.inode()) {
+            file.skips_flush.store(true, Ordering::Relaxed);
+            file.inode.has_skipped_flush.store(true, Ordering::Relaxed);
+            open_flags |= FopenFlags::FOPEN_NOFLUSH;
+        }
+        Ok(self.add_handle(file, flags, open_flags, request))
+    }
+
+    /// Handles a read through a handle with these flags. Returns whether the access time changed.
+    pub(crate) fn record_read(&self, ino: INodeNo, flags: OpenFlags) -> bool {
+        flags.0 & libc::O_NOATIME == 0 && self.client.access_times.record_read(self.id(ino))
+    }
+
+    /// Replies to an open with `O_TMPFILE`.
+    pub(crate) fn reply_unnamed(
+        &self,
+        created: Result<(Attributes, Arc<OpenFile>)>,
+        flags: OpenFlags,
+        call: &Call<'_, ReplyCreate>,
+    ) {
+        let opened = created.map(|(attr, file)| {
+            let (handle, how) =
+                self.add_handle(file, flags, self.cache_flags(attr.inode, None, flags), call.id);
+            (attr, handle, how)
+        });
+        let late = call.deliver(opened, |reply, (attr, handle, how)| {
+            let ttl = self.timeouts(&attr, None, Duration::MAX).0;
+            reply.created(&ttl, &self.record_attr(&attr), self.generation(&attr), handle, how);
+        });
+        if let Some(Ok((attr, handle, _))) = late {
+            self.undo_open(attr.inode, handle, flags);
+        }
+    }
+
+    pub(crate) fn create_file(
+        &self,
+        ids: Ids,
+        name: Name<'_>,
+        node: NewNode,
+        umask: u16,
+        flags: OpenFlags,
+        request: u64,
+    ) -> Result<(Attributes, FileHandle, FopenFlags)> {
+        let (attr, file) = self.posix.create(ids, name, node, umask, OpenMode(flags.0))?;
+        let (handle, how) = self.add_handle(file, flags, self.cache_flags(attr.inode, None, flags), request);
+        Ok((attr, handle, how))
+    }
+
+    fn add_handle(
+        &self,
+        file: Arc<OpenFile>,
+        flags: OpenFlags,
+        how: FopenFlags,
+        request: u64,
+    ) -> (FileHandle, FopenFlags) {
+        set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
+        let (handle, inode) = (self.succession.new_handle(), file.inode());
+        if flags.acc_mode() != OpenAccMode::O_RDONLY {
+            self.add_writer(handle, &file, flags);
+        }
+        self.kernel.state(inode).add_handle();
+        self.files.insert(handle, file);
+        self.followers.open(handle, flags, how);
+        let (number, flags, is_fenced, has_error) = (handle.0, flags.0, false, false);
+        self.succession.record_handle(Handle {
+            inode,
+            number,
+            request,
+            flags,
+            how: how.bits(),
+            is_fenced,
+            has_error,
+            // This record outlives a crash, after which nothing tells whether a write has failed.
+            expects_rollback: true,
+        });
+        (handle, how)
+    }
+
+    /// Adds a handle that an earlier process has opened.
+    pub(crate) fn inherit_handle(&self, handle: Handle) {
+        let (file, how) =
+            (self.client.handles.inherit(handle.inode), FopenFlags::from_bits_retain(handle.how));
+        let (skips_flush, bypasses) =
+            (how.contains(FopenFlags::FOPEN_NOFLUSH), how.contains(FopenFlags::FOPEN_DIRECT_IO));
+        file.skips_flush.store(skips_flush, Ordering::Relaxed);
+        file.inode.has_skipped_flush.fetch_or(skips_flush, Ordering::Relaxed);
+        set_bypass(&file, bypasses, OpenFlags(handle.flags));
+        file.is_lost.store(handle.is_fenced, Ordering::Relaxed);
+        if handle.has_error {
+            self.unreported.keep(Scope::Handle(handle.number), Loss::Restarted.into());
+        }
+        let access = OpenFlags(handle.flags).acc_mode();
+        self.add_page_writer(handle.inode, access, if bypasses { Caching::Direct } else { Caching::Cached });
+        if !self.features.writes_back {
+            self.bypass.lock().open(handle.inode, bypasses && access == OpenAccMode::O_WRONLY);
+        }
+        self.kernel.state(handle.inode).inherit_handle();
+        self.files.insert(FileHandle(handle.number), file);
+        self.followers.open(FileHandle(handle.number), OpenFlags(handle.flags), how);
+        self.writers.inherit(FileHandle(handle.number), OpenFlags(handle.flags));
+        if handle.expects_rollback {
+            self.succession.failed_writes.note(FileHandle(handle.number));
+        }
+        self.succession.record_handle(Handle { expects_rollback: true, ..handle });
+    }
+
+    fn may_bypass(&self) -> bool {
+        self.features.direct_maps && !self.features.writes_back && !self.client.config().cache_writes
+    }
+
+    /// Honours `O_SYNC` and `O_DSYNC` after a write. The kernel does so only for handles that use its page cache.
+    fn sync_written(&self, file: &OpenFile, flags: OpenFlags) -> Result<()> {
+        if flags.0 & libc::O_DSYNC == 0 || !file.bypasses_pages.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        // The write has taken effect, so it must not fail as interrupted.
+        interrupt::masked(|| self.sync_file(file, flags.0 & libc::O_SYNC != libc::O_SYNC))
+    }
+
+    /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle does, because only the masters
+    /// know the end of the file.
+    fn cache_flags(&self, inode: InodeId, existing: Option<&Attributes>, flags: OpenFlags) -> FopenFlags {
+        if self.features.writes_back {
+            let is_checked =
+                flags.acc_mode() != OpenAccMode::O_RDONLY && self.may_refuse_writes(inode, existing);
+            let wanted = if is_checked { Caching::Direct } else { Caching::Cached };
+            // A direct read would miss another handle's dirty pages behind its range, and report the end of the file.
+            return match self.add_page_writer(inode, flags.acc_mode(), wanted) {
+                Caching::Direct => FopenFlags::FOPEN_DIRECT_IO,
+                Caching::Cached => FopenFlags::empty(),
+            };
+        }
+        self.add_page_writer(inode, flags.acc_mode(), Caching::Cached);
+        let bypasses =
+            self.bypass.lock().open(inode, self.may_bypass() && flags.acc_mode() == OpenAccMode::O_WRONLY);
+        let appends_directly = match flags.acc_mode() {
+            OpenAccMode::O_RDONLY => false,
+            OpenAccMode::O_WRONLY => true,
+            // The cache endangers only other mounts' records, and an older kernel maps no other handle.
+            OpenAccMode::O_RDWR => self.features.direct_maps || !self.client.config().exclusive,
+        };
+        if bypasses || (flags.0 & libc::O_APPEND != 0 && appends_directly) {
+            FopenFlags::FOPEN_DIRECT_IO
+        } else {
+            FopenFlags::empty()
+        }
+    }
+
+    /// Whether the mount may have to refuse or delay a write, which a kernel that caches writes would accept at once.
+    fn may_refuse_writes(&self, inode: InodeId, existing: Option<&Attributes>) -> bool {
+        let has_rate = self.client.masters.throttle().rate(Resource::Write).is_some();
+        let are_masters_full = self.client.masters.refuses_growth.load(Ordering::Relaxed);
+        let is_inline = existing.is_some_and(|attr| attr.size < mooseng_types::INLINE_MAX);
+        let is_append_only = existing.is_some_and(|attr| attr.flags().has(InodeFlags::APPEND));
+        has_rate || is_append_only || (are_masters_full && is_inline) || self.client.quotas.may_limit(inode)
+    }
+
+    pub(crate) fn write(&self, call: &Call<'_, WatchedReply>, inode: InodeId, write: Write, data: &[u8]) {
+        self.writers.note_write(write.handle, write.flags);
+        let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
+        let range = write.offset..write.offset.saturating_add(data.len() as u64);
+        if is_write_back {
+            self.kernel.state(inode).note_cached();
+        } else if !write.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
+            // Only a write that bypasses the page cache names a lock owner.
+            self.kernel.state(inode).note_cached_write(range.clone(), page_size());
+        }
+        let written = self.files.get(write.handle).and_then(|file| {
+            // The kernel has copied the data into its pages already, and keeps them after an error.
+            let _change = self
+                .client
+                .admission
+                .writable()
+                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
+            if is_write_back {
+                // A kernel that writes back sets the time afterwards, which commits.
+                if !self.features.writes_back && self.client.handles.written_by_mapping(file.inode()) {
+                    self.kernel.invalidate_own_change(file.inode());
+                }
+                return self.write_back_coherently(&file, range, data);
+            }
+            let is_unprivileged =
+                write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) || write.ids.is_mapped;
+            let cause = is_unprivileged.then_some(Cause::UnprivilegedWrite);
+            self.posix
+                .admit_write(write.ids, &file, (!appends).then_some(write.offset), cause)
+                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
+            if appends {
+                if self.unreported.take_append(write.handle.0, data) {
+                    self.kernel.invalidate_attributes(file.inode());
+                    return Ok(());
+                }
+                self.write_coherently(&file, range, || self.append(&file, &write, data))?;
+                return self.sync_written(&file, write.flags);
+            }
+            // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
+            if !self.bypass.lock().is_bypassed(file.inode()) {
+                self.client.attrs.revalidate(&file.inode);
+            }
+            interrupt::check()?;
+            self.write_coherently(&file, range, || self.client.write(&file, write.offset, data))?;
+            self.sync_written(&file, write.flags)
+        });
+        if is_write_back && let Err(error) = &written {
+            self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
+        }
+        if !is_write_back && written.is_err() {
+            self.kernel.state(inode).length.doubt();
+        }
+        let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
+        if let Some(Ok(())) = call.deliver(written, |reply, ()| reply.written(length))
+            && appends
+            && self.features.intr
+        {
+            self.unreported.keep_append(write.handle.0, data);
+        }
+    }
+
+    /// Implements `fsync(2)`, or with `only_data` `fdatasync(2)`.
+    pub(crate) fn sync_file(&self, file: &OpenFile, only_data: bool) -> Result<()> {
+        if file.is_lost.load(Ordering::Relaxed) {
+            // This fails, and counts as the report of the loss.
+            return file.report_error(&mut file.inode.lock(), Syscall::Sync);
+        }
+        file.check_fence()?;
+        if only_data { self.client.fdatasync(file) } else { self.client.fsync(file) }?;
+        self.refresh_blocks(file);
+        Ok(())
+    }
+
+    /// Replies to a sync. An error that the caller does not get is kept for the next one.
+    pub(crate) fn finish_sync(&self, call: &Call<'_, ReplyEmpty>, scope: Scope, synced: Result<()>) {
+        let synced = synced.and_then(|()| self.unreported.take(scope));
+        if let Some(Err(error)) = call.deliver(synced, |reply, ()| reply.ok()) {
+            self.unreported.keep(scope, error);
+        }
+    }
+
+    pub(crate) fn release(&self, handle: FileHandle, flags: OpenFlags) {
+        self.succession.forget_handle(handle);
+        self.followers.close(handle);
+        self.writers.close(handle);
+        if let Some(file) = self.files.remove(handle) {
+            self.kernel.state(file.inode()).remove_handle();
+            self.bypass.lock().close(file.inode());
+            self.remove_page_writer(file.inode(), flags.acc_mode());
+            self.unreported.release(handle.0);
+            // A cancelled request also releases its handle.
+            interrupt::masked(|| self.client.release(&file));
+        }
+    }
+
+    /// Undoes an open whose reply did not reach the kernel. That reply may have been the one to invalidate old pages.
+    pub(crate) fn undo_open(&self, inode: InodeId, handle: FileHandle, flags: OpenFlags) {
+        self.client.stale_pages.note(inode);
+        self.release(handle, flags);
+    }
+}
+
+fn set_bypass(file: &OpenFile, bypasses: bool, flags: OpenFlags) {
+    file.bypasses_pages.store(bypasses, Ordering::Relaxed);
+    file.lacks_cache.store(bypasses && flags.0 & libc::O_DIRECT == 0, Ordering::Relaxed);
+}

@@ -1,0 +1,44 @@
+//! Keeps in the ledger which closes end which locks.
+
+use fuser::FileHandle;
+use mooseng_types::InodeId;
+use mooseng_types::lock::LockOwner;
+
+use super::descriptor::Descriptor;
+use super::{LockUsers, Use};
+use crate::common::ledger::{Ledger, LockUse, Record, Records};
+
+impl Use {
+    pub(super) fn new(owner: LockOwner, handle: FileHandle, closes_silently: bool) -> Self {
+        let (descriptor, siblings, records) = (None, Vec::new(), Records::default());
+        Self { owner, handle, descriptor, siblings, is_flushed: false, call: 0, closes_silently, records }
+    }
+
+    pub(super) fn record(&mut self, inode: InodeId, ledger: &Ledger) {
+        let (owner, handle, closes_silently) = (self.owner, self.handle.0, self.closes_silently);
+        let own = self.descriptor.as_ref().map(|it| (it.encode(), true));
+        let watched = self.siblings.iter().map(|it| Some((it.encode(), false))).chain([own]);
+        let record = |watched| Record::LockUse(LockUse { inode, owner, handle, closes_silently, watched });
+        self.records.set(ledger, watched.map(record));
+    }
+}
+
+impl LockUsers {
+    /// Adds a record of an earlier process.
+    pub(crate) fn inherit(&self, LockUse { inode, owner, handle, closes_silently, watched }: LockUse) {
+        let mut files = self.files.lock();
+        let uses = files.entry(inode).or_default();
+        let known = uses.iter().position(|it| (it.owner, it.handle.0) == (owner, handle));
+        let mut it = known
+            .map_or_else(|| Use::new(owner, FileHandle(handle), closes_silently), |at| uses.swap_remove(at));
+        // The ledger does not say whether a close is on its way.
+        it.is_flushed = true;
+        match watched {
+            Some((words, true)) => it.descriptor = Some(Descriptor::decode(words)),
+            Some((words, false)) => it.siblings.push(Descriptor::decode(words)),
+            None => {}
+        }
+        it.record(inode, &self.ledger);
+        uses.push(it);
+    }
+}

@@ -1,0 +1,52 @@
+//! Repeats the permission checks in which the kernel may have missed another client's change (docs/design/kernel-cache.md).
+
+use fuser::FileHandle;
+use mooseng_types::permission::{SET_GID, SET_UID, WRITE};
+use mooseng_types::{Attributes, FileKind, InodeId, SetAttr, SetTime};
+
+use crate::Result;
+use crate::fuse::FuseFs;
+use crate::fuse::serving::caller::Ids;
+
+impl FuseFs {
+    pub(crate) fn recheck_access(&self, ids: Ids, inode: InodeId, wanted: u16) -> Result<()> {
+        let may_be_old = self.kernel.state(inode).sent.may_have_old_access();
+        if may_be_old { self.posix.confirm_access(ids, inode, wanted) } else { Ok(()) }
+    }
+
+    pub(crate) fn recheck_change(
+        &self,
+        ids: Ids,
+        inode: InodeId,
+        change: &SetAttr,
+        handle: Option<FileHandle>,
+    ) -> Result<()> {
+        match (change.size, handle) {
+            (Some(_), Some(_)) => Ok(()),
+            (Some(_), None) => self.recheck_access(ids, inode, WRITE),
+            (None, _) => self.recheck_owner(ids, inode, |attr| {
+                // An old kernel clears set-ID bits in the name of any writer.
+                let only_clears = |mode: u16| {
+                    let is_possible = !self.features.drops_privileges && attr.kind == FileKind::File;
+                    is_possible && mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0
+                };
+                change.uid.or(change.gid).is_some()
+                    || !change.mode.is_none_or(only_clears)
+                    || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))
+            }),
+        }
+    }
+
+    /// The kernel compares the caller with the owner that it has cached, even if the attributes are invalid.
+    pub(crate) fn recheck_owner(
+        &self,
+        ids: Ids,
+        inode: InodeId,
+        needs_owner: impl FnOnce(&Attributes) -> bool,
+    ) -> Result<()> {
+        if self.features.writes_back || !self.kernel.state(inode).sent.may_have_old_owner() {
+            return Ok(());
+        }
+        self.posix.confirm_owner(ids, inode, needs_owner)
+    }
+}

@@ -1,0 +1,215 @@
+//! Refuses the truncation with which the kernel rolls back a failed direct write (docs/design/fuse.md).
+//!
+//! The kernel truncates to its own length, which another mount may have outdated.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use fuser::{Errno, FileHandle, OpenAccMode, OpenFlags, ReplyWrite, WriteFlags};
+use mooseng_types::Attributes;
+use parking_lot::Mutex;
+
+use crate::fuse::FuseFs;
+use crate::fuse::serving::caller::{self, Ids};
+use crate::pure::file::Pages;
+use crate::{ClientError, OpenFile, Result};
+
+/// The handles through which a direct write has failed since their last truncation.
+#[derive(Debug, Default)]
+pub(crate) struct FailedWrites(Mutex<HashSet<FileHandle>>);
+
+impl FailedWrites {
+    pub(crate) fn note(&self, handle: FileHandle) {
+        self.0.lock().insert(handle);
+    }
+
+    pub(crate) fn contains(&self, handle: FileHandle) -> bool {
+        self.0.lock().contains(&handle)
+    }
+
+    pub(crate) fn take(&self, handle: FileHandle) -> bool {
+        self.0.lock().remove(&handle)
+    }
+
+    /// Wraps the reply to a write. Only a write that bypasses the page cache names a lock owner.
+    pub(crate) fn watch(
+        self: &Arc<Self>,
+        reply: ReplyWrite,
+        handle: FileHandle,
+        flags: WriteFlags,
+    ) -> WatchedReply {
+        let is_direct = flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
+        WatchedReply { reply, direct: is_direct.then(|| (Arc::clone(self), handle)) }
+    }
+}
+
+/// The reply to a write. It notes a failure before the kernel learns of it, wherever the request fails.
+#[derive(Debug)]
+pub(crate) struct WatchedReply {
+    reply: ReplyWrite,
+    direct: Option<(Arc<FailedWrites>, FileHandle)>,
+}
+
+impl WatchedReply {
+    pub(crate) fn written(self, length: u32) {
+        self.reply.written(length);
+    }
+
+    pub(crate) fn error(self, error: Errno) {
+        if let Some((failed, handle)) = self.direct {
+            failed.note(handle);
+        }
+        self.reply.error(error);
+    }
+}
+
+/// What tells a program's truncation through a handle from a rollback.
+#[derive(Debug, Clone, Copy, Default)]
+struct Evidence {
+    /// Whether an open or a write has shown `O_DIRECT`.
+    is_direct: bool,
+    /// The count of other mounts' changes when the kernel last had the file's true length.
+    foreign_changes: Option<u64>,
+}
+
+/// The evidence of each writable handle.
+#[derive(Debug, Default)]
+pub(crate) struct Writers(Mutex<HashMap<FileHandle, Evidence>>);
+
+impl Writers {
+    /// Adds a handle of an earlier process, which may have left the kernel with any length.
+    pub(crate) fn inherit(&self, handle: FileHandle, flags: OpenFlags) {
+        self.0.lock().insert(handle, Evidence { is_direct: is_direct(flags), ..Evidence::default() });
+    }
+
+    /// Notes the flags of a write, which `fcntl` may have changed since the open.
+    pub(crate) fn note_write(&self, handle: FileHandle, flags: OpenFlags) {
+        if is_direct(flags) {
+            self.0.lock().entry(handle).and_modify(|it| it.is_direct = true);
+        }
+    }
+
+    fn note_truncation(&self, handle: FileHandle, foreign_changes: u64) {
+        self.0.lock().entry(handle).and_modify(|it| it.foreign_changes = Some(foreign_changes));
+    }
+
+    fn evidence(&self, handle: FileHandle) -> Evidence {
+        self.0.lock().get(&handle).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn close(&self, handle: FileHandle) {
+        self.0.lock().remove(&handle);
+    }
+}
+
+fn is_direct(flags: OpenFlags) -> bool {
+    flags.0 & libc::O_DIRECT != 0
+}
+
+fn foreign_changes(file: &OpenFile) -> u64 {
+    file.inode.lock().file.foreign_changes()
+}
+
+/// How to serve a truncation that is not refused.
+#[derive(Debug)]
+enum Truncation {
+    Apply,
+    /// It may be a rollback, and must not remove an append that arrives meanwhile.
+    OnlyExtend,
+}
+
+impl FuseFs {
+    /// Returns how an open must treat the kernel's pages. A direct writer needs a length that is certain, which current pages
+    /// do not prove: the open that has made them current may have trusted the length, or may not have raised it yet.
+    pub(crate) fn pages_for_open(&self, attr: &Attributes, pages: Pages, flags: OpenFlags) -> Pages {
+        let can_raise = self.features.raises_length && !self.features.writes_back;
+        if !can_raise || !is_direct(flags) || flags.acc_mode() == OpenAccMode::O_RDONLY {
+            return pages;
+        }
+        let mut state = self.kernel.state(attr.inode);
+        state.length.drop_assumption();
+        if pages == Pages::Right && state.length.old_end(attr.size).is_some() {
+            Pages::Unknown
+        } else {
+            pages
+        }
+    }
+
+    /// Notes whether the open of a writable handle has left the kernel with the file's true length.
+    pub(crate) fn add_writer(&self, handle: FileHandle, file: &OpenFile, flags: OpenFlags) {
+        let changes = foreign_changes(file);
+        let size = file.inode.lock().file.size();
+        let is_raised = self.kernel.state(file.inode()).length.old_end(size).is_none();
+        let is_current = file.at_open().is_none_or(|(attr, pages)| {
+            attr.size == size && (pages == Pages::Right && !is_direct(flags) || is_raised)
+        });
+        let evidence =
+            Evidence { is_direct: is_direct(flags), foreign_changes: is_current.then_some(changes) };
+        self.writers.0.lock().insert(handle, evidence);
+    }
+
+    /// Serves a truncation through a handle. It fails with `EINTR` if it may be a rollback that would shorten the file. The
+    /// kernel ignores that error, and a program's later attempt takes effect.
+    pub(crate) fn truncate(
+        &self,
+        ids: Ids,
+        handle: FileHandle,
+        length: u64,
+        is_unprivileged: bool,
+        apply: impl FnOnce() -> Result<Attributes>,
+    ) -> Result<Attributes> {
+        let file = self.files.get(handle)?;
+        let changes = foreign_changes(&file);
+        let attr = match self.screen(handle, &file, length, ids.thread)? {
+            Truncation::Apply => apply()?,
+            Truncation::OnlyExtend => match self.posix.extend(ids, &file, length, is_unprivileged)? {
+                attr if attr.size > length => return Err(self.refuse_until_raised(handle)),
+                attr => attr,
+            },
+        };
+        self.writers.note_truncation(handle, changes);
+        Ok(attr)
+    }
+
+    fn screen(&self, handle: FileHandle, file: &OpenFile, length: u64, thread: u32) -> Result<Truncation> {
+        let has_failed = self.succession.failed_writes.take(handle);
+        if self.features.writes_back {
+            return Ok(Truncation::Apply);
+        }
+        match caller::is_rolling_back(thread) {
+            Some(false) => Ok(Truncation::Apply),
+            None if !has_failed => self.screen_by_length(handle, file, length),
+            Some(true) | None => {
+                self.kernel.state(file.inode()).length.doubt();
+                Err(ClientError::Interrupted)
+            }
+        }
+    }
+
+    /// Covers a write whose buffer has faulted, which sends no request. Its rollback names the kernel's length.
+    fn screen_by_length(&self, handle: FileHandle, file: &OpenFile, length: u64) -> Result<Truncation> {
+        let inode = file.inode();
+        let evidence = self.writers.evidence(handle);
+        let kernel_lengths = self.kernel.state(inode).length.begin_truncation();
+        // A kernel whose length cannot be raised would be refused forever. Programs without direct I/O expect no refusal.
+        let may_be_rollback =
+            self.features.raises_length && evidence.is_direct && kernel_lengths.contains(&length);
+        if !may_be_rollback {
+            return Ok(Truncation::Apply);
+        }
+        let attrs = &self.client.attrs;
+        if attrs.past_own_change(inode, || attrs.fetch_attr(inode))?.size <= length {
+            Ok(Truncation::OnlyExtend)
+        } else if evidence.foreign_changes == Some(foreign_changes(file)) {
+            Ok(Truncation::Apply)
+        } else {
+            Err(self.refuse_until_raised(handle))
+        }
+    }
+
+    fn refuse_until_raised(&self, handle: FileHandle) -> ClientError {
+        // This thread must not raise the length: the kernel holds up write-back until the reply.
+        self.followers.add_now(handle);
+        ClientError::Interrupted
+    }
+}

@@ -1,0 +1,362 @@
+//! Passes each request to the cell of its inode. The cells share the threads, the table of requests and the kernel's
+//! connection; each has its own client, handles and invalidation threads.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use fuser::{Errno, FileHandle, KernelConfig, OpenFlags};
+use mooseng_env::Threads;
+use mooseng_types::{CellId, Consistency, InodeId, Squash};
+use parking_lot::Mutex;
+
+use super::caller;
+use super::calls::{Call, Calls, Kind, Request, Ticket};
+use super::dispatch::polling::Polling;
+use super::dispatch::{self, Dispatcher};
+use super::features::Features;
+use super::inspections::{Inspections, Subject};
+use super::pacing::Cost;
+use super::reply::Reply;
+use crate::Namespace;
+use crate::fuse::caches::{Kernel, invalidator};
+use crate::fuse::cells::junctions::Junctions;
+use crate::fuse::requests::dir::OpenDir;
+use crate::fuse::requests::entry;
+use crate::fuse::requests::handles::Handles;
+use crate::fuse::succession::{Protocol, Succession};
+use crate::fuse::{FuseFs, Root, Unreported};
+use crate::library::operations::Client;
+use crate::library::posix::{Cells, Outage};
+use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
+use crate::runtime::recording::Trace;
+
+/// What is decided when a file system is mounted, and holds for all its processes. See the fields of [`Router`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Mounted {
+    pub(crate) root: Root,
+    pub(crate) junction_of_root: Option<u32>,
+    pub(crate) kernel_checks: bool,
+}
+
+impl Mounted {
+    pub(crate) fn new(namespace: &Namespace, root: Root) -> Self {
+        let kernel_checks = namespace.export().is_none_or(|export| export.squash != Squash::All);
+        Self { root, junction_of_root: root.junction_to_follow(&namespace.map()), kernel_checks }
+    }
+}
+
+/// A mounted namespace.
+#[derive(Debug)]
+pub(crate) struct Router {
+    pub(crate) namespace: Arc<Namespace>,
+    /// As it was when it was mounted; see [`Router::current_root`].
+    pub(crate) root: Root,
+    pub(crate) cell_of_root: AtomicU16,
+    /// See [`Root::junction_to_follow`].
+    pub(crate) junction_of_root: Option<u32>,
+    /// Whether the kernel checks permissions (`default_permissions`). Only a new mount changes that.
+    pub(crate) kernel_checks: bool,
+    pub(crate) junctions: Arc<Junctions>,
+    pub(crate) outage: Outage,
+    /// Opening a directory needs no client, so all cells share these.
+    pub(crate) dirs: Arc<Handles<Mutex<OpenDir>>>,
+    pub(crate) kernel: Arc<Kernel>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) trace: Arc<Trace>,
+    pub(crate) unreported: Arc<Unreported>,
+    features: OnceLock<Features>,
+    /// What the kernel has offered.
+    pub(crate) offer: OnceLock<Protocol>,
+    pub(crate) succession: Arc<Succession>,
+    pub(crate) cells: Cells<FuseFs>,
+}
+
+impl Router {
+    pub(crate) fn new(namespace: Arc<Namespace>, mounted: Mounted) -> Arc<Self> {
+        let Mounted { root, junction_of_root, kernel_checks } = mounted;
+        let (options, clock) = (namespace.options(), namespace.clock());
+        let config = &options.config;
+        namespace.resources().identity.throttle.attach_front_end();
+        let attr_timeout = Duration::from_millis(config.attr_timeout_ms);
+        let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
+        let follower_ttl = Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 });
+        let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(follower_ttl);
+        let polling = Polling::new(Duration::from_micros(config.poll_us.into()));
+        Arc::new(Self {
+            root,
+            cell_of_root: AtomicU16::new(root.0.cell().raw()),
+            junction_of_root,
+            junctions: Arc::new(Junctions::new(Arc::clone(&namespace), root)),
+            kernel_checks,
+            succession: Arc::new(Succession::new(namespace.ledger().clone(), config.exclusive)),
+            offer: OnceLock::new(),
+            outage: Outage::default(),
+            dirs: Arc::new(Handles::new(|_| Ok(()))),
+            kernel: Arc::new(Kernel::new(root, longest_ttl, Arc::clone(clock))),
+            dispatcher: Dispatcher::new(polling, dispatch::STUCK),
+            calls: Calls::new(config.threads, Arc::clone(clock)),
+            trace: Trace::new(Arc::clone(clock)),
+            unreported: Arc::default(),
+            features: OnceLock::new(),
+            cells: Cells::new(Arc::clone(&namespace)),
+            namespace: Arc::clone(&namespace),
+        })
+    }
+
+    /// The requests in progress.
+    pub(crate) fn calls(&self) -> Arc<Calls> {
+        Arc::clone(&self.calls)
+    }
+
+    /// The errors that no program has received.
+    pub(crate) fn unreported(&self) -> Arc<Unreported> {
+        Arc::clone(&self.unreported)
+    }
+
+    /// Sets the FUSE device, and connects all present and future clients to the kernel's cache. Called once, before
+    /// requests are read from `source`, which may be a clone of the device. A notification that waits in the kernel would
+    /// keep a clone open after the death of this process.
+    pub(crate) fn connect(
+        self: &Arc<Self>,
+        device: BorrowedFd<'_>,
+        source: BorrowedFd<'_>,
+    ) -> io::Result<()> {
+        self.join_switches();
+        self.kernel.connect(device)?;
+        self.dispatcher.connect(source)?;
+        let (kernel, calls) = (Arc::clone(&self.kernel), Arc::clone(&self.calls));
+        let succession = Arc::clone(&self.succession);
+        self.namespace.on_open(Box::new(move |client| {
+            if !succession.is_restoring(client.cell()) {
+                start_locks(client, &kernel)?;
+            }
+            attach(client, &kernel, &calls)
+        }))
+    }
+
+    /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
+    pub(crate) fn interrupt(&self, id: u64) -> bool {
+        self.cells.all().iter().any(|fs| fs.killable.interrupt(id) || fs.client.locks.interrupt(id))
+            || self.calls.interrupt(id)
+    }
+
+    /// Cancels interrupted requests and runs the timers, until the mount has stopped.
+    pub(crate) fn monitor(&self) {
+        let inspections = Inspections::new();
+        self.calls.monitor(self.namespace.options().intr, &inspections, || {
+            self.calls
+                .set_locked_out(self.namespace.resources().identity.credentials.lockout.check().is_err());
+            let allowance = self.cells.all().iter().map(|fs| fs.client.chunks.link_allowance()).max();
+            self.calls.set_link_allowance(allowance.unwrap_or_default());
+            self.junctions.follow_map();
+            self.follow_root();
+            self.trace.expire();
+            self.record_errors();
+            self.record_masters();
+            self.cells.tick(|fs| self.invalidate_removed(fs), |fs| fs.lock_users.tick(&inspections));
+            for fs in self.cells.all() {
+                end_killed_lock_calls(&fs, &inspections);
+                self.expire_mirror(&fs);
+                fs.follow_lengths();
+            }
+        });
+    }
+
+    /// Drops what is known of the pages of an object that the kernel has evicted.
+    pub(crate) fn forget(&self, inode: InodeId) {
+        if let Some(fs) = self.cells.get(inode.cell()) {
+            fs.client.inodes.forget_pages(inode);
+        }
+    }
+
+    /// Ends the invalidation threads, after the kernel has closed the connection.
+    pub(crate) fn stop(&self) {
+        for client in self.namespace.clients() {
+            client.stale_pages.stop();
+            client.meta_cache.close();
+        }
+    }
+
+    pub(crate) fn negotiate(&self, config: &mut KernelConfig) {
+        self.offer.get_or_init(|| Protocol::offered(config));
+        self.features
+            .get_or_init(|| Features::negotiate(self.namespace.options(), self.kernel_checks, config));
+    }
+
+    pub(crate) fn features(&self) -> Features {
+        self.features.get().copied().unwrap_or_default()
+    }
+
+    /// Returns each feature that depends on the kernel, and whether it is on.
+    pub(crate) fn kernel_features(&self) -> Vec<(&'static str, bool)> {
+        self.features().list().into()
+    }
+
+    /// Invalidates the attributes in a removed cell, so that any access asks and gets `ESTALE`.
+    fn invalidate_removed(&self, fs: &FuseFs) {
+        let mut cache = fs.client.meta_cache.enter();
+        cache.new_epoch();
+        let ended = cache.take_ended();
+        drop(cache);
+        for ended in ended {
+            self.kernel.invalidate_attributes(ended.inode);
+        }
+    }
+
+    /// Runs `handler` in the request's cell.
+    pub(crate) fn serve<R: Reply, const N: usize>(
+        self: &Arc<Self>,
+        request: Request,
+        reply: R,
+        arguments: [&[u8]; N],
+        handler: impl FnOnce(&FuseFs, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
+    ) {
+        self.serve_costing(self.cost_of(&request), request, reply, arguments, handler);
+    }
+
+    /// Like [`Router::serve`], for a request that moves data.
+    pub(crate) fn serve_costing<R: Reply, const N: usize>(
+        self: &Arc<Self>,
+        cost: Cost,
+        request: Request,
+        reply: R,
+        arguments: [&[u8]; N],
+        handler: impl FnOnce(&FuseFs, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
+    ) {
+        self.dispatch(request, reply, arguments, move |router, request, call, arguments| {
+            match router.pace(request, cost, call) {
+                Ok(()) => router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments)),
+                Err(error) => call.fail(error),
+            }
+        });
+    }
+
+    /// Runs `handler` on this thread, or on a worker with a copy of `arguments`.
+    pub(crate) fn dispatch<R: Reply, const N: usize>(
+        self: &Arc<Self>,
+        request: Request,
+        reply: R,
+        arguments: [&[u8]; N],
+        handler: impl FnOnce(&Self, &Request, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
+    ) {
+        let _guard = self.dispatcher.begin_request();
+        let handler =
+            |router: &Self, request: &Request, call: &Call<'_, R>, arguments: [&[u8]; N]| match router
+                .succession
+                .gate
+                .pass(&request.kind)
+            {
+                Ok(_passing) => handler(router, request, call, arguments),
+                Err(error) => call.fail(error),
+            };
+        let bytes = arguments.iter().map(|argument| argument.len()).sum();
+        let traced = self.trace.begin(
+            request.operation,
+            (request.thread, request.uid),
+            request.objects[0],
+            &arguments,
+        );
+        let end = move |error: Option<Errno>| {
+            traced.into_iter().for_each(|it| it.end(error.map_or(0, Errno::code)))
+        };
+        let Some(ticket) = self.calls.admit(request.clone(), reply.into_any(), bytes) else { return };
+        if !ticket.needs_worker {
+            return end(self.calls.run(&ticket, |call| handler(self, &request, call, arguments)));
+        }
+        let (router, copies) = (Arc::clone(self), arguments.map(<[u8]>::to_vec));
+        self.calls.offload(ticket, request.cell(), move |ticket: &Ticket| {
+            let arguments = copies.each_ref().map(Vec::as_slice);
+            end(router.calls.run(ticket, |call| handler(&router, &request, call, arguments)));
+        });
+    }
+
+    /// Like [`Router::in_cell`], for a request that a permission check may have preceded.
+    pub(crate) fn in_cell_confirmed<R: Reply>(
+        &self,
+        request: &Request,
+        call: &Call<'_, R>,
+        handler: impl FnOnce(&FuseFs),
+    ) {
+        self.in_cell(request, call, |fs| match fs.confirm_permissions(request) {
+            Ok(()) => handler(fs),
+            Err(error) => call.fail(error),
+        });
+    }
+
+    pub(crate) fn in_cell<R: Reply>(
+        &self,
+        request: &Request,
+        call: &Call<'_, R>,
+        handler: impl FnOnce(&FuseFs),
+    ) {
+        if let Err(error) = self.await_cell_of(request) {
+            return call.fail(error);
+        }
+        let opened;
+        let fs = match self.cells.root().filter(|_| request.cell() == CellId::ROOT) {
+            Some(fs) => fs,
+            None => match self.cells.enter(request.cell(), |client| FuseFs::new(client, self)) {
+                Ok(fs) => {
+                    opened = fs;
+                    &opened
+                }
+                Err(error) => return call.fail(error),
+            },
+        };
+        if let Some(handle) = self.succession.undelivered_handle(request.id) {
+            fs.undo_open(handle.inode, FileHandle(handle.number), OpenFlags(handle.flags));
+        }
+        if request.kind == Kind::Query && request.cell() != CellId::ROOT {
+            if let Err(error) = self.cells.await_mirror(fs) {
+                return call.fail(error);
+            }
+            handler(fs);
+            return fs.has_answered.store(true, Ordering::Release);
+        }
+        if request.kind != Kind::Change {
+            return handler(fs);
+        }
+        match self.check_locks(request) {
+            Ok(()) => fs.change(request, call, handler),
+            Err(error) => call.fail(error),
+        }
+    }
+}
+
+fn end_killed_lock_calls(fs: &FuseFs, inspections: &Inspections) {
+    for (id, thread) in fs.killable.interrupted() {
+        let locks = Arc::clone(&fs.client.locks);
+        inspections.start(Subject::Lock(id), move || {
+            if caller::is_killed(thread) {
+                locks.interrupt(id);
+            }
+        });
+    }
+}
+
+/// Enables a client's locks, and starts the thread that handles their revocations.
+pub(crate) fn start_locks(client: &Client, kernel: &Arc<Kernel>) -> io::Result<()> {
+    let kernel = Arc::clone(kernel);
+    Threads::default().spawn(
+        "revocations",
+        client.lock_caches.start_locks(Box::new(move |inode| kernel.pending.is_deferred(inode))),
+    )
+}
+
+/// Starts the threads that pass a client's invalidations to the kernel. They end with the client.
+fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
+    let threads = Threads::default();
+    let leases = KernelLeases::start(Arc::clone(kernel) as _, Arc::clone(&client.stale_pages))?;
+    client.meta_cache.attach_kernel(leases);
+    let meta_cache = Arc::clone(&client.meta_cache);
+    threads.spawn("inval-names", move || meta_cache.run_kernel_invalidator())?;
+    client.stale_pages.listen();
+    let (changes, clock) = (Arc::clone(&client.stale_pages), Arc::clone(&client.clock));
+    let kernel = Arc::clone(kernel);
+    let calls = Arc::clone(calls);
+    threads.spawn("inval-pages", move || invalidator::run(&changes, &kernel, &calls, &clock))
+}

@@ -1,0 +1,170 @@
+//! Orders the calls on an object.
+//!
+//! Changes exclude each other, as under the kernel's inode locks: the client could otherwise accept a change under a
+//! delegation that its own concurrent request makes invalid. Other calls wait only for abandoned ones, so that they show
+//! their outcome.
+
+use mooseng_types::InodeId;
+use parking_lot::{Condvar, Mutex};
+use smallvec::SmallVec;
+
+use crate::Result;
+use crate::common::interrupt::{self, Interrupt, POLL_INTERVAL};
+
+#[derive(Debug)]
+struct Entry {
+    id: u64,
+    token: Option<Interrupt>,
+    objects: SmallVec<[InodeId; 4]>,
+    /// Syncs and closes exclude nothing, unless they are abandoned.
+    is_exclusive: bool,
+    is_running: bool,
+}
+
+impl Entry {
+    fn is_abandoned(&self) -> bool {
+        self.is_running && self.token.as_ref().is_some_and(Interrupt::is_raised)
+    }
+
+    /// Whether the change `id` of these objects must wait for this entry. Changes begin in the order of their arrival.
+    fn blocks(&self, id: u64, objects: &[InodeId]) -> bool {
+        (self.is_exclusive && (self.is_running || self.id < id) || self.is_abandoned())
+            && self.id != id
+            && self.objects.iter().any(|it| objects.contains(it))
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// At most one for each thread.
+    entries: Vec<Entry>,
+    next_id: u64,
+    abandoned_ends: u64,
+}
+
+/// The changes and syncs that run or wait.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    state: Mutex<State>,
+    ended: Condvar,
+}
+
+/// Ends a change or a sync when it is dropped.
+pub(super) struct Running<'a>(&'a Changes, u64);
+
+impl Changes {
+    pub(super) const NO_OBJECT: InodeId = InodeId::from_raw(0);
+
+    /// Begins a change once its objects have no other. Fails if this call is abandoned.
+    pub(super) fn lock(&self, objects: &[InodeId]) -> Result<Running<'_>> {
+        let running = self.add(objects, true);
+        let mut state = self.state.lock();
+        while state.entries.iter().any(|it| it.blocks(running.1, objects)) {
+            interrupt::check()?;
+            self.ended.wait_for(&mut state, POLL_INTERVAL);
+        }
+        state.entries.iter_mut().for_each(|it| it.is_running |= it.id == running.1);
+        drop(state);
+        // Either this check fails, or the caller's next call finds the entry.
+        interrupt::check().map(|()| running)
+    }
+
+    /// Begins a sync, unless this call is abandoned.
+    pub(super) fn begin_sync(&self, object: InodeId) -> Result<Running<'_>> {
+        let running = self.add(&[object], false);
+        interrupt::check().map(|()| running)
+    }
+
+    pub(super) fn begin_close(&self, object: InodeId) -> Running<'_> {
+        self.add(&[object], false)
+    }
+
+    fn add(&self, objects: &[InodeId], is_exclusive: bool) -> Running<'_> {
+        let mut state = self.state.lock();
+        let (id, token) = (state.next_id, interrupt::token());
+        state.next_id += 1;
+        state.entries.push(Entry {
+            id,
+            token,
+            objects: objects.into(),
+            is_exclusive,
+            is_running: !is_exclusive,
+        });
+        Running(self, id)
+    }
+
+    /// Waits until no object that `matters` has an abandoned call.
+    pub(super) fn await_abandoned(&self, matters: impl Fn(InodeId) -> bool) -> Result<()> {
+        let mut state = self.state.lock();
+        while state.entries.iter().any(|it| it.is_abandoned() && it.objects.iter().copied().any(&matters)) {
+            interrupt::check()?;
+            self.ended.wait_for(&mut state, POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Returns how many abandoned calls have ended.
+    pub(super) fn abandoned_ends(&self) -> u64 {
+        self.state.lock().abandoned_ends
+    }
+}
+
+impl Running<'_> {
+    /// Adds objects to the change, unless another runs on them. Waiting here could deadlock.
+    pub(super) fn try_extend(&self, objects: &[InodeId]) -> bool {
+        let entries = &mut self.0.state.lock().entries;
+        let is_free = !entries.iter().any(|it| it.is_running && it.blocks(self.1, objects));
+        entries
+            .iter_mut()
+            .filter(|it| is_free && it.id == self.1)
+            .for_each(|it| it.objects.extend_from_slice(objects));
+        is_free
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        let abandoned =
+            state.entries.extract_if(.., |it| it.id == self.1).filter(Entry::is_abandoned).count();
+        state.abandoned_ends += abandoned as u64;
+        self.0.ended.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_an_abandoned_change_delays_reads_of_its_objects() {
+        let (changes, token, [a, b, c]) =
+            (Changes::default(), Interrupt::default(), [2, 3, 4].map(InodeId::from_raw));
+        let waits = |object| {
+            interrupt::within(Duration::ZERO, || changes.await_abandoned(|it| it == object)).is_err()
+        };
+        let running = token.run(|| changes.lock(&[a, b])).unwrap();
+        assert_eq!([a, b, c].map(waits), [false; 3]);
+        token.raise();
+        assert_eq!([a, b, c].map(waits), [true, true, false]);
+        drop(running);
+        assert_eq!(changes.abandoned_ends(), 1);
+        assert!(token.run(|| changes.lock(&[a])).is_err(), "an abandoned call begins no change");
+        assert_eq!([a, b, c].map(waits), [false; 3]);
+    }
+
+    #[test]
+    fn removal_of_a_directory_excludes_a_create_in_it() {
+        let (changes, [parent, directory]) = (Changes::default(), [2, 3].map(InodeId::from_raw));
+        let _sync = changes.begin_sync(directory).unwrap();
+        let [removal, create] = [parent, directory].map(|it| changes.lock(&[it]).unwrap());
+        assert!(!removal.try_extend(&[directory]));
+        drop(create);
+        assert!(removal.try_extend(&[directory]));
+        assert!(interrupt::within(POLL_INTERVAL, || changes.lock(&[directory])).is_err());
+        drop(removal);
+        assert!(changes.lock(&[parent, directory]).is_ok());
+    }
+}

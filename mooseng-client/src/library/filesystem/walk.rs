@@ -1,0 +1,282 @@
+//! Resolves paths as Linux does (`path_resolution(7)`), across junctions.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use mooseng_env::procfs;
+use mooseng_types::permission::{SEARCH, WRITE};
+use mooseng_types::{Attributes, CellId, FileKind, FileName, FsError, InodeId};
+
+use super::FileSystem;
+use super::error::{ensure, os};
+use crate::common::interrupt;
+use crate::library::posix::{Asked, Name, Root, STICKY};
+use crate::{ClientError, Namespace, Result};
+
+/// The limits of Linux: `PATH_MAX`, and the symbolic links in one path.
+const PATH_BYTES_MAX: usize = 4095;
+const LINKS_MAX: u32 = 40;
+/// Attempts at a call while other clients keep replacing its objects.
+const TRIES: u32 = 16;
+
+/// The root directory of a view.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Subtree {
+    root: Root,
+    junction: Option<u32>,
+}
+
+impl Subtree {
+    pub(super) fn new(directory: InodeId, namespace: &Namespace) -> Self {
+        Self { root: Root(directory), junction: Root(directory).junction_to_follow(&namespace.map()) }
+    }
+
+    fn current(self, namespace: &Namespace) -> InodeId {
+        let cell = self.junction.and_then(|it| namespace.cell_at(&namespace.map(), it));
+        cell.map_or(self.root, |cell| self.root.in_cell(cell)).0
+    }
+}
+
+/// What a walk does with a symbolic link at the end of the path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LastLink {
+    Follow,
+    /// Follows it only before a trailing slash.
+    Examine,
+    /// Never follows it: the call is about the name.
+    Keep,
+}
+
+/// Where a path leads.
+#[derive(Debug)]
+pub(super) struct Place {
+    /// The directory of the last name. Without a name, the object itself.
+    pub(super) directory: Attributes,
+    /// The directories above it, each with the name that leads on.
+    ancestors: Vec<(Attributes, FileName)>,
+    /// `None` if the path is the root, or ends with `.` or `..`.
+    pub(super) name: Option<FileName>,
+    pub(super) object: Option<Attributes>,
+    pub(super) has_trailing_slash: bool,
+}
+
+impl Place {
+    /// Returns the object, which must exist.
+    pub(super) fn existing(&self) -> io::Result<Attributes> {
+        let object = self.object.ok_or_else(|| os(libc::ENOENT))?;
+        ensure(!self.has_trailing_slash || object.kind == FileKind::Directory, libc::ENOTDIR).map(|()| object)
+    }
+
+    /// Returns the last name, or fails with `errno` if there is none.
+    pub(super) fn named(&self, errno: i32) -> io::Result<Name<'_>> {
+        Ok((self.directory.inode, self.name.as_ref().ok_or_else(|| os(errno))?))
+    }
+
+    /// Returns the name for a new object.
+    pub(super) fn vacant(&self, kind: FileKind) -> io::Result<Name<'_>> {
+        ensure(self.object.is_none(), libc::EEXIST)?;
+        ensure(!self.has_trailing_slash || kind == FileKind::Directory, libc::ENOENT)?;
+        self.named(libc::EEXIST)
+    }
+
+    pub(super) fn is_below(&self, object: &Attributes) -> bool {
+        self.ancestors
+            .iter()
+            .map(|(directory, _)| directory)
+            .chain([&self.directory])
+            .any(|it| it.inode == object.inode)
+    }
+
+    /// Whether another user may have planted the object for this caller, in a sticky directory that `writers` may change.
+    pub(super) fn may_be_planted(&self, object: &Attributes, caller: Option<u32>, writers: u16) -> bool {
+        let Self { directory, .. } = self;
+        directory.mode & STICKY != 0
+            && directory.mode & writers != 0
+            && object.uid != directory.uid
+            && Some(object.uid) != caller
+    }
+}
+
+/// One attempt at a call.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Walk<'a> {
+    pub(super) fs: &'a FileSystem,
+    /// A retry uses no cached names, and keeps the files that it finds from being reaped.
+    pub(super) is_retry: bool,
+}
+
+/// Makes an error about an object that a walk has just found cause a retry.
+pub(super) fn stale_if_gone(error: impl Into<io::Error>) -> io::Error {
+    Some(error.into())
+        .filter(|it| it.raw_os_error() != Some(libc::ENOENT))
+        .unwrap_or_else(|| os(libc::ESTALE))
+}
+
+impl FileSystem {
+    /// Returns an object's path from the view's root, without `.`, `..` and symbolic links.
+    pub fn canonicalize(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+        let path = path.as_ref().to_owned();
+        self.walk("canonicalize", move |walk| {
+            let place = walk.resolve(&path, walk.fs.last_link())?;
+            place.existing()?;
+            let names = place.ancestors.iter().map(|(_, name)| name).chain(&place.name);
+            let mut canonical = PathBuf::from("/");
+            canonical.extend(names.map(|name| OsStr::from_bytes(name.as_bytes())));
+            Ok(canonical)
+        })
+    }
+
+    /// Runs a call that resolves paths, and repeats it after `ESTALE`.
+    pub(super) fn walk<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        call: impl Fn(Walk<'_>) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.run(name, move |fs| {
+            let is_stale = |error: &io::Error| error.raw_os_error() == Some(libc::ESTALE);
+            let mut results = (0..TRIES).map(|number| call(Walk { fs, is_retry: number > 0 }));
+            results
+                .find(|result| !result.as_ref().is_err_and(is_stale))
+                .unwrap_or_else(|| Err(os(libc::ESTALE)))
+        })
+    }
+
+    pub(super) fn last_link(&self) -> LastLink {
+        if self.follows { LastLink::Follow } else { LastLink::Examine }
+    }
+}
+
+/// Puts the names of a path on a stack, the first on top.
+fn push_names(stack: &mut Vec<Bytes>, path: &Bytes) {
+    stack.extend(path.rsplit(|byte| *byte == b'/').filter(|it| !it.is_empty()).map(|it| path.slice_ref(it)));
+}
+
+/// Checks a path, or the target of a symbolic link.
+pub(super) fn path_bytes(path: &Path) -> io::Result<&[u8]> {
+    let bytes = path.as_os_str().as_bytes();
+    ensure(!bytes.is_empty(), libc::ENOENT)?;
+    ensure(bytes.len() <= PATH_BYTES_MAX, libc::ENAMETOOLONG)?;
+    ensure(!bytes.contains(&0), libc::EINVAL).map(|()| bytes)
+}
+
+impl Walk<'_> {
+    /// Resolves a path. The result shows the outcome of the abandoned calls on its object.
+    pub(super) fn resolve(self, path: &Path, last_link: LastLink) -> io::Result<Place> {
+        let changes = &self.fs.connection.changes;
+        let (ended, place) = (changes.abandoned_ends(), self.follow(path, last_link)?);
+        changes.await_abandoned(|it| place.object.is_some_and(|object| object.inode == it))?;
+        if changes.abandoned_ends() == ended { Ok(place) } else { self.follow(path, last_link) }
+    }
+
+    fn follow(self, path: &Path, last_link: LastLink) -> io::Result<Place> {
+        let (path, root) = (Bytes::copy_from_slice(path_bytes(path)?), self.root()?);
+        let has_trailing_slash = path.ends_with(b"/");
+        let mut place =
+            Place { directory: root, ancestors: Vec::new(), name: None, object: None, has_trailing_slash };
+        let (mut names, mut links) = (Vec::new(), 0);
+        push_names(&mut names, &path);
+        while let Some(name) = names.pop() {
+            if matches!(&name[..], b"." | b"..") {
+                self.check_search(&place.directory)?;
+                place.directory =
+                    place.ancestors.pop_if(|_| name.len() == 2).map_or(place.directory, |(above, _)| above);
+                continue;
+            }
+            let (name, is_last) = (FileName::parse(&name).map_err(ClientError::from)?, names.is_empty());
+            let follows = !is_last
+                || last_link == LastLink::Follow
+                || last_link == LastLink::Examine && place.has_trailing_slash;
+            match self.lookup(&place.directory, &name)? {
+                Some(link) if link.kind == FileKind::Symlink && follows => {
+                    links += 1;
+                    ensure(links <= LINKS_MAX, libc::ELOOP)?;
+                    let is_suspect = is_last && place.may_be_planted(&link, self.fs.ids().uid, WRITE);
+                    ensure(!is_suspect || procfs::protection("symlinks") == 0, libc::EACCES)?;
+                    let target = self
+                        .fs
+                        .connection
+                        .cell(link.inode)?
+                        .client
+                        .readlink(link.inode)
+                        .map_err(stale_if_gone)?;
+                    if target.starts_with(b"/") {
+                        (place.directory, place.ancestors) = (root, Vec::new());
+                    }
+                    place.has_trailing_slash |= is_last && target.ends_with(b"/");
+                    push_names(&mut names, &target);
+                }
+                object if is_last => return Ok(Place { name: Some(name), object, ..place }),
+                Some(next) if next.kind == FileKind::Directory => {
+                    place.ancestors.push((std::mem::replace(&mut place.directory, next), name));
+                }
+                Some(_) => return Err(os(libc::ENOTDIR)),
+                None => return Err(os(libc::ENOENT)),
+            }
+        }
+        Ok(Place { object: Some(place.directory), ..place })
+    }
+
+    fn root(self) -> Result<Attributes> {
+        let namespace = &self.fs.connection.namespace;
+        let root = self.fs.subtree.map_or_else(|| namespace.root(), |it| Ok(it.current(namespace)))?;
+        let from_map = namespace.map().directory(root).map(|it| it.attributes());
+        self.cross(self.leader_or_map(from_map, || self.attributes(root))?)
+    }
+
+    fn attributes(self, object: InodeId) -> Result<Attributes> {
+        Ok(self.fs.connection.cell(object)?.client.attrs.getattr_cached(object)?.0)
+    }
+
+    fn check_search(self, directory: &Attributes) -> Result<()> {
+        let (ids, connection) = (self.fs.ids(), &self.fs.connection);
+        let from_map =
+            connection.namespace.map().directory(directory.inode).is_some_and(|it| ids.may_search(it));
+        self.leader_or_map(from_map.then_some(()), || {
+            connection.cell(directory.inode)?.check_access_to(ids, directory, SEARCH)
+        })
+    }
+
+    fn lookup(self, directory: &Attributes, name: &FileName) -> Result<Option<Attributes>> {
+        self.check_search(directory)?;
+        let (connection, parent) = (&self.fs.connection, directory.inode);
+        let from_map = connection.namespace.map().child(parent, name.as_bytes()).map(|it| it.attributes());
+        let found = self.leader_or_map(from_map, || {
+            let cell = connection.cell(parent)?;
+            match self.is_retry {
+                true => cell.client.handles.lookup_and_retain(parent, name),
+                false => cell.client.dirs.lookup_cached(parent, name).map(|(attr, _)| attr),
+            }
+        });
+        match found {
+            Err(error) if error.is(FsError::NotFound) => Ok(None),
+            found => self.cross(found?).map(Some),
+        }
+    }
+
+    /// Returns the root of the cell behind a junction, and any other object unchanged.
+    fn cross(self, object: Attributes) -> Result<Attributes> {
+        self.fs
+            .connection
+            .namespace
+            .cell_behind(&object)?
+            .map_or(Ok(object), |cell| self.attributes(cell.root()))
+    }
+
+    /// Asks the leader. While the root cell has none, the cell map answers, so that paths still lead to the other cells.
+    fn leader_or_map<T>(self, from_map: Option<T>, ask: impl Fn() -> Result<T>) -> Result<T> {
+        let connection = &self.fs.connection;
+        let Some(from_map) = from_map.filter(|_| connection.namespace.map().has_cells()) else {
+            return ask();
+        };
+        let mut answer = Err(ClientError::Interrupted);
+        let asked = connection.outage.ask_leader(&connection.namespace, CellId::ROOT, || {
+            answer = ask();
+            matches!(answer, Ok(_) | Err(ClientError::Refused(_)))
+        });
+        interrupt::check()?;
+        if asked == Asked::Lost { Ok(from_map) } else { answer }
+    }
+}

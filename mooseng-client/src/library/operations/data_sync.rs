@@ -1,0 +1,129 @@
+//! `fdatasync(2)`, which defers its commit while the file is delegated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_env::Clock;
+use mooseng_types::InodeId;
+
+use super::executor::{Executor, WaitLimit};
+use super::inode::Inode;
+use super::inode_table::InodeTable;
+use super::services::Base;
+use crate::Result;
+use crate::common::config::ClientConfig;
+use crate::pure::file::Flush;
+use crate::pure::lease::DelegationId;
+use crate::runtime::deferred_commits::SharedCommits;
+use crate::runtime::master::MasterClient;
+use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::workers::Workers;
+
+/// Syncs data ahead of its commit, and sends such commits later.
+#[derive(Debug)]
+pub(crate) struct DataSync {
+    config: Arc<ClientConfig>,
+    clock: Arc<dyn Clock>,
+    masters: Arc<MasterClient>,
+    meta_cache: Arc<SharedCache>,
+    cleaners: Arc<Workers>,
+    deferred_commits: Arc<SharedCommits>,
+    inodes: Arc<InodeTable>,
+    executor: Arc<Executor>,
+}
+
+impl DataSync {
+    pub(super) fn new(base: &Base<'_>, executor: &Arc<Executor>) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(&base.services.config),
+            clock: Arc::clone(&base.services.clock),
+            masters: Arc::clone(&base.services.masters),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            cleaners: Arc::clone(&base.services.queues.cleaners),
+            deferred_commits: Arc::clone(&base.services.queues.deferred_commits),
+            inodes: Arc::clone(&base.inodes),
+            executor: Arc::clone(executor),
+        })
+    }
+
+    /// Returns the delegation that this client holds on a file, and how much longer it lasts.
+    fn file_delegation(&self, inode: InodeId) -> Option<(DelegationId, Duration)> {
+        let now = self.meta_cache.now();
+        self.meta_cache.enter().file_delegation(inode, now)
+    }
+
+    /// Makes the written data durable and part of the file. The masters may get its timestamp later.
+    pub(super) fn sync_data(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<()> {
+        if !self.masters.supports_packed() {
+            return self.executor.flush_and_commit(inode, true);
+        }
+        let (flush, wants_delegation) = {
+            let (mut core, now) = (inode.lock(), self.clock.monotonic());
+            let (held, remaining) = self.file_delegation(inode.id).unzip();
+            let wants_delegation = core.file.wants_delegation(remaining.unwrap_or_default(), now);
+            (Flush::of_data(&mut core.file, held, now).filter(|_| core.attrs.is_sent()), wants_delegation)
+        };
+        if wants_delegation {
+            self.request_file_delegation(inode.id);
+        }
+        if let Some(flush) = flush {
+            self.executor.run_flush(inode, flush, WaitLimit::Call)?;
+            let mut core = inode.lock();
+            // The delegation is read under the table's lock, so that a later recall finds the file there.
+            let defer = || core.file.defer_commit(self.file_delegation(inode.id).map(|(held, _)| held));
+            if self.deferred_commits.enter().defer(inode.id, self.clock.monotonic(), defer) {
+                return Ok(());
+            }
+        }
+        self.executor.flush_and_commit(inode, true)
+    }
+
+    /// Requests a file's delegation in the background. If that fails, `fdatasync` goes on committing.
+    fn request_file_delegation(self: &Arc<Self>, inode: InodeId) {
+        let this = Arc::clone(self);
+        self.cleaners.try_submit(move || {
+            let requested_at = this.meta_cache.stamp();
+            // A refusal is not recorded, because it would suspend the requests for all other files.
+            if let Some(reply) = this.masters.get_attr_delegated(inode).ok().filter(|reply| reply.delegated) {
+                this.meta_cache.apply_delegation(&reply, requested_at);
+            }
+        });
+    }
+
+    /// Whether a close may return at once, because only a deferred commit is left, which other clients wait for.
+    pub(super) fn may_close_before_commit(&self, inode: &Inode) -> bool {
+        let core = inode.lock();
+        core.file.owes_only_deferred_commit()
+            && core.attrs.is_sent()
+            && !self.config.close_delay().is_zero()
+            && self.file_delegation(inode.id).is_some()
+    }
+
+    /// Starts the deferred commits that are due.
+    pub(super) fn send_deferred_commits(self: &Arc<Self>, now: Duration) {
+        let due = self.deferred_commits.enter().take_due(now);
+        for id in due {
+            let inode = self.inodes.get(id).filter(|inode| inode.lock().file.has_deferred_commit());
+            let this = Arc::clone(self);
+            if !inode.is_some_and(|inode| self.cleaners.try_submit(move || this.send_deferred_commit(&inode)))
+            {
+                self.deferred_commits.enter().finish(id);
+            }
+        }
+        self.deferred_commits.send_ready_acks();
+    }
+
+    fn send_deferred_commit(&self, inode: &Arc<Inode>) {
+        let is_open = self.inodes.opens().is_open(inode.id);
+        // The release of a closed file's leases includes the commit.
+        let sent = match is_open || !inode.lock().file.owes_only_deferred_commit() {
+            true => self.executor.flush_with(inode, false, WaitLimit::Slice),
+            false => self.executor.release_leases_with(inode, WaitLimit::Slice),
+        };
+        if let Err(error) = sent {
+            tracing::debug!(inode = %inode.id, %error, "failed to send a deferred commit; write-back will retry");
+        }
+        self.deferred_commits.enter().finish(inode.id);
+        self.deferred_commits.send_ready_acks();
+    }
+}

@@ -1,0 +1,85 @@
+//! Reserves space in the write buffer, and frees some while it is full.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Writer;
+use crate::library::operations::executor::WaitLimit;
+use crate::library::operations::inode::Inode;
+use crate::pure::file::Flush;
+use crate::runtime::budget::Permit;
+use crate::{ClientError, Result};
+
+/// How long a writer waits for buffer space before it flushes data itself.
+const BUFFER_WAIT: Duration = Duration::from_millis(100);
+/// How long it waits for the data that other files are sending, before extents that may still grow are sent too.
+const STREAM_WAIT: Duration = Duration::from_secs(5);
+
+impl Writer {
+    /// Reserves space for a write. After waiting in vain, it flushes this file's dirty data, and has that of the others
+    /// flushed. It never waits for another file's servers.
+    pub(super) fn reserve_buffer(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
+        let (start, group) = (self.clock.monotonic(), (self.masters.cell().id, inode.lock().file.class()));
+        let mut is_first = true;
+        loop {
+            if let Some(permit) = inode.account.acquire(group, bytes, BUFFER_WAIT) {
+                return Ok(permit);
+            }
+            self.masters.check_wait()?;
+            let waited = self.clock.monotonic().saturating_sub(start);
+            // A flush ends only when nothing is in flight, which leaves a long link idle.
+            if waited < self.masters.timers().buffer_drain() && inode.lock().file.is_streaming() {
+                continue;
+            }
+            if !is_first && waited > 2 * self.masters.time_limit() {
+                let after_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
+                let last = "the write buffer stays full".to_owned();
+                return Err(ClientError::GaveUp { what: "write", after_ms, last });
+            }
+            // The growing extents of many files can add up to too much.
+            let is_streaming = |other: &Arc<Inode>| other.lock().file.is_streaming();
+            let growing = std::mem::take(&mut is_first)
+                || waited < STREAM_WAIT && self.inodes.all().iter().any(is_streaming);
+            // The next sync reports any failure to send.
+            self.send_all(inode, growing);
+            if let Some(permit) = inode.account.acquire(group, bytes, Duration::ZERO) {
+                return Ok(permit);
+            }
+            if !inode.lock().file.is_stalled() {
+                self.drain_healthy_files(growing);
+            }
+        }
+    }
+
+    fn drain_healthy_files(self: &Arc<Self>, growing: bool) {
+        for inode in self.inodes.all() {
+            let can_drain = {
+                let core = inode.lock();
+                core.file.buffered() > 0 && !core.file.is_stalled()
+            };
+            if can_drain && !inode.is_draining.swap(true, Ordering::AcqRel) {
+                let (this, drained) = (Arc::clone(self), Arc::clone(&inode));
+                let drain = move || {
+                    this.send_all(&drained, growing);
+                    drained.is_draining.store(false, Ordering::Release);
+                };
+                if !self.flushers.try_submit(drain) {
+                    return inode.is_draining.store(false, Ordering::Release);
+                }
+            }
+        }
+    }
+
+    /// Sends dirty data; with `growing`, keeps extents that may still grow.
+    fn send_all(&self, inode: &Inode, growing: bool) {
+        let now = self.clock.monotonic();
+        let send = match growing {
+            true => Flush::only_send(&inode.lock().file, now),
+            false => Flush::new(&inode.lock().file, false, now),
+        };
+        if let Err(error) = self.executor.run_with(inode, send, WaitLimit::Slice) {
+            tracing::debug!(inode = %inode.id, %error, "failed to flush dirty data to free buffer space");
+        }
+    }
+}

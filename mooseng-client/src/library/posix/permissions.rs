@@ -1,0 +1,295 @@
+//! Checks the permissions of declared identities, and of callers that an export squashes (docs/design/exports.md).
+//!
+//! A kernel lets root pass, and the masters would refuse a buffered change only after the program has seen it succeed.
+//! Under all squash the kernel checks nothing, because a user's files belong to another identity. For any other caller
+//! behind a mount, every check returns at once.
+
+use mooseng_env::procfs;
+use mooseng_types::permission::{Actor, CAPABILITIES, READ, SEARCH, SET_GID, SET_UID, WRITE};
+use mooseng_types::{
+    Accessor, Acl, AclKind, Attributes, FileKind, FsError, InodeId, SetAttr, SetTime, Squash,
+};
+
+use super::{CellFs, Ids, Name, OpenMode, require};
+use crate::Result;
+use crate::common::types::{NewNode, RenameMode};
+use crate::pure::cell_map::PinnedDirectory;
+
+pub(crate) const STICKY: u16 = 0o1000;
+const GROUP_BITS: u16 = 0o070;
+/// Without group execute permission, set-group-ID grants nothing.
+const RUNS_AS_GROUP: u16 = SET_GID | 0o010;
+
+/// A caller, and the object that it acts on.
+#[derive(Clone, Copy)]
+struct Attempt<'a> {
+    actor: Actor<'a>,
+    attr: &'a Attributes,
+    acl: Option<&'a Acl>,
+    /// Whether the masters check the change too, by rules that are partly stricter than those of Linux.
+    is_squashed: bool,
+}
+
+impl Attempt<'_> {
+    fn access(self, wanted: u16) -> Result<()> {
+        require(self.actor.permits(self.attr, self.acl, wanted), FsError::AccessDenied)
+    }
+
+    /// The masters exempt the owner from the mode, because a descriptor outlives a `chmod`. An open is not exempt.
+    fn open(self, mode: OpenMode) -> Result<()> {
+        self.access(mode.wanted())?;
+        require(!self.is_squashed || self.actor.may_read_data(self.attr, self.acl), FsError::AccessDenied)
+    }
+
+    /// Checks the source of a hard link. Without squash, this host's `fs.protected_hardlinks` decides.
+    fn link(self) -> Result<()> {
+        let Self { actor, attr, acl, is_squashed } = self;
+        if is_squashed {
+            return Ok(actor.check_link(attr, acl)?);
+        }
+        let is_plain = attr.kind == FileKind::File
+            && attr.mode & SET_UID == 0
+            && attr.mode & RUNS_AS_GROUP != RUNS_AS_GROUP;
+        let is_safe = actor.has_uid(attr.uid) || is_plain && actor.permits(attr, acl, READ | WRITE);
+        require(is_safe || procfs::protection("hardlinks") == 0, FsError::NotPermitted)
+    }
+
+    /// The masters also allow what a kernel does in the course of a write. A program's own call gets no such exemption.
+    fn set_attr(self, change: &SetAttr, is_open: bool) -> Result<SetAttr> {
+        let sets_as_owner = change.mode.is_some() || matches!(change.mtime, Some(SetTime::At(_)));
+        let is_owner = self.actor.has_uid(self.attr.uid);
+        require(is_owner || change.size.is_some() || !sets_as_owner, FsError::NotPermitted)?;
+        if change.size.is_some() && !is_open {
+            self.access(WRITE)?;
+        }
+        if !self.is_squashed {
+            let none = SetAttr::default();
+            if *change == (SetAttr { size: change.size, ..none }) {
+                return Ok(*change);
+            }
+            let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..none };
+            if !is_owner {
+                require(*change == touch, FsError::NotPermitted)?;
+                return self.access(WRITE).map(|()| touch);
+            }
+        }
+        Ok(self.actor.check_set_attr(self.attr, self.acl, change)?)
+    }
+}
+
+impl Ids<'_> {
+    /// Runs `judge` for the caller. The kernel has checked a thread whose ids are unchanged, so that only the
+    /// masters' rule remains. Its check also stands for a user with unknown groups, if gid 0 gives no rights here.
+    fn as_actor<T>(self, attr: &Attributes, acl: Option<&Acl>, judge: impl FnOnce(Actor<'_>) -> T) -> T {
+        let names_root =
+            || attr.gid == 0 || acl.is_some_and(|acl| acl.names(Accessor { uid: 0, groups: &[0] }));
+        match self.uid.filter(|_| {
+            self.is_declared() || self.is_mapped && (self.is_user_mapped || names_root() || !self.is_hidden())
+        }) {
+            Some(uid) => judge(Actor::One(Accessor { uid, groups: &self.groups() })),
+            None => judge(Actor::AnyUser),
+        }
+    }
+
+    /// Whether the caller may search a directory of the cell map.
+    pub(crate) fn may_search(self, directory: &PinnedDirectory) -> bool {
+        !self.needs_checks() || {
+            let (attr, acl) = (&directory.attributes(), Acl::parse(&directory.access_acl).ok().flatten());
+            self.as_actor(attr, acl.as_ref(), |actor| actor.permits(attr, acl.as_ref(), SEARCH))
+        }
+    }
+}
+
+impl CellFs {
+    /// Applies a rule to an object. If the object is gone, a mount's operation reports that by itself.
+    fn check(
+        &self,
+        ids: Ids<'_>,
+        inode: InodeId,
+        rule: impl FnOnce(Attempt<'_>) -> Result<()>,
+    ) -> Result<()> {
+        if !ids.needs_checks() {
+            return Ok(());
+        }
+        match self.client.attrs.current_attr(inode).and_then(|attr| self.judge(ids, &attr, rule)) {
+            Err(error) if error.is(FsError::NotFound) && !ids.is_declared() => Ok(()),
+            verdict => verdict,
+        }
+    }
+
+    fn judge(
+        &self,
+        ids: Ids<'_>,
+        attr: &Attributes,
+        rule: impl FnOnce(Attempt<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let is_squashed = ids.squash != Squash::None;
+        // Linux ignores an ACL whose mask is empty.
+        let heeds_acl = is_squashed || self.duties.has_acls && attr.mode & GROUP_BITS != 0;
+        let acl = if heeds_acl { self.client.attrs.acl(attr, AclKind::Access)? } else { None };
+        ids.as_actor(attr, acl.as_ref(), |actor| {
+            rule(Attempt { actor, attr, acl: acl.as_ref(), is_squashed })
+        })
+    }
+
+    pub(crate) fn check_access(&self, ids: Ids<'_>, inode: InodeId, wanted: u16) -> Result<()> {
+        self.check(ids, inode, |it| it.access(wanted))
+    }
+
+    /// Like `check_access`, by attributes that the caller has just looked up.
+    pub(crate) fn check_access_to(&self, ids: Ids<'_>, attr: &Attributes, wanted: u16) -> Result<()> {
+        if ids.needs_checks() { self.judge(ids, attr, |it| it.access(wanted)) } else { Ok(()) }
+    }
+
+    pub(super) fn check_open_mode(&self, ids: Ids<'_>, inode: InodeId, flags: OpenMode) -> Result<()> {
+        self.check(ids, inode, |it| it.open(flags))
+    }
+
+    /// Checks the creation of an object, and returns it with the owner and the mode that it gets.
+    pub(super) fn check_create(&self, ids: Ids<'_>, parent: InodeId, mut node: NewNode) -> Result<NewNode> {
+        node.caller = ids.owner(node.caller);
+        self.check(ids, parent, |it| {
+            it.access(WRITE | SEARCH)?;
+            let inherits_foreign_group = it.attr.mode & SET_GID != 0 && !it.actor.has_gid(it.attr.gid);
+            let grants_group = it.is_squashed || node.mode & RUNS_AS_GROUP == RUNS_AS_GROUP;
+            if inherits_foreign_group && grants_group && node.kind != FileKind::Directory {
+                node.mode &= !SET_GID;
+            }
+            Ok(it.actor.check_kind(node.kind, node.rdev)?)
+        })?;
+        Ok(node)
+    }
+
+    pub(super) fn check_link(&self, ids: Ids<'_>, source: InodeId, parent: InodeId) -> Result<()> {
+        self.check(ids, source, |it| it.link())?;
+        self.check_access(ids, parent, WRITE | SEARCH)
+    }
+
+    /// Checks the removal or replacement of a name, which need not exist.
+    pub(super) fn check_remove(&self, ids: Ids<'_>, (parent, name): Name<'_>) -> Result<()> {
+        self.check(ids, parent, |it| {
+            it.access(WRITE | SEARCH)?;
+            let target = if it.attr.mode & STICKY == 0 { None } else { self.target((parent, name))? };
+            Ok(target.map_or(Ok(()), |target| it.actor.check_sticky(it.attr, &target))?)
+        })
+    }
+
+    pub(super) fn check_rename(&self, ids: Ids<'_>, names: [Name<'_>; 2], mode: RenameMode) -> Result<()> {
+        names.into_iter().try_for_each(|name| self.check_remove(ids, name))?;
+        if !ids.needs_checks() || names[0].0 == names[1].0 {
+            return Ok(());
+        }
+        if ids.is_declared() && mode == RenameMode::Replace {
+            // Linux reports this conflict first.
+            let is_directory =
+                |name| self.target(name).map(|it| it.map(|attr| attr.kind == FileKind::Directory));
+            require(
+                (is_directory(names[0])?, is_directory(names[1])?) != (Some(true), Some(false)),
+                FsError::NotDirectory,
+            )?;
+        }
+        // A directory that moves gets a new `..`.
+        for name in names.into_iter().take(if mode == RenameMode::Exchange { 2 } else { 1 }) {
+            if let Some(moved) = self.target(name)?.filter(|attr| attr.kind == FileKind::Directory) {
+                self.check_access(ids, moved.inode, WRITE)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a change of attributes, and clears a set-group-ID bit that the caller may not set.
+    pub(super) fn check_change(
+        &self,
+        ids: Ids<'_>,
+        inode: InodeId,
+        change: &mut SetAttr,
+        is_open: bool,
+    ) -> Result<()> {
+        self.check(ids, inode, |it| it.set_attr(change, is_open).map(|allowed| *change = allowed))
+    }
+
+    pub(super) fn check_get_xattr(&self, ids: Ids<'_>, inode: InodeId, name: &[u8]) -> Result<()> {
+        // The kernel reads this before each write, and anyone may.
+        if name == CAPABILITIES {
+            return Ok(());
+        }
+        self.check(ids, inode, |it| Ok(it.actor.check_get_xattr(it.attr, it.acl, name)?))
+    }
+
+    /// The kernel removes a file's capabilities with the credentials of the writer.
+    pub(super) fn check_set_xattr(
+        &self,
+        ids: Ids<'_>,
+        inode: InodeId,
+        name: &[u8],
+        is_removal: bool,
+    ) -> Result<()> {
+        self.check(ids, inode, |it| {
+            let is_write = !ids.is_declared()
+                && is_removal
+                && name == CAPABILITIES
+                && it.actor.may_write_data(it.attr, it.acl);
+            if is_write { Ok(()) } else { Ok(it.actor.check_set_xattr(it.attr, it.acl, name)?) }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::library::posix::files::OPEN_TO_EXECUTE;
+    use mooseng_types::TimeNs;
+
+    use super::*;
+    use crate::library::posix::blank_directory;
+
+    const ANONYMOUS: Actor<'_> = Actor::One(Accessor { uid: 7, groups: &[7] });
+
+    fn file(uid: u32, mode: u16) -> Attributes {
+        blank_directory(InodeId::ROOT).with(|it| (it.kind, it.uid, it.mode) = (FileKind::File, uid, mode))
+    }
+
+    #[test]
+    fn open_needs_the_mode_and_what_the_masters_need() {
+        for (uid, mode, flags, expected) in [
+            (7, 0o444, libc::O_WRONLY, false),
+            (7, 0o200, libc::O_WRONLY, true),
+            (0, 0o622, libc::O_WRONLY, false),
+            (0, 0o711, libc::O_RDONLY, false),
+            (0, 0o711, OPEN_TO_EXECUTE, true),
+            (0, 0o744, OPEN_TO_EXECUTE, false),
+        ] {
+            let opened = Attempt { actor: ANONYMOUS, attr: &file(uid, mode), acl: None, is_squashed: true }
+                .open(OpenMode(flags));
+            assert_eq!(opened.is_ok(), expected, "{uid} {mode:o} {flags}");
+        }
+    }
+
+    #[test]
+    fn hidden_user_keeps_its_groups_under_root_squash() {
+        let export = mooseng_types::Export::new("a", b"/", InodeId::ROOT);
+        let may_write = |uid, gid| {
+            let (ids, attr) = (
+                Ids::new(0, Some(uid), Some(0)).squashed(&export, false),
+                file(9, 0o660).with(|it| it.gid = gid),
+            );
+            ids.as_actor(&attr, None, |actor| actor.permits(&attr, None, WRITE))
+        };
+        assert_eq!([may_write(5, 20), may_write(5, 0), may_write(0, 20)], [true, false, false]);
+    }
+
+    #[test]
+    fn program_gets_no_exemption_of_the_kernel() {
+        let set = |attr, change, is_open| {
+            Attempt { actor: ANONYMOUS, attr: &attr, acl: None, is_squashed: true }.set_attr(&change, is_open)
+        };
+        let none = SetAttr::default();
+        assert!(
+            set(file(0, 0o666), SetAttr { mtime: Some(SetTime::At(TimeNs::default())), ..none }, false)
+                .is_err()
+        );
+        assert!(set(file(0, 0o4666), SetAttr { mode: Some(0o666), ..none }, false).is_err());
+        let truncate = SetAttr { size: Some(0), ..none };
+        assert!(set(file(7, 0o444), truncate, false).is_err() && set(file(7, 0o444), truncate, true).is_ok());
+        assert!(set(file(0, 0o644), truncate, true).is_err());
+    }
+}

@@ -1,0 +1,103 @@
+//! The attributes of a file: merges those from the masters with local changes. Pure.
+
+use mooseng_types::Attributes;
+
+use super::File;
+use super::content::Pages;
+use super::page_version::PageVersion;
+use crate::pure::chunk::Opened;
+
+impl File {
+    /// Applies attributes requested at `request_stamp`, which may be older than the cached ones.
+    pub(crate) fn apply_attributes(&mut self, attr: Attributes, request_stamp: u64, reply_stamp: u64) {
+        self.take_attr(attr, request_stamp, reply_stamp, false);
+    }
+
+    /// Like `apply_attr`, with the content that an open or a locate returned.
+    pub(crate) fn apply_content(&mut self, opened: Opened<Attributes>, request_stamp: u64, reply_stamp: u64) {
+        let counts = self.take_attr(opened.attr, request_stamp, reply_stamp, false);
+        if let Some(content) = opened.inline
+            && counts
+            && !self.changing
+            && self.is_clean()
+            && self.leases.is_empty()
+        {
+            self.content.set_inline(content);
+        }
+    }
+
+    pub(super) fn take_attr(
+        &mut self,
+        attr: Attributes,
+        request_stamp: u64,
+        reply_stamp: u64,
+        is_local: bool,
+    ) -> bool {
+        let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
+        if self.changing && !is_local && next == Some(attr.content_version) {
+            if self.deferred_reply.is_none_or(|(deferred, ..)| deferred.ctime <= attr.ctime) {
+                self.deferred_reply = Some((attr, request_stamp, reply_stamp));
+                self.content.apply_permissions(&attr);
+            }
+            return false;
+        }
+        if !self.content.apply_attr(attr, request_stamp, reply_stamp, is_local) {
+            return false;
+        }
+        // Uncommitted writes extend the file. The previous size is ignored, because the file may have been truncated.
+        self.size = match self.is_clean() {
+            true => attr.size,
+            false => attr.size.max(self.buffer.end()).max(self.acked_end),
+        }
+        .max(self.cut_off_end());
+        true
+    }
+
+    /// Whether the length and the data may lack another client's change until the local change in flight has its reply.
+    pub(crate) fn may_hide_changes(&self) -> bool {
+        self.releasing || self.deferred_reply.is_some()
+    }
+
+    /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
+    /// are known.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn attributes(&self) -> Option<Attributes> {
+        let mut attr = self.content.attr()?;
+        if let Some((deferred, ..)) = &self.deferred_reply {
+            // Its permissions show already.
+            attr.ctime = attr.ctime.max(deferred.ctime);
+        }
+        if !self.is_clean() {
+            let size = attr.size.max(self.size);
+            attr = attr.with(|it| it.size = size).with_allocated(self.allocated_with_dirty(&attr, size));
+            if let Some(mtime) = self.mtime {
+                attr.mtime = mtime;
+                attr.ctime = attr.ctime.max(mtime);
+            }
+        }
+        Some(attr)
+    }
+
+    /// Records an open with fresh attributes and returns the state of the kernel's pages. `remembered` is their content
+    /// version from when the file was last cached here.
+    pub fn opened(&mut self, remembered: Option<u64>) -> Pages {
+        self.content.opened(remembered)
+    }
+
+    /// Returns the content version of the kernel's pages.
+    #[must_use]
+    pub fn pages(&self) -> Option<u64> {
+        self.content.pages()
+    }
+
+    /// Returns the state of the kernel's pages, if the file has been opened.
+    pub(crate) fn page_version(&mut self) -> Option<&mut PageVersion> {
+        self.content.pages.as_mut()
+    }
+
+    /// Whether another client has changed the content since the last call, so that caches of it must be dropped.
+    pub fn take_foreign_change(&mut self) -> bool {
+        self.content.take_foreign()
+    }
+}

@@ -1,0 +1,61 @@
+//! Divides a group of small files among chunkservers. Pure.
+
+use mooseng_protocol::limits::GROUP_BYTES_MAX;
+
+use super::Source;
+use super::hedge::HedgePolicy;
+use crate::pure::cache::inline::Content;
+use crate::pure::cache::neighbours::SMALL_BYTES;
+use crate::pure::chunk::Placement;
+
+/// A file whose whole content is in each of its copies.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) content: Content,
+    pub(crate) source: Source,
+}
+
+impl Member {
+    pub(crate) fn of(content: Content) -> Option<Self> {
+        let ([chunk], size) = (&content.1[..], content.0.attr.size) else { return None };
+        let is_plain =
+            chunk.code.is_none() && chunk.below.is_none() && !chunk.differs && content.0.inline.is_none();
+        let source = (is_plain && size <= chunk.valid_length.min(SMALL_BYTES)).then(|| Source::of(chunk))?;
+        Some(Self { content, source })
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.content.0.attr.size
+    }
+
+    fn nearest(&self) -> impl Iterator<Item = &Placement> {
+        self.source.servers.iter().take(if self.source.nearest == 0 {
+            usize::MAX
+        } else {
+            self.source.nearest
+        })
+    }
+}
+
+/// Returns few requests that cover the files, each to a server that is among their nearest and responds.
+pub(crate) fn by_server(mut members: Vec<Member>, hedging: &HedgePolicy) -> Vec<(Placement, Vec<Member>)> {
+    let has = |member: &Member, at: &Placement| member.nearest().any(|it| it.server == at.server);
+    let mut parts = Vec::new();
+    while let Some(first) = members.first() {
+        let usable = first.nearest().filter(|at| !at.address.is_empty() && !hedging.avoids(at.server));
+        let Some(best) = usable.max_by_key(|at| members.iter().filter(|it| has(it, at)).count()).cloned()
+        else {
+            members.remove(0);
+            continue;
+        };
+        let mut bytes = 0;
+        let fits = |member: &mut Member| {
+            let is_there = has(member, &best);
+            bytes += if is_there { member.size() } else { 0 };
+            is_there && bytes <= GROUP_BYTES_MAX as u64
+        };
+        let part = members.extract_if(.., fits).collect();
+        parts.push((best, part));
+    }
+    parts
+}

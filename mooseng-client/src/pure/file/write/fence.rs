@@ -1,0 +1,163 @@
+//! Fencing of a file's dirty data after the client was cut off from the masters. Pure.
+//!
+//! Dirty data is written back, however old it is, unless another client has changed the file in the meantime. Then it
+//! would overwrite newer data, so it is *fenced*: the file reports [`Loss::Conflict`] and hands the data out for
+//! `lost+found`.
+
+use mooseng_types::{ChunkIndex, FsError};
+
+use super::lease::WriteLease;
+use crate::Loss;
+use crate::pure::file::{File, Piece};
+
+/// Tracks which dirty data may be written only to an unchanged file.
+#[derive(Debug, Default)]
+pub(crate) struct Fence {
+    /// The number of changes by other clients that were known when the buffer last became dirty.
+    base: u64,
+    /// Writes up to this number are subject to the check.
+    up_to: u64,
+    /// How often the client's session has lapsed.
+    lapses: u64,
+    /// See [`File::confine`].
+    is_confined: bool,
+    /// Data that was fenced and not yet taken.
+    rescued: Vec<Piece>,
+}
+
+impl Fence {
+    pub(crate) fn dirtied(&mut self, invalidations: u64) {
+        self.base = invalidations;
+    }
+
+    pub(crate) fn rescue(&mut self, pieces: impl IntoIterator<Item = Piece>) {
+        self.rescued.extend(pieces.into_iter().filter(|piece| !piece.is_hole));
+    }
+}
+
+impl File {
+    /// Records that the client is confined to an export. The file may then seem deleted because it has left the export.
+    pub fn confine(&mut self) {
+        self.fence.is_confined = true;
+    }
+
+    /// Whether this refusal of accepted data follows from a later change of flags, permissions or location.
+    pub(crate) fn is_withdrawn(&self, refusal: FsError) -> bool {
+        refusal == FsError::NotPermitted
+            || self.fence.is_confined && matches!(refusal, FsError::NotFound | FsError::AccessDenied)
+    }
+
+    /// Marks the current dirty data so that it cannot overwrite later writes of another client. Called when its close
+    /// has returned or the session has lapsed.
+    pub fn fence(&mut self) {
+        self.fence.up_to = self.buffer.last_write();
+    }
+
+    /// Records that the session has lapsed `lapses` times. After a new lapse each lease is requested again, which shows
+    /// whether it was revoked, and lets a snapshot preserve the chunk first.
+    pub fn session_lapsed(&mut self, lapses: u64) {
+        if std::mem::replace(&mut self.fence.lapses, lapses) == lapses {
+            return;
+        }
+        self.fence();
+        self.leases.values_mut().for_each(WriteLease::session_lapsed);
+    }
+
+    /// Handles the permanent end of the session and its leases. Uncommitted data is lost and reported.
+    pub fn session_lost(&mut self, session: u64) {
+        if self.session == session {
+            return;
+        }
+        self.session = session;
+        self.wakeup = true;
+        if self.is_guarded && self.is_unpublished() && self.is_small() {
+            // The masters write it only if the file is still empty.
+            return;
+        }
+        self.drop_uncommitted(Loss::SessionExpired);
+        self.content.doubt();
+    }
+
+    /// Handles the revocation of the file's locks, which ends its write leases. Uncommitted data is lost and reported.
+    pub fn locks_revoked(&mut self) {
+        self.wakeup = true;
+        self.fence();
+        self.drop_uncommitted(Loss::Refused(FsError::LocksRevoked));
+        self.content.touch();
+    }
+
+    /// Returns how many changes of the content by other clients were observed.
+    #[must_use]
+    pub fn foreign_changes(&self) -> u64 {
+        self.content.others()
+    }
+
+    fn drop_uncommitted(&mut self, loss: Loss) {
+        self.fence.rescue(self.buffer.overlay(0, self.buffer.end()));
+        if self.discard() {
+            self.losses.note(loss);
+        }
+    }
+
+    /// Forgets all dirty data and leases, without recording an error. Returns whether any data was not durable.
+    pub(crate) fn discard(&mut self) -> bool {
+        self.wakeup = true;
+        let lost = self.buffer.clear() | self.leases.values().any(WriteLease::is_at_risk);
+        self.leases.clear();
+        self.mtime = None;
+        self.acked_end = 0;
+        self.content.invalidate_locations();
+        if let Some(attr) = self.content.attr() {
+            self.size = attr.size;
+        }
+        lost
+    }
+
+    /// Returns the content version that an inline write requires, if the dirty data is subject to the check.
+    #[must_use]
+    pub fn expected_version(&self) -> Option<u64> {
+        let known = self.content.attr().filter(|_| !self.buffer.is_clean_up_to(self.fence.up_to))?;
+        // No file reaches the highest version, so a conflict that is known already is refused as well.
+        Some(if self.has_conflict() { u64::MAX } else { known.content_version })
+    }
+
+    /// Takes the data that was fenced, in the order in which it has to be written.
+    pub fn take_rescued(&mut self) -> Vec<Piece> {
+        std::mem::take(&mut self.fence.rescued)
+    }
+
+    fn has_conflict(&self) -> bool {
+        self.content.others() != self.fence.base
+    }
+
+    /// Fences a chunk's old dirty data if the file has changed. Called when a new lease is granted.
+    pub(crate) fn fence_chunk(&mut self, index: ChunkIndex) {
+        if !self.has_conflict() || !self.buffer.holds_of_chunk(index, self.fence.up_to) {
+            return;
+        }
+        self.fence.rescue(self.buffer.overlay(index.start(), mooseng_types::CHUNK_SIZE));
+        self.buffer.discard_chunk(index, false);
+        self.losses.note(Loss::Conflict);
+        self.hide_dropped();
+    }
+
+    /// Keeps lost data from extending the file at the next commit. Called after a lease was reset.
+    pub(crate) fn drop_acked_length(&mut self) {
+        let uncommitted = self.leases.values().filter(|lease| lease.is_uncommitted());
+        let supported = uncommitted.map(|lease| lease.acked_end).max().unwrap_or(0);
+        if supported < self.acked_end {
+            self.acked_end = supported;
+            self.hide_dropped();
+        }
+    }
+
+    /// Hides the length, time and cached pages of dropped dirty data from programs.
+    pub(crate) fn hide_dropped(&mut self) {
+        if self.buffer.is_empty() && self.acked_end == 0 {
+            self.mtime = None;
+        }
+        let committed = self.content.attr().map_or(0, |attr| attr.size);
+        self.size = committed.max(self.buffer.end()).max(self.acked_end);
+        self.content.touch();
+    }
+}
