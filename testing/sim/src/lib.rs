@@ -5,7 +5,7 @@
 //! crash; `link` connects them; `client` is the workload; [`oracle`] tracks what each reply implies; [`invariants`] has
 //! one invariant per file; [`bug`] injects bugs to show that violations are detected, each in a [`Scenario`].
 //! [`shared`] is a separate, lighter simulation of shared directories, [`paths`] one of the choice of addresses, and
-//! [`rebuild`] one of the time that repair takes.
+//! `rebuild` one of the time that repair takes.
 
 pub mod bug;
 mod client;
@@ -20,6 +20,7 @@ mod master;
 mod net;
 pub mod oracle;
 pub mod paths;
+#[doc(hidden)]
 pub mod rebuild;
 mod rows;
 mod server;
