@@ -11,8 +11,8 @@ use crate::{shell, skip};
 
 pub(crate) const DIRECTORY: &str = "testing/js";
 const LIMIT: Duration = Duration::from_secs(300);
-/// The oldest major version of Node.js that the tools run on.
-const NODE_MIN: u32 = 20;
+/// The oldest supported major version of Node.js.
+const NODE_MIN: u32 = 26;
 
 /// Installs the tools unless they are current. Returns the reason if this machine cannot run them.
 pub(crate) fn install(root: &Path) -> Result<Option<String>> {
