@@ -23,8 +23,8 @@ jobs:
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         shell: bash
         run: |
-          rustup toolchain install 1.95.0 --profile minimal
-          count=$(cargo +1.95.0 xtask test --full --list | wc -l)
+          rustup toolchain install 1.100.1 --profile minimal
+          count=$(cargo +1.100.1 xtask test --full --list | wc -l)
           echo "runs=$(seq "$count" | jq -cs 'map("--full --shard \(.)")')" >>"$GITHUB_OUTPUT"
 
   test:
@@ -37,7 +37,7 @@ jobs:
         arguments: ${{ fromJSON(needs.plan.outputs.runs) }}
     # The suites need root, FUSE, loop devices, namespaces and Debian's packages.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
       - uses: actions/checkout@v4
@@ -46,7 +46,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -75,8 +75,6 @@ struct Evictions(Arc<AtomicU64>);
 impl Lifecycle<RowKey, Option<Row>> for Evictions {
     type RequestState = ();
 
-    fn begin_request(&self) {}
-
     fn on_evict(&self, (): &mut (), _: RowKey, _: Option<Row>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }

@@ -16,7 +16,15 @@ use crate::pb;
 use crate::principal::{Keyring, Principal, Role};
 use crate::rpc_metrics::{ByteCounters, RejectionCounters, RequestStats, RpcMetrics};
 use crate::status::CallError;
-use crate::tls::NodeId;
+use crate::tls::{NodeId, PkiError};
+
+/// Earlier releases encoded certificates with `der` 0.7.
+#[doc(hidden)]
+impl From<released_der::Error> for PkiError {
+    fn from(error: released_der::Error) -> Self {
+        Self::Invalid(format!("cannot encode the certificate: {error}"))
+    }
+}
 
 #[deprecated(note = "`Socket::start_tls` names the server itself")]
 #[doc(hidden)]

@@ -61,7 +61,7 @@ pub(crate) fn create(call: &mut Call, input: dto::CreateBucketInput) -> Result<d
         }
         created => created?,
     }
-    Ok(dto::CreateBucketOutput { location: Some(format!("/{}", input.bucket)) })
+    Ok(dto::CreateBucketOutput { location: Some(format!("/{}", input.bucket)), bucket_arn: None })
 }
 
 pub(crate) fn head(call: &mut Call, input: dto::HeadBucketInput) -> Result<dto::HeadBucketOutput> {

@@ -70,6 +70,7 @@ impl Checksum {
             crc64nvme: crc64nvme.then(Default::default),
             sha1: sha1.then(Default::default),
             sha256: sha256.then(Default::default),
+            ..ChecksumHasher::default()
         }
     }
 

@@ -1,4 +1,4 @@
-//! Uploads from a browser's form. The file is streamed; `s3s` would hold it in memory.
+//! Uploads from a browser's form. The file is streamed.
 
 mod policy;
 
@@ -48,7 +48,7 @@ fn malformed(error: multer::Error) -> S3Error {
 fn paced(body: Pieces, allowance: Arc<AtomicUsize>) -> Pieces {
     let pass = move |piece: bytes::Bytes| {
         let is_allowed = allowance
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(piece.len()))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(piece.len()))
             .is_ok();
         async move {
             tokio::task::yield_now().await;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Uri};
+use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpResponse, S3Result, s3_error};
 
@@ -46,6 +47,10 @@ impl Router {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
         let mut service = S3ServiceBuilder::new(Operations(Arc::clone(shared)));
         service.set_host(shared.domains.clone());
+        let mut config = S3Config::default();
+        // Otherwise `x-id=PutObject` would turn a copy into an upload of no bytes, which empties the object.
+        config.operation_id_routing = false;
+        service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         Self { service: service.build(), shared: Arc::clone(shared) }
     }
 

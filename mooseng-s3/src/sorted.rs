@@ -99,7 +99,7 @@ pub(crate) struct Directories {
 impl Directories {
     pub(crate) fn new(bytes: usize) -> Self {
         Self {
-            known: Cache::with_weighter(256, bytes as u64, ByBytes).into(),
+            known: Cache::with_weighter(bytes as u64, ByBytes).into(),
             reading: Mutex::default(),
             // The rest is for its changes.
             window_bytes: (bytes / 4 * 3).min(1 << 30),

@@ -15,7 +15,7 @@ pub(crate) fn plain(xml: &[u8]) -> S3Result<Vec<u8>> {
         let start = reader.buffer_position() as usize;
         match reader.read_event().map_err(|_| malformed())? {
             Event::Eof => return Ok(output.into()),
-            Event::CData(text) => output += &escape(text.decode().map_err(|_| malformed())?),
+            Event::CData(text) => output += &escape(&*text),
             Event::GeneralRef(name) if name.is_char_ref() => {
                 output += &escape(name.resolve_char_ref().ok().flatten().ok_or_else(malformed)?.to_string());
             }

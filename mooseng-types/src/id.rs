@@ -40,40 +40,48 @@ macro_rules! id {
 
 id!(
     /// A file, directory or other object of the namespace. Never used again after the object is gone.
-    InodeId(u64), "i"
+    InodeId(u64),
+    "i"
 );
 id!(
     /// Up to 64 MiB of a file's content. Never used again after the chunk is gone.
-    ChunkId(u64), "c"
+    ChunkId(u64),
+    "c"
 );
 id!(
     /// Counts a chunk's write leases. A copy older than the requested version is stale and fenced off.
-    ChunkVersion(u32), "v"
+    ChunkVersion(u32),
+    "v"
 );
 id!(
     /// A chunkserver, as the masters have numbered it.
-    ServerId(u32), "s"
+    ServerId(u32),
+    "s"
 );
 id!(
     /// A client's registration with the masters. It owns leases, open files and stored replies.
-    SessionId(u64), "n"
+    SessionId(u64),
+    "n"
 );
 id!(
     /// A member of the masters' Raft group: the configured node number plus an incarnation. A master that lost its disk
     /// has lost its votes and log, so it rejoins as a different member. Never 0.
-    MasterId(u64), "m"
+    MasterId(u64),
+    "m"
 );
 
 id!(
     /// A storage class: the copy count or erasure code, and the placement, of an object's content. 0 is the cluster's
     /// default.
-    ClassId(u16), "class"
+    ClassId(u16),
+    "class"
 );
 
 id!(
     /// A master group that owns a part of the namespace. It forms the high bits of the ids that it allocates, so an id
     /// identifies its group.
-    CellId(u16), "cell"
+    CellId(u16),
+    "cell"
 );
 
 /// The highest number that a cell can allocate for one kind of id.

@@ -11,7 +11,7 @@ const INLINE: usize = 24;
 
 /// 1 to 255 bytes without `/` and NUL, and neither `.` nor `..`. Any other bytes are allowed: POSIX names are bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FileName(SmallVec<[u8; INLINE]>);
+pub struct FileName(SmallVec<u8, INLINE>);
 
 impl FileName {
     /// Validates `bytes`. Fails with `ENAMETOOLONG` if the name is too long and with `EINVAL` if it is otherwise
@@ -23,7 +23,7 @@ impl FileName {
         if bytes.is_empty() || bytes == b"." || bytes == b".." || bytes.iter().any(|&b| b == b'/' || b == 0) {
             return Err(FsError::Invalid);
         }
-        Ok(Self(SmallVec::from_slice(bytes)))
+        Ok(Self(SmallVec::from(bytes)))
     }
 
     /// The name's bytes, on the heap.

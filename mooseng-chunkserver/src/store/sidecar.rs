@@ -178,7 +178,8 @@ pub fn encode_table(table: &[u32]) -> Vec<u8> {
 /// Decodes a checksum table.
 #[must_use]
 pub fn decode_table(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks_exact(4).map(|word| u32::from_le_bytes([word[0], word[1], word[2], word[3]])).collect()
+    let (words, _) = bytes.as_chunks();
+    words.iter().copied().map(u32::from_le_bytes).collect()
 }
 
 #[cfg(test)]

@@ -188,12 +188,12 @@ mod tests {
             assert!(error.contains("contains the cluster key"), "{error}");
             assert_eq!(fs::read_to_string(path("cluster")).unwrap(), digits);
         }
-        key(KeyRole::Client, "out", false).unwrap();
-        key(KeyRole::Client, "out", false).unwrap();
+        assert_eq!(key(KeyRole::Client, "out", false).unwrap(), ExitCode::SUCCESS);
+        assert_eq!(key(KeyRole::Client, "out", false).unwrap(), ExitCode::SUCCESS);
         let client = fs::read(path("out")).unwrap();
         assert!(key(KeyRole::Admin, "out", false).unwrap_err().to_string().contains("--force"));
         assert_eq!(fs::read(path("out")).unwrap(), client);
-        key(KeyRole::Admin, "out", true).unwrap();
+        assert_eq!(key(KeyRole::Admin, "out", true).unwrap(), ExitCode::SUCCESS);
         assert_ne!(fs::read(path("out")).unwrap(), client);
     }
 }

@@ -12,7 +12,7 @@ use mooseng_meta::{Batch, MetaStore};
 use parking_lot::Mutex;
 
 /// The tags of trash expiry times, dead chunks and orphans.
-const TAGS: [u8; 3] = [b'e', b'g', b'o'];
+const TAGS: [u8; 3] = *b"ego";
 /// A longer queue is read from the store.
 pub(super) const ROWS_MAX: usize = 16_384;
 

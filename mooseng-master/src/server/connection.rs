@@ -211,7 +211,7 @@ impl Connection {
     pub(super) fn postpone_frames(&mut self, rest: ReadState) -> bool {
         // Data may arrive meanwhile, and its event finds the connection queued already.
         let rest = if rest == ReadState::End { rest } else { ReadState::More };
-        self.postponed = Some(rest).filter(|_| !self.stream.input().is_empty());
+        self.postponed = if self.stream.input().is_empty() { None } else { Some(rest) };
         self.postponed.is_some()
     }
 

@@ -225,7 +225,8 @@ impl AttrCommand {
             }
             Self::SetAcl { inode, kind, value, .. } => {
                 view.check_owner(*inode)?;
-                Ok(view.setting_acl(*inode, Some(*kind).filter(|_| !value.is_empty())))
+                let kind = if value.is_empty() { None } else { Some(*kind) };
+                Ok(view.setting_acl(*inode, kind))
             }
             Self::SetFlags { inode, flags } => unchanged(view.check_rule(*inode, |actor, attr, _| {
                 let is_unchanged = flags.restrictions() == attr.flags().restrictions();

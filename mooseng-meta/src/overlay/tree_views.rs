@@ -187,7 +187,10 @@ impl Overlay {
                 .or_else(|| self.orphans(portal).remove(&name))?;
             return Some(Bytes::copy_from_slice(&entry.encode()));
         }
-        let root = Some(portal.directory.cell().root()).filter(|_| key[0] == b'i')?;
+        if key[0] != b'i' {
+            return None;
+        }
+        let root = portal.directory.cell().root();
         let directory = match self.inode(portal.directory).filter(|row| row.nlink > 0) {
             Some(row) => InodeRow { mode: 0o555, parent: portal.directory, ..row },
             // The ancestors that protected it are gone, so only root may enter.

@@ -95,7 +95,7 @@ fn any_changed_byte_is_detected() {
 fn token_text_round_trips_and_detects_typing_errors() {
     let token = token_of(&CLUSTER_KEY, only(Role::Chunkserver));
     let text = token.text();
-    let wrapped = format!(" {}\r\n{}\n", &text[..30].to_uppercase(), &text[30..]);
+    let wrapped = format!(" {}\r\n{}\n", text[..30].to_uppercase(), &text[30..]);
     assert_eq!(JoinToken::parse(&wrapped).unwrap().text(), text);
     let end = text.find('@').unwrap();
     for at in TOKEN_PREFIX.len()..end {

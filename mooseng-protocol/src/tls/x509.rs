@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustls::pki_types::DnsName;
 use x509_cert::attr::AttributeTypeAndValue;
-use x509_cert::der::asn1::{GeneralizedTime, Ia5String, OctetString, UtcTime};
+use x509_cert::der::asn1::{ContextSpecific, GeneralizedTime, Ia5String, OctetString, UtcTime};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::{rfc4519, rfc5280};
-use x509_cert::der::{self, Any, Decode as _, Encode, Tag};
+use x509_cert::der::{self, Any, Decode as _, Encode, Tag, TagMode, TagNumber};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
@@ -23,7 +23,7 @@ use x509_cert::name::{Name, RdnSequence, RelativeDistinguishedName};
 use x509_cert::serial_number::SerialNumber;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use x509_cert::time::{Time, Validity};
-use x509_cert::{Certificate, TbsCertificate, Version};
+use x509_cert::{Certificate, Version};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
@@ -50,8 +50,9 @@ impl Party {
             RelativeDistinguishedName::try_from(vec![AttributeTypeAndValue { oid, value }])
         };
         let common = attribute(rfc4519::CN, if name.is_empty() { unit } else { &name })?;
+        let attributes = RdnSequence::from(vec![attribute(rfc4519::OU, unit)?, common]);
         Ok(Self {
-            name: RdnSequence(vec![attribute(rfc4519::OU, unit)?, common]),
+            name: Name::from_der(&attributes.to_der()?)?,
             public: SubjectPublicKeyInfoOwned::from_der(public)?,
             key_id: Some(OctetString::new(NodeId::of_public_key(public).as_bytes().to_vec())?),
         })
@@ -132,21 +133,32 @@ impl Draft<'_> {
             };
             extensions.push(extension(false, &id)?);
         }
-        let tbs_certificate = TbsCertificate {
-            version: Version::V3,
-            serial_number: SerialNumber::new(&serial)?,
-            signature: key.algorithm(),
-            issuer: self.issuer.name.clone(),
-            validity: Validity { not_before: time(self.not_before_s)?, not_after: time(self.not_after_s)? },
-            subject: self.subject.name.clone(),
-            subject_public_key_info: self.subject.public.clone(),
-            issuer_unique_id: None,
-            subject_unique_id: None,
-            extensions: Some(extensions),
-        };
-        let signature = key.sign(&tbs_certificate)?;
-        Ok(Certificate { tbs_certificate, signature_algorithm: key.algorithm(), signature }.to_der()?.into())
+        let serial: SerialNumber = SerialNumber::new(&serial)?;
+        let validity: Validity = Validity::new(time(self.not_before_s)?, time(self.not_after_s)?);
+        // `TBSCertificate` of section 4.1. The builder of `x509-cert` cannot sign with a key of rustls.
+        let body = vec![
+            tagged(0, Version::V3)?,
+            Any::encode_from(&serial)?,
+            Any::encode_from(&key.algorithm())?,
+            Any::encode_from(&self.issuer.name)?,
+            Any::encode_from(&validity)?,
+            Any::encode_from(&self.subject.name)?,
+            Any::encode_from(&self.subject.public)?,
+            tagged(3, extensions)?,
+        ];
+        let signature = key.sign(&body)?;
+        let certificate = vec![
+            Any::encode_from(&body)?,
+            Any::encode_from(&key.algorithm())?,
+            Any::encode_from(&signature)?,
+        ];
+        Ok(certificate.to_der()?.into())
     }
+}
+
+/// Encodes a field with an explicit, context-specific tag.
+fn tagged<T: der::EncodeValue + der::Tagged>(number: u32, value: T) -> der::Result<Any> {
+    Any::encode_from(&ContextSpecific { tag_number: TagNumber(number), tag_mode: TagMode::Explicit, value })
 }
 
 /// RFC 5280 requires `UTCTime` until 2049. A time before 1970 becomes 1970.
@@ -158,7 +170,7 @@ fn time(unix_s: i64) -> der::Result<Time> {
 
 /// Whether a certificate has the names that one for the announced host would get.
 pub(super) fn names_host(certificate: &[u8], announced: &str) -> der::Result<bool> {
-    let names = Certificate::from_der(certificate)?.tbs_certificate.get::<SubjectAltName>()?;
+    let names = Certificate::from_der(certificate)?.tbs_certificate().get_extension::<SubjectAltName>()?;
     let names = names.map(|(_, names)| names.0).unwrap_or_default();
     Ok(host_names(announced)?.iter().all(|name| names.contains(name)))
 }

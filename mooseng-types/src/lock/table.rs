@@ -23,7 +23,7 @@ fn overlapping(locks: &[Lock], first: u64, last: u64) -> Range<usize> {
 
 /// Plans a change of one owner's locks: `range` becomes `new`, or unlocked. Returns the positions to replace, and their
 /// replacement.
-fn plan(locks: &[Lock], range: LockRange, new: Option<Lock>) -> (Range<usize>, SmallVec<[Lock; 3]>) {
+fn plan(locks: &[Lock], range: LockRange, new: Option<Lock>) -> (Range<usize>, SmallVec<Lock, 3>) {
     // Adjacent locks are included, because they may merge with the new one.
     let at = overlapping(locks, range.first.saturating_sub(1), range.last + 1);
     let touched = &locks[at.clone()];
@@ -35,7 +35,7 @@ fn plan(locks: &[Lock], range: LockRange, new: Option<Lock>) -> (Range<usize>, S
         .last()
         .filter(|lock| lock.range.last > range.last)
         .map(|lock| Lock { range: LockRange { first: range.last + 1, last: lock.range.last }, ..*lock });
-    let mut replacement: SmallVec<[Lock; 3]> = SmallVec::new();
+    let mut replacement: SmallVec<Lock, 3> = SmallVec::new();
     for lock in [before, new, after].into_iter().flatten() {
         match replacement.last_mut() {
             Some(last) if last.mode == lock.mode && last.range.last + 1 == lock.range.first => {

@@ -56,7 +56,8 @@ fn container(data: &[u8]) -> Option<Vec<u8>> {
         }
     }
     let mut bytes = [&head, &head, records].concat();
-    for (index, entry) in bytes.chunks_exact_mut(ENTRY).enumerate().skip(2 * HEAD / ENTRY) {
+    let (entries, _) = bytes.as_chunks_mut::<ENTRY>();
+    for (index, entry) in entries.iter_mut().enumerate().skip(2 * HEAD / ENTRY) {
         if entry[0] == b'R' && entry.ends_with(&[0; 8]) {
             sign(entry, index * ENTRY);
         }

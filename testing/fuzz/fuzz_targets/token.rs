@@ -2,7 +2,7 @@
 //! signed chunk token must round-trip.
 #![no_main]
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use libfuzzer_sys::fuzz_target;
 use mooseng_protocol::grpc::bearer::{self, BearerError};
 use mooseng_protocol::principal::Keyring;

@@ -199,7 +199,8 @@ fn describe(path: &Path) -> Result<String> {
     if found.is_symlink() {
         write!(line, " target={}", fs::read_link(path)?.display())?;
     } else if found.is_file() {
-        write!(line, " sha256={:x}", Sha256::digest(fs::read(path)?))?;
+        let digest = Sha256::digest(fs::read(path)?);
+        write!(line, " sha256={}", hex_simd::encode_to_string(digest, hex_simd::AsciiCase::Lower))?;
     }
     let (mut names, mut value) = ([0; 256], [0; 256]);
     let length = llistxattr(path, &mut names[..])?;

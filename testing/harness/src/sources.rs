@@ -46,5 +46,5 @@ pub(crate) fn digest(root: &Path) -> Result<String> {
     for path in list(root)?.into_iter().filter(|path| root.join(path).is_file()) {
         hash.update(format!("{} {path}\n", tree::file_hash(&root.join(&path))?));
     }
-    Ok(format!("{:x}", hash.finalize()))
+    Ok(hex_simd::encode_to_string(hash.finalize(), hex_simd::AsciiCase::Lower))
 }

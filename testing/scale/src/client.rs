@@ -38,7 +38,7 @@ pub(crate) fn start_all(fleet: &Arc<Fleet>, tree: &Arc<Tree>, count: u16) -> any
 
 fn run(fleet: &Fleet, tree: &Tree, index: u64) {
     let (mut session, mut has_started) = (Session::new(fleet, &format!("client-{index}")), false);
-    for round in 0.. {
+    for round in 0..u64::MAX {
         let start = Instant::now();
         match call(&mut session, tree, index, round) {
             Ok(()) if has_started => fleet.record_latency(start.elapsed()),

@@ -119,7 +119,10 @@ impl<'a> Session<'a> {
         // The reply may wait for another client, whose reply waits for this one's acknowledgement.
         while !self.receive_pushes(wait::left(end), Some(link.stream.socket())) && Instant::now() < end {}
         let reply = link.reply::<R>();
-        self.calls[leader] = Some(link).filter(|_| !matches!(reply, Err(CallError::Transport(_))));
+        self.calls[leader] = match reply {
+            Err(CallError::Transport(_)) => None,
+            _ => Some(link),
+        };
         let reply = reply?;
         for other in 1..MASTERS {
             self.calls[(self.leader + other) % MASTERS] = None;

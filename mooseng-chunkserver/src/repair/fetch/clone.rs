@@ -120,8 +120,10 @@ impl Fetch {
     pub(crate) fn ahead_max(&self, elapsed: Duration) -> usize {
         let window = self.received_bytes * WINDOW_MS / (elapsed.as_millis() as u64).max(1);
         let by_link = self.command.is_remote.then_some(window.max(WINDOW_MIN));
-        let by_rate = Some(self.command.bytes_per_s.saturating_mul(AHEAD_MS) / 1000)
-            .filter(|_| self.command.bytes_per_s > 0);
+        let by_rate = match self.command.bytes_per_s {
+            0 => None,
+            rate => Some(rate.saturating_mul(AHEAD_MS) / 1000),
+        };
         let limit = self.clone_remainder().into_iter().chain(by_rate).chain(by_link).min();
         limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
     }

@@ -140,7 +140,8 @@ impl StagedCopy {
             return Err(StoreError::DamagedOnTheWay { part: replica });
         }
         // A sparse copy is not packed, because a record has no holes.
-        let is_dense = || !bytes.chunks_exact(BLOCK_SIZE as usize).any(is_zeros);
+        let (blocks, _) = bytes.as_chunks::<{ BLOCK_SIZE as usize }>();
+        let is_dense = || !blocks.iter().any(|block| is_zeros(block));
         if self.data.is_none() && end <= PACKED_BYTES_MAX as u64 && is_dense() {
             self.small.extend_from_slice(bytes);
         } else {

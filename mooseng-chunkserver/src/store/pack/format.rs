@@ -124,8 +124,9 @@ impl Head {
 
     /// Merges the valid sectors of the copies in `bytes`.
     pub(super) fn decode(name: Name, cluster: ClusterId, bytes: &[u8]) -> Result<Self, Unusable> {
+        let (heads, _) = bytes.as_chunks::<HEAD_SIZE>();
         let valid = |index: usize| {
-            let copies = bytes.chunks_exact(HEAD_SIZE).map(move |copy| &copy[index * SECTOR..][..SECTOR]);
+            let copies = heads.iter().map(move |copy| &copy[index * SECTOR..][..SECTOR]);
             copies.filter(move |sector| name.has_signed(sector, (index * SECTOR) as u64))
         };
         for sector in valid(0) {

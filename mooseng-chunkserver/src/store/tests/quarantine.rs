@@ -36,7 +36,7 @@ impl FailingDisk {
     fn spend(&self) -> io::Result<()> {
         let spent = self
             .remaining
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
         spent.map(drop).map_err(|_| io::Error::other("the power is gone"))
     }
 }

@@ -194,7 +194,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<()> {
             () if it.voter => "voter",
             () => "learner",
         };
-        let region = or_dash(Some(output::name(&it.region)).filter(|_| !it.region.is_empty()));
+        let region = or_dash(if it.region.is_empty() { None } else { Some(output::name(&it.region)) });
         vec![output::name(&it.name), role.to_owned(), region, output::name(&it.address)]
     };
     output::table(

@@ -15,7 +15,7 @@ use crate::common::interrupt::{self, Interrupt, POLL_INTERVAL};
 struct Entry {
     id: u64,
     token: Option<Interrupt>,
-    objects: SmallVec<[InodeId; 4]>,
+    objects: SmallVec<InodeId, 4>,
     /// Syncs and closes exclude nothing, unless they are abandoned.
     is_exclusive: bool,
     is_running: bool,
@@ -114,10 +114,7 @@ impl Running<'_> {
     pub(super) fn try_extend(&self, objects: &[InodeId]) -> bool {
         let entries = &mut self.0.state.lock().entries;
         let is_free = !entries.iter().any(|it| it.is_running && it.blocks(self.1, objects));
-        entries
-            .iter_mut()
-            .filter(|it| is_free && it.id == self.1)
-            .for_each(|it| it.objects.extend_from_slice(objects));
+        entries.iter_mut().filter(|it| is_free && it.id == self.1).for_each(|it| it.objects.extend(objects));
         is_free
     }
 }

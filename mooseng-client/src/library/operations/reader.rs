@@ -410,7 +410,7 @@ fn zeros(length: u64) -> Bytes {
 }
 
 /// Concatenates the buffers; a single buffer is returned without copying.
-fn joined(mut buffers: SmallVec<[Bytes; 2]>, length: u64) -> Bytes {
+fn joined(mut buffers: SmallVec<Bytes, 2>, length: u64) -> Bytes {
     if buffers.len() == 1 {
         return buffers.swap_remove(0);
     }

@@ -154,7 +154,8 @@ impl Shared {
                 map.choose_members(&state.map, &self.region, |it| {
                     if it == address { Some(took) } else { known(it) }
                 });
-                (stream, latency) = (Some(used).filter(|_| map.has_cells()), Some(took));
+                stream = if map.has_cells() { Some(used) } else { None };
+                latency = Some(took);
                 state.map = Arc::new(map);
                 state.answered_round = state.answered_round.max(round);
             }

@@ -41,7 +41,8 @@ impl<S: Borrow<Slot>> SmallFile<S> {
 
     /// Returns the attribute changes to send with the content. The write is dated with the file's last change.
     pub(crate) fn attributes(&self) -> Option<SetAttr> {
-        let mtime = Some(SetTime::At(self.visible.mtime)).filter(|_| self.visible.mtime != self.timestamp());
+        let mtime =
+            if self.visible.mtime == self.timestamp() { None } else { Some(SetTime::At(self.visible.mtime)) };
         let change = SetAttr { mtime, ..self.change.unwrap_or_default() };
         (change != SetAttr::default()).then_some(change)
     }

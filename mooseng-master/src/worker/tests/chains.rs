@@ -3,7 +3,6 @@
 use mooseng_meta::CellCommand;
 use mooseng_protocol::schema;
 use mooseng_types::{CellId, FileName, FsError, InodeId};
-use prost::Message as _;
 
 use super::*;
 use crate::group::{Proposal, Ticket};

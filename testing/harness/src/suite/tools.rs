@@ -144,7 +144,7 @@ pub(crate) struct Tool {
 pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2", opt_level: "1" };
 pub(crate) const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", opt_level: "0" };
 pub(crate) const SEMVER_CHECKS: Tool =
-    Tool { name: "cargo-semver-checks", version: "0.51.0", opt_level: "0" };
+    Tool { name: "cargo-semver-checks", version: "0.52.0", opt_level: "0" };
 
 impl Tool {
     /// Installs the tool into `target/tools` on first use, and returns its path.

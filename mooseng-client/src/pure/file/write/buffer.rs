@@ -404,13 +404,13 @@ impl WriteBuffer {
     fn write_within_piece(&mut self, at: u64, slice: &[u8], appended: bool) -> bool {
         let end = at + slice.len() as u64;
         let from = at - at % PIECE_SIZE;
-        let touching: SmallVec<[u64; 2]> = self
+        let touching: SmallVec<u64, 2> = self
             .dirty
             .range(from..=end.min(from + PIECE_SIZE - 1))
             .filter(|(start, extent)| *start + extent.data.len() as u64 >= at)
             .map(|(start, _)| *start)
             .collect();
-        let mut extents: SmallVec<[(u64, Dirty); 2]> =
+        let mut extents: SmallVec<(u64, Dirty), 2> =
             touching.iter().filter_map(|start| Some((*start, self.dirty.remove(start)?))).collect();
         let before: usize = extents.iter().map(|(_, extent)| extent.data.len()).sum();
         let since = extents.iter().map(|(_, extent)| extent.since).min().unwrap_or(self.writes);

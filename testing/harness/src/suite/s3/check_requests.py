@@ -57,6 +57,10 @@ for method, query in NEWER:
     changed.s3.meta.events.register("before-sign",
                                     lambda request, **_: setattr(request, "url", f"{request.url}?{query}"))
     fails("NotImplemented", getattr(changed, f"{method.lower()}_object"), "kept")
+# The header makes this a copy. As an upload, it would empty the object.
+mislabelled = f"{URL}/meant/kept?x-id=PutObject"
+source = {"x-amz-copy-source": "meant/kept"}
+assert signed(key, "PUT", mislabelled, headers=source).status == 501
 assert sh("find meant vacant; cat meant/kept") == "meant\nmeant/kept\nvacant\nkept"
 
 gateway(os.environ["CONFIG"], 'domains = ["S3.localhost"]')
