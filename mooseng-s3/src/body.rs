@@ -169,7 +169,7 @@ impl Decoder {
             }
             let name = HeaderName::try_from(name).map_err(|_| malformed())?;
             signed += &format!("{name}:{value}\n");
-            trailers.insert(name, HeaderValue::from_str(value).map_err(|_| malformed())?);
+            trailers.insert(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| malformed())?);
         }
         if let Some(mut chain) = chain.filter(|_| !trailers.is_empty()) {
             chain.verify_trailers(signed.as_bytes(), signature)?;

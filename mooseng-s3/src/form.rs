@@ -198,9 +198,26 @@ impl Stored<'_> {
         let mut response = HttpResponse::new(body);
         *response.status_mut() = status;
         let headers = [(ETAG, etag), (LOCATION, location), (CONTENT_TYPE, "application/xml".into())];
+        for (name, text) in headers {
+            // A conversion from a string would refuse all but ASCII.
+            if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
+                response.headers_mut().insert(name, value);
+            }
+        }
         response
-            .headers_mut()
-            .extend(headers.into_iter().filter_map(|(name, value)| Some((name, value.try_into().ok()?))));
-        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirect_may_have_any_characters() {
+        let stored = Stored { bucket: "b", key: "k", etag: "e".into(), location: String::new() };
+        let fields = Fields::from([("success_action_redirect".into(), "https://example.com/é".into())]);
+        let response = stored.response(&fields);
+        let expected = "https://example.com/é?bucket=b&key=k&etag=e";
+        assert_eq!(response.headers()[LOCATION], expected.as_bytes());
     }
 }

@@ -74,7 +74,10 @@ impl Wish {
             (header::VARY, "Origin, Access-Control-Request-Headers, Access-Control-Request-Method".into()),
         ];
         let set = all.into_iter().filter(|(_, value)| !value.is_empty());
-        Some(set.filter_map(|(name, value)| Some((name, HeaderValue::try_from(value).ok()?))).collect())
+        Some(
+            set.filter_map(|(name, value)| Some((name, HeaderValue::from_bytes(value.as_bytes()).ok()?)))
+                .collect(),
+        )
     }
 }
 
