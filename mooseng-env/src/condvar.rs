@@ -28,7 +28,7 @@ impl Condvar {
         self.0.wait_while(guard, announcing(condition));
     }
 
-    /// Waits as long as `condition` holds, for at most `timeout`. It may have ceased to hold despite a timeout.
+    /// Waits as long as `condition` holds, for at most `timeout`.
     pub fn wait_while_for<T>(
         &self,
         guard: &mut MutexGuard<'_, T>,
@@ -49,10 +49,13 @@ impl Condvar {
     }
 }
 
+/// Announces only the first wait, because the condition is also evaluated after a timeout, when no wait follows.
 fn announcing<T>(mut condition: impl FnMut(&mut T) -> bool) -> impl FnMut(&mut T) -> bool {
+    let mut is_announced = false;
     move |value| {
         let blocks = condition(value);
-        if blocks {
+        if blocks && !is_announced {
+            is_announced = true;
             waits::begin();
         }
         blocks
