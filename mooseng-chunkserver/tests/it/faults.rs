@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use mooseng_protocol::frame::FLAG_REPLY;
 use mooseng_protocol::pb;
 use mooseng_types::ChunkCause;
 
@@ -68,35 +69,45 @@ fn verifying_read_detects_damage() {
     assert_eq!(fault(&created), Some((0, ChunkCause::Damaged)), "never recreated");
 }
 
+/// The socket may still refer to the file's pages when the server stops waiting for the reader.
 #[test]
-fn unconsumed_reply_is_stable_and_writer_gets_busy() {
-    let bytes = pattern(1 << 20, 1);
-    let (server, _) = server_with_copy(&bytes);
+fn write_past_a_stalled_reader_changes_only_its_bytes_and_damages_no_copy() {
+    const AT: usize = 500_000;
+    let old = pattern(1 << 20, 1);
+    let mut new = old.clone();
+    new[AT..AT + 3].copy_from_slice(b"new");
+    let (server, _) = server_with_copy(&old);
     let mut reader = server.connect();
     let request = read_request(5, 1, 0, 1 << 20);
     // More than the sockets hold, so that the last replies stay with the server.
     let ids: Vec<u64> = (0..4).map(|_| reader.send(&request, &[], TIMEOUT).unwrap()).collect();
+
     let mut writer = server.connect();
-    let change = write_request(&token(5, 1, 1, true), 5, 0, b"new", &[]);
-    let busy = write(&mut writer, &change, b"new").err();
-    for id in ids {
-        let reply = reader.receive_reply::<pb::ReadChunkRequest>(id, TIMEOUT);
-        let Ok(reply) = reply else { break };
+    let change = write_request(&token(5, 1, 1, true), 5, AT as u32, b"new", &[]);
+    let begun = Instant::now();
+    while let Err(error) = write(&mut writer, &change, b"new") {
+        assert_eq!(fault(&error), Some((0, ChunkCause::Busy)), "{error}");
+        assert!(begun.elapsed() < TIMEOUT, "{error}");
+    }
+
+    let chunk = mooseng_types::ReplicaId::full_copy(mooseng_types::ChunkId::from_raw(5));
+    // The replies come in any order.
+    for _ in &ids {
+        let frame = reader.reader().receive().unwrap();
+        assert!(frame.header.flags == FLAG_REPLY && ids.contains(&frame.header.request));
+        let reply: pb::ReadChunkReply = prost::Message::decode(frame.body).unwrap();
         let mut got = vec![0; reader.reader().payload_left()];
         reader.reader().read_payload(&mut got).unwrap();
-        let chunk = mooseng_types::ReplicaId::full_copy(mooseng_types::ChunkId::from_raw(5));
-        assert!(
-            mooseng_protocol::checksum::matches(chunk, reply.offset.into(), &got, &reply.checksums),
-            "it changed on its way"
-        );
-    }
-    if let Some(error) = busy {
-        assert_eq!(fault(&error), Some((0, ChunkCause::Busy)), "{error}");
-        let begun = Instant::now();
-        while let Err(error) = write(&mut writer, &change, b"new") {
-            assert!(begun.elapsed() < TIMEOUT, "{error}");
+        let has_sums_of = |bytes| mooseng_protocol::checksum::matches(chunk, 0, bytes, &reply.checksums);
+        if has_sums_of(&old) {
+            // If the bytes are new, the client notices the mismatch and asks for a verified read.
+            assert!(got == old || got == new, "other bytes changed on their way");
+        } else {
+            assert!(has_sums_of(&new) && got == new, "the reply is of neither version");
         }
     }
+    assert_eq!(verified(&server), None);
+    assert!(read(&mut reader, 5, 1, 0, 1 << 20).unwrap().1 == new);
 }
 
 #[test]
