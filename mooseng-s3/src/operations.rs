@@ -11,6 +11,9 @@ pub(crate) struct Operations(pub(crate) Arc<Shared>);
 
 macro_rules! operations {
     ($($name:ident($input:ident) -> $output:ident = $function:path, $parameters:expr;)*) => {
+        /// The query parameters of each operation.
+        pub(crate) const PARAMETERS: &[&[&str]] = &[$(&$parameters),*];
+
         #[async_trait::async_trait]
         impl s3s::S3 for Operations {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {

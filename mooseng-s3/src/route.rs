@@ -18,7 +18,7 @@ use crate::error::require;
 use crate::hosts::Target;
 use crate::keep_alive::{self, Sdk};
 use crate::memory::Lease;
-use crate::operations::Operations;
+use crate::operations::{Operations, PARAMETERS};
 use crate::{screen, xml};
 
 const XML_BYTES_MAX: u32 = 4 << 20;
@@ -55,6 +55,7 @@ impl Router {
     }
 
     pub(crate) async fn route(&self, mut request: Authenticated, target: &Target) -> S3Result<HttpResponse> {
+        screen::check_selectors(PARAMETERS, &request.uri)?;
         let has_parameter = |wanted| screen::query(&request.uri).any(|(name, _)| name == wanted);
         let copies = (request.method == Method::PUT && request.headers.contains_key(COPY_SOURCE))
             || (request.method == Method::POST && has_parameter("uploadId"));
@@ -99,9 +100,7 @@ impl Router {
             xml.extend(piece);
         }
         request.body = stream::empty().boxed();
-        // A bucket's policy is JSON, and must reach its `NotImplemented`.
-        let is_xml = xml.trim_ascii_start().first().is_some_and(|first| *first != b'{');
-        Ok((if is_xml { xml::plain(&xml)? } else { xml }.into(), lease))
+        Ok((xml::plain(&xml)?.into(), lease))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use hyper::http::request::Parts;
 use hyper::{Method, Uri};
-use s3s::S3Result;
+use s3s::{S3Error, S3Result, s3_error};
 
 use crate::error::require;
 
@@ -58,6 +58,20 @@ pub(crate) fn check(head: &Parts) -> S3Result<()> {
     query(&head.uri).try_for_each(|(name, value)| check_option(&name.to_ascii_lowercase(), value.as_bytes()))
 }
 
+/// Refuses a request that selects an operation which the gateway lacks. `s3s` would first parse its input, and call it
+/// invalid for the headers and the body that it is not shown.
+pub(crate) fn check_selectors(known: &[&[&str]], uri: &Uri) -> S3Result<()> {
+    for (name, value) in query(uri) {
+        let is_known = known.iter().any(|parameters| parameters.contains(&&*name));
+        let lower_case = name.to_ascii_lowercase();
+        let is_general = is_common(&lower_case) || lower_case.starts_with("x-amz-");
+        if may_select(&name, &value) && !is_known && !is_general {
+            return Err(no_such_operation(&name));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a request with a parameter that may select another operation. `s3s` takes any that it does not know for the
 /// plain operation on the same path.
 pub(crate) fn check_parameters(operation: &str, known: &[&str], method: &Method, uri: &Uri) -> S3Result<()> {
@@ -68,16 +82,25 @@ pub(crate) fn check_parameters(operation: &str, known: &[&str], method: &Method,
             name if name.starts_with("x-amz-") => {
                 operation.contains("copy") || !name.starts_with("x-amz-copy-source")
             }
-            name => COMMON.contains(&name) || name.starts_with("response-"),
+            name => is_common(name),
         };
-        require!(
-            is_understood,
-            NotImplemented,
-            "The gateway has no such operation with the parameter {}.",
-            name.escape_debug()
-        );
+        if !is_understood {
+            return Err(no_such_operation(&name));
+        }
     }
     Ok(())
+}
+
+fn is_common(name: &str) -> bool {
+    COMMON.contains(&name) || name.starts_with("response-")
+}
+
+fn no_such_operation(parameter: &str) -> S3Error {
+    s3_error!(
+        NotImplemented,
+        "The gateway has no such operation with the parameter {}.",
+        parameter.escape_debug()
+    )
 }
 
 /// Whether a parameter looks like those that select operations: a word without a value. Browsers add others to defeat caches.
@@ -100,6 +123,20 @@ pub(crate) fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn selector_of_no_operation_is_refused_before_routing() {
+        let passes = |query: &str| {
+            let uri = format!("/bucket/key?{query}").parse().unwrap();
+            check_selectors(crate::operations::PARAMETERS, &uri).is_ok()
+        };
+        for query in ["", "uploads", "prefix=", "cache=1&v=", "versionId=", "X-Amz-Security-Token="] {
+            assert!(passes(query), "{query}");
+        }
+        for query in ["renameObject", "encryption", "policy", "annotation&annotationName=a"] {
+            assert!(!passes(query), "{query}");
+        }
+    }
 
     #[test]
     fn parameter_of_another_operation_is_refused() {
