@@ -12,7 +12,7 @@ use crate::wait;
 
 const CALLERS: usize = 32;
 /// The threads of an idle mount with three masters, and a few that periodic work may start.
-const THREADS_MAX: usize = 32;
+const THREADS_MAX: usize = 33;
 /// Three control connections, one more to the leader, and the sockets for signals, control and metrics.
 const SOCKETS_MAX: usize = 10;
 /// Several times what idle write leases, connections and threads last.
