@@ -9,6 +9,7 @@ pub(crate) mod liveness;
 mod renewal;
 mod retry;
 mod router;
+pub(crate) mod silence;
 mod timers;
 
 pub use self::backoff::Backoff;

@@ -6,6 +6,7 @@
 )]
 
 mod allocations;
+mod blocked;
 mod calls;
 mod cells;
 mod closed;

@@ -89,6 +89,12 @@ impl Timers {
         self.plus(6000, 4)
     }
 
+    /// Returns how long a control connection may deliver nothing to a waiting keep-alive before it is replaced. It is
+    /// long, so that the clients of a busy master do not all reconnect.
+    pub(crate) fn silent_control(self) -> Duration {
+        self.plus(10_000, 4)
+    }
+
     /// Returns the timeout for a follower read, during which the follower may wait to catch up.
     pub(crate) fn follower_read(self) -> Duration {
         self.plus(1000, 3)

@@ -15,6 +15,7 @@ use prost::Message as _;
 use super::{Event, Events};
 use crate::library::operations::Client;
 use crate::library::operations::locks::LockService;
+use crate::pure::rpc::silence::Silence;
 use crate::runtime::AckChannel;
 use crate::runtime::failure::PanicGuard;
 use crate::runtime::master::MasterClient;
@@ -45,6 +46,7 @@ pub(super) struct Control {
     retry_at: Duration,
     /// The number of consecutive keep-alives that timed out.
     timeouts: u32,
+    silence: Silence,
     /// The number of consecutive attempts that the master has turned away, up to [`DOUBLINGS_MAX`].
     refusals: u32,
 }
@@ -97,6 +99,7 @@ impl Control {
             connecting: false,
             retry_at: Duration::ZERO,
             timeouts: 0,
+            silence: Silence::default(),
             refusals: 0,
         }
     }
@@ -114,7 +117,15 @@ impl Control {
         let result = call(masters, mux, request, || masters.watch().term() == term && is_working());
         let is_timeout = matches!(result, Err(CallError::Transport(TransportError::TimedOut { .. })));
         self.timeouts = if is_timeout { self.timeouts.saturating_add(1) } else { 0 };
-        if masters.timers().is_wan() && self.timeouts >= TIMEOUTS_MAX {
+        let mut silent_for = Duration::ZERO;
+        if is_timeout {
+            silent_for = self.silence.timed_out(mux.traffic().received_bytes, masters.now());
+        } else {
+            self.silence = Silence::default();
+        }
+        // A path that loses large packets can block the replies and recalls, while keep-alives still reach the master.
+        let is_silent = silent_for >= masters.timers().silent_control();
+        if is_silent || (masters.timers().is_wan() && self.timeouts >= TIMEOUTS_MAX) {
             self.timeouts = 0;
             mux.close();
         }
@@ -128,6 +139,7 @@ impl Control {
             if matches!(outcome, Attempted::Refused) { DOUBLINGS_MAX.min(self.refusals + 1) } else { 0 };
         if let Attempted::Connected(mux, paths) = outcome {
             self.mux = Some(mux);
+            self.silence = Silence::default();
             self.paths = paths;
         }
     }
