@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use mooseng_client::Client;
 use mooseng_protocol::pb;
 
 use crate::fake::World;
-use crate::{config, create, fake};
+use crate::{client_and_clock, create};
 
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
@@ -47,7 +46,7 @@ fn control_connection_that_delivers_nothing_is_replaced() {
     let world = World::new(1);
     let generation = Arc::new(AtomicUsize::new(0));
     let relay = start_relay(world.master(), Arc::clone(&generation));
-    let client = Client::connect(config(vec![relay]), fake::key()).unwrap();
+    let (client, clock) = client_and_clock(relay);
     create(&client, "file");
     let is_acknowledged = || {
         world.push(&pb::Forget::default());
@@ -65,5 +64,6 @@ fn control_connection_that_delivers_nothing_is_replaced() {
     let begun = Instant::now();
     while !is_acknowledged() {
         assert!(begun.elapsed() < WAIT_LIMIT, "recalls stay blocked");
+        clock.advance(Duration::from_secs(1));
     }
 }

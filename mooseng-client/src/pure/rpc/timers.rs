@@ -89,10 +89,14 @@ impl Timers {
         self.plus(6000, 4)
     }
 
-    /// Returns how long a control connection may deliver nothing to a waiting keep-alive before it is replaced. It is
-    /// long, so that the clients of a busy master do not all reconnect.
+    /// Returns how long a control connection may deliver nothing after a keep-alive has timed out, before it is replaced.
     pub(crate) fn silent_control(self) -> Duration {
-        self.plus(10_000, 4)
+        if self.is_wan() {
+            // Links between regions fail often, and TCP may wait for minutes before it retransmits on one that has returned.
+            return 2 * self.keep_alive();
+        }
+        // The clients of a busy master must not all reconnect.
+        Duration::from_secs(10)
     }
 
     /// Returns the timeout for a follower read, during which the follower may wait to catch up.

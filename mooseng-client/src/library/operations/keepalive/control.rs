@@ -29,9 +29,6 @@ const RECONNECT: Duration = Duration::from_millis(700);
 /// That delay doubles this often while the master answers but cannot take the connection, as when it is being rebuilt.
 /// Each attempt then costs it a handshake.
 const DOUBLINGS_MAX: u32 = 2;
-/// Across regions, a control connection is replaced after this many keep-alives in a row have timed out. After a link
-/// returns, TCP may wait for minutes before it retransmits.
-const TIMEOUTS_MAX: u32 = 3;
 /// How often a pending call checks whether the leader has changed.
 const SLICE: Duration = Duration::from_millis(50);
 
@@ -44,8 +41,6 @@ pub(super) struct Control {
     connecting: bool,
     /// An unreachable master is not retried before this time.
     retry_at: Duration,
-    /// The number of consecutive keep-alives that timed out.
-    timeouts: u32,
     silence: Silence,
     /// The number of consecutive attempts that the master has turned away, up to [`DOUBLINGS_MAX`].
     refusals: u32,
@@ -98,7 +93,6 @@ impl Control {
             paths: None,
             connecting: false,
             retry_at: Duration::ZERO,
-            timeouts: 0,
             silence: Silence::default(),
             refusals: 0,
         }
@@ -115,18 +109,14 @@ impl Control {
         let is_working = || !masters.failure().has_occurred();
         let mux = self.mux.as_ref().filter(|mux| !mux.is_closed() && is_working())?;
         let result = call(masters, mux, request, || masters.watch().term() == term && is_working());
-        let is_timeout = matches!(result, Err(CallError::Transport(TransportError::TimedOut { .. })));
-        self.timeouts = if is_timeout { self.timeouts.saturating_add(1) } else { 0 };
-        let mut silent_for = Duration::ZERO;
-        if is_timeout {
-            silent_for = self.silence.timed_out(mux.traffic().received_bytes, masters.now());
-        } else {
+        if !matches!(result, Err(CallError::Transport(TransportError::TimedOut { .. }))) {
             self.silence = Silence::default();
+            return Some(result);
         }
-        // A path that loses large packets can block the replies and recalls, while keep-alives still reach the master.
-        let is_silent = silent_for >= masters.timers().silent_control();
-        if is_silent || (masters.timers().is_wan() && self.timeouts >= TIMEOUTS_MAX) {
-            self.timeouts = 0;
+        // A path can block the replies and recalls while keep-alives still reach the master. They renew the leases there,
+        // so other clients would wait for a recall for as long as this connection stays.
+        let silent_for = self.silence.timed_out(mux.traffic().received_bytes, masters.now());
+        if silent_for >= masters.timers().silent_control() {
             mux.close();
         }
         Some(result)
