@@ -113,9 +113,13 @@ impl Running<'_> {
     /// Adds objects to the change, unless another runs on them. Waiting here could deadlock.
     pub(super) fn try_extend(&self, objects: &[InodeId]) -> bool {
         let entries = &mut self.0.state.lock().entries;
-        let is_free = !entries.iter().any(|it| it.is_running && it.blocks(self.1, objects));
-        entries.iter_mut().filter(|it| is_free && it.id == self.1).for_each(|it| it.objects.extend(objects));
-        is_free
+        if entries.iter().any(|other| other.is_running && other.blocks(self.1, objects)) {
+            return false;
+        }
+        if let Some(own) = entries.iter_mut().find(|entry| entry.id == self.1) {
+            own.objects.extend(objects);
+        }
+        true
     }
 }
 
