@@ -205,6 +205,12 @@ fn zeros_after_a_truncation_need_a_further_change_and_do_not_stay() {
 }
 
 #[test]
+fn raise_after_a_rewrite_can_leave_zeros_that_do_not_stay() {
+    Race::new(8, &[], [&[RemoteResize(0), RemoteResize(SHORT), Read(0..8)], &[Stat, Stat]])
+        .check(&[Fault::WrongBytes], &[]);
+}
+
+#[test]
 fn reader_of_a_growing_end_can_get_zeros() {
     Race::new(SHORT, &[], [&[Read(0..FOLIO)], &[RemoteResize(FOLIO), Stat]])
         .check(&[Fault::ZerosDuringChange], &[]);
