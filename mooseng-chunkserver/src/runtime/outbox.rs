@@ -6,14 +6,14 @@
 //! read permit is therefore held until the receiver has consumed the bytes: it sends its next request, or its machine
 //! has acknowledged them and had [`CONSUMED_AFTER`] to copy them. Data that a local receiver has not read by then may
 //! still change; it detects that by checksum and retries with server-side verification. An encrypted
-//! connection copies the data instead, and releases the permit at once. A slow receiver gets the rest of its reply from
-//! memory, because a writer that waits for the permit would drop this server's copy.
+//! connection copies the data instead, and releases the permit at once. A slow receiver gets the rest of its reply, and
+//! the replies queued behind it, from memory, because a writer that waits for a permit would drop this server's copy.
 
 mod file_payload;
 mod reply;
 
 use std::collections::VecDeque;
-use std::io::{self, Write as _};
+use std::io::{self, IoSlice, Write as _};
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -74,6 +74,8 @@ struct State {
     pending: VecDeque<(InFlight, Reply)>,
     /// A thread is sending, and will check `pending` before it stops.
     busy: bool,
+    /// A payload has found the socket full, and the queue has not been empty since.
+    is_receiver_slow: bool,
     broken: bool,
     closed: bool,
     in_flight: usize,
@@ -148,7 +150,10 @@ impl Outbox {
 
     /// Sends the reply to `request`: immediately as far as the socket buffer allows, otherwise on the sender thread.
     pub(crate) fn reply(&self, request: InFlight, reply: Reply) {
-        let mut state = self.lock();
+        self.enqueue(self.lock(), request, reply);
+    }
+
+    fn enqueue(&self, mut state: MutexGuard<'_, State>, request: InFlight, reply: Reply) {
         if state.broken {
             self.end_request(state, request, Outcome::Lost);
             return;
@@ -196,13 +201,16 @@ impl Outbox {
         buffers: &Arc<BufferPool>,
     ) -> Result<(), StoreError> {
         let is_file = |(_, reply): &&(InFlight, Reply)| matches!(reply, Reply::File(..));
-        let pending = self.lock().pending.iter().filter(is_file).count();
+        let state = self.lock();
+        let is_slow =
+            state.is_receiver_slow || state.pending.iter().filter(is_file).count() >= FILES_PENDING_MAX;
         // A short encrypted reply is cheapest as one write from this thread.
         let is_short_copy = self.encrypted && bytes.length <= COPIED_MAX;
-        if pending < FILES_PENDING_MAX && !is_short_copy {
-            self.reply(request, Reply::File(reply, bytes));
+        if !is_slow && !is_short_copy {
+            self.enqueue(state, request, Reply::File(reply, bytes));
             return Ok(());
         }
+        drop(state);
         let mut buffer = buffers.take(bytes.length);
         if let Err(source) = bytes.file.read_exact_at(&mut buffer, bytes.offset) {
             return Err(bytes.failed(source));
@@ -277,9 +285,11 @@ impl Outbox {
     /// Whether the first reply can be started without blocking.
     fn front_is_nonblocking(&self, state: &State) -> bool {
         match state.pending.front() {
-            Some((_, Reply::File(..) | Reply::Remainder(..) | Reply::Echo(_) | Reply::Group(_))) | None => {
-                false
-            }
+            None
+            | Some((
+                _,
+                Reply::File(..) | Reply::Copied(..) | Reply::Remainder(..) | Reply::Echo(_) | Reply::Group(_),
+            )) => false,
             Some((_, Reply::Read(_, Some(_)))) => true,
             Some(_) => self.lock_writer().socket().wait_writable(Duration::ZERO).unwrap_or(false),
         }
@@ -291,6 +301,9 @@ impl Outbox {
             let mut state = self.lock();
             if state.pending.is_empty() || nonblocking && !self.front_is_nonblocking(&state) {
                 state.busy = false;
+                if state.pending.is_empty() {
+                    state.is_receiver_slow = false;
+                }
                 let has_work = state.closed || !state.pending.is_empty();
                 drop(state);
                 self.ended.notify_all();
@@ -301,6 +314,10 @@ impl Outbox {
             }
             let Some((request, reply)) = state.pending.pop_front() else { continue };
             drop(state);
+            if matches!(reply, Reply::Remainder(..)) {
+                // The socket is full, and this send has no bound but the connection's timeout.
+                self.release_all_permits();
+            }
             let outcome = reply.outcome();
             match self.send(request.header, reply) {
                 Ok(Some(remainder)) => self.lock().pending.push_front((request, remainder)),
@@ -337,6 +354,10 @@ impl Outbox {
             }
             Reply::Remainder(buffer, remainder) => self.lock_writer().finish(&buffer[remainder]),
             Reply::File(reply, bytes) => self.send_file(header, &reply, bytes),
+            Reply::Copied(reply, payload) => {
+                self.rpc_metrics.byte_counters().sent(payload.len());
+                self.lock_writer().send(header, &reply, &[IoSlice::new(&payload)])
+            }
             Reply::Error(error) => self.lock_writer().send(reply_header(request, FLAG_ERROR), &error, &[]),
         };
         sent.map(|()| None)
@@ -357,8 +378,8 @@ impl Outbox {
         // A partial payload cannot be retracted, so a failure closes the connection and the client retries.
         let source = match sent {
             Ok(rest) if !rest.is_empty() => {
-                let unconsumed = std::mem::take(&mut self.lock().unconsumed);
-                drop((unconsumed, bytes));
+                drop(bytes);
+                self.release_all_permits();
                 self.rpc_metrics.byte_counters().sent(length);
                 match (&*socket).write_all(&rest) {
                     Ok(()) => return Ok(()),
@@ -382,6 +403,21 @@ impl Outbox {
             Err(Failed::File(source)) => io::Error::other(bytes.failed(source)),
         };
         Err(TransportError::Io { action: "send to", peer, source })
+    }
+
+    /// Lets writers pass a slow receiver, for which the sending thread is about to wait.
+    fn release_all_permits(&self) {
+        let mut state = self.lock();
+        state.is_receiver_slow = true;
+        let unconsumed = std::mem::take(&mut state.unconsumed);
+        let queued = std::mem::take(&mut state.pending);
+        drop(state);
+        // Releasing a permit takes its chunk's lock.
+        drop(unconsumed);
+        for (request, reply) in queued.into_iter().rev() {
+            let reply = reply.into_memory();
+            self.lock().pending.push_front((request, reply));
+        }
     }
 
     fn sent(&self, request: InFlight, outcome: Outcome, sent: Result<(), TransportError>) {

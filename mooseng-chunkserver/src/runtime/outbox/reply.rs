@@ -49,6 +49,8 @@ pub(crate) enum Reply {
     Remainder(Buffer, Range<usize>),
     /// To a read: these bytes of a file are the payload.
     File(pb::ReadChunkReply, FileBytes),
+    /// To a read: a copy of such bytes, for a slow receiver.
+    Copied(pb::ReadChunkReply, Vec<u8>),
     /// An error reply.
     Error(pb::ErrorReply),
 }
@@ -75,7 +77,19 @@ impl Reply {
             | Self::ShortCircuit(_)
             | Self::Read(..)
             | Self::Remainder(..)
-            | Self::File(..) => Outcome::Done,
+            | Self::File(..)
+            | Self::Copied(..) => Outcome::Done,
+        }
+    }
+
+    /// Copies a payload from its file into memory, which releases the read permit.
+    pub(super) fn into_memory(self) -> Self {
+        let Self::File(reply, bytes) = self else { return self };
+        let mut copy = vec![0; bytes.length];
+        match bytes.file.read_exact_at(&mut copy, bytes.offset) {
+            Ok(()) => Self::Copied(reply, copy),
+            // The attempt to send it will report the error.
+            Err(_) => Self::File(reply, bytes),
         }
     }
 }

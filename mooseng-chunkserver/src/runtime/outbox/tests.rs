@@ -42,6 +42,11 @@ fn chunk_and_file_bytes(root: &Path) -> (Arc<Chunk>, FileBytes) {
     let (bytes, begun) = ([7; 100_000], Duration::from_secs(1));
     let sums = checksum::of_range(chunk.id(), 0, &bytes);
     chunk.write(begun, &token(), WriteDependency::Nothing, 0, &bytes, &sums).unwrap();
+    let bytes = read_from_file(&chunk);
+    (chunk, bytes)
+}
+
+fn read_from_file(chunk: &Arc<Chunk>) -> FileBytes {
     let request = ReadRequest {
         oldest: ChunkVersion::from_raw(1),
         offset: 0,
@@ -50,8 +55,8 @@ fn chunk_and_file_bytes(root: &Path) -> (Arc<Chunk>, FileBytes) {
         intact: false,
         not_in_doubt: false,
     };
-    match chunk.read(begun * 10, &request, &BufferPool::new(0)).unwrap().bytes {
-        ReadBytes::File(bytes) => (chunk, bytes),
+    match chunk.read(Duration::from_secs(10), &request, &BufferPool::new(0)).unwrap().bytes {
+        ReadBytes::File(bytes) => bytes,
         other => panic!("{other:?}"),
     }
 }
@@ -110,18 +115,26 @@ fn slow_receiver_does_not_block_writers() {
     let clock = Arc::new(SystemClock::default());
     let outbox = Outbox::new(writer, Arc::default(), clock);
     let (chunk, bytes) = chunk_and_file_bytes(dir.path());
-    let read = outbox.begin_request(Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() });
-    outbox.reply(read, Reply::File(pb::ReadChunkReply::default(), bytes));
+    let buffers = BufferPool::new(1 << 20);
+    let reply = |bytes| {
+        let read = outbox.begin_request(Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() });
+        outbox.reply_with_file(read, pb::ReadChunkReply::default(), bytes, &buffers).unwrap();
+    };
+    // The second reply waits in the queue when the first stalls.
+    reply(bytes);
+    reply(read_from_file(&chunk));
     outbox.close();
     std::thread::scope(|scope| {
         scope.spawn(|| outbox.send_until_closed());
-        receiver.reader().receive().unwrap();
         let sums = checksum::of_range(chunk.id(), 0, &[7]);
         let written =
             chunk.write(Duration::from_secs(20), &token(), WriteDependency::Nothing, 0, &[7], &sums);
-        let mut payload = vec![0; 100_000];
-        receiver.reader().read_payload(&mut payload).unwrap();
-        assert!(payload.iter().all(|byte| *byte == 7));
+        for _ in 0..2 {
+            receiver.reader().receive().unwrap();
+            let mut payload = vec![0; 100_000];
+            receiver.reader().read_payload(&mut payload).unwrap();
+            assert!(payload.iter().all(|byte| *byte == 7));
+        }
         written.unwrap();
     });
 }
