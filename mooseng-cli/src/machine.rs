@@ -11,7 +11,6 @@ pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod gateway;
 pub(crate) mod location;
-pub(crate) mod medium;
 pub(crate) mod service;
 pub(crate) mod setup;
 

@@ -26,6 +26,8 @@ pub mod known_masters;
 pub mod late_address;
 #[doc(hidden)]
 pub mod listener;
+#[doc(hidden)]
+pub mod machine;
 pub mod metrics;
 #[doc(hidden)]
 pub mod mount_table;

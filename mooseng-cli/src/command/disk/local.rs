@@ -25,9 +25,9 @@ use crate::admin::Server;
 use crate::command::node::disks::{LabelledDisk, suggest};
 use crate::exit::Exit;
 use crate::machine::files::{self, Owner};
-use crate::machine::medium::Medium;
 use crate::machine::{Machine, disk_list, disks};
 use crate::output;
+use mooseng_env::machine::Medium;
 
 #[derive(Debug, Args)]
 struct HostArgs {

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use mooseng_chunkserver::local::{FurtherServer, HostConfig};
 
 use super::usage;
-use crate::machine::medium::Medium;
 use crate::output;
+use mooseng_env::machine::Medium;
 
 /// A disk, with the labels that were given for it.
 #[derive(Clone, PartialEq, Eq, Debug)]

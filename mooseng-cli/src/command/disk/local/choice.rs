@@ -7,8 +7,8 @@ use mooseng_chunkserver::local::{HostConfig, ServerConfig};
 
 use crate::command::node::disks::are_equal;
 use crate::command::node::usage;
-use crate::machine::medium::Medium;
 use crate::output;
+use mooseng_env::machine::Medium;
 
 /// Returns the server whose configuration lists a disk.
 pub(super) fn listing<'a>(host: &'a HostConfig, disk: &Path) -> Option<&'a ServerConfig> {

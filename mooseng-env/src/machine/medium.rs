@@ -1,26 +1,27 @@
 //! Asks the kernel whether a directory is on hard disks or on SSDs. Virtual disks and RAID controllers often give a wrong
-//! answer, so the result only serves as a suggestion.
+//! answer, so the result may affect only suggestions and speed.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
-use mooseng_env::mount_table;
+use crate::mount_table;
 
 /// More layers of partitions, LVM, RAID and encryption than any machine has.
 const DEPTH_MAX: u32 = 8;
 
 /// A kind of disk. A device on both kinds is as slow as the later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Medium {
+pub enum Medium {
     Ssd,
     Hdd,
 }
 
 impl Medium {
     /// Returns the medium of a directory, or of its nearest ancestor that exists; `None` if it is on no block device.
-    pub(crate) fn of(directory: &Path) -> Option<Self> {
+    #[must_use]
+    pub fn of(directory: &Path) -> Option<Self> {
         let opened = directory.ancestors().find_map(|path| File::open(path).ok())?;
         let of_device = |device: u64| {
             let major = rustix::fs::major(device);
@@ -54,7 +55,8 @@ impl Medium {
     }
 
     /// Returns the usual label.
-    pub(crate) fn label(self) -> &'static str {
+    #[must_use]
+    pub fn label(self) -> &'static str {
         match self {
             Self::Ssd => "ssd",
             Self::Hdd => "hdd",
@@ -62,7 +64,8 @@ impl Medium {
     }
 
     /// Returns the medium that some labels name, if they name just one.
-    pub(crate) fn named_by(labels: &[String]) -> Option<Self> {
+    #[must_use]
+    pub fn named_by(labels: &[String]) -> Option<Self> {
         let is_named = |medium: Self| labels.iter().any(|label| label == medium.label());
         match (is_named(Self::Ssd), is_named(Self::Hdd)) {
             (true, false) => Some(Self::Ssd),
