@@ -5,6 +5,7 @@ pub mod cell_map;
 pub mod chunk;
 pub(crate) mod eviction;
 pub mod file;
+pub(crate) mod lanes;
 pub mod lease;
 pub mod locks;
 pub(crate) mod rate_limit;

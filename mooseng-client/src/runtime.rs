@@ -37,6 +37,7 @@ pub(crate) mod thread_pool;
 pub(crate) mod throttle;
 pub(crate) mod timers;
 pub(crate) mod trace;
+pub(crate) mod transfers;
 pub(crate) mod wire;
 pub(crate) mod workers;
 pub(crate) mod write_gate;

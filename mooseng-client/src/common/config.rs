@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
+use mooseng_env::machine;
 use mooseng_env::secret::Secret;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_types::format_version::SUPPORTED;
@@ -60,11 +61,11 @@ pub struct ClientConfig {
     pub client_key_file: PathBuf,
     /// What `fsync` promises.
     pub fsync: FsyncMode,
-    /// Threads that serve the kernel.
+    /// Threads that serve the kernel. The default follows the machine's cores.
     pub threads: usize,
-    /// Maximum dirty bytes in memory; beyond it writers block.
+    /// Maximum dirty bytes in memory; beyond it writers block. The default follows the machine's memory.
     pub write_buffer_bytes: usize,
-    /// Maximum read-ahead bytes in memory; 0 disables read-ahead.
+    /// Maximum read-ahead bytes in memory; 0 disables read-ahead. The default follows the machine's memory.
     pub read_ahead_bytes: usize,
     /// Whether to use short-circuit reads for copies on this machine.
     pub local_reads: bool,
@@ -112,6 +113,7 @@ pub struct ClientConfig {
 
 impl Default for ClientConfig {
     fn default() -> Self {
+        let buffer_bytes = default_buffer_bytes(machine::memory_bytes());
         Self {
             name: "mount".into(),
             masters: vec!["127.0.0.1:9421".into()],
@@ -119,9 +121,9 @@ impl Default for ClientConfig {
             cluster_id: String::new(),
             client_key_file: "/etc/mooseng/client.key".into(),
             fsync: FsyncMode::Disk,
-            threads: 8,
-            write_buffer_bytes: 64 << 20,
-            read_ahead_bytes: 64 << 20,
+            threads: default_threads(machine::cores()),
+            write_buffer_bytes: buffer_bytes,
+            read_ahead_bytes: buffer_bytes,
             local_reads: true,
             cache_writes: false,
             exclusive: false,
@@ -148,6 +150,17 @@ pub(crate) const WRITE_BUFFER_MIN: usize = 4 << 20;
 const DELAY_MAX_MS: u64 = 500;
 /// Each thread of fuser reserves 16 MiB of address space.
 const THREADS_MAX: usize = 64;
+
+/// Most threads wait for a server, so there are several for each core.
+fn default_threads(cores: usize) -> usize {
+    cores.saturating_mul(4).clamp(8, THREADS_MAX)
+}
+
+/// Returns the limit of the write buffer, and that of read-ahead. A client uses only what its rate needs.
+fn default_buffer_bytes(memory_bytes: u64) -> usize {
+    let bytes = (memory_bytes / 32).clamp(16 << 20, 2 << 30);
+    (bytes >> 20 << 20) as usize
+}
 
 impl ClientConfig {
     /// The value of `retry_ms` for a hard mount.
@@ -237,6 +250,13 @@ mod tests {
     fn example_config_matches_defaults() {
         let example = include_str!("../../testdata/mooseng-mount.toml");
         assert_eq!(ClientConfig::parse(example).unwrap(), ClientConfig::default());
+    }
+
+    #[test]
+    fn defaults_follow_the_machine() {
+        assert_eq!([1, 4, 128].map(default_threads), [8, 16, 64]);
+        let buffer_mib = |memory_mib: u64| default_buffer_bytes(memory_mib << 20) >> 20;
+        assert_eq!([256, 1000, 8192, 1 << 20].map(buffer_mib), [16, 31, 256, 2048]);
     }
 
     #[test]

@@ -57,7 +57,11 @@ mod tests {
     #[test]
     fn buffers_shrink_only_under_a_tight_limit() {
         let fitted = |limit_mib: u64| {
-            let mut config = ClientConfig::default();
+            let mut config = ClientConfig {
+                write_buffer_bytes: 64 << 20,
+                read_ahead_bytes: 64 << 20,
+                ..ClientConfig::default()
+            };
             shrink(&mut config, limit_mib << 20);
             (config.write_buffer_bytes >> 20, config.read_ahead_bytes >> 20)
         };

@@ -18,6 +18,7 @@ mooseng_types::define_metrics! {
     ZERO_COPY = Counter "mooseng_mount_zero_copy_bytes_total" [path] "Data read from a local chunkserver's files: `short_circuit`.";
     ERASURE = Counter "mooseng_mount_erasure_bytes_total" [shard] "`parity` computed, and `data` rebuilt in degraded reads.";
     BUFFERED = Gauge "mooseng_mount_write_buffer_bytes" [] "The part of `write_buffer_bytes` in use.";
+    WINDOW = Gauge "mooseng_mount_window_transfers" [direction] "How many bulk transfers may be in flight in all cells, to `write` back or to `read` ahead.";
     WAIT = Gauge "mooseng_mount_master_wait_seconds" [] "How long the oldest pending request has waited for the masters.";
     CONTACT = Gauge "mooseng_mount_leader_silence_seconds" [] "The time since the leader last answered a keep-alive.";
     LAPSES = Counter "mooseng_mount_session_timeouts_total" [] "Times that the session timed out.";
@@ -53,6 +54,10 @@ impl Source for Monitor {
         samples.set(&ERASURE, &["parity"], mooseng_erasure::computed_parity_bytes());
         samples.set(&ERASURE, &["data"], mooseng_erasure::rebuilt_data_bytes());
         samples.set(&BUFFERED, &[], shared.write_budget.used());
+        let writes = clients.iter().map(|client| client.queues.flushers.in_flight_max());
+        samples.set(&WINDOW, &["write"], writes.sum::<usize>());
+        let reads = clients.iter().map(|client| client.queues.fetchers.in_flight_max());
+        samples.set(&WINDOW, &["read"], reads.sum::<usize>());
         let masters = || clients.iter().map(|client| &client.masters);
         let opening = self.namespace.longest_opening();
         samples.set(&WAIT, &[], masters().map(|cell| cell.longest_wait()).fold(opening, Duration::max));

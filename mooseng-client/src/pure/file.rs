@@ -254,6 +254,11 @@ impl File {
         self.buffer.bytes()
     }
 
+    /// Returns the number of separate ranges that wait in the write buffer.
+    pub(crate) fn buffered_extents(&self) -> usize {
+        self.buffer.extents()
+    }
+
     /// Returns the content's key in the piece cache, or `None` while the file is dirty.
     #[must_use]
     pub fn cache_key(&self) -> Option<u64> {

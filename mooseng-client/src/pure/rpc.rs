@@ -1,5 +1,5 @@
 //! RPC policy without sockets, threads or clocks: request numbers, the leader hint, retries, server liveness,
-//! congestion, timers and the choice of a master for follower reads.
+//! congestion, windows, timers and the choice of a master for follower reads.
 
 mod backoff;
 pub(crate) mod congestion;
@@ -11,6 +11,7 @@ mod retry;
 mod router;
 pub(crate) mod silence;
 mod timers;
+pub(crate) mod window;
 
 pub use self::backoff::Backoff;
 pub use self::ids::RequestIds;

@@ -49,14 +49,15 @@ impl SharedBudget {
 }
 
 impl Account {
-    /// Acquires `bytes`, waiting at most `time_limit`. Returns `None` on timeout.
+    /// Acquires `bytes` within the cell's `span`, waiting at most `time_limit`. Returns `None` on timeout.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         group: Group,
         bytes: usize,
+        span: usize,
         time_limit: Duration,
     ) -> Option<Permit> {
-        let is_full = |budget: &mut Budget| !budget.take(&mut self.share.lock(), group, bytes);
+        let is_full = |budget: &mut Budget| !budget.take(&mut self.share.lock(), group, bytes, span);
         let is_taken = !self
             .shared
             .freed
@@ -115,10 +116,10 @@ mod tests {
     fn dropped_permit_returns_its_bytes() {
         let mut held = SharedBudget::new(10, 2).empty_permit();
         let account = held.account();
-        held.merge(account.acquire(GROUP, 6, Duration::ZERO).unwrap());
-        assert!(account.acquire(GROUP, 5, Duration::ZERO).is_none());
+        held.merge(account.acquire(GROUP, 6, usize::MAX, Duration::ZERO).unwrap());
+        assert!(account.acquire(GROUP, 5, usize::MAX, Duration::ZERO).is_none());
         held.keep(5);
-        held.merge(account.acquire(GROUP, 5, Duration::ZERO).unwrap());
+        held.merge(account.acquire(GROUP, 5, usize::MAX, Duration::ZERO).unwrap());
         assert_eq!(account.shared.used(), 10);
         drop(held);
         assert_eq!(account.shared.used(), 0);
@@ -127,9 +128,9 @@ mod tests {
     #[test]
     fn acquire_blocks_until_bytes_are_released() {
         let account = SharedBudget::new(10, 2).empty_permit().account();
-        let held = account.acquire(GROUP, 10, Duration::ZERO).unwrap();
+        let held = account.acquire(GROUP, 10, usize::MAX, Duration::ZERO).unwrap();
         let waiter = std::thread::spawn(move || {
-            account.acquire(GROUP, 10, Duration::from_secs(10)).map(|permit| permit.bytes)
+            account.acquire(GROUP, 10, usize::MAX, Duration::from_secs(10)).map(|permit| permit.bytes)
         });
         drop(held);
         assert_eq!(waiter.join().unwrap(), Some(10));

@@ -15,11 +15,12 @@ use parking_lot::Mutex;
 
 use crate::Result;
 use crate::common::interrupt::{self, POLL_INTERVAL};
-use crate::pure::file::read::ahead::Position;
+use crate::pure::file::read::ahead::{IDLE, Position};
 use crate::pure::file::write::buffer::PIECE_SIZE;
 
-/// A piece that has not been read for this long may be evicted.
-const IDLE: Duration = Duration::from_secs(5);
+/// The cache keeps this much for repeated reads and resting streams. Only active streams use more of its size.
+pub(crate) const RESIDENT_BYTES: usize = 64 << 20;
+const RESIDENT_PIECES: usize = RESIDENT_BYTES / PIECE_SIZE as usize;
 
 /// Identifies a piece by file, MiB index and file state. An overwrite or another client's change starts a new state,
 /// which hides older pieces.
@@ -57,6 +58,11 @@ impl Piece {
         matches!(self.state, State::Ready(_))
     }
 
+    /// Whether it is being fetched, or was used lately.
+    fn is_in_use(&self, now: Duration) -> bool {
+        !self.is_ready() || now < self.used + IDLE
+    }
+
     /// Whether its stream is about to read it.
     fn is_needed(&self, now: Duration) -> bool {
         now < self.used + IDLE
@@ -73,21 +79,6 @@ pub(crate) enum Refusal {
     Present,
     /// The stream has used up its share of the cache.
     Full,
-}
-
-/// How long a fetch takes in one cell: a moving average.
-#[derive(Debug, Default)]
-pub(crate) struct FetchTime(Mutex<Duration>);
-
-impl FetchTime {
-    pub(crate) fn note(&self, took: Duration) {
-        let mut average = self.0.lock();
-        *average = (*average * 7 + took) / 8;
-    }
-
-    pub(crate) fn get(&self) -> Duration {
-        *self.0.lock()
-    }
 }
 
 /// The cache.
@@ -127,29 +118,52 @@ impl DataCache {
         if pieces.get(&key).is_some_and(|it| !it.is_ready() || it.range.start <= range.start) {
             return Err(Refusal::Present);
         }
-        let limit = self.limit_for(&pieces, key.inode.cell());
+        // Each piece of a stream has a weak reference. While the cache has room, these counts spare it a search.
+        let free = self.pieces_max.saturating_sub(pieces.len());
+        let has_room = stream.is_some_and(|stream| Arc::weak_count(stream) < 2 * free);
+        if !has_room {
+            self.make_room(&mut pieces, key.inode.cell(), stream, now)?;
+        }
         let unread = if stream.is_some() { range.end - range.start } else { u64::MAX };
-        let is_kept = |piece: &Piece| match stream {
-            Some(_) => !piece.is_ready() || piece.is_needed(now),
-            // Random reads of more data than fits would otherwise fetch a whole piece each.
-            None => !piece.is_ready() || now < piece.used + IDLE,
-        };
         let stream = stream.map(Arc::downgrade).unwrap_or_default();
-        let kept = pieces.values().filter(|it| is_kept(it));
-        let (own, free) =
-            (kept.clone().filter(|it| it.stream.ptr_eq(&stream)).count(), limit.saturating_sub(kept.count()));
-        if own >= 2 * free {
-            return Err(Refusal::Full);
-        }
-        while pieces.len() >= limit
-            && let Some((&oldest, _)) =
-                pieces.iter().filter(|(_, it)| !is_kept(it)).min_by_key(|(_, it)| it.used)
-        {
-            pieces.remove(&oldest);
-        }
         pieces
             .insert(key, Piece { state: State::Queued, range, unread, stream, used: now, is_awaited: false });
         Ok(Loading { cache: Arc::clone(self), key, data: None })
+    }
+
+    /// Evicts pieces for a claim, unless the claimant already has twice the space that remains.
+    fn make_room(
+        &self,
+        pieces: &mut Pieces,
+        cell: CellId,
+        stream: Option<&Position>,
+        now: Duration,
+    ) -> std::result::Result<(), Refusal> {
+        let limit = self.limit_for(pieces, cell);
+        let is_kept = |piece: &Piece| match stream {
+            Some(_) => !piece.is_ready() || piece.is_needed(now),
+            // Random reads of more data than fits would otherwise fetch a whole piece each.
+            None => piece.is_in_use(now),
+        };
+        let owner = stream.map(Arc::downgrade).unwrap_or_default();
+        let kept = pieces.values().filter(|piece| is_kept(piece));
+        let own = kept.clone().filter(|piece| piece.stream.ptr_eq(&owner)).count();
+        let mut free = limit.saturating_sub(kept.count());
+        if stream.is_none() {
+            free = free.min(RESIDENT_PIECES.saturating_sub(own));
+        }
+        if own >= 2 * free {
+            return Err(Refusal::Full);
+        }
+        evict(pieces, limit - 1, is_kept);
+        Ok(())
+    }
+
+    /// Evicts the idle pieces beyond [`RESIDENT_BYTES`]. To be called about once a second.
+    pub(crate) fn trim(&self, now: Duration) {
+        let evicted = evict(&mut self.pieces.lock(), RESIDENT_PIECES, |piece| piece.is_in_use(now));
+        // Returning their memory may be slow, so it happens without the lock.
+        drop(evicted);
     }
 
     /// Returns a range of the file from a piece, after waiting for its fetch. A fetch that is stuck in the queue, behind
@@ -180,6 +194,18 @@ impl DataCache {
         let foreign = pieces.iter().filter(|(key, piece)| !piece.is_ready() && key.inode.cell() != cell);
         self.pieces_max + foreign.count().saturating_sub(self.pieces_max / 2)
     }
+}
+
+/// Removes the least recently used pieces that are not kept, until `remaining` are left.
+fn evict(pieces: &mut Pieces, remaining: usize, is_kept: impl Fn(&Piece) -> bool) -> Vec<Piece> {
+    let surplus = pieces.len().saturating_sub(remaining);
+    if surplus == 0 {
+        return Vec::new();
+    }
+    let evictable = pieces.iter().filter(|(_, piece)| !is_kept(piece));
+    let mut by_age: Vec<(Duration, PieceKey)> = evictable.map(|(key, piece)| (piece.used, *key)).collect();
+    by_age.sort_unstable_by_key(|(used, _)| *used);
+    by_age.iter().take(surplus).filter_map(|(_, key)| pieces.remove(key)).collect()
 }
 
 /// Reads from a piece, and drops it once the kernel has all of it.
@@ -257,6 +283,22 @@ mod tests {
         assert_eq!([0, 1, 2, 3].map(|stream| fill(stream, Duration::ZERO)), [6, 2, 1, 0]);
         assert!(cache.get(key(0)).unwrap().is_some() && cache.get(key(0)).unwrap().is_none());
         assert_eq!(fill(3, IDLE), 6);
+    }
+
+    #[test]
+    fn only_active_streams_use_more_than_the_resident_size() {
+        let cache = DataCache::new(300 << 20);
+        let stream = Position::default();
+        let fill = |first: u64, stream: Option<&Position>| {
+            let claim = |number| cache.claim(key(number), 0..1, stream, Duration::ZERO).ok();
+            (first..).map_while(claim).map(|loading| loading.complete(Bytes::from_static(b"x"))).count()
+        };
+        assert_eq!(fill(0, Some(&stream)), 200);
+        assert_eq!(fill(1000, None), 43);
+        cache.trim(IDLE / 2);
+        assert_eq!(cache.pieces.lock().len(), 243);
+        cache.trim(IDLE);
+        assert_eq!(cache.pieces.lock().len(), RESIDENT_PIECES);
     }
 
     #[test]

@@ -10,14 +10,11 @@ use super::dirty_files::DirtyFileQueue;
 use super::flusher::WriteBackQueue;
 use super::master::MasterClient;
 use super::reservations::SharedReservations;
+use super::transfers::Transfers;
 use super::workers::Workers;
 use super::write_recalls::WriteRecallPool;
 use crate::common::config::ClientOptions;
 
-/// Full pieces that wait for a flusher; the write buffer bounds them too.
-const FLUSHES_QUEUED: usize = 256;
-/// Pieces that wait to be read ahead.
-const FETCHES_QUEUED: usize = 64;
 /// Idle files cleaned up concurrently. Recalls are separate, because another client waits for them.
 const CLEANERS: usize = 4;
 /// Idle files queued for cleanup; the rest are found again at the next tick.
@@ -30,8 +27,8 @@ const CONNECTS_QUEUED: usize = 16;
 /// The queues. Their jobs come from the layer above.
 #[derive(Debug)]
 pub(crate) struct Queues {
-    pub(crate) flushers: Arc<Workers>,
-    pub(crate) fetchers: Arc<Workers>,
+    pub(crate) flushers: Arc<Transfers>,
+    pub(crate) fetchers: Arc<Transfers>,
     pub(crate) cleaners: Arc<Workers>,
     pub(crate) dirty_files: Arc<DirtyFileQueue>,
     pub(crate) deferred_commits: Arc<SharedCommits>,
@@ -44,11 +41,11 @@ pub(crate) struct Queues {
 impl Queues {
     pub(crate) fn new(options: &ClientOptions, masters: &Arc<MasterClient>, clock: &Arc<dyn Clock>) -> Self {
         let failure = masters.failure();
-        let pieces = masters.timers().pieces_in_flight();
+        let timers = masters.timers();
         let dirty_expire = Duration::from_millis(options.dirty_expire_ms);
         Self {
-            flushers: Arc::new(Workers::new("flush", pieces, FLUSHES_QUEUED, failure)),
-            fetchers: Arc::new(Workers::new("fetch", pieces, FETCHES_QUEUED, failure)),
+            flushers: Transfers::new("flush", timers, options.config.write_buffer_bytes, failure),
+            fetchers: Transfers::new("fetch", timers, options.config.read_ahead_bytes, failure),
             cleaners: Arc::new(Workers::new("clean", CLEANERS, CLEANUPS_QUEUED, failure)),
             dirty_files: Arc::new(DirtyFileQueue::new(
                 options.config.close_delay(),
@@ -65,7 +62,8 @@ impl Queues {
 
     /// Adds threads to the pools that stalled files have occupied. To be called about once a second.
     pub(crate) fn relieve(&self, has_stalls: bool) {
-        let pools = [&*self.flushers, &self.cleaners, &self.dirty_files.savers, &self.reservations.workers];
+        let pools =
+            [&self.flushers.workers, &self.cleaners, &self.dirty_files.savers, &self.reservations.workers];
         pools.into_iter().for_each(|pool| pool.relieve(has_stalls));
         self.write_recalls.relieve(has_stalls);
         self.write_back.relieve(has_stalls);

@@ -134,10 +134,10 @@ impl<Q: JobQueue> ThreadPool<Q> {
         QueueGuard { pool: self, state: self.0.state.lock() }
     }
 
-    /// Raises the number of threads that the pool may have to `size`.
-    pub(crate) fn grow_to(&self, size: usize) {
+    /// Sets the number of threads that the pool may have. Surplus threads end after their jobs.
+    pub(crate) fn resize(&self, size: usize) {
         let mut queue = self.queue();
-        queue.state.limit.grow_to(size);
+        queue.state.limit.resize(size);
         queue.wake();
     }
 

@@ -1,41 +1,71 @@
-//! A thread pool that runs closures from a bounded queue, in order.
+//! A thread pool that runs closures from a bounded queue. Single jobs run first and in order; the [lanes](Lanes) of bulk
+//! transfers share the remaining threads.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use mooseng_types::{ChunkIndex, InodeId};
+
 use super::failure::Failure;
-use super::thread_pool::{JobQueue, ThreadPool};
+use super::thread_pool::{JobQueue, QueueGuard, ThreadPool};
 use crate::common::interrupt;
+use crate::pure::lanes::Lanes;
 
 type Job = Box<dyn FnOnce() + Send>;
+
+/// A series of bulk transfers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lane {
+    /// Sends a file's full pieces.
+    Stream(InodeId),
+    /// Helps a flush of a file.
+    Flush(InodeId),
+    /// Reads ahead in a chunk.
+    Fetch(InodeId, Option<ChunkIndex>),
+}
 
 /// The pool. Dropping or closing it ends its threads once the queue is empty.
 #[derive(Debug)]
 pub(crate) struct Workers {
-    pool: ThreadPool<VecDeque<Job>>,
+    pool: ThreadPool<Jobs>,
     queued_max: usize,
 }
 
-impl JobQueue for VecDeque<Job> {
-    type Job = Job;
+#[derive(Default)]
+struct Jobs {
+    single: VecDeque<Job>,
+    lanes: Lanes<Lane, Job>,
+}
+
+impl JobQueue for Jobs {
+    type Job = (Option<Lane>, Job);
 
     const DRAINS: bool = true;
 
-    fn take(&mut self) -> Option<Job> {
-        self.pop_front()
+    fn take(&mut self) -> Option<Self::Job> {
+        if let Some(job) = self.single.pop_front() {
+            return Some((None, job));
+        }
+        let (lane, job) = self.lanes.take()?;
+        Some((Some(lane), job))
     }
 
     fn demand(&self) -> usize {
-        self.len()
+        self.single.len() + self.lanes.waiting()
     }
 }
 
 impl Workers {
     /// Creates a pool of at most `size` threads that share a queue of at most `queued_max` jobs.
     pub(crate) fn new(name: &'static str, size: usize, queued_max: usize, failure: &Arc<Failure>) -> Self {
-        let pool = ThreadPool::<VecDeque<Job>>::on(failure.threads(), name, size, VecDeque::new());
-        pool.serve(|_, job| job());
+        let pool = ThreadPool::on(failure.threads(), name, size, Jobs::default());
+        pool.serve(|pool, (lane, job)| {
+            job();
+            if let Some(lane) = lane {
+                pool.queue().lanes.finish(lane);
+            }
+        });
         Self { pool, queued_max }
     }
 
@@ -44,9 +74,9 @@ impl Workers {
         self.pool.keep_one()
     }
 
-    /// See [`ThreadPool::grow_to`].
-    pub(crate) fn grow_to(&self, size: usize) {
-        self.pool.grow_to(size);
+    /// See [`ThreadPool::resize`].
+    pub(crate) fn resize(&self, size: usize) {
+        self.pool.resize(size);
     }
 
     /// See [`ThreadPool::relieve`].
@@ -56,7 +86,7 @@ impl Workers {
 
     /// Whether a job waits for a thread.
     pub(crate) fn has_backlog(&self) -> bool {
-        !self.pool.queue().is_empty()
+        self.pool.queue().demand() > 0
     }
 
     /// Queues a job. If the queue is full or closed, or has no thread and gets none, drops the job and returns `false`.
@@ -69,14 +99,32 @@ impl Workers {
         self.submit(job).unwrap_or_else(interrupt::masked);
     }
 
+    /// Queues a job in a lane, or drops it like [`Self::try_submit`].
+    pub(crate) fn submit_in(&self, lane: Lane, job: impl FnOnce() + Send + 'static) {
+        let Some(mut queue) = self.queue_with_room() else { return };
+        queue.lanes.push(lane, Box::new(job));
+        queue.wake();
+    }
+
+    /// Whether a job of this lane waits for a thread.
+    pub(crate) fn has_waiting(&self, lane: Lane) -> bool {
+        self.pool.queue().lanes.has_waiting(lane)
+    }
+
     fn submit<J: FnOnce() + Send + 'static>(&self, job: J) -> Result<(), J> {
-        let mut queue = self.pool.queue();
-        if queue.is_closed() || queue.len() >= self.queued_max || !queue.ensure_thread() {
-            return Err(job);
-        }
-        queue.push_back(Box::new(job));
+        let Some(mut queue) = self.queue_with_room() else { return Err(job) };
+        queue.single.push_back(Box::new(job));
         queue.wake();
         Ok(())
+    }
+
+    /// Locks the queue if it takes another job.
+    fn queue_with_room(&self) -> Option<QueueGuard<'_, Jobs>> {
+        let mut queue = self.pool.queue();
+        if queue.is_closed() || queue.demand() >= self.queued_max || !queue.ensure_thread() {
+            return None;
+        }
+        Some(queue)
     }
 
     /// Stops accepting jobs and waits for the queued ones.

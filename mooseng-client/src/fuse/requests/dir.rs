@@ -368,7 +368,7 @@ fn fetch_page(client: &Client, directory: InodeId, cookie: u64, plus: bool, entr
 /// Prefetches that page and the following ones in sequence.
 fn prefetch_pages(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) -> Option<Ahead> {
     let (for_job, (sender, pages)) = (Arc::clone(client), sync_channel(PAGES_AHEAD));
-    let is_queued = client.queues.fetchers.try_submit(move || {
+    let is_queued = client.queues.fetchers.workers.try_submit(move || {
         let mut next = Some(cookie);
         for number in 1..=PAGES_AHEAD {
             let Some(cookie) = next else { return };

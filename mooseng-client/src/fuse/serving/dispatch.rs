@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Thread, ThreadId};
 use std::time::{Duration, Instant};
 
-use mooseng_env::waits;
+use mooseng_env::{machine, waits};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -134,7 +134,7 @@ impl<T> Roster<T> {
 
 impl Dispatcher {
     pub(crate) fn new(polling: Polling, stuck: Duration) -> Arc<Self> {
-        let active_max = std::thread::available_parallelism().map_or(1, usize::from);
+        let active_max = machine::cores();
         // On a single processor no program could send a request during the poll.
         let polling = Mutex::new(if active_max > 1 { polling } else { Polling::default() });
         Arc::new(Self {

@@ -254,9 +254,8 @@ impl Client {
         self.masters.set_timers(timers);
         self.chunks.set_timers(timers);
         self.inodes.all().iter().for_each(|inode| inode.lock().file.set_timers(timers));
-        let pieces = timers.pieces_in_flight();
-        self.queues.flushers.grow_to(pieces);
-        self.queues.fetchers.grow_to(pieces);
+        self.queues.flushers.set_timers(timers);
+        self.queues.fetchers.set_timers(timers);
     }
 
     /// Starts the threads that flush dirty data: for recalls of write leases, for closed files and for expired data.
@@ -355,8 +354,8 @@ impl Client {
         self.locks.close();
         self.masters.op_queue().close();
         self.queues.write_back.close();
-        self.queues.flushers.close();
-        self.queues.fetchers.close();
+        self.queues.flushers.workers.close();
+        self.queues.fetchers.workers.close();
         self.queues.reservations.workers.close();
         // Stop these while the session thread still accepts their events.
         self.queues.connectors.close();

@@ -1,5 +1,7 @@
 //! Runs the operations of a file's core on the caller's thread and performs the actions they request.
 
+mod senders;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ use super::services::Base;
 use crate::common::interrupt;
 use crate::pure::cache::inline::Content;
 use crate::pure::file::{
-    Action, CommitJob, Event, EventTime, File, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob,
-    Operation, Payload, Prepare, SendAhead, SmallContent, Step, SyncJob,
+    Action, CommitJob, Event, EventTime, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob, Operation,
+    Payload, Prepare, SmallContent, Step, SyncJob,
 };
 use crate::pure::writeback::Needs;
 use crate::runtime::chunkserver::ChunkClient;
@@ -25,7 +27,7 @@ use crate::runtime::messages::WriteOptions;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::reservations::SmallFile;
 use crate::runtime::revocations::Subject;
-use crate::runtime::workers::Workers;
+use crate::runtime::transfers::Transfers;
 use crate::{ClientError, Result};
 
 /// Longest wait before the core is polled again, in case a change is not signalled.
@@ -34,8 +36,6 @@ pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
 const SLICE: Duration = Duration::from_secs(1);
 /// How often the release of a lease checks whether a split append has ended.
 const REST_POLL: Duration = Duration::from_micros(500);
-/// Threads that help a flush with the syncs of further chunks.
-const HELPERS_MAX: usize = 7;
 
 /// How long an operation may wait for servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +60,7 @@ pub(crate) struct Executor {
     masters: Arc<MasterClient>,
     chunks: Arc<ChunkClient>,
     meta_cache: Arc<SharedCache>,
-    flushers: Arc<Workers>,
+    flushers: Arc<Transfers>,
     dirty_files: Arc<DirtyFileQueue>,
     inodes: Arc<InodeTable>,
     attr_sender: Arc<AttrSender>,
@@ -116,6 +116,9 @@ impl Executor {
         mut watch: impl FnMut(&O, &InodeGuard<'_>),
     ) -> Result<O::Output> {
         let mut core = inode.lock();
+        if self.masters.supports_packed() {
+            core.file.gather_writes();
+        }
         let mut begun = None;
         loop {
             let now = self.clock.monotonic();
@@ -194,6 +197,11 @@ impl Executor {
                     Payload::Extents(extents) => self.chunks.write_extents(&job.grant, &extents, how),
                     Payload::Piece(offset, data) => self.chunks.write(&job.grant, offset, data, how),
                 };
+                // The time of a sync or of a hole says nothing about transfers.
+                if done.is_ok() && !job.sync && !job.piece.is_hole {
+                    let bytes = job.pieces().map(|piece| piece.data.len()).sum();
+                    self.flushers.completed(bytes, job.begun, self.clock.monotonic());
+                }
                 Event::Wrote(job, done)
             }
             Action::Adopt(job) => {
@@ -325,9 +333,6 @@ impl Executor {
         let send_separately = {
             let mut core = inode.lock();
             core.attrs.publish();
-            if self.masters.supports_packed() {
-                core.file.gather_writes();
-            }
             !core.attrs.is_sent() && !core.file.fits_inline() && !self.masters.supports_deferred_changes()
         };
         let (mut is_sent, mut helped) = (!send_separately, false);
@@ -337,10 +342,10 @@ impl Executor {
                 // Send the attributes while the content goes to the chunkservers. Any still unsent are sent before the
                 // commit.
                 let (this, inode) = (Arc::clone(self), Arc::clone(inode));
-                self.flushers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
+                self.flushers.workers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
             }
             self.widen(inode, flush.sender(), &core.file);
-            let helpers = flush.helpers(&core.file).min(HELPERS_MAX);
+            let helpers = flush.helpers(&core.file).min(self.flushers.in_flight_max() - 1);
             if helped || helpers == 0 {
                 return;
             }
@@ -348,33 +353,12 @@ impl Executor {
             for _ in 0..helpers {
                 let (this, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
                 // If the queue is full, the caller does the work alone. The caller also sees any error.
-                self.flushers.try_submit(move || drop(this.run_with(&inode, flush, WaitLimit::Slice)));
+                self.flushers
+                    .workers
+                    .try_submit(move || drop(this.run_with(&inode, flush, WaitLimit::Slice)));
             }
         });
         flushed.and(self.attr_sender.send_attributes(inode))
-    }
-
-    /// Sends full pieces in the background.
-    pub(crate) fn flush_in_background(self: &Arc<Self>, inode: &Arc<Inode>) {
-        self.send_ahead(inode, SendAhead::FULL);
-    }
-
-    fn send_ahead(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead) {
-        let (this, inode) = (Arc::clone(self), Arc::clone(inode));
-        // A full queue means that the threads are busy. The next flush, which a waiting writer also starts, sends the
-        // rest. The file records any errors.
-        self.flushers.try_submit(move || {
-            let widen = |send: &SendAhead, core: &InodeGuard<'_>| this.widen(&inode, *send, &core.file);
-            drop(this.run_watched(&inode, send, WaitLimit::Call, widen));
-        });
-    }
-
-    /// Across regions, adds a thread while pieces wait. Each does the same before it sends, so all pieces that waited
-    /// for a lease leave within one round trip.
-    fn widen(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead, file: &File) {
-        if self.masters.timers().is_wan() && !self.flushers.has_backlog() && send.has_work(file) {
-            self.send_ahead(inode, send);
-        }
     }
 
     /// Releases all write leases.

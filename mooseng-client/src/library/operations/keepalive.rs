@@ -153,6 +153,8 @@ pub(crate) fn run(
             last_tick = now;
             client.background.release_idle(now);
             let has_stalls = client.inodes.all().iter().any(|inode| inode.lock().file.is_stalled());
+            client.queues.flushers.tick(now);
+            client.reader.tick(now);
             client.queues.relieve(has_stalls);
             client.locks.workers.relieve(has_stalls);
             client.access_times.send_soon(now);

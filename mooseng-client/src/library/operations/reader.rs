@@ -29,10 +29,11 @@ use crate::pure::file::write::buffer::{self, PIECE_SIZE};
 use crate::pure::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span};
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::chunkserver::read::{PendingReads, READ_TIMEOUT};
-use crate::runtime::data_cache::{DataCache, FetchTime, Loading, PieceKey, Refusal};
+use crate::runtime::data_cache::{DataCache, Loading, PieceKey, RESIDENT_BYTES, Refusal};
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
-use crate::runtime::workers::Workers;
+use crate::runtime::transfers::Transfers;
+use crate::runtime::workers::Lane;
 use crate::{ClientError, Result, Unreadable};
 
 /// Data for reads of holes and of ranges beyond the end of a copy.
@@ -59,14 +60,13 @@ enum Mode {
 #[derive(Debug)]
 pub(crate) struct Reader {
     cache: Arc<DataCache>,
-    fetch_time: FetchTime,
     group_fetched: Condvar,
     config: Arc<ClientConfig>,
     clock: Arc<dyn Clock>,
     masters: Arc<MasterClient>,
     chunks: Arc<ChunkClient>,
     meta_cache: Arc<SharedCache>,
-    fetchers: Arc<Workers>,
+    fetchers: Arc<Transfers>,
     inodes: Arc<InodeTable>,
     pub(super) attrs: Arc<AttrReader>,
     executor: Arc<Executor>,
@@ -76,7 +76,6 @@ impl Reader {
     pub(super) fn new(base: &Base<'_>, attrs: &Arc<AttrReader>, executor: &Arc<Executor>) -> Arc<Self> {
         Arc::new(Self {
             cache: Arc::clone(&base.shared.cache),
-            fetch_time: FetchTime::default(),
             group_fetched: Condvar::default(),
             config: Arc::clone(&base.services.config),
             clock: Arc::clone(&base.services.clock),
@@ -160,7 +159,8 @@ impl Reader {
 
     /// Starts the fetches that a read calls for.
     fn read_ahead(self: &Arc<Self>, file: &OpenFile, state: u64, read: Range<u64>, size: u64, now: Duration) {
-        let (inode, space) = (&file.inode, self.config.read_ahead_bytes as u64);
+        let inode = &file.inode;
+        let space = self.config.read_ahead_bytes.min(RESIDENT_BYTES) as u64;
         let mut ahead = inode.read_ahead.lock();
         let lacks_cache = file.lacks_cache.load(Ordering::Relaxed);
         let is_kept = lacks_cache && size <= space / 2;
@@ -177,15 +177,22 @@ impl Reader {
             let start = read.start - read.start % PIECE_SIZE;
             fetch(start..size.min(start + PIECE_SIZE), None);
         }
-        ahead.on_read(read, size, Timing { now, fetch: self.fetch_time.get() }, |range, stream| {
-            fetch(range, Some(stream))
-        });
+        let span_bytes = self.fetchers.span_bytes() as u64;
+        let timing = Timing { now, fetch: self.fetchers.latency(), span_bytes };
+        ahead.on_read(read, size, timing, |range, stream| fetch(range, Some(stream)));
+    }
+
+    /// Shrinks an idle window, and frees its pieces. To be called about once a second.
+    pub(super) fn tick(&self, now: Duration) {
+        self.fetchers.tick(now);
+        self.cache.trim(now);
     }
 
     fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, loading: Loading, state: u64, range: Range<u64>) {
         let (this, inode) = (Arc::clone(self), Arc::clone(inode));
+        let lane = Lane::Fetch(inode.id, ChunkIndex::of_offset(range.start));
         // If the queue is full, the claim is dropped with the job and readers fetch the piece themselves.
-        self.fetchers.try_submit(move || {
+        self.fetchers.workers.submit_in(lane, move || {
             if !loading.start() {
                 return;
             }
@@ -194,7 +201,7 @@ impl Reader {
             // Data read while the content changed matches no version of it.
             let still = inode.lock().file.cacheable().0 == state;
             if let (Ok(data), true) = (read, still) {
-                this.fetch_time.note(this.clock.monotonic().saturating_sub(begun));
+                this.fetchers.completed(data.len(), begun, this.clock.monotonic());
                 loading.complete(data);
             }
         });

@@ -9,6 +9,7 @@ use mooseng_protocol::transport::prefer_responding;
 use super::START_TIMEOUT;
 use crate::common::config::{ClientOptions, WRITE_BUFFER_MIN};
 use crate::common::ledger::Ledger;
+use crate::pure::rpc::window::SPAN_MIN;
 use crate::runtime::budget::SharedBudget;
 use crate::runtime::credentials::Credentials;
 use crate::runtime::data_cache::DataCache;
@@ -18,7 +19,7 @@ use crate::runtime::metrics::RpcMetrics;
 use crate::runtime::wire::Identity;
 use crate::{ClientError, Result};
 
-/// Each storage class of a cell can always use this fraction of the write buffer, even if stalled files have filled it.
+/// Each storage class of a cell can always use this fraction of the smallest span, even if stalled files have filled the buffer.
 const GUARANTEED_SHARE: usize = 8;
 /// Bytes of read buffers kept for reuse, in addition to read-ahead data.
 const KEPT_BYTES: usize = 32 << 20;
@@ -85,7 +86,7 @@ impl Resources {
             export: OnceLock::new(),
             write_budget: SharedBudget::new(
                 write_bytes,
-                WRITE_BUFFER_MIN.max(write_bytes / GUARANTEED_SHARE),
+                WRITE_BUFFER_MIN.max(write_bytes.min(SPAN_MIN) / GUARANTEED_SHARE),
             ),
             // Partial pieces take as much memory as full ones.
             write_memory: BufferPool::new(2 * write_bytes),

@@ -23,7 +23,7 @@ use crate::pure::file::write::buffer::PIECE_SIZE;
 use crate::pure::file::{Append, Syscall};
 use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;
-use crate::runtime::workers::Workers;
+use crate::runtime::transfers::Transfers;
 use crate::{ClientError, Result};
 
 /// Writes, flushes and syncs through open files.
@@ -31,7 +31,7 @@ use crate::{ClientError, Result};
 pub(crate) struct Writer {
     clock: Arc<dyn Clock>,
     masters: Arc<MasterClient>,
-    flushers: Arc<Workers>,
+    flushers: Arc<Transfers>,
     write_back: Arc<WriteBackQueue>,
     admission: Arc<Admission>,
     inodes: Arc<InodeTable>,

@@ -10,6 +10,7 @@ mod packed;
 mod regions;
 mod release;
 mod sparse;
+mod streams;
 mod write_back;
 
 use mooseng_types::{CHUNK_SIZE, ChunkIndex, Code, FsError, SetAttr, TimeNs};

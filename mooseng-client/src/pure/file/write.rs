@@ -9,6 +9,7 @@ pub(crate) mod expiry;
 pub(crate) mod failures;
 pub(crate) mod fence;
 pub(crate) mod flush;
+mod gap;
 pub(crate) mod gather;
 pub(crate) mod lease;
 pub(crate) mod losses;

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use mooseng_types::RTT_MAX;
 
-/// Pieces in flight within one site, and across the longest link.
-const PIECES_IN_FLIGHT: (usize, usize) = (8, 64);
+/// The smallest window within one site, in pieces.
+const WINDOW_IN_SITE: usize = 8;
+/// The same across the longest link.
+const WINDOW_FARTHEST: usize = 64;
 
 /// The timers for a configured round-trip time. The default is that of a cluster without regions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -137,12 +139,6 @@ impl Timers {
         self.plus(200, 2)
     }
 
-    /// Returns how long a writer leaves a full buffer to the background threads. They may need a lease, a connection and
-    /// a write before they free any of it.
-    pub(crate) fn buffer_drain(self) -> Duration {
-        self.plus(0, 8)
-    }
-
     /// Returns how long a listing waits for a prefetched page before it requests the page itself, because the fetcher
     /// thread may be waiting for a chunkserver.
     pub(crate) fn prefetched_page(self) -> Duration {
@@ -155,9 +151,9 @@ impl Timers {
         Duration::from_secs(if self.is_wan() { 55 } else { 10 })
     }
 
-    /// Returns how many pieces of 1 MiB are written, and how many read ahead, at once: enough for 400 MiB/s.
-    pub(crate) fn pieces_in_flight(self) -> usize {
-        (PIECES_IN_FLIGHT.0 + self.rtt.as_millis() as usize * 2 / 5).min(PIECES_IN_FLIGHT.1)
+    /// Returns how many pieces of 1 MiB may be in flight before anything is measured: enough for 400 MiB/s.
+    pub(crate) fn smallest_window(self) -> usize {
+        (WINDOW_IN_SITE + self.rtt.as_millis() as usize * 2 / 5).min(WINDOW_FARTHEST)
     }
 }
 
@@ -187,7 +183,7 @@ mod tests {
     fn single_site_has_no_allowance() {
         let timers = Timers::new(Duration::ZERO);
         assert_eq!(in_ms(timers), [1000, 50, 50, 300, 500, 1000, 250, 1500, 50, 200, 20, 10_000]);
-        assert_eq!((timers, timers.is_wan(), timers.pieces_in_flight()), (Timers::default(), false, 8));
+        assert_eq!((timers, timers.is_wan(), timers.smallest_window()), (Timers::default(), false, 8));
     }
 
     #[test]
@@ -204,7 +200,7 @@ mod tests {
     #[test]
     fn excessive_round_trip_time_is_capped() {
         assert_eq!(Timers::without_regions(Duration::MAX), Timers::FIRST_CONTACT);
-        let pieces = |ms| Timers::new(Duration::from_millis(ms)).pieces_in_flight();
+        let pieces = |ms| Timers::new(Duration::from_millis(ms)).smallest_window();
         assert_eq!([100, 300].map(pieces), [48, 64]);
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{CellId, ClassId, invariant};
 
-/// What a file may hold in place of stalled data before any of its own has reached a server.
+/// What a file may hold beyond the span, or in place of stalled data before any of its own has reached a server.
 const FIRST_WINDOW: usize = 1 << 20;
 
 /// Files that tend to stall together: those of one storage class in one cell.
@@ -43,14 +43,20 @@ impl Budget {
         self.used
     }
 
-    /// Adds `bytes` to a file's share if they fit. A file changes its group only while it holds nothing.
-    pub(crate) fn take(&mut self, share: &mut Share, group: Group, bytes: usize) -> bool {
+    /// Adds `bytes` to a file's share if they fit into the limit, and into the `span` that its cell can use. A file changes
+    /// its group only while it holds nothing.
+    pub(crate) fn take(&mut self, share: &mut Share, group: Group, bytes: usize, span: usize) -> bool {
         let group = share.group.filter(|_| share.bytes > 0).unwrap_or(group);
         let window = share.drained.saturating_add(FIRST_WINDOW).min(self.guaranteed);
         let may_borrow = !share.is_stalled && share.bytes < window;
         let borrowed = if may_borrow { self.stalled.min(self.limit) } else { 0 };
+        let of_cell = self.groups.range((group.0, None)..).take_while(|((cell, _), _)| *cell == group.0);
+        let in_cell: usize = of_cell.map(|(_, bytes)| bytes).sum();
+        // After the span has shrunk, other files must not wait until a large one has drained.
+        let fits_span = in_cell + bytes <= span.saturating_add(borrowed) || share.bytes < FIRST_WINDOW;
+        let fits = fits_span && self.used + bytes <= self.limit + borrowed;
         let in_group = self.groups.entry(group).or_default();
-        if self.used + bytes > self.limit + borrowed && *in_group + bytes > self.guaranteed {
+        if !fits && *in_group + bytes > self.guaranteed {
             return false;
         }
         *in_group += bytes;
@@ -104,7 +110,24 @@ mod tests {
 
     /// Returns how many more MiB the file gets.
     fn fill(budget: &mut Budget, share: &mut Share, group: Group) -> usize {
-        (0..1000).take_while(|_| budget.take(share, group, MIB)).count()
+        fill_span(budget, share, group, usize::MAX)
+    }
+
+    fn fill_span(budget: &mut Budget, share: &mut Share, group: Group, span: usize) -> usize {
+        (0..1000).take_while(|_| budget.take(share, group, MIB, span)).count()
+    }
+
+    #[test]
+    fn cell_uses_its_span_within_the_limit() {
+        let mut budget = Budget::new(512 * MIB, 8 * MIB);
+        let mut stream = Share::default();
+        assert_eq!(fill_span(&mut budget, &mut stream, GROUP, 64 * MIB), 64);
+        assert_eq!(fill_span(&mut budget, &mut stream, GROUP, 256 * MIB), 192);
+        assert_eq!(fill_span(&mut budget, &mut Share::default(), GROUP, 64 * MIB), 1, "the span has shrunk");
+        let other_cell = (CellId::from_raw(1), None);
+        assert_eq!(fill_span(&mut budget, &mut Share::default(), other_cell, 64 * MIB), 64);
+        fill_span(&mut budget, &mut stream, GROUP, 1024 * MIB);
+        assert_eq!(budget.used(), 512 * MIB);
     }
 
     #[test]

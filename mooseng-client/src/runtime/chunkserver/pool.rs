@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::pure::rpc::liveness::Liveness;
 use crate::runtime::wire;
 
-/// Maximum idle connections per server, and separately those with a late reply: as many as pieces can be in flight.
+/// Maximum idle connections per server, and separately those with a late reply. A busy one is idle only for a moment.
 const IDLE_MAX: usize = 64;
 
 /// The unused connections to one server.

@@ -37,7 +37,7 @@ pub(super) struct Bounds {
 impl Bounds {
     pub(super) fn of(timers: Timers) -> Self {
         let dials = if timers.is_wan() { 16 } else { 4 };
-        Self { dials, open: 4 * timers.pieces_in_flight(), patience: timers.poll_masters_after() }
+        Self { dials, open: 4 * timers.smallest_window(), patience: timers.poll_masters_after() }
     }
 }
 

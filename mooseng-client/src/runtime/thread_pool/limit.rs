@@ -24,8 +24,8 @@ impl Limit {
         self.size + self.spares
     }
 
-    pub(super) fn grow_to(&mut self, size: usize) {
-        self.size = self.size.max(size);
+    pub(super) fn resize(&mut self, size: usize) {
+        self.size = size;
     }
 
     pub(super) fn job_begun(&mut self) {

@@ -193,7 +193,7 @@ impl Transfer<'_> {
         let (start, failure) = (range.start, ranges.masters.failure());
         let segment =
             Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
-        let wanted = pieces.min(ranges.masters.timers().pieces_in_flight()).saturating_sub(1);
+        let wanted = pieces.min(ranges.masters.timers().smallest_window()).saturating_sub(1);
         let helpers = wanted.min(HELPERS_MAX.saturating_sub(HELPERS.fetch_add(wanted, Ordering::Relaxed)));
         let token = interrupt::current();
         thread::scope(|scope| {

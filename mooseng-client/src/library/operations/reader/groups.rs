@@ -41,7 +41,7 @@ impl Reader {
             let group = self.masters.contents.lock().begin_group(attr.inode, until);
             if let Some(group) = group {
                 let fetch = Fetch { reader: Arc::clone(self), files: group.files };
-                self.fetchers.try_submit(move || fetch.run(group.goal));
+                self.fetchers.workers.try_submit(move || fetch.run(group.goal));
             }
         }
         let mut contents = self.masters.contents.lock();
@@ -84,7 +84,7 @@ impl Fetch {
             let is_member = |file: &mut InodeId| members.iter().any(|it| it.content.0.attr.inode == *file);
             let part =
                 Self { reader: Arc::clone(&reader), files: self.files.extract_if(.., is_member).collect() };
-            reader.fetchers.try_submit(move || {
+            reader.fetchers.workers.try_submit(move || {
                 let Self { reader, .. } = &part;
                 let read = reader.chunks.read_group(&server, &members, READ_AHEAD_TIMEOUT);
                 let (mut contents, now) = (reader.masters.contents.lock(), reader.clock.monotonic());

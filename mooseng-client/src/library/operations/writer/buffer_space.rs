@@ -5,31 +5,34 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Writer;
-use crate::library::operations::executor::WaitLimit;
 use crate::library::operations::inode::Inode;
 use crate::pure::file::Flush;
+use crate::pure::rpc::window::SPAN_MIN;
 use crate::runtime::budget::Permit;
 use crate::{ClientError, Result};
 
 /// How long a writer waits for buffer space before it flushes data itself.
 const BUFFER_WAIT: Duration = Duration::from_millis(100);
-/// How long it waits for the data that other files are sending, before extents that may still grow are sent too.
+/// How long it waits for the data that is being sent in the background, before extents that may still grow are sent too.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
+/// A file with more extents is not a stream. More memory would only make its flush search longer.
+const STREAM_EXTENTS_MAX: usize = 4096;
 
 impl Writer {
     /// Reserves space for a write. After waiting in vain, it flushes this file's dirty data, and has that of the others
     /// flushed. It never waits for another file's servers.
     pub(super) fn reserve_buffer(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
-        let (start, group) = (self.clock.monotonic(), (self.masters.cell().id, inode.lock().file.class()));
+        let start = self.clock.monotonic();
         let mut is_first = true;
         loop {
-            if let Some(permit) = inode.account.acquire(group, bytes, BUFFER_WAIT) {
+            if let Some(permit) = self.acquire(inode, bytes, BUFFER_WAIT) {
                 return Ok(permit);
             }
             self.masters.check_wait()?;
             let waited = self.clock.monotonic().saturating_sub(start);
-            // A flush ends only when nothing is in flight, which leaves a long link idle.
-            if waited < self.masters.timers().buffer_drain() && inode.lock().file.is_streaming() {
+            // A flush ends only when nothing is in flight, which would empty the window.
+            if waited < STREAM_WAIT && inode.lock().file.is_streaming() {
+                self.executor.flush_in_background(inode);
                 continue;
             }
             if !is_first && waited > 2 * self.masters.time_limit() {
@@ -43,13 +46,23 @@ impl Writer {
                 || waited < STREAM_WAIT && self.inodes.all().iter().any(is_streaming);
             // The next sync reports any failure to send.
             self.send_all(inode, growing);
-            if let Some(permit) = inode.account.acquire(group, bytes, Duration::ZERO) {
+            if let Some(permit) = self.acquire(inode, bytes, Duration::ZERO) {
                 return Ok(permit);
             }
             if !inode.lock().file.is_stalled() {
                 self.drain_healthy_files(growing);
             }
         }
+    }
+
+    /// Waits up to `time_limit` for space within the span of the window.
+    fn acquire(&self, inode: &Inode, bytes: usize, time_limit: Duration) -> Option<Permit> {
+        let core = inode.lock();
+        let group = (self.masters.cell().id, core.file.class());
+        let is_stream = core.file.buffered_extents() <= STREAM_EXTENTS_MAX;
+        drop(core);
+        let span_bytes = if is_stream { self.flushers.span_bytes() } else { SPAN_MIN };
+        inode.account.acquire(group, bytes, span_bytes, time_limit)
     }
 
     fn drain_healthy_files(self: &Arc<Self>, growing: bool) {
@@ -64,7 +77,7 @@ impl Writer {
                     this.send_all(&drained, growing);
                     drained.is_draining.store(false, Ordering::Release);
                 };
-                if !self.flushers.try_submit(drain) {
+                if !self.flushers.workers.try_submit(drain) {
                     return inode.is_draining.store(false, Ordering::Release);
                 }
             }
@@ -72,13 +85,13 @@ impl Writer {
     }
 
     /// Sends dirty data; with `growing`, keeps extents that may still grow.
-    fn send_all(&self, inode: &Inode, growing: bool) {
+    fn send_all(&self, inode: &Arc<Inode>, growing: bool) {
         let now = self.clock.monotonic();
         let send = match growing {
             true => Flush::only_send(&inode.lock().file, now),
             false => Flush::new(&inode.lock().file, false, now),
         };
-        if let Err(error) = self.executor.run_with(inode, send, WaitLimit::Slice) {
+        if let Err(error) = self.executor.flush_for_space(inode, send) {
             tracing::debug!(inode = %inode.id, %error, "failed to flush dirty data to free buffer space");
         }
     }

@@ -9,12 +9,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::rpc::window::SPAN_PER_TRANSFER;
 
 /// The window grows to this size at any rate, because the kernel itself requests this much at once.
 const WINDOW_MIN: u64 = 4 << 20;
-const WINDOW_MAX: u64 = 32 << 20;
-/// The window lasts for this many consecutive fetches. It is refilled when half is used, and some fetches are slow.
-const FETCHES: u128 = 4;
+/// The window lasts for this many consecutive fetches. A fast stream then reads several chunks at once.
+const FETCHES: u32 = SPAN_PER_TRANSFER as u32;
+/// The window lasts for no longer than this, so a slow link fetches little that may be wasted.
+const LASTS_MAX: Duration = Duration::from_secs(4);
+/// The cache may evict a piece whose stream has not read for this long.
+pub(crate) const IDLE: Duration = Duration::from_secs(5);
 /// The kernel's own read-ahead sends concurrent requests that arrive out of order, so a stream may lack this much.
 const TOLERANCE: u64 = 2 << 20;
 /// Prefetching starts when a stream has read this much, or a 16th of it from the start of the file.
@@ -25,12 +29,14 @@ const STREAMS_MAX: usize = 64;
 /// A change voids all prefetched pieces, so nothing is prefetched while changes follow each other within this time.
 const CALM: Duration = Duration::from_millis(250);
 
-/// The times by which the window is sized.
+/// The measurements by which the window is sized.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Timing {
     pub(crate) now: Duration,
     /// How long it takes to fetch a piece.
     pub(crate) fetch: Duration,
+    /// The largest window that the servers' rate justifies.
+    pub(crate) span_bytes: u64,
 }
 
 /// The offset below which a stream needs no more data. The stream's pieces refer to it weakly.
@@ -133,34 +139,43 @@ impl Stream {
         is_long && self.skipped * DENSITY <= self.read
     }
 
-    /// Refills the window when half of it is used, so that the fetches overlap with the program's work.
+    /// Refills the window when a quarter of it is used, so that the fetches overlap with the program's work.
     fn refill(
         &mut self,
         file_size: u64,
         timing: Timing,
         mut fetch: impl FnMut(Range<u64>, &Position) -> bool,
     ) {
-        if self.fetched_to.saturating_sub(self.next) > self.window / 2 {
+        if timing.now >= self.refilled.0 + IDLE {
+            // The pieces may have been evicted.
+            self.fetched_to = self.fetched_to.min(self.next);
+        }
+        if self.fetched_to.saturating_sub(self.next) > self.window - self.window / 4 {
             return;
         }
         self.resize(timing);
         while self.fetched_to < (self.next + self.window).min(file_size) {
             let end = (self.fetched_to + 1).next_multiple_of(PIECE_SIZE).min(file_size);
             if !fetch(self.fetched_to..end, &self.position) {
+                // A refusal searches the whole cache, so the stream does not ask again with its next read.
+                self.window = self.fetched_to.saturating_sub(self.next).max(PIECE_SIZE);
                 return;
             }
             self.fetched_to = end;
         }
     }
 
-    /// Moves the window towards what the rate since the last refill needs, by a factor of two at most. It stays below
-    /// what the stream has read, which bounds the waste when the stream ends.
+    /// Moves the window towards what the rate since the last refill needs. It shrinks slowly, because a program waits
+    /// for one chunk and then reads the next ones at once. It stays below what the stream has read, which bounds the waste
+    /// when the stream ends.
     fn resize(&mut self, timing: Timing) {
         let (then, was_at) = std::mem::replace(&mut self.refilled, (timing.now, self.next));
         let passed_us = timing.now.saturating_sub(then).as_micros().max(1);
-        let needed = u128::from(self.next - was_at) * timing.fetch.as_micros() * FETCHES / passed_us;
-        let needed = u64::try_from(needed).unwrap_or(u64::MAX).clamp(WINDOW_MIN, WINDOW_MAX);
-        self.window = needed.clamp(self.window / 2, self.window * 2).min(self.read).max(PIECE_SIZE);
+        let lasts_us = (timing.fetch * FETCHES).min(LASTS_MAX).as_micros();
+        let needed = u128::from(self.next - was_at) * lasts_us / passed_us;
+        let needed = u64::try_from(needed).unwrap_or(u64::MAX).min(timing.span_bytes).max(WINDOW_MIN);
+        let window = needed.clamp(self.window - self.window / 8, self.window * 2);
+        self.window = window.min(self.read).max(PIECE_SIZE);
     }
 }
 
@@ -214,6 +229,24 @@ mod tests {
     }
 
     #[test]
+    fn stream_that_has_rested_asks_for_its_window_again() {
+        let mut ahead = ReadAhead::default();
+        let mut first_fetched = |at: u64, now: Duration| {
+            let mut first = None;
+            ahead.on_read(at..at + MIB, SIZE, Timing { now, ..Timing::default() }, |range, _| {
+                first.get_or_insert(range.start);
+                true
+            });
+            first
+        };
+        for number in 0..20 {
+            first_fetched(number * MIB, Duration::ZERO);
+        }
+        assert_eq!(first_fetched(20 * MIB, Duration::ZERO), Some(24 * MIB));
+        assert_eq!(first_fetched(21 * MIB, IDLE), Some(22 * MIB));
+    }
+
+    #[test]
     fn frequent_changes_suspend_caching() {
         let mut ahead = ReadAhead::default();
         let calm =
@@ -224,10 +257,12 @@ mod tests {
     #[test]
     fn window_follows_read_rate_and_fetch_time() {
         let (mut ahead, mut at, mut now) = (ReadAhead::default(), 0, Duration::ZERO);
-        for (ms_per_mib, fetch_ms, window_mib) in [(1, 3, 12), (1, 50, 32), (10, 50, 20), (1000, 50, 4)] {
-            for _ in 0..200 {
+        for (ms_per_mib, fetch_ms, window_mib) in
+            [(1, 3, 24), (1, 50, 400), (1, 100, 512), (10, 50, 40), (1000, 50, 4), (4000, 32_000, 4)]
+        {
+            for _ in 0..2000 {
                 now += Duration::from_millis(ms_per_mib);
-                let timing = Timing { now, fetch: Duration::from_millis(fetch_ms) };
+                let timing = Timing { now, fetch: Duration::from_millis(fetch_ms), span_bytes: 512 * MIB };
                 ahead.on_read(at..at + MIB, 1 << 40, timing, |_, _| true);
                 at += MIB;
             }

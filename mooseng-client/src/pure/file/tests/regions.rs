@@ -11,7 +11,7 @@ fn distant_file(cluster: &mut Cluster) -> File {
 }
 
 /// Returns the next action of an operation, after any backoff.
-fn next_action(
+pub(super) fn next_action(
     cluster: &mut Cluster,
     file: &mut File,
     operation: &mut impl Operation<Output = ()>,
@@ -68,15 +68,6 @@ fn write_that_overtakes_the_sync_is_synced_again() {
     fsync(&mut cluster, 1, &mut a).unwrap();
     (1..=2).for_each(|server| cluster.power_cut(server));
     assert_eq!(cluster.read(1, &mut a, MIB as u64, MIB as u64).unwrap(), data);
-}
-
-#[test]
-fn next_chunk_is_leased_before_earlier_pieces_are_sent() {
-    let mut cluster = Cluster::new(2);
-    let mut a = distant_file(&mut cluster);
-    cluster.write(&mut a, CHUNK_SIZE - MIB as u64, &pattern(2 * MIB, 1));
-    cluster.run(1, &mut a, SendFull).unwrap();
-    assert_eq!(cluster.log, ["grant", "grant", "write", "write"]);
 }
 
 #[test]

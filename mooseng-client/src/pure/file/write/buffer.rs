@@ -220,17 +220,33 @@ impl WriteBuffer {
         self.dirty_end().max(in_flight.map_or(0, |(start, extent)| start + extent.data.len() as u64))
     }
 
+    /// Returns the first unacknowledged offset from `offset` on.
+    pub(crate) fn first_byte_from(&self, offset: u64) -> Option<u64> {
+        let from = offset - offset % PIECE_SIZE;
+        let unsent = self.dirty.range(from..).find(|(at, extent)| **at + extent.data.len() as u64 > offset);
+        let sent = self.in_flight.range(from..).find(|(at, extent)| **at + extent.data.len() as u64 > offset);
+        let starts = [unsent.map(|(at, _)| *at), sent.map(|(at, _)| *at)];
+        Some(starts.into_iter().flatten().min()?.max(offset))
+    }
+
+    /// Returns the number of unsent extents.
+    pub(crate) fn extents(&self) -> usize {
+        self.dirty.len()
+    }
+
     /// Returns, in order, the chunks of extents that `which` allows and that are not being sent.
     pub(crate) fn waiting_chunks(&self, which: Take) -> Vec<ChunkIndex> {
         let again = self.in_flight.iter().filter(|(at, extent)| which.allows_again(**at, extent));
-        let unsent = self.dirty.iter().filter(|(start, extent)| {
-            which.allows(**start, extent) && !self.is_in_flight(**start, extent.data.len())
-        });
-        let mut chunks: Vec<ChunkIndex> = again
-            .map(|(at, _)| at)
-            .chain(unsent.map(|(at, _)| at))
-            .filter_map(|at| ChunkIndex::of_offset(*at))
-            .collect();
+        let mut chunks: Vec<ChunkIndex> = again.filter_map(|(at, _)| ChunkIndex::of_offset(*at)).collect();
+        let is_waiting = |(at, extent): &(&u64, &Dirty)| {
+            which.allows(**at, extent) && !self.is_in_flight(**at, extent.data.len())
+        };
+        // One extent of each chunk is enough; looking at all would make a flush quadratic.
+        let mut from = 0;
+        while let Some((at, _)) = self.dirty.range(from..).find(is_waiting) {
+            chunks.extend(ChunkIndex::of_offset(*at));
+            from = (at + 1).next_multiple_of(mooseng_types::CHUNK_SIZE);
+        }
         chunks.sort_unstable();
         chunks.dedup();
         chunks
@@ -239,9 +255,19 @@ impl WriteBuffer {
     /// Takes the first extent that `which` and `usable` allow and that overlaps none in flight, and marks it in flight.
     /// `usable` receives its offset, its length and whether it was in flight before.
     pub(crate) fn take(&mut self, which: Take, usable: impl Fn(u64, usize, bool) -> bool) -> Option<Piece> {
+        self.take_within(0..u64::MAX, which, usable)
+    }
+
+    /// Like [`Self::take`], for the extents that begin in `range`.
+    pub(crate) fn take_within(
+        &mut self,
+        range: Range<u64>,
+        which: Take,
+        usable: impl Fn(u64, usize, bool) -> bool,
+    ) -> Option<Piece> {
         let again = self
             .in_flight
-            .iter_mut()
+            .range_mut(range.clone())
             .find(|(at, extent)| which.allows_again(**at, extent) && usable(**at, extent.data.len(), true));
         if let Some((offset, extent)) = again {
             extent.sending = true;
@@ -254,7 +280,7 @@ impl WriteBuffer {
         }
         let start = self
             .dirty
-            .iter()
+            .range(range)
             .find(|(start, extent)| {
                 which.allows(**start, extent)
                     && usable(**start, extent.data.len(), false)

@@ -29,6 +29,11 @@ impl SendAhead {
     /// Sends full pieces.
     pub(crate) const FULL: Self = Self(Take::Full);
 
+    /// Whether this operation sends only full pieces.
+    pub(crate) fn is_stream(self) -> bool {
+        self.0 == Take::Full
+    }
+
     /// Whether a piece waits that this operation could send.
     pub(crate) fn has_work(self, file: &File) -> bool {
         file.has_servers() && !file.buffer.waiting_chunks(self.0).is_empty()
@@ -47,6 +52,10 @@ impl Operation for SendAhead {
             return Step::Do(action);
         }
         match file.send_step(self.0, false, now) {
+            Progress::Do(Action::Write(mut job)) => {
+                file.gather(&mut job, self.0);
+                Step::Do(Action::Write(job))
+            }
             Progress::Do(action) => Step::Do(action),
             Progress::Ready | Progress::Wait(_) => Step::Done(Ok(())),
         }
@@ -67,6 +76,10 @@ pub struct Flush {
     commits: bool,
     /// Chunks after this one are skipped.
     last: Option<ChunkIndex>,
+    /// The length of the file when the flush began.
+    size: u64,
+    /// Chunks after this one hold only later writes.
+    last_written: Option<ChunkIndex>,
 }
 
 impl Flush {
@@ -85,6 +98,8 @@ impl Flush {
             only_send: false,
             commits: true,
             last: None,
+            size: file.size,
+            last_written: file.last_written_chunk(),
         }
     }
 
@@ -106,11 +121,19 @@ impl Flush {
 
     /// Returns the operation with which other threads can send this flush's pieces.
     pub(crate) fn sender(&self) -> SendAhead {
-        SendAhead(Take::UpTo(self.mark))
+        SendAhead(self.extents())
+    }
+
+    fn extents(&self) -> Take {
+        match self.last {
+            _ if self.only_send => Take::ForSpace(self.mark),
+            Some(last) => Take::Through(last, self.mark),
+            None => Take::UpTo(self.mark),
+        }
     }
 
     fn covers(&self, index: ChunkIndex) -> bool {
-        self.last.is_none_or(|last| index <= last)
+        self.last.is_none_or(|last| index <= last) && Some(index) <= self.last_written
     }
 
     fn is_sent(&self, file: &File) -> bool {
@@ -140,11 +163,7 @@ impl Flush {
             Progress::Ready => {}
             other => return other,
         }
-        let which = match self.last {
-            _ if self.only_send => Take::ForSpace(self.mark),
-            Some(last) => Take::Through(last, self.mark),
-            None => Take::UpTo(self.mark),
-        };
+        let which = self.extents();
         match file.send_step(which, false, now) {
             Progress::Do(Action::Write(mut job)) => {
                 file.gather(&mut job, which);
@@ -200,9 +219,17 @@ impl Flush {
         if known && self.has_committed {
             return Progress::Ready;
         }
-        let scope: Option<Vec<ChunkIndex>> =
-            self.last.map(|_| targets.iter().map(|(index, ..)| *index).collect());
-        let progress = file.commit_step(scope.as_deref(), false, now);
+        // A later chunk would extend the file over those that are not sent yet.
+        let is_partial = self.last.is_some() || file.leases.keys().any(|index| !self.covers(*index));
+        let mut progress = if is_partial {
+            let chunks: Vec<ChunkIndex> = targets.iter().map(|(index, ..)| *index).collect();
+            file.commit_step(Some(&chunks), false, now)
+        } else {
+            file.commit_step(None, false, now)
+        };
+        if let Progress::Do(Action::Commit(job)) = &mut progress {
+            file.end_before_gap(job, self.size);
+        }
         self.has_committed |= !matches!(progress, Progress::Wait(_));
         progress
     }

@@ -7,7 +7,7 @@ use super::buffer::Take;
 use super::lease::WriteLease;
 use crate::pure::file::{File, WriteJob};
 
-fn is_replicated(lease: &WriteLease) -> bool {
+pub(super) fn is_replicated(lease: &WriteLease) -> bool {
     lease.patch.is_none() && lease.code().is_none()
 }
 
@@ -25,13 +25,12 @@ impl File {
         let lease = self.leases.get_mut(&job.lease.index).filter(|lease| may_gather && is_replicated(lease));
         let Some(lease) = lease else { return };
         let mut bytes = job.piece.data.len();
-        while job.more.len() + 1 < EXTENTS_MAX {
+        while job.more.len() + 1 < EXTENTS_MAX && bytes < EXTENTS_BYTES_MAX {
             let last = job.more.last().unwrap_or(&job.piece);
             let rest = last.offset + last.data.len() as u64..start + CHUNK_SIZE;
             // Holes count as sent before.
-            let fits =
-                |at, length, again: bool| !again && rest.contains(&at) && bytes + length <= EXTENTS_BYTES_MAX;
-            let Some(piece) = self.buffer.take(which, fits) else { break };
+            let fits = |_, length, again: bool| !again && bytes + length <= EXTENTS_BYTES_MAX;
+            let Some(piece) = self.buffer.take_within(rest, which, fits) else { break };
             bytes += piece.data.len();
             lease.blocks.write(piece.offset - start, piece.data.len() as u64);
             job.more.push(piece);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{ChunkCause, ChunkIndex, INLINE_MAX, PATCH_RANGES_MAX};
+use mooseng_types::{CHUNK_SIZE, ChunkCause, ChunkIndex, INLINE_MAX, PATCH_RANGES_MAX};
 
 use super::buffer::{PIECE_SIZE, Piece, Take};
 use super::lease::{GrantParams, Phase, Verdict, WriteLease};
@@ -177,24 +177,37 @@ impl File {
         }
     }
 
+    /// Takes a piece of the chunk with the fewest requests in flight, so that one file keeps several disks busy.
     fn take_piece(&mut self, which: Take, closing: bool, now: Duration) -> Option<Piece> {
-        let (leases, tail) = (&self.leases, self.overwrites.ordered);
-        let usable = |at: u64, length: usize, again: bool| {
-            let index = ChunkIndex::of_offset(at);
-            index.and_then(|index| Some((index, leases.get(&index)?))).is_some_and(|(index, lease)| {
-                lease.phase == Phase::Held
-                    && (closing || !lease.closing)
-                    && now >= lease.failures.not_before
-                    && !lease.is_lost()
-                    && (lease.users == 0 || tail != Some(LeaseKey { index, number: lease.number }))
-                    && match lease.writable(at - index.start(), length) {
-                        Writable::Now => true,
-                        Writable::Last => again || !which.continues(),
-                        Writable::Never => false,
-                    }
-            })
-        };
-        if self.resizing { None } else { self.buffer.take(which, usable) }
+        if self.resizing {
+            return None;
+        }
+        let mut chunks = self.buffer.waiting_chunks(which);
+        chunks.sort_by_key(|index| self.leases.get(index).map(|lease| lease.users));
+        for index in chunks {
+            let Some(lease) = self.leases.get(&index) else { continue };
+            let is_tail = self.overwrites.ordered == Some(LeaseKey { index, number: lease.number });
+            let is_usable = lease.phase == Phase::Held
+                && (closing || !lease.closing)
+                && now >= lease.failures.not_before
+                && !lease.is_lost()
+                && (lease.users == 0 || !is_tail);
+            if !is_usable {
+                continue;
+            }
+            let is_writable =
+                |at: u64, length: usize, again: bool| match lease.writable(at - index.start(), length) {
+                    Writable::Now => true,
+                    Writable::Last => again || !which.continues(),
+                    Writable::Never => false,
+                };
+            let piece =
+                self.buffer.take_within(index.start()..index.start() + CHUNK_SIZE, which, is_writable);
+            if piece.is_some() {
+                return piece;
+            }
+        }
+        None
     }
 
     /// Starts a write under a lease that is held.
@@ -222,12 +235,9 @@ impl File {
         }
     }
 
-    /// Across regions, advances the lease of a later chunk while earlier pieces are still being sent, so that its round
-    /// trip does not drain the pipeline.
+    /// Advances the lease of a later chunk while earlier pieces are still being sent, so that its round trip does not drain
+    /// the pipeline.
     pub(crate) fn lease_ahead(&mut self, which: Take, now: Duration) -> Option<Action> {
-        if !self.timers.is_wan() {
-            return None;
-        }
         self.buffer.waiting_chunks(which).into_iter().find_map(|index| {
             match self.advance_lease(index, false, now) {
                 Progress::Do(action) => Some(action),

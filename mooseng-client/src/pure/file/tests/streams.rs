@@ -1,0 +1,79 @@
+//! Tests of a stream whose pieces are in flight in several chunks at once.
+
+use super::regions::next_action;
+use super::*;
+
+const CHUNK: usize = CHUNK_SIZE as usize;
+
+fn open(cluster: &mut Cluster) -> File {
+    let mut file = file();
+    cluster.open(&mut file);
+    file
+}
+
+/// Starts the next background write, after the grants that precede it. The write is not performed.
+fn next_write(cluster: &mut Cluster, file: &mut File) -> WriteJob {
+    loop {
+        match next_action(cluster, file, &mut SendFull) {
+            Action::Write(job) => return job,
+            action => cluster.step(1, file, action).unwrap(),
+        }
+    }
+}
+
+/// Writes a piece at `start` and begins a flush. Three more pieces follow, and all but the first of them arrive.
+fn flush_with_gap(cluster: &mut Cluster, file: &mut File, start: usize) -> (Flush, WriteJob) {
+    let data = pattern(4 * MIB, 1);
+    cluster.write(file, start as u64, &data[..MIB]);
+    let flush = Flush::new(file, true, cluster.now);
+    cluster.run(1, file, SendFull).unwrap();
+    cluster.write(file, (start + MIB) as u64, &data[MIB..]);
+    let late = next_write(cluster, file);
+    assert_eq!(late.piece.offset, (start + MIB) as u64);
+    cluster.run(1, file, SendFull).unwrap();
+    (flush, late)
+}
+
+#[test]
+fn next_chunk_is_leased_before_earlier_pieces_are_sent() {
+    let mut cluster = Cluster::new(2);
+    let mut file = open(&mut cluster);
+    cluster.write(&mut file, (CHUNK - MIB) as u64, &pattern(2 * MIB, 1));
+    cluster.run(1, &mut file, SendFull).unwrap();
+    assert_eq!(cluster.log, ["grant", "grant", "write", "write"]);
+}
+
+#[test]
+fn writes_in_flight_are_spread_over_the_chunks() {
+    let mut cluster = Cluster::new(2);
+    let mut file = open(&mut cluster);
+    cluster.write(&mut file, (CHUNK - 3 * MIB) as u64, &pattern(6 * MIB, 1));
+    let offsets_mib = [(); 4].map(|()| next_write(&mut cluster, &mut file).piece.offset >> 20);
+    assert_eq!(offsets_mib, [61, 64, 62, 65]);
+}
+
+#[test]
+fn flush_does_not_extend_the_file_over_a_later_piece_in_flight() {
+    // The gap is inside a chunk, at the end of one, and at the start of one.
+    for start in [MIB, CHUNK - 2 * MIB, CHUNK - MIB] {
+        let mut cluster = Cluster::new(2);
+        let mut file = open(&mut cluster);
+        let (flush, late) = flush_with_gap(&mut cluster, &mut file, start);
+        cluster.run(1, &mut file, flush).unwrap();
+        assert_eq!(cluster.size, (start + MIB) as u64);
+
+        cluster.step(1, &mut file, Action::Write(late)).unwrap();
+        release(&mut cluster, 1, &mut file).unwrap();
+        let mut other = open(&mut cluster);
+        assert!(cluster.read(2, &mut other, start as u64, 9 * MIB as u64).unwrap() == pattern(4 * MIB, 1));
+    }
+}
+
+#[test]
+fn data_behind_a_gap_counts_as_uncommitted() {
+    let mut cluster = Cluster::new(2);
+    let mut file = open(&mut cluster);
+    let (flush, _late) = flush_with_gap(&mut cluster, &mut file, MIB);
+    cluster.run(1, &mut file, flush).unwrap();
+    assert!(file.leases.values().all(|lease| lease.is_uncommitted() && lease.is_at_risk()));
+}
