@@ -173,7 +173,7 @@ impl Reader {
             let claimed = self.cache.claim(key, range.clone(), stream.filter(|_| !is_kept), now);
             claimed.map(|loading| self.prefetch(inode, loading, state, range)) != Err(Refusal::Full)
         };
-        if is_kept || (lacks_cache && ahead.is_repeated(&read)) {
+        if is_kept || ahead.is_retry(&read) || (lacks_cache && ahead.is_repeated(&read)) {
             let start = read.start - read.start % PIECE_SIZE;
             fetch(start..size.min(start + PIECE_SIZE), None);
         }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use mooseng_types::BLOCK_SIZE;
+
 use crate::pure::file::write::buffer::PIECE_SIZE;
 use crate::pure::rpc::window::SPAN_PER_TRANSFER;
 
@@ -21,8 +23,10 @@ const LASTS_MAX: Duration = Duration::from_secs(4);
 pub(crate) const IDLE: Duration = Duration::from_secs(5);
 /// The kernel's own read-ahead sends concurrent requests that arrive out of order, so a stream may lack this much.
 const TOLERANCE: u64 = 2 << 20;
-/// Prefetching starts when a stream has read this much, or a 16th of it from the start of the file.
+/// Prefetching starts when a stream has read this much.
 const TRIGGER: u64 = 2 << 20;
+/// The same for a stream from the start of the file.
+const TRIGGER_AT_START: u64 = 128 << 10;
 /// A stream that skips more than one byte for this many is a stride.
 const DENSITY: u64 = 4;
 const STREAMS_MAX: usize = 64;
@@ -85,6 +89,16 @@ impl ReadAhead {
         self.streams.iter().any(is_near) && !self.streams.iter().any(|it| it.accepts(read))
     }
 
+    /// Whether a short read returns to the end of a stream. The kernel reads a range again page by page if its own
+    /// read-ahead has timed out, and each page would otherwise cost a request to a disk that is already slow.
+    pub(crate) fn is_retry(&self, read: &Range<u64>) -> bool {
+        let has_just_read = |stream: &Stream| {
+            let recent = stream.start.max(stream.next.saturating_sub(TOLERANCE))..stream.next;
+            stream.read >= TRIGGER_AT_START && stream.skipped == 0 && recent.contains(&read.start)
+        };
+        read.end - read.start <= BLOCK_SIZE && self.streams.iter().any(has_just_read)
+    }
+
     /// Records a read, and calls `fetch` with the ranges to prefetch until it refuses one. Each lies within a piece.
     pub(crate) fn on_read(
         &mut self,
@@ -135,7 +149,7 @@ impl Stream {
     }
 
     fn is_sequential(&self) -> bool {
-        let is_long = if self.start == 0 { self.read >= TRIGGER / 16 } else { self.read > TRIGGER };
+        let is_long = if self.start == 0 { self.read >= TRIGGER_AT_START } else { self.read > TRIGGER };
         is_long && self.skipped * DENSITY <= self.read
     }
 
@@ -244,6 +258,17 @@ mod tests {
         }
         assert_eq!(first_fetched(20 * MIB, Duration::ZERO), Some(24 * MIB));
         assert_eq!(first_fetched(21 * MIB, IDLE), Some(22 * MIB));
+    }
+
+    #[test]
+    fn only_a_page_at_the_end_of_a_stream_is_a_retry() {
+        let mut ahead = ReadAhead::default();
+        for read in [0..4 * MIB, 9 * MIB..9 * MIB + 4 * KIB] {
+            ahead.on_read(read, SIZE, Timing::default(), |_, _| true);
+        }
+        let pages = [MIB, 3 * MIB, 4 * MIB, 9 * MIB].map(|at| ahead.is_retry(&(at..at + 4 * KIB)));
+        assert_eq!(pages, [false, true, false, false]);
+        assert!(!ahead.is_retry(&(3 * MIB..4 * MIB)));
     }
 
     #[test]
