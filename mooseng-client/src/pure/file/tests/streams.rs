@@ -2,6 +2,8 @@
 
 use super::regions::next_action;
 use super::*;
+use crate::pure::chunk::{Located, PatchBase};
+use crate::pure::file::erasure::patch::Patch;
 
 const CHUNK: usize = CHUNK_SIZE as usize;
 
@@ -76,4 +78,39 @@ fn data_behind_a_gap_counts_as_uncommitted() {
     let (flush, _late) = flush_with_gap(&mut cluster, &mut file, MIB);
     cluster.run(1, &mut file, flush).unwrap();
     assert!(file.leases.values().all(|lease| lease.is_uncommitted() && lease.is_at_risk()));
+}
+
+#[test]
+fn ranges_of_a_patch_behind_a_gap_wait_for_the_next_commit() {
+    let mut cluster = Cluster::new(2);
+    let mut file = open(&mut cluster);
+    cluster.write(&mut file, 0, &pattern(MIB, 1));
+    fsync(&mut cluster, 1, &mut file).unwrap();
+    let lease = file.leases.values_mut().next().unwrap();
+    let base = Located {
+        index: ChunkIndex::from_raw(0),
+        chunk: lease.grant.as_ref().unwrap().chunk.clone(),
+        valid_length: MIB as u64,
+        servers: Vec::new(),
+        nearest: 0,
+        differs: false,
+        code: None,
+        below: None,
+    };
+    lease.patch = Some(Patch::new(PatchBase { chunk: Arc::new(base), patched: Default::default() }));
+    let next_commit = |cluster: &mut Cluster, file: &mut File, mut flush: Flush| loop {
+        let action = next_action(cluster, file, &mut flush);
+        let commit = if let Action::Commit(job) = &action { Some(job.commit.clone()) } else { None };
+        cluster.step(1, file, action).unwrap();
+        if let Some(commit) = commit {
+            let ranges = commit.chunks[0].written.iter().map(|range| (range.start >> 20, range.end >> 20));
+            return (commit.size_at_least >> 20, ranges.collect::<Vec<_>>());
+        }
+    };
+
+    let (flush, late) = flush_with_gap(&mut cluster, &mut file, MIB);
+    assert_eq!(next_commit(&mut cluster, &mut file, flush), (2, vec![(1, 2)]));
+    cluster.step(1, &mut file, Action::Write(late)).unwrap();
+    let flush = Flush::new(&file, true, cluster.now);
+    assert_eq!(next_commit(&mut cluster, &mut file, flush), (5, vec![(2, 5)]));
 }

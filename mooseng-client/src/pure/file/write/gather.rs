@@ -7,7 +7,7 @@ use super::buffer::Take;
 use super::lease::WriteLease;
 use crate::pure::file::{File, WriteJob};
 
-pub(super) fn is_replicated(lease: &WriteLease) -> bool {
+fn is_replicated(lease: &WriteLease) -> bool {
     lease.patch.is_none() && lease.code().is_none()
 }
 
