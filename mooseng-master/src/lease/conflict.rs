@@ -13,6 +13,10 @@ use crate::group::Now;
 /// delegation for only a minute; the rest is a margin for clock skew.
 const NEW_FOR: Duration = Duration::from_mins(10);
 
+/// From this many entries on, a reader leaves the holder of a directory's delegation its cache. The holder would need
+/// longer to invalidate each name in its kernel than a later change needs to recall it.
+const LARGE_DIRECTORY: u64 = 128;
+
 /// Whether an earlier leader may have delegated the object, judging by its stored attributes.
 pub(crate) fn may_be_delegated(attr: &Attributes, level: FormatVersion, now: Now) -> bool {
     let is_young = |since: TimeNs| {
@@ -100,6 +104,11 @@ impl<'a> Access<'a> {
     }
 
     fn check(&mut self, inode: InodeId, is_new: bool, kind: FileKind) -> bool {
+        if kind == FileKind::Directory && self.state.format_version() >= FormatVersion::SITES {
+            let state = self.state;
+            let is_large = || state.attributes(inode).is_ok_and(|attr| attr.size >= LARGE_DIRECTORY);
+            self.leases.downgrade_directory(inode, self.by, self.now.mono, is_large);
+        }
         if self.state.format_version() >= FormatVersion::DELEGATIONS {
             self.leases.check_conflict(inode, is_new, self.by, self.now.mono, &mut self.waits);
         }

@@ -118,6 +118,30 @@ impl LeaseTable {
         }
     }
 
+    /// Recalls only the delegation of a directory that `reader` wants to read, if `is_worth_it`. The holder gets a push
+    /// without names, which ends its right to buffer and leaves it its read lease. The conflict check then waits for that.
+    pub(super) fn downgrade_directory(
+        &mut self,
+        directory: InodeId,
+        reader: Option<SessionId>,
+        now: Duration,
+        is_worth_it: impl FnOnce() -> bool,
+    ) {
+        let Some((holder, Rights::BUFFER_ENTRIES)) = self.delegations.get(directory, now) else { return };
+        if Some(holder) == reader || self.unacknowledged.contains_key(&(directory, holder)) {
+            return;
+        }
+        let Some(client) = self.clients.get_mut(&holder) else { return };
+        // Later changes are pushed only to the sessions that are listed here.
+        let has_read_lease =
+            self.holders.get(&directory).is_some_and(|holders| holders.contains(&(holder, client.epoch)));
+        if client.is_live(now) && has_read_lease && is_worth_it() {
+            self.invalidations += 1;
+            let number = client.invalidate(directory, Part::Names(Vec::new()));
+            self.unacknowledged.insert((directory, holder), number);
+        }
+    }
+
     /// Recalls a session's lease on an inode. Returns the number of the invalidation.
     fn recall(&mut self, session: SessionId, inode: InodeId) -> Option<u64> {
         let client = self.clients.get_mut(&session)?;

@@ -118,6 +118,25 @@ fn contended_inode_backs_off() {
 }
 
 #[test]
+fn reader_of_a_large_directory_ends_its_delegation_but_not_its_read_lease() {
+    let mut leases = leases();
+    assert!(leases.grant(A, FILE, MS) && delegate_entries(&mut leases, A, MS));
+    let mut waits = Waits::default();
+    for _ in 0..2 {
+        leases.downgrade_directory(FILE, Some(B), MS, || true);
+        leases.check_conflict(FILE, false, Some(B), MS, &mut waits);
+    }
+    let (_, push) = leases.due(MS, |_| Some(ConnId::Framed(1))).remove(0);
+    assert_eq!((push.number, &push.changed[&FILE]), (1, &Vec::new()));
+    assert!(!leases.is_satisfied(&waits, MS));
+    leases.acknowledge(A, 2, 1);
+    assert!(leases.is_satisfied(&waits, MS) && !leases.may_be_buffered(FILE, B, MS));
+
+    let waits = leases.changed(&[FILE], &[], || None, Some(B), MS);
+    assert!(!leases.is_satisfied(&waits, MS), "the former holder still caches the directory");
+}
+
+#[test]
 fn directory_delegation_needs_sole_holder() {
     let mut leases = leases();
     let is_granted = |leases: &mut LeaseTable, now| {

@@ -57,6 +57,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
     let (mut meter, here) = (Meter { table, cluster }, cluster.mount_point());
     small_reads(&mut meter, here, other.point())?;
     hand_overs(&mut meter, &here.join("queue"), &other.point().join("queue"))?;
+    listed_elsewhere(&mut meter, &here.join("listed"), &other.point().join("listed"))?;
     locked_counts(&mut meter, [here, other.point()])?;
     removal(&mut meter, &here.join("removed"))?;
     large_reads(&mut meter, &here.join("shared"), &other.point().join("shared"))?;
@@ -122,6 +123,23 @@ fn locked_counts(meter: &mut Meter<'_, '_>, mounts: [&Path; 2]) -> Result<()> {
     // A request that has waited for 50 ms is refused after all, and timers send access times.
     let most = 3.1 + 25.0 * start.elapsed().as_secs_f64() / INCREMENTS as f64;
     meter.limit("count under flock", "log records", found, most);
+    Ok(())
+}
+
+/// The mount that has filled a large directory still knows its names after another mount has listed it.
+fn listed_elsewhere(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
+    fs::create_dir(here)?;
+    for number in 0..FILES {
+        File::create(here.join(number.to_string()))?;
+    }
+    File::open(here)?.sync_all()?;
+    ensure!(fs::read_dir(there)?.count() as u64 == FILES, "the listing is incomplete");
+    let before = meter.requests("Lookup")? + meter.requests("Readdir")?;
+    for number in FILES..2 * FILES {
+        ensure!(!here.join(number.to_string()).exists(), "file {number} was never created");
+    }
+    let after = meter.requests("Lookup")? + meter.requests("Readdir")?;
+    meter.limit("listed elsewhere", "lookups and listings", (after - before) as f64, 1.0);
     Ok(())
 }
 
