@@ -22,6 +22,7 @@ mod run;
 mod separation;
 mod stage;
 mod state;
+mod streams;
 mod swarm;
 mod traffic;
 

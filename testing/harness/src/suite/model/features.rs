@@ -101,7 +101,8 @@ impl Run<'_> {
         // An active client learns of it with its next keep-alive.
         self.pause(1)?;
         let mut steps = self.setup.swarm.steps();
-        steps.retain(|element| *element != Element::Limits);
+        // A stream would take minutes at these rates.
+        steps.retain(|element| ![Element::Limits, Element::Stream].contains(element));
         for _ in 0..LIMITED_STEPS {
             let element = self.pick(&steps);
             self.perform(element)?;

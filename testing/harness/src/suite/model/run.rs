@@ -146,6 +146,7 @@ impl<'a> Run<'a> {
             Element::Append if self.chance(10) => self.rotate_log(),
             Element::Append => self.append(),
             Element::Follow => self.follow(),
+            Element::Stream => self.stream(),
             Element::Truncate => self.truncate(),
             Element::Holes => self.allocate(),
             Element::Mapping => self.map(),

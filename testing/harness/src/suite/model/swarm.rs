@@ -25,6 +25,8 @@ pub(super) enum Element {
     Overwrite,
     Append,
     Follow,
+    /// A fast writer crosses into another chunk, beside flushes and a follower.
+    Stream,
     Truncate,
     Holes,
     Mapping,
@@ -91,7 +93,7 @@ use Element as E;
 
 /// Each element, with the percentage of seeds that enable it and its weight among the steps. New ones go to the end,
 /// so that a seed keeps its elements.
-const ELEMENTS: [(Element, u64, usize); 56] = [
+const ELEMENTS: [(Element, u64, usize); 57] = [
     (E::Library, 50, 0),
     (E::S3, 50, 3),
     (E::Users, 40, 2),
@@ -148,6 +150,7 @@ const ELEMENTS: [(Element, u64, usize); 56] = [
     (E::AtMount, 60, 0),
     (E::Congestion, 50, 0),
     (E::Limits, 35, 1),
+    (E::Stream, 50, 1),
 ];
 /// A cluster with regions has no gateway, no disks or hosts of its own, and only two servers for a cell.
 const NOT_WITH_MIRROR: [Element; 13] = [
