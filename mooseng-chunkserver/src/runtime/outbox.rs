@@ -312,10 +312,10 @@ impl Outbox {
                 }
                 return;
             }
-            let Some((request, reply)) = state.pending.pop_front() else { continue };
+            let Some((request, mut reply)) = state.pending.pop_front() else { continue };
             drop(state);
-            if matches!(reply, Reply::Remainder(..)) {
-                // The socket is full, and this send has no bound but the connection's timeout.
+            if !nonblocking && self.may_stall(&reply) {
+                reply = reply.into_memory();
                 self.release_all_permits();
             }
             let outcome = reply.outcome();
@@ -324,6 +324,16 @@ impl Outbox {
                 sent => self.sent(request, outcome, sent.map(drop)),
             }
         }
+    }
+
+    /// Whether sending a reply may block with no bound but the connection's timeout.
+    fn may_stall(&self, reply: &Reply) -> bool {
+        if matches!(reply, Reply::Remainder(..) | Reply::Group(_)) {
+            return true;
+        }
+        // Even a header waits for room.
+        let socket = Arc::clone(self.lock_writer().socket());
+        !socket.wait_writable(file_payload::SLOW_AFTER).unwrap_or(false)
     }
 
     /// Sends a reply. Returns its unsent remainder, which must be sent next.

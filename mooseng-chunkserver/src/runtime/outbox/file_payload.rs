@@ -7,8 +7,8 @@ use mooseng_protocol::transport::Socket;
 use crate::store::FileBytes;
 use crate::zero_copy::{Failed, send_file};
 
-/// How long a receiver may hold the read permit while it is sent a payload.
-const SLOW_AFTER: Duration = Duration::from_millis(500);
+/// How long a receiver may hold the read permit while a header waits for room, and then while it is sent the payload.
+pub(super) const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// A payload of this size fits into any send buffer.
 const SMALL_BYTES: usize = 16 << 10;
 

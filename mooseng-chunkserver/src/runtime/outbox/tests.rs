@@ -140,6 +140,46 @@ fn slow_receiver_does_not_block_writers() {
 }
 
 #[test]
+fn reply_that_meets_a_full_socket_does_not_block_writers() {
+    let dir = tempfile::tempdir().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    rustix::net::sockopt::set_socket_recv_buffer_size(&listener, 4096).unwrap();
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    rustix::net::sockopt::set_socket_send_buffer_size(&socket, 4096).unwrap();
+    let mut receiver = listener.accept().unwrap().0;
+    let (_, writer) = FrameStream::new(Socket::accepted(socket)).unwrap().split();
+    // The kernel makes room again until the receiver's buffer is full too.
+    let mut filled = 0;
+    loop {
+        let sent = writer.socket().send_at_once(&[IoSlice::new(&[0; 4096])]).unwrap();
+        filled += sent;
+        if sent == 0 && !writer.socket().wait_writable(Duration::from_millis(300)).unwrap() {
+            break;
+        }
+    }
+    while let sent @ 1.. = writer.socket().send_at_once(&[IoSlice::new(&[0])]).unwrap() {
+        filled += sent;
+    }
+    let outbox = Outbox::new(writer, Arc::default(), Arc::new(SystemClock::default()));
+    let (chunk, bytes) = chunk_and_file_bytes(dir.path());
+    let read = outbox.begin_request(Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() });
+    outbox.reply_with_file(read, pb::ReadChunkReply::default(), bytes, &BufferPool::new(0)).unwrap();
+    outbox.close();
+    std::thread::scope(|scope| {
+        scope.spawn(|| outbox.send_until_closed());
+        let sums = checksum::of_range(chunk.id(), 0, &[8]);
+        let written =
+            chunk.write(Duration::from_secs(20), &token(), WriteDependency::Nothing, 0, &[8], &sums);
+        receiver.read_exact(&mut vec![0; filled]).unwrap();
+        let mut receiver = FrameStream::new(Socket::accepted(receiver)).unwrap();
+        let mut payload = vec![0; receiver.reader().receive().unwrap().payload_length];
+        receiver.reader().read_payload(&mut payload).unwrap();
+        assert!(payload == [7; 100_000], "the reply has the bytes from before the write");
+        written.unwrap();
+    });
+}
+
+#[test]
 fn request_is_counted_once_on_reply_or_disconnect() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
