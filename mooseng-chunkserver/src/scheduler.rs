@@ -3,14 +3,11 @@
 //! Each job is charged the time for which it has occupied a thread. The classes of work share that time by weight, and the
 //! clients share their class's part equally. Time that one does not use goes to the others. `docs/design/scheduler.md` has
 //! the reasons.
-//!
-//! Ordered jobs for one copy run one at a time in arrival order, because the copies in a chain stay identical only if
-//! every server applies writes in the same order.
 
 mod activity;
+mod copy_queue;
 mod ticket;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -19,8 +16,9 @@ use mooseng_protocol::token::Priority;
 use mooseng_types::ReplicaId;
 
 use self::activity::ClientActivity;
+use self::copy_queue::CopyQueue;
 use self::ticket::Class;
-pub use self::ticket::{Access, Owner, Ticket};
+pub use self::ticket::{Access, Extent, Owner, Ticket};
 
 /// The jobs of one class that may wait. Beyond it, the submitter blocks or is refused.
 const CLASS_WAITING_MAX: usize = 1024;
@@ -36,6 +34,11 @@ const CHARGE_MAX: Duration = Duration::from_millis(250);
 /// How far an owner or a class may fall behind. Jobs are charged when they end, so a lower limit than the cost of all
 /// running ones would cut the share of an owner that never pauses.
 const CREDIT_MAX: Duration = Duration::from_secs(1);
+/// An owner's adjacent transfers start in a row until they have this many bytes. A hard disk then spends less than a
+/// quarter of its time on seeks.
+const RUN_BYTES: u64 = 4 << 20;
+/// How many of an owner's ready jobs are searched for an adjacent one.
+const LOOKAHEAD: usize = 256;
 /// An idle owner is forgotten after this time.
 const FORGET_AFTER: Duration = Duration::from_secs(2);
 
@@ -68,6 +71,31 @@ struct OwnerQueue<J> {
     /// A moving average of the duration of its transfers.
     transfer_time: Duration,
     active_at: Duration,
+    /// The adjacent transfers that it has last started, as one.
+    run: Option<Extent>,
+}
+
+impl<J> OwnerQueue<J> {
+    /// Takes the ready job that continues a short run, or else the oldest.
+    fn take_next(&mut self) -> Option<(Ticket, J)> {
+        let is_transfer_due = self.ready.front()?.0.access == Access::Transfer;
+        if let Some(run) = &mut self.run
+            && is_transfer_due
+            && run.end - run.start < RUN_BYTES
+        {
+            for (position, (ticket, _)) in self.ready.iter().take(LOOKAHEAD).enumerate() {
+                if let Some(extent) = ticket.extent
+                    && extent.continues(*run)
+                {
+                    run.end = extent.end;
+                    return self.ready.remove(position);
+                }
+            }
+        }
+        let (ticket, job) = self.ready.pop_front()?;
+        self.run = ticket.extent;
+        Some((ticket, job))
+    }
 }
 
 /// The jobs of one class.
@@ -88,8 +116,8 @@ pub struct Scheduler<J> {
     class_order: FairOrder<Class>,
     /// The owners in the clients' class.
     client_order: FairOrder<Owner>,
-    /// For each copy with an ordered job that is ready or running, the jobs behind that one.
-    ordered: BTreeMap<ReplicaId, VecDeque<(Ticket, J)>>,
+    /// The copies with an ordered job that has not ended.
+    ordered: BTreeMap<ReplicaId, CopyQueue<J>>,
     activity: ClientActivity,
     next_pruning: Duration,
 }
@@ -147,13 +175,13 @@ impl<J> Scheduler<J> {
         }
         self.queue_mut(ticket.owner).waiting += 1;
         self.counts_mut(ticket.owner.class()).waiting += 1;
-        if let Some(replica) = ticket.ordered_by {
-            match self.ordered.entry(replica) {
-                Entry::Occupied(mut behind) => return behind.get_mut().push_back((ticket, job)),
-                Entry::Vacant(first) => first.insert(VecDeque::new()),
-            };
+        match ticket.ordered_by {
+            Some(replica) => {
+                self.ordered.entry(replica).or_insert_with(CopyQueue::new).push(ticket, job);
+                self.release_jobs_of(replica);
+            }
+            None => self.make_ready(ticket, job),
         }
-        self.make_ready(ticket, job);
     }
 
     /// Returns the job for a free thread. If it returns `None` although jobs wait, some job is running, and its end is the
@@ -162,7 +190,7 @@ impl<J> Scheduler<J> {
         let owner = self.next_owner(now)?;
         let class = owner.class();
         let queue = self.queue_mut(owner);
-        let (ticket, job) = queue.ready.pop_front()?;
+        let (ticket, job) = queue.take_next()?;
         queue.waiting -= 1;
         queue.running += 1;
         if ticket.access == Access::Transfer {
@@ -188,7 +216,7 @@ impl<J> Scheduler<J> {
         Some((Running { ticket, since: now }, job))
     }
 
-    /// Charges a job that has ended, and releases the next one of its copy.
+    /// Charges a job that has ended, and releases the next ones of its copy.
     #[expect(clippy::needless_pass_by_value, reason = "a job ends only once")]
     pub fn finish(&mut self, now: Duration, running: Running) {
         let Running { ticket, since } = running;
@@ -214,11 +242,25 @@ impl<J> Scheduler<J> {
         if let Owner::Client(session) = ticket.owner {
             self.activity.record(now, session);
         }
-        if let Some(replica) = ticket.ordered_by {
-            match self.ordered.get_mut(&replica).and_then(VecDeque::pop_front) {
-                Some((next_ticket, next_job)) => self.make_ready(next_ticket, next_job),
-                None => drop(self.ordered.remove(&replica)),
+        if let Some(replica) = ticket.ordered_by
+            && let Some(copy) = self.ordered.get_mut(&replica)
+        {
+            copy.finish(ticket);
+            if copy.is_empty() {
+                self.ordered.remove(&replica);
+            } else {
+                self.release_jobs_of(replica);
             }
+        }
+    }
+
+    fn release_jobs_of(&mut self, replica: ReplicaId) {
+        // The writes of one copy can all be waiting for a slow reader, so they leave a quarter of the threads to others.
+        let released_max = self.threads - self.threads / 4;
+        while let Some(copy) = self.ordered.get_mut(&replica)
+            && let Some((ticket, job)) = copy.release(released_max)
+        {
+            self.make_ready(ticket, job);
         }
     }
 
@@ -327,6 +369,7 @@ impl<J> Scheduler<J> {
             running_transfers: 0,
             transfer_time: Duration::ZERO,
             active_at: Duration::ZERO,
+            run: None,
         })
     }
 

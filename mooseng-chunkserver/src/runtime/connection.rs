@@ -424,7 +424,7 @@ impl Connection {
         check_responsive(read.chunk.disk())?;
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
         let (buffers, wait) = (Arc::clone(&pool.read_buffers), self.trace.wait());
-        let ticket = Ticket::transfer(read.owner);
+        let ticket = read.ticket();
         let socket = Arc::clone(&self.socket);
         let queued_at = service.clock.monotonic();
         let job = move || {

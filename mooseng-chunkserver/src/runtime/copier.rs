@@ -16,7 +16,6 @@ use mooseng_types::ChunkCause;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::runtime::connection::{Service, stopping};
-use crate::scheduler::Ticket;
 use crate::service::completion::{error_chain, fault};
 use crate::service::copy::{RangeCopy, Sources, Take, Write};
 use crate::service::request::{Request, Tokens, Work};
@@ -142,7 +141,7 @@ impl Transfer<'_> {
         };
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
         let (service, buffers) = (Arc::clone(self.service), Arc::clone(&pool.read_buffers));
-        let ticket = Ticket::transfer(read.owner);
+        let ticket = read.ticket();
         let (done, result) = sync_channel(1);
         let job = move || drop(done.send(read.execute(&service.store, service.clock.monotonic(), &buffers)));
         pool.submit(ticket, job).map_err(|_| stopping())?;

@@ -10,7 +10,7 @@ use mooseng_env::{BufferPool, Condvar, Threads};
 use mooseng_types::ReplicaId;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::scheduler::{Access, Owner, RepairMode, Scheduler, Ticket};
+use crate::scheduler::{Owner, RepairMode, Scheduler, Ticket};
 
 /// Budget for write payloads queued for one disk, in bytes.
 const WRITE_BUDGET_BYTES: usize = 96 << 20;
@@ -140,7 +140,7 @@ impl IoPool {
         replica: Option<ReplicaId>,
         job: impl FnOnce() + Send + 'static,
     ) -> Result<(), QueueError> {
-        let ticket = Ticket { owner: Owner::Server, access: Access::Commit, ordered_by: replica };
+        let ticket = Ticket { ordered_by: replica, ..Ticket::commit(Owner::Server) };
         self.shared.add_if_room(ticket, Box::new(job))
     }
 

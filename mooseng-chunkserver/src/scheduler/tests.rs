@@ -1,6 +1,6 @@
 //! Tests of the scheduler, against a disk that serves one job at a time in the order of their starts.
 
-use mooseng_types::{ChunkId, SessionId};
+use mooseng_types::{ChunkId, ChunkVersion, SessionId};
 use proptest::prelude::*;
 
 use super::*;
@@ -198,13 +198,81 @@ fn idle_clients_are_forgotten() {
     }
 }
 
+fn read_of(chunk: u64, piece: u64) -> Ticket {
+    let replica = ReplicaId::full_copy(ChunkId::from_raw(chunk));
+    let extent =
+        Extent { replica, version: ChunkVersion::from_raw(1), start: piece << 20, end: (piece + 1) << 20 };
+    Ticket { extent: Some(extent), ..Ticket::transfer(client(1)) }
+}
+
+fn write_of(chunk: u64, piece: u64) -> Ticket {
+    Ticket { ordered_by: Some(ReplicaId::full_copy(ChunkId::from_raw(chunk))), ..read_of(chunk, piece) }
+}
+
+#[test]
+fn writes_of_other_blocks_run_together_up_to_a_sync() {
+    let mut scheduler = Scheduler::new(8);
+    let sync = Ticket { access: Access::Commit, extent: None, ..write_of(1, 0) };
+    let mut tickets = vec![write_of(1, 2), write_of(1, 0), sync];
+    tickets.extend((3..10).map(|piece| write_of(1, piece)));
+    for ticket in tickets {
+        scheduler.push(Duration::ZERO, ticket, ());
+    }
+    let mut together = Vec::new();
+    while !scheduler.is_empty() {
+        let started: Vec<_> = std::iter::from_fn(|| scheduler.start(Duration::ZERO)).collect();
+        together.push(started.len());
+        for (running, ()) in started {
+            scheduler.finish(Duration::ZERO, running);
+        }
+    }
+    assert_eq!(together, [2, 1, 6, 1]);
+}
+
+#[test]
+fn interleaved_streams_reach_the_disk_in_runs() {
+    for ticket_of in [read_of, write_of] {
+        let mut scheduler = Scheduler::new(THREADS);
+        for piece in 0..8 {
+            for chunk in 0..3 {
+                scheduler.push(Duration::ZERO, ticket_of(chunk, piece), chunk);
+            }
+        }
+        let mut order = String::new();
+        while let Some((running, chunk)) = scheduler.start(Duration::ZERO) {
+            order.push_str(&chunk.to_string());
+            scheduler.finish(Duration::ZERO, running);
+        }
+        assert_eq!(order, "000011112222000011112222");
+    }
+}
+
 fn any_ticket() -> impl Strategy<Value = Ticket> {
     let owners =
         vec![client(1), client(2), client(3), Owner::Server, URGENT, REPAIR, LOW, Owner::Maintenance];
     let accesses = vec![Access::Transfer, Access::Commit];
     let copies = prop::option::of((0..3_u64).prop_map(|raw| ReplicaId::full_copy(ChunkId::from_raw(raw))));
-    (prop::sample::select(owners), prop::sample::select(accesses), copies)
-        .prop_map(|(owner, access, ordered_by)| Ticket { owner, access, ordered_by })
+    let blocks = prop::option::weighted(0.7, (1..3_u32, 0..6_u64, 1..3_u64));
+    (prop::sample::select(owners), prop::sample::select(accesses), copies, blocks).prop_map(
+        |(owner, access, ordered_by, blocks)| {
+            let extent = ordered_by.zip(blocks).map(|(replica, (version, start, length))| Extent {
+                replica,
+                version: ChunkVersion::from_raw(version),
+                start,
+                end: start + length,
+            });
+            Ticket { owner, access, ordered_by, extent }
+        },
+    )
+}
+
+/// Whether the result of two jobs can depend on their order.
+fn order_matters(one: &Ticket, other: &Ticket) -> bool {
+    if one.ordered_by.is_none() || one.ordered_by != other.ordered_by {
+        return false;
+    }
+    let (Some(one), Some(other)) = (one.extent, other.extent) else { return true };
+    one.version != other.version || (one.start..one.end).any(|byte| (other.start..other.end).contains(&byte))
 }
 
 proptest! {
@@ -229,9 +297,8 @@ proptest! {
                 prop_assert!(unfinished.remove(&number).is_some());
             }
             while running.len() < threads && let Some((job, number)) = scheduler.start(now) {
-                let copy = job.ticket.ordered_by;
-                let has_earlier = unfinished.range(..number).any(|(_, earlier)| earlier.ordered_by == copy);
-                prop_assert!(copy.is_none() || !has_earlier, "job {number} overtakes");
+                let overtakes = unfinished.range(..number).any(|(_, earlier)| order_matters(earlier, &job.ticket));
+                prop_assert!(!overtakes, "job {number} overtakes");
                 running.push((job, number));
             }
             let background = running.iter().filter(|(job, _)| job.ticket.owner.class() != Class::Clients).count();

@@ -1,7 +1,7 @@
 //! The description of a job for the scheduler: who is charged for it, and what it does to the disk.
 
 use mooseng_protocol::token::{self, Priority};
-use mooseng_types::{ReplicaId, SessionId};
+use mooseng_types::{ChunkVersion, ReplicaId, SessionId};
 
 /// Who is charged for a job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -25,6 +25,26 @@ pub enum Access {
     Commit,
 }
 
+/// The bytes that a long read or a write of whole blocks transfers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Extent {
+    pub(crate) replica: ReplicaId,
+    pub(crate) version: ChunkVersion,
+    pub(crate) start: u64,
+    pub(crate) end: u64,
+}
+
+impl Extent {
+    /// Whether two writes of one copy have the same result in either order.
+    pub(super) fn commutes_with(self, other: Self) -> bool {
+        self.version == other.version && (self.end <= other.start || other.end <= self.start)
+    }
+
+    pub(super) fn continues(self, earlier: Self) -> bool {
+        self.replica == earlier.replica && self.start == earlier.end
+    }
+}
+
 /// What the scheduler knows of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
@@ -32,8 +52,10 @@ pub struct Ticket {
     pub owner: Owner,
     /// What it does to the disk.
     pub access: Access,
-    /// The copy whose ordered jobs run one at a time, in arrival order; `None` if the job may run at any time.
+    /// The copy whose ordered jobs take effect in arrival order; `None` if the job may run at any time.
     pub ordered_by: Option<ReplicaId>,
+    /// What it transfers. An ordered job without an extent runs alone.
+    pub extent: Option<Extent>,
 }
 
 /// A class of work, which has a guaranteed share of the disk.
@@ -68,13 +90,13 @@ impl Ticket {
     /// Returns the ticket of a read or write that needs no order.
     #[must_use]
     pub fn transfer(owner: Owner) -> Self {
-        Self { owner, access: Access::Transfer, ordered_by: None }
+        Self { owner, access: Access::Transfer, ordered_by: None, extent: None }
     }
 
     /// Returns the ticket of a sync or a change of metadata that needs no order.
     #[must_use]
     pub fn commit(owner: Owner) -> Self {
-        Self { owner, access: Access::Commit, ordered_by: None }
+        Self { owner, access: Access::Commit, ordered_by: None, extent: None }
     }
 }
 

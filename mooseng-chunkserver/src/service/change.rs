@@ -8,11 +8,11 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::Token;
 use mooseng_types::ReplicaId;
 
-use crate::scheduler::{Access, Owner, Ticket};
+use crate::scheduler::{Access, Extent, Owner, Ticket};
 use crate::service::gathered::{self, PackedWrite};
-use crate::store::{Chunk, DeliveredPiece, Store, WriteDependency};
+use crate::store::{Chunk, DeliveredPiece, Store, WriteDependency, whole_blocks};
 
-/// A modification. Modifications of one chunk must run in arrival order.
+/// A modification. Modifications of one chunk must take effect in arrival order.
 #[derive(Debug)]
 pub(crate) enum Change {
     Copy(CopyChange),
@@ -25,12 +25,13 @@ impl Change {
         match self {
             Self::Copy(change) => {
                 let ordered_by = Some(change.chunk.id());
-                let ticket = Ticket { owner: change.owner, access: change.kind.access(), ordered_by };
+                let access = change.kind.access();
+                let ticket = Ticket { owner: change.owner, access, ordered_by, extent: change.extent() };
                 (store.disk_index(&change.chunk), ticket)
             }
             Self::Packed(write) => {
                 let ordered_by = Some(ReplicaId::full_copy(write.first));
-                (write.disk, Ticket { owner: write.owner, access: Access::Commit, ordered_by })
+                (write.disk, Ticket { ordered_by, ..Ticket::commit(write.owner) })
             }
         }
     }
@@ -57,10 +58,23 @@ pub(crate) struct CopyChange {
 
 #[derive(Debug)]
 pub(super) enum ChangeKind {
-    Write { offset: u64, hole_length: usize, checksums: Vec<u32>, sync: bool, dependency: WriteDependency },
-    Extents { extents: Vec<pb::WrittenExtent>, sync: bool, dependency: WriteDependency },
+    Write {
+        offset: u64,
+        length: usize,
+        hole_length: usize,
+        checksums: Vec<u32>,
+        sync: bool,
+        dependency: WriteDependency,
+    },
+    Extents {
+        extents: Vec<pb::WrittenExtent>,
+        sync: bool,
+        dependency: WriteDependency,
+    },
     Sync,
-    Truncate { length: u64 },
+    Truncate {
+        length: u64,
+    },
     Deliver(DeliveredPiece),
 }
 
@@ -82,13 +96,25 @@ impl ChangeKind {
 }
 
 impl CopyChange {
+    /// Returns the extent of a write that may run beside others. One that syncs must cover the earlier ones.
+    fn extent(&self) -> Option<Extent> {
+        let ChangeKind::Write { offset, length, sync: false, .. } = self.kind else { return None };
+        let blocks = whole_blocks(offset, length)?;
+        Some(Extent {
+            replica: self.chunk.id(),
+            version: self.token.version,
+            start: blocks.start,
+            end: blocks.end,
+        })
+    }
+
     fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
         let (chunk, token) = (&self.chunk, &self.token);
         if self.origin != 0 {
             chunk.claim(token, self.origin)?;
         }
         let done = match &self.kind {
-            ChangeKind::Write { offset, hole_length, checksums, sync, dependency } => match hole_length {
+            ChangeKind::Write { offset, hole_length, checksums, sync, dependency, .. } => match hole_length {
                 0 => chunk.write(now, token, *dependency, *offset, payload, checksums),
                 _ => chunk.punch(now, token, *dependency, *offset, *hole_length),
             }

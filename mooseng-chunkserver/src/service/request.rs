@@ -15,7 +15,7 @@ use mooseng_protocol::token::{Token, is_exact};
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 use crate::erasure_storage::EncodedShard;
-use crate::scheduler::Owner;
+use crate::scheduler::{Extent, Owner, Ticket};
 use crate::service::change::{Change, ChangeKind, CopyChange};
 use crate::service::completion::fault;
 use crate::service::digests;
@@ -137,6 +137,7 @@ impl Request {
                 check_hole(it.hole_length as usize, payload_length)?;
                 ChangeKind::Write {
                     offset: it.offset.into(),
+                    length: payload_length,
                     hole_length: it.hole_length as usize,
                     checksums: it.checksums.clone(),
                     sync: it.sync,
@@ -277,6 +278,17 @@ pub(crate) struct Read {
 }
 
 impl Read {
+    /// Returns its ticket for the scheduler of its disk.
+    pub(crate) fn ticket(&self) -> Ticket {
+        let ReadRequest { oldest, offset, length, .. } = self.range;
+        let mut ticket = Ticket::transfer(self.owner);
+        if length > BLOCK_SIZE && self.encoded.is_none() {
+            let replica = self.chunk.id();
+            ticket.extent = Some(Extent { replica, version: oldest, start: offset, end: offset + length });
+        }
+        ticket
+    }
+
     /// Executes the read.
     pub(crate) fn execute(
         &self,

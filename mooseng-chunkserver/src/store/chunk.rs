@@ -1,8 +1,8 @@
 //! The state, locking and error handling of one full copy or shard.
 //!
-//! A mutex guards the state, and a modification (`chunk/write.rs`) holds it throughout. A read takes a [`ReadPermit`] under
-//! the mutex and then reads without it. A modification waits until all permits are released, and new permits wait
-//! behind it.
+//! A lock guards the state, and a modification (`chunk/write.rs`) holds it throughout. Writes of different blocks can share
+//! it (`chunk/parallel.rs`). A read takes a [`ReadPermit`] under the lock and then reads without it. A modification waits
+//! until all permits are released, and new permits wait behind it.
 
 pub(super) mod bundling;
 mod describe;
@@ -12,6 +12,7 @@ mod open;
 mod origin;
 mod overwrite;
 pub(super) mod packed;
+pub(super) mod parallel;
 mod quarantine;
 pub(super) mod read;
 mod reconcile;
@@ -80,6 +81,7 @@ pub(super) struct State {
     pub(super) verified: bool,
     readers: u32,
     writers_waiting: u32,
+    writes: parallel::Writes,
     /// The copy has a record in a container, and no files. A broken copy keeps its record if the disk is too full to
     /// unpack it.
     pub(super) packed: bool,
@@ -199,6 +201,7 @@ impl Chunk {
             verified: false,
             readers: 0,
             writers_waiting: 0,
+            writes: parallel::Writes::default(),
             packed: false,
             record_remains: false,
             open: None,
@@ -324,26 +327,36 @@ impl Chunk {
         self.last_used_ms.store(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
+    /// Takes the lock once no write is at the disk.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        self.await_writes(&mut state);
         debug_assert_eq!(self.validate(&state), Ok(()), "{}", self.id);
         state
     }
 
     /// Takes the lock if it is free.
     pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, State>> {
-        self.state.try_lock()
+        self.state.try_lock().filter(|state| !state.writes.is_any_running())
     }
 
     /// Takes the lock once no reader is active. Times out on a stalled reader.
     pub(super) fn lock_for_write(&self) -> Result<MutexGuard<'_, State>, StoreError> {
-        let mut state = self.lock();
+        self.await_readers(self.lock())
+    }
+
+    fn await_readers<'a>(
+        &self,
+        mut state: MutexGuard<'a, State>,
+    ) -> Result<MutexGuard<'a, State>, StoreError> {
         if state.readers == 0 {
             return Ok(state);
         }
         state.writers_waiting += 1;
         let reading = |state: &mut State| state.readers > 0;
         self.idle.wait_while_for(&mut state, reading, READERS_WAIT);
+        // A write that waited too may have been first.
+        self.await_writes(&mut state);
         state.writers_waiting -= 1;
         if state.writers_waiting == 0 {
             self.idle.notify_all();
@@ -356,9 +369,11 @@ impl Chunk {
 
     /// Takes the lock once no modification is waiting, in order to take a permit.
     pub(super) fn lock_for_read(&self) -> MutexGuard<'_, State> {
-        let waiting = |state: &mut State| state.writers_waiting > 0;
         let mut state = self.lock();
-        self.idle.wait_while(&mut state, waiting);
+        while state.writers_waiting > 0 {
+            self.idle.wait(&mut state);
+            self.await_writes(&mut state);
+        }
         state
     }
 

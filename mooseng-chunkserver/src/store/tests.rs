@@ -18,6 +18,7 @@ mod open;
 mod origins;
 mod overwrites;
 mod packed;
+mod parallel_writes;
 mod quarantine;
 mod shards;
 mod shortage;

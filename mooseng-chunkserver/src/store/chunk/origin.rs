@@ -14,7 +14,12 @@ use crate::store::error::StoreError;
 impl Chunk {
     /// Precedes each change under a token that has an origin. Fails if the copy has another one, and leaves it intact.
     pub(crate) fn claim(self: &Arc<Self>, token: &Token, origin: u32) -> Result<(), StoreError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
+        // A copy that is being written is open, so its origin is known. Waiting would let only one write run at a time.
+        if state.writes.is_any_running() && self.origin.load(Ordering::Relaxed) == origin {
+            return Ok(());
+        }
+        self.await_writes(&mut state);
         if state.phase == Phase::Absent {
             self.origin.store(origin, Ordering::Relaxed);
         }

@@ -4,6 +4,7 @@
 //! depends on the rest of the block, and so cannot hide damage there: a block that did not match before the write does
 //! not match after it. The whole block is verified only to find such damage early, at most once per [`VERIFIED_FOR`].
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use mooseng_protocol::checksum;
@@ -15,7 +16,12 @@ use crate::store::error::StoreError;
 /// How long a verification counts while the copy stays dirty. The scrubber cannot verify a copy that keeps changing.
 const VERIFIED_FOR: Duration = Duration::from_secs(60);
 
-pub(super) static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
+static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
+/// The checksum of a block of zeros with the seed 0.
+static ZERO_BLOCK: LazyLock<u32> = LazyLock::new(|| crc32c::crc32c(&ZEROS));
+/// How each bit of the seed changes it.
+static ZERO_BLOCK_BY_BIT: LazyLock<[u32; 32]> =
+    LazyLock::new(|| std::array::from_fn(|bit| shifted(1 << bit, ZEROS.len())));
 
 /// The blocks of a dirty copy that an overwrite has recently verified.
 #[derive(Debug, Default)]
@@ -100,4 +106,19 @@ impl Chunk {
 fn shifted(difference: u32, length: usize) -> u32 {
     // The negations cancel those with which CRC-32C begins and ends.
     !crc32c::crc32c_append(!difference, &ZEROS[..length])
+}
+
+/// Returns the checksum `crc` after `length` zeros, at most a block. A whole block needs no pass over its bytes, because
+/// writes that arrive out of order leave many.
+pub(super) fn append_zeros(crc: u32, length: usize) -> u32 {
+    if length < ZEROS.len() {
+        return crc32c::crc32c_append(crc, &ZEROS[..length]);
+    }
+    let mut result = *ZERO_BLOCK;
+    for (bit, difference) in ZERO_BLOCK_BY_BIT.iter().enumerate() {
+        if crc >> bit & 1 == 1 {
+            result ^= difference;
+        }
+    }
+    result
 }

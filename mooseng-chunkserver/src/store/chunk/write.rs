@@ -1,14 +1,19 @@
 //! Modifies a copy: write, truncate, sync, mark clean and delete.
 
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_env::DiskFile;
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ReplicaId};
+use parking_lot::MutexGuard;
 
-use super::overwrite::{Section, ZEROS};
+use super::overwrite::{Section, append_zeros};
+use super::parallel::{WHOLE_COPY, whole_blocks};
 use super::{Chunk, OpenCopy, Phase, State, WriteDependency, blocks};
 use crate::copy_events::CopyEvent;
 use crate::store::error::StoreError;
@@ -18,7 +23,7 @@ use crate::store::error::StoreError;
 const WRITEBACK_BYTES: u64 = 2 << 20;
 /// Writes of at least this size bypass the page cache: filling it costs more than the disk write, and such streams are
 /// seldom read back at once.
-const BULK_MIN: usize = 256 << 10;
+pub(super) const BULK_MIN: usize = 256 << 10;
 
 /// A write whose payload has been verified.
 #[derive(Clone, Copy)]
@@ -33,6 +38,25 @@ struct Payload<'a> {
 impl Payload<'_> {
     fn end(&self) -> u64 {
         self.offset + self.bytes.len() as u64
+    }
+
+    /// Returns its range, if it may be written beside other payloads.
+    fn whole_blocks(&self) -> Option<Range<u64>> {
+        if self.is_hole { None } else { whole_blocks(self.offset, self.bytes.len()) }
+    }
+
+    /// Writes it to a data file that has `length` bytes.
+    fn write_to(&self, data: &dyn DiskFile, length: u64) -> io::Result<()> {
+        if self.bytes.is_empty() && self.end() > length {
+            // A shard gets no bytes of a short last row, which may follow a hole.
+            data.set_len(self.end())
+        } else if self.is_hole {
+            data.punch_hole(self.offset, self.bytes.len())
+        } else if self.bytes.len() >= BULK_MIN {
+            data.write_bulk_at(self.bytes, self.offset)
+        } else {
+            data.write_all_at(self.bytes, self.offset)
+        }
     }
 }
 
@@ -55,14 +79,9 @@ impl Chunk {
             return Err(StoreError::DamagedOnTheWay { part: replica });
         }
         self.disk.ensure_space(bytes.len() as u64);
-        let mut state = self.lock_for_write()?;
-        let done = self.write_locked(
-            &mut state,
-            now,
-            token,
-            dependency,
-            Payload { offset, bytes, checksums, is_hole: false },
-        );
+        let payload = Payload { offset, bytes, checksums, is_hole: false };
+        let mut state = self.lock_for_data(token.version, payload.whole_blocks().as_ref())?;
+        let done = self.write_locked(&mut state, now, token, dependency, payload);
         self.handle_error(&mut state, done)
     }
 
@@ -80,7 +99,7 @@ impl Chunk {
         }
         let bytes = &vec![0; length];
         let checksums = &checksum::of_range(self.id(), offset, bytes);
-        let mut state = self.lock_for_write()?;
+        let mut state = self.lock_for_data(token.version, None)?;
         let hole = Payload { offset, bytes, checksums, is_hole: true };
         let done = self.write_locked(&mut state, now, token, dependency, hole);
         self.handle_error(&mut state, done)
@@ -88,7 +107,7 @@ impl Chunk {
 
     fn write_locked(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut MutexGuard<'_, State>,
         now: Duration,
         token: &Token,
         dependency: WriteDependency,
@@ -104,6 +123,10 @@ impl Chunk {
         if copy.is_sealed && token.version == have {
             return Err(StoreError::Fenced { part: self.id(), have, lease: have });
         }
+        if let Some(blocks) = payload.whole_blocks() {
+            self.extend_for_waiting_writes(state, now, token, &blocks)?;
+        }
+        let copy = self.opened(state, now)?;
         let Payload { offset, bytes, checksums, is_hole } = payload;
         let end = payload.end();
         // A gap before the write stays a hole, and takes no space.
@@ -120,27 +143,43 @@ impl Chunk {
             set(&mut table, index as usize, crc);
         }
         self.make_dirty(state, token.version)?;
+        self.store_payload(state, now, payload, table)?;
         let copy = self.opened(state, now)?;
-        copy.write_running_checksums(&table);
-        let written = if bytes.is_empty() && end > copy.length {
-            // A shard gets no bytes of a short last row, which may follow a hole.
-            copy.data.set_len(end)
-        } else if is_hole {
-            copy.data.punch_hole(offset, bytes.len())
-        } else if bytes.len() >= BULK_MIN {
-            copy.data.write_bulk_at(bytes, offset)
-        } else {
-            copy.data.write_all_at(bytes, offset)
-        };
-        if let Err(error) = written {
-            self.undo_partial_write(copy, payload, &table)?;
-            return Err(self.disk.classify_error(self.id(), error));
-        }
-        copy.table = table;
         copy.length = copy.length.max(end);
         self.changed(copy, now, growth);
         begin_writeback(copy, offset, end);
         Ok(())
+    }
+
+    /// Writes a payload, after which the blocks have the checksums in `table`.
+    fn store_payload(
+        self: &Arc<Self>,
+        state: &mut MutexGuard<'_, State>,
+        now: Duration,
+        payload: Payload<'_>,
+        table: Vec<u32>,
+    ) -> Result<(), StoreError> {
+        let copy = self.opened(state, now)?;
+        copy.write_running_checksums(&table);
+        // A write that starts beside this one builds on the new table.
+        let previous = std::mem::replace(&mut copy.table, table);
+        let data = Arc::clone(&copy.data);
+        let length = copy.length;
+        let shared_range = payload.whole_blocks().filter(|blocks| blocks.end <= length);
+        let range = shared_range.as_ref().unwrap_or(&WHOLE_COPY);
+        let written = self.transfer_unlocked(state, range, || payload.write_to(&*data, length));
+
+        // The failure of a write beside this one may have closed the copy.
+        let Some(copy) = state.open.as_deref_mut() else {
+            return Err(StoreError::Broken { part: self.id(), why: "another write failed half-way".into() });
+        };
+        let Err(error) = written else { return Ok(()) };
+        let intended = copy.table.clone();
+        if shared_range.is_none() {
+            copy.table = previous;
+        }
+        self.undo_partial_write(copy, payload, &intended)?;
+        Err(self.disk.classify_error(self.id(), error))
     }
 
     /// Recovers from a possibly partial write by truncating to the old length. Bytes inside the written range are
@@ -198,7 +237,7 @@ impl Chunk {
     }
 
     /// Returns whether the copy shrank.
-    fn truncate_locked(
+    pub(super) fn truncate_locked(
         self: &Arc<Self>,
         state: &mut State,
         now: Duration,
@@ -387,7 +426,7 @@ fn extend_with_zeros(replica: ReplicaId, table: &mut Vec<u32>, from: u64, to: u6
             Some(crc) if !at.is_multiple_of(BLOCK_SIZE) => *crc,
             _ => checksum::seed(replica, index as u32),
         };
-        set(table, index as usize, crc32c::crc32c_append(begun, &ZEROS[..(end - at) as usize]));
+        set(table, index as usize, append_zeros(begun, (end - at) as usize));
         at = end;
     }
 }
