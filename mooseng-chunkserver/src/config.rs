@@ -35,7 +35,7 @@ pub struct Config {
     pub key_file: PathBuf,
     /// The file with this server's private key and certificate; empty for `node.pem` in `data`.
     pub certificate_file: PathBuf,
-    /// Threads for each disk.
+    /// Threads for each disk; 0 chooses them by the kind of disk and the number of cores.
     pub io_threads_per_disk: usize,
     /// A disk with less free space than this accepts no new data.
     pub reserve_bytes: u64,
@@ -74,7 +74,7 @@ impl Default for Config {
             cluster_id: String::new(),
             key_file: "/etc/mooseng/cluster.key".into(),
             certificate_file: PathBuf::new(),
-            io_threads_per_disk: 4,
+            io_threads_per_disk: 0,
             reserve_bytes: 256 << 20,
             scrub_days: 30,
             fetches: 4,
@@ -169,8 +169,8 @@ impl Config {
                 return bad(key, "give at most 255 bytes".into());
             }
         }
-        if !(1..=64).contains(&self.io_threads_per_disk) {
-            return bad("io_threads_per_disk", "give 1 to 64".into());
+        if self.io_threads_per_disk > 64 {
+            return bad("io_threads_per_disk", "give 1 to 64, or 0 to suit each disk".into());
         }
         if !(10..=60_000).contains(&self.heartbeat_ms) {
             return bad("heartbeat_ms", "give 10 to 60000".into());
@@ -269,7 +269,7 @@ mod tests {
             ("disks = ['a']", "absolute"),
             ("masters = ['m:x']", "masters:"),
             ("cluster_id = 'xyz'", "cluster_id:"),
-            ("io_threads_per_disk = 0", "io_threads_per_disk:"),
+            ("io_threads_per_disk = 65", "io_threads_per_disk:"),
             ("heartbeat_ms = 1", "heartbeat_ms:"),
             ("scrub_days = 366", "scrub_days:"),
             ("fetches = 0", "fetches:"),

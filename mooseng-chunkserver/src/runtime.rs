@@ -25,6 +25,7 @@ mod pipeline;
 pub(crate) mod program;
 mod round_trip;
 pub(crate) mod server;
+mod sizing;
 mod trace;
 mod watchdog;
 pub(crate) mod write_chain;

@@ -32,6 +32,7 @@ use crate::runtime::link_order::{LinkOrder, is_chain_link};
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::pending_reply::{PendingReply, check_responsive};
 use crate::runtime::trace::{Awaited, Trace};
+use crate::runtime::write_chain::Routing;
 use crate::scheduler::{Owner, Ticket};
 use crate::service::admin::{self, Admin, AdminReply};
 use crate::service::change::Change;
@@ -59,7 +60,9 @@ pub(crate) fn serve(
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "connection lost before its first frame"),
     };
+    let mut routing = Routing::Single;
     let greet = |hello: &pb::Hello, principal: &Principal| {
+        routing = Routing::of(hello);
         greet(hello, &service.greeting).and_then(|()| admit(principal)).map(|()| service.greeting.clone())
     };
     let Credentials { keys, restore_keys, endpoint, token_key } = &service.credentials;
@@ -97,6 +100,7 @@ pub(crate) fn serve(
         socket,
         accepted: Cell::new(0),
         order,
+        routing,
     };
     match connection.run(&mut reader) {
         Err(TransportError::Closed { .. }) | Ok(()) => {}
@@ -143,6 +147,7 @@ struct Connection {
     /// How many connections the server had accepted when this one was last seen to be open.
     accepted: Cell<u64>,
     order: LinkOrder,
+    routing: Routing,
 }
 
 impl Connection {
@@ -290,7 +295,9 @@ impl Connection {
             return Ok(Err(error));
         }
         let payload = if request.has_payload() {
-            let buffer = payload::receive(reader, &pool.write_buffers)?;
+            let downstream = request.downstream_count() + usize::from(next.is_some());
+            let buffers = pool.write_buffers(downstream, reader.payload_left());
+            let buffer = payload::receive(reader, buffers)?;
             self.service.rpc_metrics.byte_counters().received(buffer.len());
             Some(Arc::new(buffer))
         } else {
@@ -321,7 +328,7 @@ impl Connection {
             let (wait, awaited) = (self.trace.wait(), Awaited::NextServer(next.server));
             let reporting = Arc::clone(&completion);
             let report = Arc::new(move || reporting.report_progress());
-            self.service.chain.forward(&next, request, slices, report, move |done| {
+            self.service.chain.forward(&next, self.routing, request, slices, report, move |done| {
                 wait.end(awaited);
                 completion.finish_downstream(done);
             });
@@ -339,8 +346,9 @@ impl Connection {
     fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
         let (request, wait) = (admin::decode(&frame.body)?, self.trace.wait());
         let report = || self.outbox.report_progress(in_flight);
-        let reply =
-            wait.run(Awaited::Copy, || copier::copy(&self.service, &mut self.tokens, request, &report))?;
+        let reply = wait.run(Awaited::Copy, || {
+            copier::copy(&self.service, &mut self.tokens, self.routing, request, &report)
+        })?;
         self.outbox.reply(in_flight, Reply::Copy(reply));
         Ok(())
     }

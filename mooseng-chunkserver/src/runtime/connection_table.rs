@@ -2,7 +2,7 @@
 //!
 //! Clients pool connections and reconnect if the server has closed one. An idle client connection therefore expires,
 //! and is evicted early when the table is full. The same goes for the connections of a principal at its own limit.
-//! Connections from other servers are few and never expire. Clients cannot fill the table, so servers and
+//! Other servers close their own idle connections. Clients cannot fill the table, so servers and
 //! administrators get in even if no client is idle.
 
 use std::collections::{HashMap, VecDeque};

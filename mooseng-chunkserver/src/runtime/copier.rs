@@ -16,13 +16,12 @@ use mooseng_types::ChunkCause;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::runtime::connection::{Service, stopping};
+use crate::runtime::write_chain::Routing;
 use crate::service::completion::{error_chain, fault};
 use crate::service::copy::{RangeCopy, Sources, Take, Write};
 use crate::service::request::{Request, Tokens, Work};
 use crate::store::ReadBytes;
 
-/// Memory for the data of running copies, which limits their number.
-const MEMORY_BYTES: usize = 128 << 20;
 /// The interval at which a copy looks for free memory.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
 /// No read starts later than this after the request. With [`WRITE_TIMEOUT`], it stays below the client's 20 s.
@@ -54,8 +53,8 @@ struct Peers {
 }
 
 impl Copier {
-    pub(crate) fn new(caller: Caller) -> Self {
-        Self { caller, memory: BufferPool::new(MEMORY_BYTES), peers: Mutex::default() }
+    pub(crate) fn new(caller: Caller, memory_bytes: usize) -> Self {
+        Self { caller, memory: BufferPool::new(memory_bytes), peers: Mutex::default() }
     }
 
     /// Frees unused memory and connections, and forgets old failures.
@@ -75,13 +74,21 @@ impl Copier {
 pub(crate) fn copy(
     service: &Arc<Service>,
     tokens: &mut Tokens,
+    routing: Routing,
     request: pb::CopyRangeRequest,
     report: &dyn Fn(),
 ) -> Result<pb::CopyRangeReply, CallError> {
     let copy = RangeCopy::admit(request, tokens, service.now().unix_s)?;
     let until = service.clock.monotonic() + READ_WINDOW;
-    let mut transfer =
-        Transfer { service, tokens, local: copy.server, until, report, has_progressed: Arc::default() };
+    let mut transfer = Transfer {
+        service,
+        tokens,
+        routing,
+        local: copy.server,
+        until,
+        report,
+        has_progressed: Arc::default(),
+    };
     let read = transfer.reserve(copy.length).and_then(|mut data| {
         copy.read(&mut transfer, &mut data)?;
         Ok(Arc::new(data))
@@ -100,6 +107,7 @@ pub(crate) fn copy(
 struct Transfer<'a> {
     service: &'a Arc<Service>,
     tokens: &'a mut Tokens,
+    routing: Routing,
     /// The number of this server.
     local: u32,
     /// The end of [`READ_WINDOW`].
@@ -256,7 +264,14 @@ impl Transfer<'_> {
             let finish = move |result| drop(done.send(result));
             let has_progressed = Arc::clone(&self.has_progressed);
             let report = Arc::new(move || has_progressed.store(true, Ordering::Release));
-            self.service.chain.forward(next, &request, &[IoSlice::new(&payload)], report, finish);
+            self.service.chain.forward(
+                next,
+                self.routing,
+                &request,
+                &[IoSlice::new(&payload)],
+                report,
+                finish,
+            );
         }
         Ok(usize::from(is_local) + usize::from(next.is_some()))
     }

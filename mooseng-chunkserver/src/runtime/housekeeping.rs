@@ -62,8 +62,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         balance.step(&service.store, service.clock.monotonic(), (percent > 0).then_some(percent));
         service.copier.trim(service.clock.monotonic());
         for pool in service.pools.iter() {
-            pool.write_buffers.trim();
-            pool.read_buffers.trim();
+            pool.trim_buffers();
         }
         events.wait_for_stop(ROUND);
     }

@@ -10,13 +10,9 @@ use mooseng_env::{BufferPool, Condvar, Threads};
 use mooseng_types::ReplicaId;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::runtime::sizing::{DiskSizes, SMALL_BYTES_MAX};
 use crate::scheduler::{Owner, RepairMode, Scheduler, Ticket};
-
-/// Budget for write payloads queued for one disk, in bytes.
-const WRITE_BUDGET_BYTES: usize = 96 << 20;
-/// Budget for bytes read from one disk and not yet sent. It is separate so that a thread waiting for a read buffer
-/// never depends on jobs queued behind it.
-const READ_BUDGET_BYTES: usize = 256 << 20;
+use crate::service::request::CHAIN_MAX;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -30,10 +26,17 @@ pub(crate) struct QueueError;
 pub(crate) struct IoPool {
     shared: Arc<Shared>,
     threads: Threads,
-    /// Buffers for write payloads.
-    pub(crate) write_buffers: Arc<BufferPool>,
-    /// Buffers for read data.
+    /// By the number of servers that follow in the chain.
+    write_buffers: [WriteBuffers; CHAIN_MAX + 1],
+    /// Buffers for read data. They are separate, so that a thread that waits for one never depends on jobs queued behind it.
     pub(crate) read_buffers: Arc<BufferPool>,
+}
+
+/// Buffers for write payloads. Small ones have their own, or they would hold up their connection behind bulk data.
+#[derive(Debug)]
+struct WriteBuffers {
+    small: Arc<BufferPool>,
+    bulk: Arc<BufferPool>,
 }
 
 #[derive(Debug)]
@@ -61,8 +64,9 @@ impl std::fmt::Debug for Queue {
 }
 
 impl IoPool {
-    /// Starts `threads` threads.
-    pub(crate) fn start(name: &str, threads: usize) -> io::Result<Self> {
+    /// Starts the threads.
+    pub(crate) fn start(name: &str, sizes: DiskSizes) -> io::Result<Self> {
+        let DiskSizes { threads, read_bytes, write_bytes } = sizes;
         let queue = Queue {
             scheduler: Scheduler::new(threads),
             requests: 0,
@@ -78,14 +82,33 @@ impl IoPool {
         let pool = Self {
             shared: Arc::new(shared),
             threads: Threads::default(),
-            write_buffers: BufferPool::new(WRITE_BUDGET_BYTES),
-            read_buffers: BufferPool::new(READ_BUDGET_BYTES),
+            write_buffers: std::array::from_fn(|_| WriteBuffers {
+                small: BufferPool::new(write_bytes / 2),
+                bulk: BufferPool::new(write_bytes),
+            }),
+            read_buffers: BufferPool::new(read_bytes),
         };
         for number in 0..threads {
             let shared = Arc::clone(&pool.shared);
             pool.threads.spawn(&format!("{name}.{number}"), move || shared.work(number))?;
         }
         Ok(pool)
+    }
+
+    /// Returns the buffers for a payload of `length` bytes that goes on to `downstream` servers. It keeps its buffer until
+    /// it is forwarded, so with one budget two servers could each wait for the other's.
+    pub(crate) fn write_buffers(&self, downstream: usize, length: usize) -> &Arc<BufferPool> {
+        let buffers = &self.write_buffers[downstream.min(CHAIN_MAX)];
+        if length > SMALL_BYTES_MAX { &buffers.bulk } else { &buffers.small }
+    }
+
+    /// Frees the buffers that have been unused since the last call.
+    pub(crate) fn trim_buffers(&self) {
+        for buffers in &self.write_buffers {
+            buffers.small.trim();
+            buffers.bulk.trim();
+        }
+        self.read_buffers.trim();
     }
 
     /// Sets whether repair yields to clients.
@@ -233,13 +256,17 @@ mod tests {
 
     use super::*;
 
+    fn start(threads: usize) -> IoPool {
+        IoPool::start("test", DiskSizes { threads, read_bytes: 0, write_bytes: 0 }).unwrap()
+    }
+
     fn client(number: u64) -> Ticket {
         Ticket::transfer(Owner::Client(SessionId::from_raw(number)))
     }
 
     #[test]
     fn jobs_of_one_copy_stay_ordered_and_stop_drains_queue() {
-        let pool = IoPool::start("test", 4).unwrap();
+        let pool = start(4);
         let done = Arc::new(Mutex::new(HashMap::<u64, Vec<u64>>::new()));
         for turn in 0..200 {
             for chunk in 0..3 {
@@ -260,8 +287,18 @@ mod tests {
     }
 
     #[test]
+    fn waiting_bulk_data_leaves_buffers_to_later_positions_and_small_writes() {
+        let pool = start(1);
+        let take = |downstream, length| pool.write_buffers(downstream, length).try_take(length);
+        let held = [take(2, 1 << 20), take(1, 1 << 20), take(0, 1 << 20), take(2, 4096), take(2, 4096)];
+        assert!(held.iter().all(Option::is_some));
+        assert!(take(2, 1 << 20).is_none());
+        pool.stop();
+    }
+
+    #[test]
     fn turn_occupies_a_thread_and_a_full_queue_refuses_only_new_tasks() {
-        let pool = IoPool::start("test", 1).unwrap();
+        let pool = start(1);
         let done = Arc::new(Mutex::new(0));
         let count = || {
             let done = Arc::clone(&done);
@@ -280,7 +317,7 @@ mod tests {
 
     #[test]
     fn maintenance_leaves_threads_for_clients_and_repair() {
-        let pool = IoPool::start("test", 4).unwrap();
+        let pool = start(4);
         let (started, is_started) = sync_channel::<()>(8);
         let gate = Arc::new(Mutex::new(()));
         let closed = gate.lock();

@@ -1,22 +1,24 @@
 //! Keeps the changes of a chain link in order across its connections.
 //!
-//! A server forwards to the next one over one connection at a time. What it sent on an earlier one can still arrive, over
-//! another network or from a closed socket, and would undo later writes. Its `Hello` therefore identifies the link, and the
-//! receiver takes no change from a connection once a later one of that link has carried one.
+//! A server forwards the requests of clients before format version 22 over one connection at a time. What it sent on an
+//! earlier one can still arrive, over another network or from a closed socket, and would undo later writes. Its `Hello`
+//! therefore identifies the link, and the receiver takes no change from a connection once a later one with that id has
+//! carried one. Connections that are used side by side have different ids.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use mooseng_protocol::principal::{Principal, Role};
 use parking_lot::{Mutex, MutexGuard};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::identity::ServerUuid;
 
-/// Returns the id of the link from `sender` to the server at `address`. It survives a restart, and is never 0.
-pub(crate) fn link_id(sender: ServerUuid, address: &str) -> u64 {
+/// Returns the id of a connection from `sender` to the server at `address`. It survives a restart, and is never 0. The
+/// connections of a link that has one at a time all have the `number` 0.
+pub(crate) fn link_id(sender: ServerUuid, address: &str, number: u64) -> u64 {
     let key = [&sender.bytes(), address.as_bytes()].concat();
-    xxh3_64(&key).max(1)
+    xxh3_64_with_seed(&key, number).max(1)
 }
 
 /// Whether a peer has sent a link id. A server before format version 22 sends none.

@@ -212,7 +212,8 @@ impl LocalAdmin {
                 )));
             }
         }
-        let pool = IoPool::start(&format!("disk{number}"), config.io_threads_per_disk);
+        let sizes = self.service().machine.disk_at(root, number + 1, config);
+        let pool = IoPool::start(&format!("disk{number}"), sizes);
         pools.push(pool.map_err(|error| rejection(format!("failed to start the disk's threads: {error}")))?);
         replies.push(Default::default());
         scrubbers.append(config.scrub_period());

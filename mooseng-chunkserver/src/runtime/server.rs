@@ -1,6 +1,7 @@
 //! Assembles the chunkserver. Components start in order and stop in reverse order.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,7 +47,8 @@ use crate::runtime::master_link::{self, LinkContext};
 use crate::runtime::metrics::Monitor;
 use crate::runtime::peer_probes::PeerProbes;
 use crate::runtime::round_trip::RoundTrip;
-use crate::runtime::write_chain::WriteChain;
+use crate::runtime::sizing::Machine;
+use crate::runtime::write_chain::{BulkLimits, WriteChain};
 use crate::scrub::scrubber::Scrubbers;
 use crate::store::{DiskState, Store};
 
@@ -80,10 +82,12 @@ pub(crate) struct Share {
     pub(crate) node: Option<Arc<NodeTls>>,
 }
 
-/// Raises the limit on open files, and divides it.
-fn claim_descriptors() -> Descriptors {
+/// Raises the limit on open files, and returns the share of one of `servers`, as far as its memory allows.
+fn claim_descriptors(machine: Machine, servers: usize) -> Descriptors {
     raise_open_files();
-    Descriptors::of(open_files_limit())
+    let mut descriptors = Descriptors::of(open_files_limit()).divided_by(servers);
+    descriptors.connections = descriptors.connections.min(machine.connections_max());
+    descriptors
 }
 
 /// Reads the masters' epochs, which the backup service shares with the links to the masters.
@@ -118,7 +122,8 @@ impl ChunkServer {
         let (disk_set, states) =
             DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
         let (listener, address) = listen(&config.listen)?;
-        let descriptors = claim_descriptors().divided_by(share.servers);
+        let machine = Machine::shared_by(share.servers);
+        let descriptors = claim_descriptors(machine, share.servers);
 
         let events = Arc::<CopyEvents>::default();
         let store = Arc::new(open_store(&config, &disk_set, states, &disk, cluster, Arc::clone(&events))?);
@@ -129,17 +134,19 @@ impl ChunkServer {
         let caller = credentials.caller(hello.clone(), Role::Chunkserver);
         caller.announce(config.advertised(address), further.storage_address, further.other_addresses);
         let (rpc_metrics, round_trip) = (Arc::<RpcMetrics>::default(), Arc::<RoundTrip>::default());
+        let limits = BulkLimits::new(machine.bulk_connections_per_link(), descriptors.connections);
         let service = Arc::new(Service {
             gateway: gateway(&config, &credentials, &rpc_metrics)?,
             scrubbers: Arc::new(Scrubbers::new(&store, config.scrub_period())),
             store,
             disk_set,
             events: Arc::clone(&events),
-            pools: start_pools(&config)?,
+            machine,
+            pools: start_pools(&config, machine)?,
             replies: config.disks.iter().map(|_| Default::default()).collect(),
-            chain: WriteChain::new(uuid, caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
+            chain: WriteChain::new(uuid, caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip), limits),
             incoming_links: Default::default(),
-            copier: Copier::new(caller.clone()),
+            copier: Copier::new(caller.clone(), machine.copier_bytes()),
             backups: load_epochs(&disk, &config)?,
             peer_probes: PeerProbes::new(caller.clone()),
             round_trip,
@@ -356,11 +363,12 @@ fn open_store(
     Ok(store)
 }
 
-fn start_pools(config: &Config) -> Result<PerDisk<IoPool>, StartError> {
-    (0..config.disks.len())
-        .map(|number| IoPool::start(&format!("disk{number}"), config.io_threads_per_disk))
-        .collect::<Result<_, _>>()
-        .map_err(StartError::io("start the disks' threads"))
+fn start_pools(config: &Config, machine: Machine) -> Result<PerDisk<IoPool>, StartError> {
+    let start = |(number, root): (usize, &PathBuf)| {
+        IoPool::start(&format!("disk{number}"), machine.disk_at(root, config.disks.len(), config))
+    };
+    let pools: Result<_, _> = config.disks.iter().enumerate().map(start).collect();
+    pools.map_err(StartError::io("start the disks' threads"))
 }
 
 fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {

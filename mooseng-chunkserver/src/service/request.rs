@@ -27,7 +27,7 @@ use crate::store::{
 use mooseng_env::BufferPool;
 
 /// Maximum number of servers after the first in a chain.
-const CHAIN_MAX: usize = 15;
+pub(crate) const CHAIN_MAX: usize = 15;
 /// Maximum number of checksums in a payload split at block boundaries.
 const CHECKSUMS_MAX: usize = PAYLOAD_MAX / BLOCK_SIZE as usize + 1;
 

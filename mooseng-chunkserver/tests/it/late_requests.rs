@@ -63,7 +63,7 @@ impl Relay {
     /// Has `first` forward a truncation to three bytes, which stays in the network.
     fn delay_truncation(&self, first: &Server) -> Delayed {
         self.delays.store(true, Ordering::SeqCst);
-        first.connect().call(&self.truncation(), &[], TIMEOUT).unwrap_err();
+        first.connect_as_old_client().call(&self.truncation(), &[], TIMEOUT).unwrap_err();
         self.delayed.recv_timeout(TIMEOUT).unwrap()
     }
 
@@ -74,7 +74,7 @@ impl Relay {
 
     fn write(&self, first: &Server, offset: u32, bytes: &[u8]) {
         let request = write_request(&token(CHUNK, 1, 1, true), CHUNK, offset, bytes, &self.chain());
-        write(&mut first.connect(), &request, bytes).unwrap();
+        write(&mut first.connect_as_old_client(), &request, bytes).unwrap();
     }
 }
 
@@ -119,7 +119,7 @@ fn copy_after_late_truncation(between: impl FnOnce(&mut Server)) -> Vec<u8> {
     relay.write(&first, 0, b"old");
     let late = relay.delay_truncation(&first);
     between(&mut first);
-    first.connect().call(&relay.truncation(), &[], TIMEOUT).unwrap();
+    first.connect_as_old_client().call(&relay.truncation(), &[], TIMEOUT).unwrap();
     relay.write(&first, 3, b"new");
     late.deliver();
     read(&mut next.connect(), CHUNK, 1, 0, 6).unwrap().1
@@ -147,7 +147,7 @@ fn servers_of_one_name_keep_their_connections_to_the_next() {
     for round in 0..2 {
         for (chunk, sender) in (1..).zip(&senders) {
             let request = write_request(&token(chunk, 1, 1, true), chunk, round, b"x", &chain);
-            write(&mut sender.connect(), &request, b"x").unwrap();
+            write(&mut sender.connect_as_old_client(), &request, b"x").unwrap();
         }
     }
     assert_eq!(read(&mut next.connect(), 1, 1, 0, 2).unwrap().1, b"xx");

@@ -12,6 +12,7 @@ mod faults;
 mod fetch;
 mod gathered;
 mod late_requests;
+mod links;
 mod master;
 mod program;
 mod quarantine;

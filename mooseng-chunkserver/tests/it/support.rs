@@ -11,7 +11,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::{Token, TokenKey};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_protocol::{PROTOCOL_VERSION, checksum, pb};
-use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, ReplicaId, ServerId, SessionId};
+use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId, SessionId};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const CLUSTER: &str = "000102030405060708090a0b0c0d0e0f";
@@ -54,6 +54,13 @@ impl Server {
     pub(crate) fn connect(&self) -> FrameStream {
         FrameStream::connect(&self.address(), &caller(Role::Client), TIMEOUT).unwrap().0
     }
+
+    /// Connects as a client that repeats a failed request under the same version.
+    pub(crate) fn connect_as_old_client(&self) -> FrameStream {
+        let level_highest = FormatVersion::INTEGRITY.raw().into();
+        let caller = caller_with(pb::Hello { level_highest, ..hello(Role::Client) });
+        FrameStream::connect(&self.address(), &caller, TIMEOUT).unwrap().0
+    }
 }
 
 pub(crate) fn cluster() -> Vec<u8> {
@@ -66,6 +73,8 @@ pub(crate) fn hello(role: Role) -> pb::Hello {
         protocol_version: PROTOCOL_VERSION,
         role: pb::Role::from(role).into(),
         name: "test".into(),
+        level_lowest: FormatVersion::FIRST.raw().into(),
+        level_highest: FormatVersion::SITES.raw().into(),
         ..Default::default()
     }
 }

@@ -23,6 +23,7 @@ use crate::runtime::link_order::IncomingLinks;
 use crate::runtime::peer_probes::PeerProbes;
 use crate::runtime::pending_reply::DiskReplies;
 use crate::runtime::round_trip::RoundTrip;
+use crate::runtime::sizing::Machine;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::disk_changes::DiskChanges;
@@ -38,6 +39,7 @@ pub(crate) struct Service {
     /// Events to report to the masters.
     pub(crate) events: Arc<CopyEvents>,
     pub(crate) scrubbers: Arc<Scrubbers>,
+    pub(crate) machine: Machine,
     /// In the order of the store's disks.
     pub(crate) pools: PerDisk<IoPool>,
     /// In the same order.

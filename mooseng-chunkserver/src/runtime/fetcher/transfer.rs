@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mooseng_protocol::frame::PAYLOAD_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 
@@ -154,7 +155,8 @@ impl<'a> Transfer<'a> {
         if requested.is_ok() && self.is_pipelined {
             self.request_other_shards(&request);
         }
-        let piece = requested.and_then(|()| self.connection(key.clone())?.read(&pool.write_buffers));
+        let piece =
+            requested.and_then(|()| self.connection(key.clone())?.read(pool.write_buffers(0, PAYLOAD_MAX)));
         if matches!(piece, Err(CallError::Transport(_))) {
             self.connections.remove(&key);
         }
