@@ -342,21 +342,24 @@ impl Chunk {
 
     /// Takes the lock once no reader is active. Times out on a stalled reader.
     pub(super) fn lock_for_write(&self) -> Result<MutexGuard<'_, State>, StoreError> {
-        self.await_readers(self.lock())
+        let mut state = self.lock();
+        self.await_readers(&mut state, |state| self.await_writes(state))?;
+        Ok(state)
     }
 
-    fn await_readers<'a>(
+    /// Waits until no reader is active. A write that waited too may be first, so `await_turn` follows any wait.
+    fn await_readers(
         &self,
-        mut state: MutexGuard<'a, State>,
-    ) -> Result<MutexGuard<'a, State>, StoreError> {
+        state: &mut MutexGuard<'_, State>,
+        await_turn: impl FnOnce(&mut MutexGuard<'_, State>),
+    ) -> Result<(), StoreError> {
         if state.readers == 0 {
-            return Ok(state);
+            return Ok(());
         }
         state.writers_waiting += 1;
         let reading = |state: &mut State| state.readers > 0;
-        self.idle.wait_while_for(&mut state, reading, READERS_WAIT);
-        // A write that waited too may have been first.
-        self.await_writes(&mut state);
+        self.idle.wait_while_for(state, reading, READERS_WAIT);
+        await_turn(state);
         state.writers_waiting -= 1;
         if state.writers_waiting == 0 {
             self.idle.notify_all();
@@ -364,7 +367,7 @@ impl Chunk {
         if state.readers > 0 {
             return Err(StoreError::Busy { part: self.id, why: "a slow reader is blocking the copy" });
         }
-        Ok(state)
+        Ok(())
     }
 
     /// Takes the lock once no modification is waiting, in order to take a permit.

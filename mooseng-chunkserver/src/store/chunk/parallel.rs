@@ -76,21 +76,33 @@ impl Chunk {
         let mut state = self.state.lock();
         let entry = blocks.map(|blocks| (version, blocks.clone()));
         state.writes.waiting.extend(entry.clone());
-        loop {
-            self.idle.wait_while(&mut state, |state| state.writes.awaited_by > 0);
-            if !state.writes.is_any_running() {
-                debug_assert_eq!(self.validate(&state), Ok(()), "{}", self.id);
-                break;
-            }
-            if blocks.is_some_and(|blocks| state.admits_beside_running(version, blocks)) {
-                break;
-            }
-            self.await_writes(&mut state);
-        }
+        self.await_turn(&mut state, version, blocks);
+        let admitted = self.await_readers(&mut state, |state| self.await_turn(state, version, blocks));
         if let Some(entry) = &entry {
             remove_one(&mut state.writes.waiting, entry);
         }
-        self.await_readers(state)
+        admitted?;
+        Ok(state)
+    }
+
+    /// Waits until no write is at the disk, or a write of `blocks` may run beside those that are.
+    fn await_turn(
+        &self,
+        state: &mut MutexGuard<'_, State>,
+        version: ChunkVersion,
+        blocks: Option<&Range<u64>>,
+    ) {
+        loop {
+            self.idle.wait_while(state, |state| state.writes.awaited_by > 0);
+            if !state.writes.is_any_running() {
+                debug_assert_eq!(self.validate(state), Ok(()), "{}", self.id);
+                return;
+            }
+            if blocks.is_some_and(|blocks| state.admits_beside_running(version, blocks)) {
+                return;
+            }
+            self.await_writes(state);
+        }
     }
 
     /// Runs the `transfer` of a write without the mutex. Other writes keep out of `range` meanwhile.

@@ -104,6 +104,26 @@ fn reads_are_at_the_disk_together() {
 }
 
 #[test]
+fn writes_that_have_waited_for_a_reader_are_at_the_disk_together() {
+    let copy = Gated::with(&pieces(&[1, 1, 1]));
+    let offsets = [PIECE, 2 * PIECE];
+    copy.gate.hold(&offsets);
+    let permit = copy.chunk.permit(&mut copy.chunk.lock());
+    scope(|scope| {
+        let copy = &copy;
+        for offset in offsets {
+            scope.spawn(move || copy.write(offset, 2).unwrap());
+        }
+        copy.await_waiters((2, 0));
+        drop(permit);
+        let arrived = copy.gate.await_arrivals(2);
+        copy.gate.release(&offsets);
+        assert_eq!(arrived, offsets);
+    });
+    copy.check_after_kill(&pieces(&[1, 2, 2]));
+}
+
+#[test]
 fn waiting_appends_are_at_the_disk_together() {
     let copy = Gated::with(&pieces(&[1]));
     let later = [2 * PIECE, 3 * PIECE, 5 * PIECE];
