@@ -44,7 +44,7 @@ use crate::placement::{self, Space};
 pub(crate) use self::disk::backups::BackupDir;
 pub(crate) use arrivals::Arrival;
 pub(crate) use balance::DiskBalancer;
-pub(crate) use chunk::parallel::whole_blocks;
+pub(crate) use chunk::parallel::{QueuedWrite, whole_blocks};
 pub(crate) use chunk::read::{FileBytes, ReadBytes, ReadRequest, ReadResult};
 pub(crate) use chunk::staging::StagedCopy;
 pub(crate) use chunk::verify::{Verification, VerifyStatus};

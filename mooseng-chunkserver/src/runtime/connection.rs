@@ -311,9 +311,11 @@ impl Connection {
         let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, request, next.is_some());
         let (service, number) = (Arc::clone(&self.service), self.service.replies[disk].add(&completion));
         let (bytes, wait) = (payload.clone(), self.trace.wait());
+        let queued = change.announce();
         let job = move || {
             let awaited = Awaited::Disk(service.store.disks()[disk].root());
             let done = wait.run(awaited, || execute(&service, &change, bytes.as_deref()));
+            drop(queued);
             service.replies[disk].finish(number, done);
         };
         // Queue the local write first so that it overlaps with forwarding.

@@ -255,8 +255,12 @@ impl Transfer<'_> {
             let (disk, ticket) = change.queue(&self.service.store);
             let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
             let (service, bytes, done) = (Arc::clone(self.service), Arc::clone(&payload), done.clone());
-            let job =
-                move || drop(done.send(change.execute(&service.store, service.clock.monotonic(), &bytes)));
+            let queued = change.announce();
+            let job = move || {
+                let result = change.execute(&service.store, service.clock.monotonic(), &bytes);
+                drop(queued);
+                drop(done.send(result));
+            };
             pool.submit(ticket, job).map_err(|_| stopping())?;
         }
         if let Some(next) = &next {

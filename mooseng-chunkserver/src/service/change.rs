@@ -10,7 +10,7 @@ use mooseng_types::ReplicaId;
 
 use crate::scheduler::{Access, Extent, Owner, Ticket};
 use crate::service::gathered::{self, PackedWrite};
-use crate::store::{Chunk, DeliveredPiece, Store, WriteDependency, whole_blocks};
+use crate::store::{Chunk, DeliveredPiece, QueuedWrite, Store, WriteDependency, whole_blocks};
 
 /// A modification. Modifications of one chunk must take effect in arrival order.
 #[derive(Debug)]
@@ -34,6 +34,13 @@ impl Change {
                 (write.disk, Ticket { ordered_by, ..Ticket::commit(write.owner) })
             }
         }
+    }
+
+    /// Announces a write whose payload has arrived, so that earlier ones can make room for it. Keep the result until it ends.
+    pub(crate) fn announce(&self) -> Option<QueuedWrite> {
+        let Self::Copy(change) = self else { return None };
+        let extent = change.extent()?;
+        Some(change.chunk.announce_write(&change.token, extent.start..extent.end))
     }
 
     /// Applies the modification. `payload` is the data of a write or a delivery.

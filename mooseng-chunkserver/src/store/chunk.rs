@@ -22,6 +22,7 @@ mod validate;
 pub(super) mod verify;
 mod write;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -60,6 +61,8 @@ pub(crate) struct Chunk {
     surplus: AtomicBool,
     /// The origin for the sidecar, or 0. It is known once the copy has been opened, and changes under the lock.
     origin: AtomicU32,
+    /// The announced writes, which the disk's queue bounds. Its lock is innermost.
+    queued_writes: Mutex<Vec<(Token, Range<u64>)>>,
     state: Mutex<State>,
     idle: Condvar,
 }
@@ -215,6 +218,7 @@ impl Chunk {
             last_used_ms: AtomicU64::new(0),
             surplus: AtomicBool::new(false),
             origin: AtomicU32::new(0),
+            queued_writes: Mutex::default(),
             state: Mutex::new(state),
             idle: Condvar::default(),
         }

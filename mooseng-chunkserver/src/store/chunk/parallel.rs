@@ -24,8 +24,6 @@ pub(super) const WHOLE_COPY: Range<u64> = 0..CHUNK_SIZE;
 pub(in crate::store) struct Writes {
     /// The ranges of those that are at the disk.
     running: Vec<Range<u64>>,
-    /// The writes of whole blocks that wait for their turn.
-    waiting: Vec<(ChunkVersion, Range<u64>)>,
     /// The threads that wait for the running ones. No further write starts before them, or they would starve.
     awaited_by: u32,
 }
@@ -33,6 +31,19 @@ pub(in crate::store) struct Writes {
 impl Writes {
     pub(super) fn is_any_running(&self) -> bool {
         !self.running.is_empty()
+    }
+}
+
+/// Announces a write of whole blocks to its copy, from when its payload has arrived until it ends.
+#[derive(Debug)]
+pub(crate) struct QueuedWrite {
+    chunk: Arc<Chunk>,
+    entry: (Token, Range<u64>),
+}
+
+impl Drop for QueuedWrite {
+    fn drop(&mut self) {
+        remove_one(&mut self.chunk.queued_writes.lock(), &self.entry);
     }
 }
 
@@ -48,12 +59,20 @@ impl State {
     fn admits_beside_running(&self, version: ChunkVersion, blocks: &Range<u64>) -> bool {
         let Some(copy) = &self.open else { return false };
         let keeps_header = copy.sidecar.is_some() && self.version == version && !self.in_doubt;
-        let overlaps = |other: &Range<u64>| other.start < blocks.end && blocks.start < other.end;
-        keeps_header && blocks.end <= copy.length && !self.writes.running.iter().any(overlaps)
+        keeps_header
+            && blocks.end <= copy.length
+            && !self.writes.running.iter().any(|other| overlap(other, blocks))
     }
 }
 
 impl Chunk {
+    /// Announces a write of whole `blocks`. Never waits for the disk.
+    pub(crate) fn announce_write(self: &Arc<Self>, token: &Token, blocks: Range<u64>) -> QueuedWrite {
+        let entry = (*token, blocks);
+        self.queued_writes.lock().push(entry.clone());
+        QueuedWrite { chunk: Arc::clone(self), entry }
+    }
+
     /// Waits until no write is at the disk.
     pub(super) fn await_writes(&self, state: &mut MutexGuard<'_, State>) {
         if !state.writes.is_any_running() {
@@ -74,14 +93,8 @@ impl Chunk {
         blocks: Option<&Range<u64>>,
     ) -> Result<MutexGuard<'_, State>, StoreError> {
         let mut state = self.state.lock();
-        let entry = blocks.map(|blocks| (version, blocks.clone()));
-        state.writes.waiting.extend(entry.clone());
         self.await_turn(&mut state, version, blocks);
-        let admitted = self.await_readers(&mut state, |state| self.await_turn(state, version, blocks));
-        if let Some(entry) = &entry {
-            remove_one(&mut state.writes.waiting, entry);
-        }
-        admitted?;
+        self.await_readers(&mut state, |state| self.await_turn(state, version, blocks))?;
         Ok(state)
     }
 
@@ -121,12 +134,12 @@ impl Chunk {
         result
     }
 
-    /// Extends the copy with zeros for a write of `blocks` and those that wait, because ext4 runs extending writes one at a
-    /// time.
+    /// Extends the copy with zeros for a write of `blocks` and the queued ones of its token, because ext4 runs extending
+    /// writes one at a time.
     ///
-    /// A single write extends the copy with its own bytes instead. The masters may take the length of a synced append
-    /// from the copy, so a crash must not leave zeros there.
-    pub(super) fn extend_for_waiting_writes(
+    /// A single write extends the copy with its own bytes instead, also if it is repeated. The masters may take the length
+    /// of a synced append from the copy, so a crash must not leave zeros there.
+    pub(super) fn extend_for_queued_writes(
         self: &Arc<Self>,
         state: &mut State,
         now: Duration,
@@ -137,21 +150,22 @@ impl Chunk {
         if blocks.end <= length {
             return Ok(());
         }
-        let mut added = vec![blocks.clone()];
-        for (version, other) in &state.writes.waiting {
-            if *version == token.version && other.end > length {
-                added.push(other.clone());
+        let mut ranges = Vec::new();
+        for (other_token, other) in self.queued_writes.lock().iter() {
+            if other_token == token && other.end > length && !overlap(other, blocks) {
+                ranges.push(other.clone());
             }
         }
-        for range in &mut added {
-            range.start = range.start.max(length);
-        }
-        let growth: u64 = added.iter().map(|range| range.end - range.start).sum();
-        if added.len() == 1 || self.disk.free_space() < growth {
+        if ranges.is_empty() {
             return Ok(());
         }
-        let end = added.iter().map(|range| range.end).max().unwrap_or(length);
-        self.truncate_locked(state, now, token, end)?;
+        ranges.push(blocks.clone());
+        let added = union_beyond(length, ranges);
+        let growth: u64 = added.iter().map(|range| range.end - range.start).sum();
+        if self.disk.free_space() < growth {
+            return Ok(());
+        }
+        self.truncate_locked(state, now, token, added.last().map_or(length, |last| last.end))?;
         self.disk.consume_space(growth);
         let copy = self.opened(state, now)?;
         for range in added {
@@ -161,12 +175,29 @@ impl Chunk {
         Ok(())
     }
 
-    /// Returns how many writes of whole blocks wait for their turn, and how many threads wait for the running writes.
+    /// Returns how many threads wait for readers, and how many for the running writes.
     #[cfg(test)]
-    pub(in crate::store) fn waiters(&self) -> (usize, u32) {
+    pub(in crate::store) fn waiters(&self) -> (u32, u32) {
         let state = self.state.lock();
-        (state.writes.waiting.len(), state.writes.awaited_by)
+        (state.writers_waiting, state.writes.awaited_by)
     }
+}
+
+fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
+    one.start < other.end && other.start < one.end
+}
+
+/// Returns the bytes from `from` on that are in any of the ranges, as separate ranges in ascending order.
+fn union_beyond(from: u64, mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    let mut union: Vec<Range<u64>> = Vec::new();
+    for range in ranges {
+        match union.last_mut() {
+            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+            _ => union.push(range.start.max(from)..range.end),
+        }
+    }
+    union
 }
 
 fn remove_one<T: PartialEq>(items: &mut Vec<T>, item: &T) {

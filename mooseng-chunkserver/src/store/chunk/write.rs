@@ -124,7 +124,7 @@ impl Chunk {
             return Err(StoreError::Fenced { part: self.id(), have, lease: have });
         }
         if let Some(blocks) = payload.whole_blocks() {
-            self.extend_for_waiting_writes(state, now, token, &blocks)?;
+            self.extend_for_queued_writes(state, now, token, &blocks)?;
         }
         let copy = self.opened(state, now)?;
         let Payload { offset, bytes, checksums, is_hole } = payload;

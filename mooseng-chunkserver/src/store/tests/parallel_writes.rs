@@ -46,7 +46,7 @@ impl Gated {
     }
 
     /// Waits until the copy has these [`Chunk::waiters`].
-    fn await_waiters(&self, expected: (usize, u32)) {
+    fn await_waiters(&self, expected: (u32, u32)) {
         let begun = Instant::now();
         while self.chunk.waiters() != expected {
             assert!(begun.elapsed() < PATIENCE, "the waiters are {:?}", self.chunk.waiters());
@@ -124,28 +124,50 @@ fn writes_that_have_waited_for_a_reader_are_at_the_disk_together() {
 }
 
 #[test]
-fn waiting_appends_are_at_the_disk_together() {
+fn queued_appends_are_at_the_disk_together() {
     let copy = Gated::with(&pieces(&[1]));
-    let later = [2 * PIECE, 3 * PIECE, 5 * PIECE];
-    copy.gate.hold(&[PIECE]);
-    copy.gate.hold(&later);
+    let offsets = [PIECE, 2 * PIECE, 4 * PIECE];
+    let _queued = offsets.map(|offset| copy.chunk.announce_write(&lease(), offset..offset + PIECE));
+    copy.gate.hold(&offsets);
     scope(|scope| {
         let copy = &copy;
+        for offset in offsets {
+            scope.spawn(move || copy.write(offset, 2).unwrap());
+        }
+        let arrived = copy.gate.await_arrivals(3);
+        copy.gate.release(&offsets);
+        assert_eq!(arrived, offsets);
+    });
+    copy.check_after_kill(&[pieces(&[1, 2, 2]), vec![0; PIECE as usize], pieces(&[2])].concat());
+}
+
+#[test]
+fn copy_that_was_extended_for_a_queued_write_survives_a_kill() {
+    let copy = Gated::with(b"short");
+    let queued = copy.chunk.announce_write(&lease(), 2 * PIECE..3 * PIECE);
+    copy.write(PIECE, 2).unwrap();
+    drop(queued);
+    let mut expected = vec![0; 3 * PIECE as usize];
+    write_model(&mut expected, 0, b"short");
+    write_model(&mut expected, PIECE, &pieces(&[2]));
+    copy.check_after_kill(&expected);
+}
+
+#[test]
+fn crash_leaves_no_zeros_in_place_of_a_single_append() {
+    let copy = Gated::with(&pieces(&[1]));
+    // The append, its repetition, a late repetition of the previous one, a write that has ended, and a fenced one.
+    let _queued = [PIECE, PIECE, 0].map(|offset| copy.chunk.announce_write(&lease(), offset..offset + PIECE));
+    drop(copy.chunk.announce_write(&lease(), 2 * PIECE..3 * PIECE));
+    let _fenced = copy.chunk.announce_write(&token(id(1), 0, 0, true), 2 * PIECE..3 * PIECE);
+    copy.gate.hold(&[PIECE]);
+    scope(|scope| {
         scope.spawn(|| copy.write(PIECE, 2).unwrap());
         copy.gate.await_arrivals(1);
-        assert_eq!(copy.file_length(), PIECE, "a crash must not leave zeros in place of a single append");
-        for offset in later {
-            scope.spawn(move || copy.write(offset, 3).unwrap());
-        }
-        while copy.chunk.waiters().0 < later.len() {
-            std::thread::yield_now();
-        }
+        let length = copy.file_length();
         copy.gate.release(&[PIECE]);
-        let arrived = copy.gate.await_arrivals(3);
-        copy.gate.release(&later);
-        assert_eq!(arrived, later);
+        assert_eq!(length, PIECE);
     });
-    copy.check_after_kill(&[pieces(&[1, 2, 3, 3]), vec![0; PIECE as usize], pieces(&[3])].concat());
 }
 
 #[test]
@@ -179,7 +201,7 @@ fn everything_else_waits_for_a_write_at_the_disk() {
 }
 
 #[test]
-fn sync_covers_the_running_write_and_later_ones_wait_behind_it() {
+fn sync_covers_the_running_write() {
     let copy = Gated::with(&pieces(&[1, 1]));
     copy.chunk.sync(Duration::ZERO, &lease()).unwrap();
     copy.gate.hold(&[0]);
@@ -188,8 +210,6 @@ fn sync_covers_the_running_write_and_later_ones_wait_behind_it() {
         copy.gate.await_arrivals(1);
         scope.spawn(|| copy.chunk.sync(Duration::ZERO, &lease()).unwrap());
         copy.await_waiters((0, 1));
-        scope.spawn(|| copy.write(PIECE, 2).unwrap());
-        copy.await_waiters((1, 1));
         copy.gate.release(&[0]);
     });
     drop((copy.chunk, copy.store));
@@ -230,7 +250,9 @@ fn readers_and_syncs_among_many_writers_see_only_whole_writes() {
         for writer in 0..WRITERS {
             scope.spawn(move || {
                 for round in 0..ROUNDS {
-                    copy.write((u64::from(round % 3) * WRITERS + writer) * PIECE, round).unwrap();
+                    let offset = (u64::from(round % 3) * WRITERS + writer) * PIECE;
+                    let _queued = copy.chunk.announce_write(&lease(), offset..offset + PIECE);
+                    copy.write(offset, round).unwrap();
                 }
             });
             scope.spawn(move || {
