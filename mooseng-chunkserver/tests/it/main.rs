@@ -19,6 +19,7 @@ mod quarantine;
 mod salvage;
 mod shards;
 mod short_circuit;
+mod sizes;
 mod slow_peers;
 mod small_copies;
 mod support;

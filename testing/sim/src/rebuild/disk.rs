@@ -7,7 +7,7 @@ use mooseng_chunkserver::scheduler::{Owner, Running, Scheduler, Ticket};
 
 /// The time for 1 MiB: a seek of 8 ms, and the transfer at 150 MB/s.
 pub(super) const PIECE_TIME: Duration = Duration::from_millis(15);
-/// The default of `io_threads_per_disk`.
+/// The default of `io_threads_per_disk` for a hard disk.
 const THREADS: usize = 4;
 
 /// A read or a write of one piece.
