@@ -36,6 +36,8 @@ const PREFETCHED_MAX: usize = 4096;
 /// The length of the key prefix of a directory's entries: the table tag and an inode number.
 const DIRECTORY_PREFIX: usize = 9;
 
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
 /// The store number and key of a row.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct RowKey {
@@ -214,6 +216,30 @@ impl<S> CachedStore<S> {
             rows.into_iter().for_each(|(key, row)| self.keep(key, row));
         }
     }
+
+    /// Runs a scan of the store, and caches its rows if they are the entries of a directory.
+    fn keep_listed(&self, prefix: &[u8], visit: Visit<'_>, scan: impl FnOnce(Visit<'_>)) {
+        let is_directory = prefix.len() == DIRECTORY_PREFIX && Table::of(prefix) == Table::Entries;
+        let Some(writes) = self.writes().filter(|_| is_directory) else {
+            return scan(visit);
+        };
+        let cached = &self.cache.table(prefix).rows;
+        let mut listed: Vec<(Box<[u8]>, Option<Row>)> = Vec::new();
+        let (mut scanned, mut is_new) = (0_usize, false);
+        scan(&mut |key, value| {
+            if scanned.is_multiple_of(PROBE_EVERY) {
+                is_new = !cached.contains_key(&self.wanted(key));
+            }
+            scanned += 1;
+            if is_new && listed.len() < PREFETCHED_MAX {
+                listed.push((key.into(), Some(Row::decoded(key, value))));
+            }
+            visit(key, value)
+        });
+        if !listed.is_empty() {
+            self.keep_all(writes, listed);
+        }
+    }
 }
 
 impl<S: MetaStore> MetaStore for CachedStore<S> {
@@ -239,31 +265,14 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         row
     }
 
-    /// Also caches the entries of a listed directory.
-    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        if self.queues.scan(&self.store, prefix, from, visit) {
-            return;
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: Visit<'_>) {
+        if !self.queues.scan(&self.store, prefix, from, visit) {
+            self.keep_listed(prefix, visit, |visit| self.store.scan(prefix, from, visit));
         }
-        let is_directory = prefix.len() == DIRECTORY_PREFIX && Table::of(prefix) == Table::Entries;
-        let Some(writes) = self.writes().filter(|_| is_directory) else {
-            return self.store.scan(prefix, from, visit);
-        };
-        let cached = &self.cache.table(prefix).rows;
-        let mut listed: Vec<(Box<[u8]>, Option<Row>)> = Vec::new();
-        let (mut scanned, mut is_new) = (0_usize, false);
-        self.store.scan(prefix, from, &mut |key, value| {
-            if scanned.is_multiple_of(PROBE_EVERY) {
-                is_new = !cached.contains_key(&self.wanted(key));
-            }
-            scanned += 1;
-            if is_new && listed.len() < PREFETCHED_MAX {
-                listed.push((key.into(), Some(Row::decoded(key, value))));
-            }
-            visit(key, value)
-        });
-        if !listed.is_empty() {
-            self.keep_all(writes, listed);
-        }
+    }
+
+    fn scan_before(&self, prefix: &[u8], from: &[u8], end: &[u8], visit: Visit<'_>) {
+        self.keep_listed(prefix, visit, |visit| self.store.scan_before(prefix, from, end, visit));
     }
 
     fn write(&self, batch: &Batch) {

@@ -137,12 +137,10 @@ impl FjallStore {
 
     fn try_scan(
         &self,
-        prefix: &[u8],
-        from: &[u8],
+        range: KeyRange,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), fjall::Error> {
         let engine = self.engine();
-        let Some(range) = prefix_range(prefix, from) else { return Ok(()) };
         for row in engine.rows.range(range) {
             let (key, value) = row.into_inner()?;
             if !visit(&key, &value) {
@@ -173,7 +171,25 @@ impl MetaStore for FjallStore {
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        stop_on(&self.dir, self.try_scan(prefix, from, visit));
+        if let Some(range) = prefix_range(prefix, from) {
+            stop_on(&self.dir, self.try_scan(range, visit));
+        }
+    }
+
+    fn scan_before(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) {
+        if end <= from.max(prefix) {
+            return;
+        }
+        if let Some((start, end_of_prefix)) = prefix_range(prefix, from) {
+            let end = if end.starts_with(prefix) { Bound::Excluded(end.to_vec()) } else { end_of_prefix };
+            stop_on(&self.dir, self.try_scan((start, end), visit));
+        }
     }
 
     fn write(&self, batch: &Batch) {

@@ -81,6 +81,8 @@ pub(crate) const CLASS_FLOOR: [u8; 2] = *b"my";
 
 /// `.` and `..` have the cookies 1 and 2, and 0 is the start of a directory.
 const FIRST_HASH: u64 = 3;
+/// All cookies are below this one.
+pub(crate) const COOKIES_END: u64 = 1 << 62;
 
 /// A stack-allocated key: one or two ids, and a file or extended attribute name.
 #[derive(Clone, Copy)]

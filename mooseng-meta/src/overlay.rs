@@ -25,6 +25,7 @@ use crate::tree_snapshot::Catalog;
 
 /// Changed rows; `None` marks a deletion.
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 /// Approximate memory overhead per changed row, in bytes.
 const ROW_OVERHEAD: usize = 64;
@@ -168,9 +169,18 @@ impl Overlay {
         if self.is_shown(prefix) {
             return self.scan_shown(prefix, from.max(prefix), visit);
         }
-        let mut changes = ChangedRows::new(self, prefix, from.max(prefix));
+        self.scan_stored(prefix, from, None, visit);
+    }
+
+    /// Like `scan`, for rows that no snapshot shows. It reads nothing from `end` on, not even deleted rows.
+    fn scan_stored(&self, prefix: &[u8], from: &[u8], end: Option<&[u8]>, visit: Visit<'_>) {
+        let from = from.max(prefix);
+        if end.is_some_and(|end| end <= from) {
+            return;
+        }
+        let mut changes = ChangedRows::new(self, prefix, from, end);
         let mut stopped = false;
-        self.store.scan(prefix, from, &mut |key, value| {
+        let mut merge = |key: &[u8], value: &[u8]| {
             let mut replaced = false;
             while let Some((changed, new)) = changes.next_up_to(key) {
                 replaced = changed == key;
@@ -181,7 +191,11 @@ impl Overlay {
             }
             stopped = !replaced && !visit(key, value);
             !stopped
-        });
+        };
+        match end {
+            Some(end) => self.store.scan_before(prefix, from, end, &mut merge),
+            None => self.store.scan(prefix, from, &mut merge),
+        }
         while !stopped {
             match changes.next() {
                 Some((key, Some(value))) => stopped = !visit(key, value),
@@ -206,6 +220,23 @@ impl Overlay {
                 rows.len() < limit
             });
         }
+        rows
+    }
+
+    /// Like `collect`, with a `limit` above 0 and the bound of `scan_stored`.
+    fn collect_before<T>(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+        mut read: impl FnMut(&[u8], &[u8]) -> T,
+    ) -> Vec<T> {
+        let mut rows = Vec::new();
+        self.scan_stored(prefix, from, end, &mut |key, value| {
+            rows.push(read(key, value));
+            rows.len() < limit
+        });
         rows
     }
 
@@ -240,8 +271,8 @@ struct ChangedRows<'a> {
 }
 
 impl<'a> ChangedRows<'a> {
-    fn new(overlay: &'a Overlay, prefix: &'a [u8], from: &[u8]) -> Self {
-        let bounds = (Bound::Included(from), Bound::Unbounded);
+    fn new(overlay: &'a Overlay, prefix: &'a [u8], from: &[u8], end: Option<&[u8]>) -> Self {
+        let bounds = (Bound::Included(from), end.map_or(Bound::Unbounded, Bound::Excluded));
         Self {
             prefix,
             active: overlay.active.range::<[u8], _>(bounds).peekable(),
@@ -294,6 +325,7 @@ mod tests {
         Freeze,
         Flushed,
         Scan(Vec<u8>, Vec<u8>, usize),
+        ScanBefore(Vec<u8>, Vec<u8>, Vec<u8>),
     }
 
     fn steps() -> impl Strategy<Value = Step> {
@@ -304,6 +336,7 @@ mod tests {
             1 => Just(Step::Freeze),
             1 => Just(Step::Flushed),
             3 => (vec(0u8..3, 0..2), key(), 0usize..9).prop_map(|(prefix, from, max)| Step::Scan(prefix, from, max)),
+            2 => (vec(0u8..3, 0..2), key(), key()).prop_map(|(prefix, from, end)| Step::ScanBefore(prefix, from, end)),
         ]
     }
 
@@ -337,6 +370,11 @@ mod tests {
                         let rows = map.iter().filter(|(key, _)| key.starts_with(&prefix) && **key >= from);
                         let wanted: Vec<_> = rows.take(max).map(|(key, value)| (key.clone(), value.clone())).collect();
                         prop_assert_eq!(seen, wanted);
+                    }
+                    Step::ScanBefore(prefix, from, end) => {
+                        let seen = overlay.collect_before(&prefix, &from, Some(&end), usize::MAX, |key, _| key.to_vec());
+                        let keys = map.keys().filter(|key| key.starts_with(&prefix) && **key >= from && **key < end);
+                        prop_assert_eq!(seen, keys.cloned().collect::<Vec<_>>());
                     }
                 }
             }

@@ -33,6 +33,18 @@ pub trait MetaStore: Send + Sync + std::fmt::Debug + 'static {
     /// Visits rows with this prefix in ascending order, starting at `from`, until `visit` returns false.
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool);
 
+    /// Like [`MetaStore::scan`], but ends before the key `end`. A store that keeps tombstones must not read those from
+    /// there on.
+    fn scan_before(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) {
+        self.scan(prefix, from, &mut |key, value| key < end && visit(key, value));
+    }
+
     /// Writes the batch atomically. It is durable on return.
     fn write(&self, batch: &Batch);
 

@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
+use std::ops::Bound;
 use std::path::Path;
 
 use fjall::AbstractTree as _;
@@ -57,7 +58,7 @@ impl FjallStore {
 
     fn scrub_rows(&self, from: &[u8]) -> Result<(ScrubCursor, u64), fjall::Error> {
         let (mut next, mut bytes, mut decoded) = (ScrubCursor::Done, 0, Ok(()));
-        self.try_scan(&[], from, &mut |key, value| {
+        self.try_scan((Bound::Included(from.to_vec()), Bound::Unbounded), &mut |key, value| {
             if bytes >= STEP_BYTES {
                 next = ScrubCursor::Rows(key.to_vec());
                 return false;

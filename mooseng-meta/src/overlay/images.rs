@@ -20,20 +20,23 @@ pub(crate) struct RowPage {
 }
 
 impl RowPage {
-    /// Merges the first `limit` rows of several sources; later sources take precedence. The page ends where the first
-    /// source was cut off.
-    pub(super) fn merged(sources: impl Iterator<Item = Vec<(Vec<u8>, Option<Bytes>)>>, limit: usize) -> Self {
-        let (mut rows, mut end) = (BTreeMap::new(), None::<Vec<u8>>);
-        for source in sources {
-            if let Some((last, _)) = source.get(limit - 1) {
-                end = end.into_iter().chain([key::after(last)]).min();
-            }
-            rows.extend(source);
+    /// Returns an empty page that ends before this key at the latest.
+    pub(super) fn before(end: Option<Vec<u8>>) -> Self {
+        Self { rows: BTreeMap::new(), next: end }
+    }
+
+    /// Adds the first `limit` rows of a source; earlier sources take precedence. The page ends where the first source was
+    /// cut off.
+    pub(super) fn add(&mut self, source: Vec<(Vec<u8>, Option<Bytes>)>, limit: usize) {
+        if let Some((last, _)) = source.get(limit - 1) {
+            self.next = self.next.take().into_iter().chain([key::after(last)]).min();
         }
-        if let Some(end) = &end {
-            rows.split_off(end);
+        for (key, value) in source {
+            self.rows.entry(key).or_insert(value);
         }
-        Self { rows, next: end }
+        if let Some(end) = &self.next {
+            self.rows.split_off(end);
+        }
     }
 }
 
@@ -183,13 +186,22 @@ impl Overlay {
         from: &[u8],
         limit: usize,
     ) -> RowPage {
-        let live = self
-            .collect(prefix, from, limit, |key, value| (key.to_vec(), Some(Bytes::copy_from_slice(value))));
-        let newest_first = self.snapshots.snapshots.range(snapshot..).rev().map(|(&table, _)| {
+        let mut page = RowPage::before(None);
+        for (&table, _) in self.snapshots.snapshots.range(snapshot..) {
             let images = self.images(table, prefix, from, limit).into_iter();
-            images.map(|(key, image)| (key.clone(), value_of(image, &key))).collect()
+            page.add(images.map(|(key, image)| (key.clone(), value_of(image, &key))).collect(), limit);
+        }
+        self.add_live_rows(&mut page, prefix, from, limit);
+        page
+    }
+
+    /// Completes a page that has its images. It reads no further than the page's end, because every page would otherwise
+    /// pass all rows that were deleted since the snapshot.
+    pub(super) fn add_live_rows(&self, page: &mut RowPage, prefix: &[u8], from: &[u8], limit: usize) {
+        let live = self.collect_before(prefix, from, page.next.as_deref(), limit, |key, value| {
+            (key.to_vec(), Some(Bytes::copy_from_slice(value)))
         });
-        RowPage::merged(std::iter::once(live).chain(newest_first), limit)
+        page.add(live, limit);
     }
 
     /// Scans the keys with this prefix that changed after snapshot `since` and before `until`, or up to now. The page has
@@ -204,8 +216,11 @@ impl Overlay {
     ) -> RowPage {
         let tables =
             self.snapshots.tables_from(since).take_while(|&table| until.is_none_or(|end| table < end));
-        let keys =
-            |table| self.images(table, prefix, from, limit).into_iter().map(|(key, _)| (key, None)).collect();
-        RowPage::merged(tables.map(keys), limit)
+        let mut page = RowPage::before(None);
+        for table in tables {
+            let images = self.images(table, prefix, from, limit).into_iter();
+            page.add(images.map(|(key, _)| (key, None)).collect(), limit);
+        }
+        page
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_types::permission::CAPABILITIES;
 use mooseng_types::{CellId, FileKind, FileName, FormatVersion, InodeFlags, InodeId, snapshot};
 
-use super::{Overlay, RowPage};
+use super::{Overlay, RowPage, Visit};
 use crate::codec::v1::row::decode;
 use crate::inode::{Dentry, InodeRow};
 use crate::key::{self, tree};
@@ -14,11 +14,11 @@ use crate::tree_snapshot::{Head, Portal, TreeImage, TreeSnapshot};
 
 /// The rows that a scan reads at a time.
 const SCAN_ROWS: usize = 128;
+/// A page of a directory spans at most the range of hashes in which this many of its entries are expected.
+const SPANNED_ENTRIES: u64 = 2 * SCAN_ROWS as u64;
 /// The ancestors whose snapshots an export shows.
 const DEPTH_MAX: usize = 1024;
 const SET_ID: u16 = 0o6000;
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 impl Overlay {
     /// Whether a key names an object in the range of snapshots.
@@ -117,17 +117,43 @@ impl Overlay {
     }
 
     fn page_in(&self, number: u64, prefix: &[u8], from: &[u8]) -> RowPage {
-        let live = self.collect(prefix, from, SCAN_ROWS, |key, value| {
-            (key.to_vec(), Some(Bytes::copy_from_slice(value)))
-        });
-        let changed = self.collect(&tree::head(prefix), &tree::head(from), SCAN_ROWS, |key, value| {
-            (key[tree::HEADS.len()..].to_vec(), decode::<Head>(key, value))
-        });
-        let changed = changed.into_iter().map(|(key, head)| {
+        let mut page = RowPage::before(self.end_of_span(number, prefix, from));
+        let end = page.next.as_deref().map(tree::head);
+        let heads = self.collect_before(
+            &tree::head(prefix),
+            &tree::head(from),
+            end.as_deref(),
+            SCAN_ROWS,
+            |key, value| (key[tree::HEADS.len()..].to_vec(), decode::<Head>(key, value)),
+        );
+        let changed = heads.into_iter().map(|(key, head)| {
             let value = self.imaged(number, &key, &head).unwrap_or_else(|| self.get(&key));
             (key, value)
         });
-        RowPage::merged([live, changed.collect()].into_iter(), SCAN_ROWS)
+        page.add(changed.collect(), SCAN_ROWS);
+        self.add_live_rows(&mut page, prefix, from, SCAN_ROWS);
+        page
+    }
+
+    /// Returns the key before which a page of a large directory ends. Without it, every page would pass all heads that a
+    /// sweep has deleted.
+    fn end_of_span(&self, number: u64, prefix: &[u8], from: &[u8]) -> Option<Vec<u8>> {
+        let (directory, at) = tree::owner(prefix)?;
+        if prefix != key::dentries(directory) {
+            return None;
+        }
+        let inode_key = key::inode(directory);
+        let row: InodeRow = decode(&inode_key, &self.get_in(number, &inode_key)?);
+        if !row.is_dir() {
+            return None;
+        }
+        let span = key::COOKIES_END.checked_div(row.size)?.checked_mul(SPANNED_ENTRIES)?;
+        let start = match from[at + 8..].first_chunk() {
+            Some(hash) => u64::from_be_bytes(*hash),
+            None => 0,
+        };
+        let end = start.saturating_add(span);
+        (end < key::COOKIES_END).then(|| key::dentries_from(directory, end).to_vec())
     }
 
     /// Returns a directory and those above it.

@@ -45,6 +45,7 @@ pub fn check_history(store: &dyn MetaStore, history: Vec<Rows>) {
         for key in &touched {
             assert_eq!(store.get(key).as_ref(), model.get(key), "{key:?} after batch {applied_index}");
             check_scan(store, &model, &key[..key.len().min(1)], key);
+            check_scan_before(store, &model, &key[..key.len().min(1)], &touched[touched.len() / 2], key);
         }
         check_scan(store, &model, b"", b"");
         views.push((store.view(), model.clone()));
@@ -175,6 +176,17 @@ fn check_scan(store: &dyn MetaStore, model: &Model, prefix: &[u8], from: &[u8]) 
     let expected: Vec<_> =
         rows_from(model, from).into_iter().filter(|(key, _)| key.starts_with(prefix)).collect();
     assert!(seen(store, prefix, from) == expected, "rows with {prefix:?} from {from:?}");
+}
+
+fn check_scan_before(store: &dyn MetaStore, model: &Model, prefix: &[u8], from: &[u8], end: &[u8]) {
+    let mut expected = rows_from(model, from);
+    expected.retain(|(key, _)| key.starts_with(prefix) && &key[..] < end);
+    let mut rows = Vec::new();
+    store.scan_before(prefix, from, end, &mut |key, value| {
+        rows.push((key.to_vec(), Bytes::copy_from_slice(value)));
+        true
+    });
+    assert!(rows == expected, "rows with {prefix:?} from {from:?} before {end:?}");
 }
 
 fn rows_from(model: &Model, from: &[u8]) -> Vec<(Vec<u8>, Bytes)> {

@@ -4,6 +4,7 @@ mod doubtful_holes;
 mod exports;
 mod histories;
 mod jobs;
+mod listing_cost;
 mod losses;
 mod merge;
 mod pair;

@@ -84,7 +84,18 @@ fn export(state: &MetaState) -> Vec<Record> {
 
 /// Counts the rows that are read.
 #[derive(Debug)]
-struct CountingStore(Arc<MemoryStore>, AtomicUsize);
+pub(super) struct CountingStore(Arc<MemoryStore>, AtomicUsize);
+
+impl CountingStore {
+    pub(super) fn over(store: &Arc<MemoryStore>) -> Self {
+        Self(Arc::clone(store), AtomicUsize::new(0))
+    }
+
+    /// Returns the rows that were read since the last call.
+    pub(super) fn take_reads(&self) -> usize {
+        self.1.swap(0, Ordering::Relaxed)
+    }
+}
 
 impl MetaStore for CountingStore {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
@@ -118,14 +129,35 @@ fn difference_costs_the_same_for_any_number_of_unchanged_files() {
         files(&mut world, "new", 3);
         cut(&mut world, Some(base), KEY_LIMIT_DEFAULT);
         world.flush();
-        let store = Arc::new(CountingStore(world.store, AtomicUsize::new(0)));
+        let store = Arc::new(CountingStore::over(&world.store));
         let state = MetaState::open(Arc::clone(&store) as Arc<dyn MetaStore>, CellId::ROOT).unwrap();
-        store.1.store(0, Ordering::Relaxed);
+        store.take_reads();
         // The root, four files, one list of extents and three names.
         assert_eq!(export(&state).len(), 9);
-        store.1.load(Ordering::Relaxed)
+        store.take_reads()
     };
     assert_eq!(reads(10), reads(2000));
+}
+
+#[test]
+fn full_round_is_linear_although_its_files_were_deleted_since_the_cut() {
+    let reads = |count| {
+        let mut world = world();
+        files(&mut world, "f", count);
+        cut(&mut world, None, KEY_LIMIT_DEFAULT);
+        world.flush();
+        let store = Arc::new(CountingStore::over(&world.store));
+        world.state = MetaState::open(Arc::clone(&store) as Arc<dyn MetaStore>, CellId::ROOT).unwrap();
+        for number in 0..count {
+            world.done(World::unlink(ROOT, &format!("f{number}")));
+        }
+        store.take_reads();
+        assert_eq!(export(&world.state).len(), 1 + 2 * count);
+        store.take_reads()
+    };
+    let small = reads(1000);
+    let large = reads(10_000);
+    assert!(large < 13 * small, "1,000 files read {small} rows, and 10,000 read {large}");
 }
 
 #[test]
