@@ -1,7 +1,7 @@
-//! Complete copies of the tables that the leader polls as work queues.
+//! The first rows of the tables that the leader polls as work queues.
 //!
-//! These tables have few rows but a high turnover. A scan of the store would skip a tombstone for every row deleted since
-//! the last compaction, so each poll would cost in proportion to the finished work.
+//! These tables have a high turnover. A scan of the store would skip a tombstone for every row deleted since the last
+//! compaction, so each poll would cost in proportion to the finished work.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,87 +11,87 @@ use bytes::Bytes;
 use mooseng_meta::{Batch, MetaStore};
 use parking_lot::Mutex;
 
+use super::Visit;
+
 /// The tags of trash expiry times, dead chunks and orphans.
 const TAGS: [u8; 3] = *b"ego";
-/// A longer queue is read from the store.
+/// The maximum number of rows in the head of a queue. More are loaded once half of them are gone.
 pub(super) const ROWS_MAX: usize = 16_384;
 
-type Rows = BTreeMap<Vec<u8>, Bytes>;
-
-#[derive(Debug, Default)]
-enum Queue {
-    #[default]
-    Unloaded,
-    /// Shared with running scans, whose visitors may read the store again.
-    Loaded(Arc<Rows>),
-    /// Too long. It is loaded again after enough deletions to pay for the attempt.
-    TooLong { deletions: usize },
+/// All rows of a queue up to some key.
+#[derive(Clone, Debug)]
+struct Head {
+    rows: BTreeMap<Vec<u8>, Bytes>,
+    /// The key from which only the store has the rows; `None` if the head is the whole queue.
+    rest: Option<Vec<u8>>,
 }
 
-/// The queues of one store.
+impl Default for Head {
+    fn default() -> Self {
+        Self { rows: BTreeMap::new(), rest: Some(Vec::new()) }
+    }
+}
+
+impl Head {
+    fn load_more(&mut self, store: &dyn MetaStore, prefix: &[u8]) {
+        let Some(from) = self.rest.take() else { return };
+        store.scan(prefix, &from, &mut |key, value| {
+            self.insert(key, Bytes::copy_from_slice(value));
+            self.rest.is_none()
+        });
+    }
+
+    fn insert(&mut self, key: &[u8], value: Bytes) {
+        self.rows.insert(key.to_vec(), value);
+        if self.rows.len() > ROWS_MAX {
+            self.rest = self.rows.pop_last().map(|(last, _)| last);
+        }
+    }
+
+    fn covers(&self, key: &[u8]) -> bool {
+        self.rest.as_deref().is_none_or(|rest| key < rest)
+    }
+}
+
+/// The queues of one store. A head is shared with running scans, whose visitors may read the store again.
 #[derive(Debug, Default)]
-pub(super) struct Queues([Mutex<Queue>; TAGS.len()]);
+pub(super) struct Queues([Mutex<Arc<Head>>; TAGS.len()]);
 
 impl Queues {
-    /// Scans like [`MetaStore::scan`]. Returns `false`, without visiting a row, if the caller must scan `store`.
-    pub(super) fn scan(
-        &self,
-        store: &dyn MetaStore,
-        prefix: &[u8],
-        from: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> bool {
-        let Some(rows) = self.rows(store, prefix) else { return false };
-        let mut rows = rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
-        rows.all(|(key, value)| visit(key, value));
+    /// Scans like [`MetaStore::scan`]. Returns `false`, without visiting a row, if the prefix is not that of a queue.
+    pub(super) fn scan(&self, store: &dyn MetaStore, prefix: &[u8], from: &[u8], visit: Visit<'_>) -> bool {
+        let Some(head) = self.head(store, prefix) else { return false };
+        let mut rows = head.rows.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        let wants_more = rows.all(|(key, value)| visit(key, value));
+        if wants_more && let Some(rest) = &head.rest {
+            store.scan(prefix, from.max(rest), visit);
+        }
         true
     }
 
-    fn rows(&self, store: &dyn MetaStore, prefix: &[u8]) -> Option<Arc<Rows>> {
+    fn head(&self, store: &dyn MetaStore, prefix: &[u8]) -> Option<Arc<Head>> {
         let index = TAGS.iter().position(|tag| prefix == [*tag])?;
-        let mut queue = self.0[index].lock();
-        if matches!(*queue, Queue::Unloaded) {
-            let mut rows = Rows::new();
-            store.scan(prefix, &[], &mut |key, value| {
-                rows.insert(key.to_vec(), Bytes::copy_from_slice(value));
-                rows.len() <= ROWS_MAX
-            });
-            *queue = Queue::of(Arc::new(rows));
+        let mut head = self.0[index].lock();
+        if head.rest.is_some() && head.rows.len() < ROWS_MAX / 2 {
+            Arc::make_mut(&mut head).load_more(store, prefix);
         }
-        match &*queue {
-            Queue::Loaded(rows) => Some(Arc::clone(rows)),
-            Queue::Unloaded | Queue::TooLong { .. } => None,
-        }
+        Some(Arc::clone(&head))
     }
 
     /// Applies a batch that the store already has. A concurrent load may have seen it, which does no harm.
     pub(super) fn written(&self, batch: &Batch) {
-        for (tag, queue) in TAGS.into_iter().zip(&self.0) {
-            let changes = batch.rows.range(vec![tag]..vec![tag + 1]);
-            let mut queue = queue.lock();
-            *queue = match std::mem::take(&mut *queue) {
-                Queue::Unloaded => Queue::Unloaded,
-                Queue::Loaded(mut shared) => {
-                    for (key, value) in changes {
-                        let rows = Arc::make_mut(&mut shared);
-                        match value {
-                            Some(value) => rows.insert(key.clone(), value.clone()),
-                            None => rows.remove(key),
-                        };
-                    }
-                    Queue::of(shared)
+        for (tag, head) in TAGS.into_iter().zip(&self.0) {
+            let mut head = head.lock();
+            for (key, value) in batch.rows.range(vec![tag]..vec![tag + 1]) {
+                if !head.covers(key) {
+                    break;
                 }
-                Queue::TooLong { deletions } => {
-                    let deletions = deletions + changes.filter(|(_, value)| value.is_none()).count();
-                    if deletions < ROWS_MAX / 2 { Queue::TooLong { deletions } } else { Queue::Unloaded }
+                let head = Arc::make_mut(&mut head);
+                match value {
+                    Some(value) => head.insert(key, value.clone()),
+                    None => drop(head.rows.remove(key)),
                 }
-            };
+            }
         }
-    }
-}
-
-impl Queue {
-    fn of(rows: Arc<Rows>) -> Self {
-        if rows.len() <= ROWS_MAX { Self::Loaded(rows) } else { Self::TooLong { deletions: 0 } }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of cached stores against uncached ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use mooseng_meta::MemoryStore;
@@ -96,6 +97,9 @@ fn rows_and_negative_entries_are_fetched_once() {
 struct Counting {
     store: MemoryStore,
     reads: AtomicU64,
+    /// The deleted keys, and how many of them scans have passed before their first row.
+    tombstones: Mutex<BTreeSet<Vec<u8>>>,
+    tombstones_passed: AtomicUsize,
 }
 
 impl MetaStore for Counting {
@@ -106,10 +110,17 @@ impl MetaStore for Counting {
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
         self.reads.fetch_add(1, Ordering::Relaxed);
+        let first = scanned_from(&self.store, prefix, from, 1).pop().map(|(key, _)| key);
+        let is_passed =
+            |key: &&Vec<u8>| key.starts_with(prefix) && first.as_ref().is_none_or(|first| *key < first);
+        let passed = self.tombstones.lock().range(from.max(prefix).to_vec()..).take_while(is_passed).count();
+        self.tombstones_passed.fetch_add(passed, Ordering::Relaxed);
         self.store.scan(prefix, from, visit);
     }
 
     fn write(&self, batch: &Batch) {
+        let deleted = batch.rows.iter().filter(|(_, value)| value.is_none());
+        self.tombstones.lock().extend(deleted.map(|(key, _)| key.clone()));
         self.store.write(batch);
     }
 
@@ -128,7 +139,7 @@ fn write(store: &dyn MetaStore, tag: u8, numbers: std::ops::Range<usize>, value:
 }
 
 #[test]
-fn polling_a_queue_reads_the_store_only_while_the_queue_is_too_long() {
+fn polling_a_queue_reads_the_store_only_beyond_its_head() {
     let cached = RowCache::new(CacheConfig::new(1 << 20)).wrap(Counting::default());
     let poll_thrice = |rows: usize| {
         (0..3).for_each(|_| assert_eq!(scanned(&cached, b"g", usize::MAX).len(), rows));
@@ -142,6 +153,46 @@ fn polling_a_queue_reads_the_store_only_while_the_queue_is_too_long() {
     assert_eq!(poll_thrice(40 + queues::ROWS_MAX), 3);
     write(&cached, b'g', 60..queues::ROWS_MAX, None);
     assert_eq!(poll_thrice(100), 1);
+}
+
+#[test]
+fn draining_a_long_queue_passes_each_tombstone_at_most_once() {
+    const ROWS: usize = 4 * queues::ROWS_MAX;
+    const BATCH: usize = 512;
+    let cached = RowCache::new(CacheConfig::new(1 << 20)).wrap(Counting::default());
+    write(&cached, b'o', 0..ROWS, Some(b"x"));
+    for first in (0..ROWS).step_by(BATCH) {
+        let keys = scanned(&cached, b"o", BATCH).into_iter().map(|(key, _)| key);
+        assert!(keys.eq((first..first + BATCH).map(|number| numbered(b'o', number))));
+        write(&cached, b'o', first..first + BATCH, None);
+    }
+    let passed = cached.store.tombstones_passed.load(Ordering::Relaxed);
+    assert!(passed <= ROWS, "{passed} tombstones were passed for {ROWS} rows");
+}
+
+#[test]
+fn long_queue_shows_changes_on_both_sides_of_its_head() {
+    const ROWS: usize = 2 * queues::ROWS_MAX;
+    let plain = MemoryStore::new();
+    let cached = RowCache::new(CacheConfig::new(1 << 20)).wrap(MemoryStore::new());
+    let edge = queues::ROWS_MAX + 1000;
+    let changes = [
+        (1000..ROWS, Some(&b"x"[..])),
+        (edge - 2..edge + 2, Some(b"y")),
+        (0..500, Some(b"z")),
+        (edge - 501..edge - 499, None),
+        (0..edge - 600, None),
+        (7..8, Some(b"x")),
+        (0..ROWS, None),
+    ];
+    for (numbers, value) in changes {
+        write(&plain, b'e', numbers.clone(), value);
+        write(&cached, b'e', numbers, value);
+        for from in [Vec::new(), numbered(b'e', edge), numbered(b'e', ROWS - 5)] {
+            let rows = scanned_from(&cached, b"e", &from, usize::MAX);
+            assert!(rows == scanned_from(&plain, b"e", &from, usize::MAX), "from {from:?}");
+        }
+    }
 }
 
 #[test]

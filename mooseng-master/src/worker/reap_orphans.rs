@@ -20,7 +20,8 @@ pub(super) struct ReapOrphans {
     /// The unlinked files that the previous leader had not reaped. A session that lapsed without listing its open files to this leader may
     /// have any of them open.
     inherited: Option<BTreeSet<InodeId>>,
-    /// The inode number at which the next round begins, so that many open files do not hide the others.
+    /// The inode number at which the next round begins, so that many open files do not hide the others, and no round
+    /// passes the deleted rows of the earlier ones.
     next: u64,
     /// The inode horizon when this leader began. An unlisted session may have dirty data for an older file that a merge
     /// displaces later, although no user has deleted it.
@@ -71,9 +72,10 @@ impl Worker for ReapOrphans {
                 && !round.state().awaits_commit(*inode)
         };
         let inodes: Vec<InodeId> = orphans.iter().copied().filter(is_unused).take(REAP_MAX).collect();
-        if inodes.is_empty() {
-            self.next = orphans.get(ORPHANS_MAX - 1).map_or(0, |last| last.raw() + 1);
-        } else {
+        // A full command, or a full page, may have left more behind it.
+        let last = inodes.get(REAP_MAX - 1).or(orphans.get(ORPHANS_MAX - 1));
+        self.next = last.map_or(0, |last| last.raw() + 1);
+        if !inodes.is_empty() {
             round.propose(RepairCommand::ReapOrphans { inodes });
         }
     }

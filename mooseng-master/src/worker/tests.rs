@@ -26,6 +26,7 @@ mod disks;
 mod drain;
 mod health;
 mod holders;
+mod orphans;
 mod packed;
 mod quiesce;
 mod reconcile;
