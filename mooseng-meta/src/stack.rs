@@ -4,9 +4,12 @@ use mooseng_types::allocation::blocks_touching;
 use mooseng_types::{ByteRanges, PATCH_RANGES_MAX};
 
 use crate::chunk::bytes;
+use crate::pin::ExtentId;
 
 /// The maximum number of patches over one chunk.
 pub(crate) const PATCHES_MAX: usize = 16;
+/// A merge before that limit replaces at least this many patches.
+const EARLY_MERGED_MIN: usize = 8;
 /// A stack with this many ranges gets no further patch. This bounds the size of its location.
 const RANGES_MAX: usize = 2 * PATCH_RANGES_MAX;
 /// A merged patch with more ranges is extended to whole blocks, so that its writer can add some.
@@ -55,6 +58,14 @@ impl Stack {
     /// Whether a merge must precede the next patch.
     pub(crate) fn is_full(&self) -> bool {
         self.patches.len() >= PATCHES_MAX || self.has_too_many_ranges() || self.is_wasteful()
+    }
+
+    /// Whether a merge should precede the next patch at this position, although there is room for one. The depth differs
+    /// between neighbouring chunks, so that the writer of a large file does not wait for all of them after one snapshot.
+    pub(crate) fn is_due_early(&self, (inode, index): ExtentId) -> bool {
+        let depths = (PATCHES_MAX - EARLY_MERGED_MIN) as u64;
+        let spare = inode.raw().wrapping_add(index.raw().into()) % depths;
+        self.patches.len() + spare as usize >= PATCHES_MAX && self.count_to_merge() >= EARLY_MERGED_MIN
     }
 
     /// Whether a merge into a whole chunk pays although no writer needs one.
@@ -109,7 +120,9 @@ impl Stack {
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE};
+    use std::collections::BTreeMap;
+
+    use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkIndex, InodeId};
 
     use super::*;
 
@@ -123,15 +136,24 @@ mod tests {
         std::iter::once(from..from + length).collect()
     }
 
-    /// Adds each change as a patch. Returns the bytes that merges have written.
+    /// Adds each change as a patch. Returns the most bytes that merges have written at any of several positions.
     fn merged_bytes(changes: impl Iterator<Item = ByteRanges>) -> u64 {
-        let (mut stack, mut written) = (stack(Vec::new()), 0);
-        for change in changes {
+        let changes: Vec<ByteRanges> = changes.collect();
+        let written = |index| merges(index, changes.iter().cloned()).values().sum();
+        [0, 3, 7].into_iter().map(written).max().unwrap()
+    }
+
+    /// Adds each change as a patch to the chunk with this index. Returns the bytes of each merge, by its round.
+    fn merges(index: u32, changes: impl Iterator<Item = ByteRanges>) -> BTreeMap<usize, u64> {
+        let at = (InodeId::from_raw(8), ChunkIndex::from_raw(index));
+        let mut stack = stack(Vec::new());
+        let mut written = BTreeMap::new();
+        for (round, change) in changes.enumerate() {
             let mut top = ByteRanges::new();
-            if stack.is_full() {
+            if stack.is_full() || stack.is_due_early(at) {
                 let merged = stack.merge();
                 let is_patch = stack.prefers(&merged);
-                written += if is_patch { bytes(&merged.ranges) } else { CHUNK_SIZE };
+                written.insert(round, if is_patch { bytes(&merged.ranges) } else { CHUNK_SIZE });
                 if !is_patch {
                     stack.patches.clear();
                     continue;
@@ -150,6 +172,19 @@ mod tests {
     fn log_is_copied_less_than_three_times_under_a_thousand_snapshots() {
         let written = merged_bytes((0..1000).map(|round| range(round * 30_000, 30_000)));
         assert!(written < 3 * 30_000_000, "{written}");
+    }
+
+    #[test]
+    fn chunks_that_change_together_are_merged_after_different_snapshots() {
+        let mut merged_chunks = BTreeMap::<usize, u32>::new();
+        for index in 0..32 {
+            let changes = (0..200).map(|round| range(round * 8192, 4096));
+            for round in merges(index, changes).into_keys() {
+                *merged_chunks.entry(round).or_default() += 1;
+            }
+        }
+        assert_eq!(merged_chunks.first_key_value(), Some((&9, &4)));
+        assert!(merged_chunks.values().all(|chunks| *chunks <= 16), "{merged_chunks:?}");
     }
 
     #[test]

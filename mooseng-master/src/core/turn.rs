@@ -29,6 +29,11 @@ impl MasterCore {
             self.request(now, &from, conn, header, body);
         }
         self.route_cell_messages(now);
+        for group in self.groups.iter_mut() {
+            if self.service.poll_due_copies(group, now) {
+                self.touched.insert(group.cell());
+            }
+        }
         let due = |group: &&Group| {
             group.has_unapplied() || group.node().deferred_until().is_some_and(|until| until <= now.mono)
         };

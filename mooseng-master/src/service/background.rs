@@ -85,6 +85,21 @@ impl Service {
         }
     }
 
+    /// Advances a cell's copies if a writer has begun to wait for one, or a server has completed one. Returns whether it
+    /// did. A writer that needs many merges in a row would otherwise wait for two ticks in each.
+    pub(crate) fn poll_due_copies(&mut self, group: &mut Group, now: Now) -> bool {
+        let Some(cell) = self.cells.led_mut(group.cell()) else { return false };
+        let is_due = std::mem::take(&mut cell.snapshots.is_copy_due);
+        if is_due {
+            cell.snapshot_handler(&mut self.cluster, &mut self.out).poll_snapshots(
+                &self.timelines,
+                group,
+                now,
+            );
+        }
+        is_due
+    }
+
     /// Calls `run` with the workers of a group's cell, and submits their proposals and commands.
     fn run_workers(
         &mut self,

@@ -107,6 +107,7 @@ impl Cells {
         for &(owner, chunk) in &scope.chunks {
             if let Some(cell) = self.led_mut(owner) {
                 cell.ledger.mark(chunk, now);
+                cell.snapshots.is_copy_due |= cell.snapshots.copier.is_merging_into(chunk);
             }
         }
         for &(chunk, bytes) in &scope.imported {

@@ -188,6 +188,7 @@ impl Service {
             return self.pending.fail(&mut self.out, ticket, &FsError::Io.into());
         }
         cell.parking(&mut self.out).recall_blocking(group.state(), lease, now);
+        cell.snapshots.is_copy_due |= group.state().needs_copy((lease.inode, lease.index));
         if !cell.parked.park(proposal, lease, now, deadline) {
             self.pending.fail(&mut self.out, ticket, &CallError::Refused(FsError::LeaseHeld));
         }

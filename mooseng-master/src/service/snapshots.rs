@@ -51,6 +51,8 @@ pub(crate) struct Abandonment {
 pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
     pub(super) copier: Copier,
+    /// Whether a copy has a step to take that should not wait for the next tick.
+    pub(super) is_copy_due: bool,
     pub(super) voider: Voider,
     pub(super) jobs: jobs::JobWork,
     /// The new snapshots of trees whose absence some clients may still cache.

@@ -180,6 +180,12 @@ impl Copier {
         }
     }
 
+    /// Whether this chunk is the present attempt at a private copy.
+    pub(crate) fn is_merging_into(&self, chunk: ChunkId) -> bool {
+        let Some(jobs) = self.0.get(&Purpose::Private) else { return false };
+        jobs.values().any(|job| job.attempt.is_some_and(|(filled, _)| filled == chunk))
+    }
+
     /// Returns the steps that are due. `abandoned` is the number of consecutive abandoned rounds.
     pub(crate) fn turn(
         &mut self,

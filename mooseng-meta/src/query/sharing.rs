@@ -67,10 +67,16 @@ impl MetaState {
         self.tables.is_immutable(chunk, row)
     }
 
-    /// Whether a writer must wait for a private copy of the patch at a position.
+    /// Whether a writer must wait for a private copy of the patch at a position. Only the leader asks for an early merge:
+    /// a grant without one is applied too.
     #[must_use]
     pub fn needs_copy(&self, at: ExtentId) -> bool {
-        self.tables.chunk_at(at.0, at.1).is_some_and(|(chunk, row)| self.tables.needs_copy(chunk, &row))
+        let t = &self.tables;
+        let Some((chunk, row)) = t.chunk_at(at.0, at.1) else { return false };
+        if t.needs_copy(chunk, &row) {
+            return true;
+        }
+        t.is_immutable(chunk, &row) && t.stack_of(&row).is_due_early(at) && t.idle_patch(at).is_some()
     }
 
     /// Returns the patch at a position, if it can be copied now.

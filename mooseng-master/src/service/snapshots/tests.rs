@@ -300,6 +300,65 @@ fn deleted_data_is_kept_until_space_is_short() {
 }
 
 #[test]
+fn merge_for_a_writer_comes_early_and_waits_for_no_tick() {
+    let mut fixture = Fixture::new();
+    fixture.commit(4, true);
+    let inode = fixture.inode;
+    let at = (InodeId::from_raw(inode), ChunkIndex::from_raw(0));
+    let mut patches = 0;
+    let mut seq = 5;
+    loop {
+        let name = FileName::parse(format!("s{patches}").as_bytes()).unwrap();
+        let new =
+            NewSnapshot { root: InodeId::ROOT, path: "/".into(), name, origin: Origin::Manual, token: 0 };
+        propose(fixture.leader.core.groups.root_mut(), TreeCommand::Create(new));
+        fixture.pass(TICKS);
+        if fixture.leader.core.state().needs_copy(at) {
+            break;
+        }
+        let lease = fixture.leader.call(1, &grant(1, seq, inode)).unwrap();
+        let written = vec![pb::ByteRange { from: 2 * patches, to: 2 * patches + 1 }];
+        let chunk = pb::CommittedChunk {
+            chunk: lease.chunk,
+            version: lease.version,
+            release: true,
+            written,
+            ..Default::default()
+        };
+        let commit = pb::CommitWriteRequest {
+            meta: meta(1, seq + 1),
+            inode,
+            chunks: vec![chunk],
+            ..Default::default()
+        };
+        fixture.leader.call(1, &commit).unwrap();
+        for conn in [101, 102] {
+            fixture.report(
+                &(conn, pb::CopyChunk { chunk: lease.chunk, version: lease.version, ..Default::default() }),
+                true,
+            );
+        }
+        patches += 1;
+        seq += 2;
+    }
+
+    // No time passes from here on.
+    assert_eq!(fixture.leader.send(1, 7, &grant(1, seq, inode)), []);
+    let copies = fixture.pushed::<pb::CopyChunk>();
+    assert_eq!(copies.len(), 2);
+    let mut replies = Vec::new();
+    for (conn, copy) in copies {
+        let chunks = vec![pb::CopyStatus { chunk: copy.chunk, version: copy.version, ..Default::default() }];
+        let report = pb::ChunkReportRequest { server: conn as u32 - 100, chunks, ..Default::default() };
+        replies.extend(fixture.leader.send(conn, 8, &report));
+    }
+    let (_, granted) = replies.iter().find(|(conn, _)| number(*conn) == 1).unwrap();
+    Leader::read::<pb::GrantWriteRequest>(granted).unwrap();
+    assert_eq!(u64::from(patches), 16 - inode % 8);
+    assert_eq!(check(fixture.leader.core.state()), []);
+}
+
+#[test]
 fn snapshot_just_after_another_voids_the_tokens_in_between() {
     let snapshot = |it: &mut Fixture, name: &[u8]| {
         let (name, path) = (FileName::parse(name).unwrap(), "/".into());
