@@ -2,6 +2,19 @@
 
 use mooseng_types::tuning::CACHE_BYTES_MIN;
 
+/// By default, the cache may take one part in this many of the machine's memory. The rest is left to the kernel's copy of
+/// the stores, and to other daemons, which may include further masters.
+const MEMORY_DIVISOR: u64 = 32;
+/// The limits of that default. The upper one holds the rows of six million files.
+const DEFAULT_BYTES_MIN: u64 = 32 << 20;
+const DEFAULT_BYTES_MAX: u64 = 4 << 30;
+
+/// Returns the default size of the cache on a machine with this much memory, in whole MiB.
+pub(crate) fn default_bytes(memory_bytes: u64) -> u64 {
+    let share_mib = (memory_bytes / MEMORY_DIVISOR) >> 20;
+    (share_mib << 20).clamp(DEFAULT_BYTES_MIN, DEFAULT_BYTES_MAX)
+}
+
 /// A class of rows with a similar access pattern. Each has its own share of the cache, so that one cannot evict
 /// another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,6 +130,13 @@ mod tests {
             let capacity = u128::from(capacity);
             assert!(sum <= capacity && sum + Table::ALL.len() as u128 > capacity, "{sum} of {capacity}");
         }
+    }
+
+    #[test]
+    fn default_size_follows_the_memory_within_limits() {
+        let memories_mib = [0, 512, 1024, 3900, 16 << 10, 128 << 10, 512 << 10];
+        let sizes_mib = memories_mib.map(|mib: u64| default_bytes(mib << 20) >> 20);
+        assert_eq!(sizes_mib, [32, 32, 32, 121, 512, 4096, 4096]);
     }
 
     #[test]

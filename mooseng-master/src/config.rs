@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError, FurtherAddresses};
+use mooseng_env::machine;
 use mooseng_env::metrics::Daemon;
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::limits::TEXT_MAX;
@@ -14,7 +15,7 @@ use mooseng_types::address::Address;
 use mooseng_types::{ClusterId, FormatVersions, MasterId, RTT_MAX, region};
 use serde::{Deserialize, Serialize};
 
-use crate::cache_config::CacheConfig;
+use crate::cache_config::{self, CacheConfig};
 use crate::core::{CoreConfig, GroupConfig, Limits, ServiceConfig};
 pub use crate::group::Peer;
 
@@ -64,7 +65,7 @@ pub struct ConfigFile {
     pub rtt_max_ms: u64,
     /// Idle time after which a client's session expires, in milliseconds.
     pub session_timeout_ms: u64,
-    /// The size of the row cache, in bytes.
+    /// The size of the row cache, in bytes. The default depends on this machine's memory.
     pub cache_bytes: u64,
     /// Bytes of the Raft log kept, in memory and on disk, for masters that lag behind.
     pub log_keep_bytes: usize,
@@ -99,7 +100,7 @@ impl Default for ConfigFile {
             region: String::new(),
             rtt_max_ms: 0,
             session_timeout_ms: 10_000,
-            cache_bytes: 32 << 20,
+            cache_bytes: cache_config::default_bytes(machine::memory_bytes()),
             log_keep_bytes: 32 << 20,
             level_max: None,
             cells: 1,

@@ -8,7 +8,8 @@ use std::sync::Weak;
 use mooseng_env::{Disk as _, FsDisk};
 use mooseng_meta::{MetaStore, Row};
 
-use super::CachedStore;
+use super::{CachedStore, RowKey};
+use crate::cache_config::Table;
 
 const MAGIC: &[u8; 8] = b"MNGHOTR1";
 /// The maximum file size in bytes. Further rows are not recorded.
@@ -68,11 +69,19 @@ impl<S: MetaStore> HotRows<S> {
 }
 
 impl<S: MetaStore> CachedStore<S> {
-    /// Returns the keys of this store's cached rows, sorted so that the next process reads the store sequentially.
+    /// Returns as many keys of this store's cached rows as the file can hold, sorted so that the next process reads the
+    /// store sequentially.
     fn keys(&self) -> Vec<Box<[u8]>> {
-        let rows = self.cache.0.tables.iter().flat_map(|table| table.rows.iter());
-        let own = rows.filter(|(key, _)| key.store == self.number);
-        let mut keys: Vec<_> = own.map(|(key, _)| key.key).collect();
+        let mut keys = Vec::new();
+        for (table, cache) in Table::ALL.into_iter().zip(&self.cache.0.tables) {
+            // A cache may have millions of rows, and no table may take the whole file.
+            let mut bytes_left = table.share(FILE_MAX as u64);
+            for (RowKey { key, .. }, _) in cache.rows.iter().filter(|(key, _)| key.store == self.number) {
+                let Some(left) = bytes_left.checked_sub((size_of::<u16>() + key.len()) as u64) else { break };
+                bytes_left = left;
+                keys.push(key);
+            }
+        }
         keys.sort_unstable();
         keys
     }
@@ -131,6 +140,21 @@ mod tests {
 
     fn keys(keys: &[&[u8]]) -> Vec<Box<[u8]>> {
         keys.iter().map(|key| (*key).into()).collect()
+    }
+
+    #[test]
+    fn each_table_gets_its_share_of_the_file() {
+        let cached = RowCache::new(CacheConfig::new(256 << 20)).wrap(MemoryStore::new());
+        for tag in *b"di" {
+            for number in 0..10_000u32 {
+                cached.keep([&[tag; 1000][..], &number.to_be_bytes()].concat().into(), None);
+            }
+        }
+        let bytes = encode(&cached.keys());
+        let saved = decode(&bytes).unwrap();
+        let count = |tag| saved.iter().filter(|key| key[0] == tag).count();
+        assert_eq!(count(b'd'), count(b'i'));
+        assert!(count(b'i') > 2500, "{} inodes were saved", count(b'i'));
     }
 
     #[test]
