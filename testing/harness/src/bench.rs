@@ -6,6 +6,7 @@
 
 mod args;
 mod cells;
+mod cephfs;
 pub(crate) mod counts;
 mod csi;
 mod disk;
@@ -268,7 +269,9 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
         }
         // These need the network of the machine.
         args.binary(root)?;
-        moosefs::install()?;
+        if peers.iter().any(|peer| matches!(peer, Peer::Moosefs | Peer::MoosefsDurable)) {
+            moosefs::install()?;
+        }
         let netns = netns::create("delayed", &[])?;
         netns::delay(&netns, "127.0.0.1", rtt)?;
         netns.enter()?;
@@ -308,6 +311,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
                 Box::new(moosefs::start(&base, PEER_CHUNKSERVERS, peer.syncs())?.delayed(rtt)?)
             }
             Peer::Seaweedfs => Box::new(seaweedfs::start(&base)?),
+            Peer::Cephfs => Box::new(cephfs::start(&base, rtt)?),
             Peer::Empty => Box::new(empty::start(root, &base)?),
             Peer::Local => Box::new(Plain::create(name, base)?),
             Peer::OneMaster => start(name, Setup { masters: 1, ..usual(built()?) })?,

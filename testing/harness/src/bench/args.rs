@@ -57,7 +57,7 @@ pub(crate) struct BenchArgs {
     /// Send every read of all MooseNG clusters through a socket, as from another machine.
     #[arg(long, conflicts_with = "dir")]
     pub(super) remote_reads: bool,
-    /// Put this round-trip time between all processes of MooseNG and of MooseFS; implies --remote-reads.
+    /// Put this round-trip time between all processes of MooseNG, MooseFS and CephFS; implies --remote-reads.
     #[arg(long, conflicts_with_all = ["dir", "counts"], value_parser = clap::value_parser!(u64).range(1..=20))]
     pub(super) rtt_ms: Option<u64>,
     /// What fsync waits for on the MooseNG mount.
@@ -168,6 +168,8 @@ pub(crate) enum Peer {
     MoosefsDurable,
     /// SeaweedFS with its defaults (needs root, and `weed` in PATH).
     Seaweedfs,
+    /// CephFS through ceph-fuse (needs root, and Debian's ceph-mon, ceph-osd, ceph-mds and ceph-fuse).
+    Cephfs,
     /// A FUSE server that replies immediately from memory, to show the cost of FUSE itself.
     Empty,
     /// The file system that holds the data of all others.
@@ -193,6 +195,7 @@ impl Peer {
             Self::Moosefs => "moosefs",
             Self::MoosefsDurable => "moosefs-durable",
             Self::Seaweedfs => "seaweedfs",
+            Self::Cephfs => "cephfs",
             Self::Local => "local",
             Self::OneMaster => "one-master",
             Self::Coded => "coded",

@@ -1,9 +1,8 @@
 //! The peer SeaweedFS: a master, a filer and three volume servers with two copies, mounted through FUSE.
 
 use std::fs::{self, File};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -73,12 +72,7 @@ impl SeaweedFs {
 
     /// Starts a daemon in a directory of its own.
     fn spawn(&self, name: &str, args: &[&str]) -> Result<Child> {
-        let directory = self.base.join(name);
-        fs::create_dir_all(&directory)?;
-        let log = File::create(directory.with_extension("log"))?;
-        let mut command = self.netns.command(PROGRAM);
-        command.args(args).current_dir(directory).process_group(0);
-        Ok(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?)
+        netns::spawn(self.netns.command(PROGRAM).args(args), &self.base.join(name))
     }
 
     fn mount_it(&mut self) -> Result<()> {
