@@ -15,6 +15,7 @@ mod empty;
 mod everyday;
 mod failover;
 mod groups;
+mod heavy;
 mod import;
 mod load;
 mod metadata;
@@ -51,7 +52,7 @@ use clap::ValueEnum as _;
 pub(crate) use self::args::BenchArgs;
 use self::args::{FsyncMode, Group, Peer, SuiteName};
 use self::mooseng::Setup;
-use self::report::Report;
+use self::report::{Cost, Report};
 use self::target::{Plain, Target};
 use self::usage::{Memory, Snapshot};
 use crate::cluster::{Cluster, Options};
@@ -113,13 +114,23 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Empties all caches: syncs, drops the page cache, remounts and drops it again. A tiny run only remounts and
-    /// leaves the machine's caches alone.
-    pub(crate) fn cold(&mut self) -> Result<()> {
+    /// Records a cost of a phase that was measured.
+    fn cost(&mut self, figure: &str, name: &str, cost: impl Into<Cost>) {
+        self.report.cost(self.target.name(), figure, name, cost.into());
+    }
+
+    /// Syncs and drops the machine's caches, except in a tiny run.
+    fn drop_caches(&self) {
         if !self.tiny {
             rustix::fs::sync();
             drop_caches();
         }
+    }
+
+    /// Empties all caches: syncs, drops the page cache, remounts and drops it again. A tiny run only remounts and
+    /// leaves the machine's caches alone.
+    pub(crate) fn cold(&mut self) -> Result<()> {
+        self.drop_caches();
         self.target.remount().with_context(|| format!("remount {}", self.target.name()))?;
         if !self.tiny {
             drop_caches();
@@ -154,8 +165,8 @@ pub(crate) fn run(
     if args.runs == 0 || args.runs > 100 {
         bail!("--runs must be 1 to 100");
     }
-    if args.rtt_ms.is_some() && !matches!(args.suite, None | Some(SuiteName::Everyday | SuiteName::Sharing)) {
-        bail!("--rtt-ms applies only to the default load and the suites everyday and sharing");
+    if args.rtt_ms.is_some() && !args.suite.is_none_or(SuiteName::has_round_trip_time) {
+        bail!("--rtt-ms applies only to the default load and the suites everyday, sharing and heavy");
     }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("mooseng-bench-").tempdir_in(scratch)?;
@@ -165,6 +176,7 @@ pub(crate) fn run(
     match args.suite {
         Some(SuiteName::Everyday) => return compare_everyday(root, args, scratch.path()),
         Some(SuiteName::Sharing) => return compare_sharing(root, args, scratch.path()),
+        Some(SuiteName::Heavy) => return compare_heavy(root, args, scratch.path()),
         Some(SuiteName::Sustained) => return compare_sustained(root, args, scratch.path()),
         Some(SuiteName::Failover) => return failover::run(root, args, scratch.path()),
         Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
@@ -226,7 +238,7 @@ fn compare<T>(
 fn compare_everyday(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let source = everyday::Source::prepare(root, args, scratch)?;
     compare(root, args, scratch, &[Peer::Moosefs], |targets, report| {
-        everyday::rounds(args, &source, targets, report, everyday::run_round)
+        alternate(args, scratch, targets, report, |runner| everyday::run_round(runner, &source))
     })?;
     println!("A ratio below 1 means that the first target is slower.\n{}", source.summary());
     Ok(())
@@ -236,7 +248,15 @@ fn compare_sharing(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> 
     let source = everyday::Source::prepare(root, args, scratch)?;
     println!("{}", source.summary());
     compare(root, args, scratch, &[Peer::Moosefs, Peer::MoosefsDurable], |targets, report| {
-        everyday::rounds(args, &source, targets, report, sharing::run_round)
+        alternate(args, scratch, targets, report, |runner| sharing::run_round(runner, &source))
+    })
+}
+
+fn compare_heavy(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
+    heavy::check_programs()?;
+    let mib = args.mib.unwrap_or(heavy::MIB);
+    compare(root, args, scratch, &[Peer::Moosefs], |targets, report| {
+        alternate(args, scratch, targets, report, |runner| heavy::run_round(runner, mib))
     })
 }
 
@@ -348,6 +368,29 @@ fn rounds(
                     .or_else(ignore_missing)
                     .context("clean up between phases")?;
                 result?;
+            }
+        }
+        write_json(args, report)?;
+        targets.reverse();
+    }
+    Ok(())
+}
+
+/// Runs all rounds of a suite, reversing the order of the targets after each.
+fn alternate(
+    args: &BenchArgs,
+    scratch: &Path,
+    targets: &mut [Box<dyn Target>],
+    report: &mut Report,
+    run_round: impl Fn(&mut Runner<'_>) -> Result<()>,
+) -> Result<()> {
+    for round in 1..=args.runs {
+        for target in targets.iter_mut() {
+            println!("round {round} on {}", target.name());
+            run_round(&mut Runner { target: target.as_mut(), report, scratch, tiny: args.tiny })?;
+            if !args.tiny {
+                // The next target must not pay for this one's unwritten data.
+                rustix::fs::sync();
             }
         }
         write_json(args, report)?;

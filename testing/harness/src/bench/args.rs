@@ -30,6 +30,9 @@ pub(crate) struct BenchArgs {
     /// MiB of files in the `rebuild` and `disks` suites; they need about 2.5 and 4 times as much disk space.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
     pub(super) stored: u64,
+    /// MiB that a phase of the `heavy` suite writes or reads [default: 512].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(8..=100_000))]
+    pub(super) mib: Option<u64>,
     /// How many times slower than hard disks those of the `disks` suite are.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub(super) slowdown: u32,
@@ -117,6 +120,9 @@ pub(crate) enum SuiteName {
     /// Cold reads, hand-overs, shared directories, locks and synced appends on four mounts; compares with MooseFS, with
     /// and without syncs, unless another peer is given.
     Sharing,
+    /// Streams, random I/O, a large listing and the start of Python, with their processor time and disk traffic; compares
+    /// with MooseFS unless another peer is given.
+    Heavy,
     /// Writes and deletes 20 KiB files until all background work is done; compares with MooseFS, with and without syncs,
     /// and SeaweedFS unless another peer is given.
     Sustained,
@@ -158,6 +164,13 @@ pub(crate) enum SuiteName {
     Cells,
     /// The tests that have limits on stall times, one at a time and with those limits enforced.
     Stalls,
+}
+
+impl SuiteName {
+    /// Whether `--rtt-ms` applies.
+    pub(super) fn has_round_trip_time(self) -> bool {
+        matches!(self, Self::Everyday | Self::Sharing | Self::Heavy)
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use mooseng_types::INLINE_MAX;
 
-use super::report::Report;
-use super::target::Target;
 use super::tree::{self, git, program};
 use super::{BenchArgs, Measurement, Runner};
 use crate::{cargo, shell};
@@ -128,30 +126,6 @@ fn list_files(top: &Path) -> Result<Vec<(PathBuf, u64)>> {
     }
     files.sort();
     Ok(files)
-}
-
-/// Runs all rounds, reversing the order of the targets after each.
-pub(super) fn rounds(
-    args: &BenchArgs,
-    source: &Source,
-    targets: &mut [Box<dyn Target>],
-    report: &mut Report,
-    run_round: fn(&mut Runner<'_>, &Source) -> Result<()>,
-) -> Result<()> {
-    for round in 1..=args.runs {
-        for target in targets.iter_mut() {
-            println!("round {round} on {}", target.name());
-            let scratch = &source.directory;
-            run_round(&mut Runner { target: target.as_mut(), report, scratch, tiny: args.tiny }, source)?;
-            if !args.tiny {
-                // The next target must not pay for this one's unwritten data.
-                rustix::fs::sync();
-            }
-        }
-        super::write_json(args, report)?;
-        targets.reverse();
-    }
-    Ok(())
 }
 
 pub(super) fn run_round(runner: &mut Runner<'_>, source: &Source) -> Result<()> {

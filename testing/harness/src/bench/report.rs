@@ -1,10 +1,14 @@
 //! All samples, their medians and spread, as a table and as JSON.
 
+mod costs;
+
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
+pub(crate) use self::costs::Cost;
+use self::costs::Costs;
 use super::Measurement;
 use super::usage::CpuUsage;
 
@@ -36,6 +40,7 @@ pub(crate) struct Report {
     /// Figures in the order in which they were first measured.
     order: Vec<String>,
     samples: BTreeMap<(String, String), Series>,
+    costs: Costs,
     memory: BTreeMap<String, (f64, f64)>,
     peaks: BTreeMap<String, Vec<(String, f64)>>,
     idle: BTreeMap<String, Vec<(String, f64)>>,
@@ -47,6 +52,7 @@ impl Report {
             targets,
             order: Vec::new(),
             samples: BTreeMap::new(),
+            costs: Costs::default(),
             memory: BTreeMap::new(),
             peaks: BTreeMap::new(),
             idle: BTreeMap::new(),
@@ -67,6 +73,9 @@ impl Report {
         println!("  {figure:24} {value:12.1} {:7}  {}", unit(figure), if used.noisy { "noisy" } else { "" });
         if !self.order.iter().any(|known| known == figure) {
             self.order.push(figure.to_owned());
+        }
+        if is_bandwidth(figure) {
+            self.add_processor_time(target, figure, done.bytes, &used);
         }
         let sample = Sample { operations: done.operations, seconds, value, mean_us, p99_us, used };
         self.samples.entry((figure.to_owned(), target.to_owned())).or_default().0.push(sample);
@@ -106,7 +115,7 @@ impl Report {
         for figure in &self.order {
             println!("{}", self.line(figure));
         }
-        self.print_chunkserver_time();
+        self.print_costs();
         for (name, (servers, clients)) in &self.memory {
             println!("{name}: resident memory at the end: servers {servers:.0} MiB, client {clients:.0} MiB");
         }
@@ -119,13 +128,32 @@ impl Report {
         }
     }
 
-    /// Each operation of a bulk figure moves 1 MiB.
-    fn print_chunkserver_time(&self) {
-        for ((figure, name), series) in self.samples.iter().filter(|((figure, _), _)| is_bandwidth(figure)) {
-            let seconds = series.us_per_operation(|used| used.chunkserver_s) * 1024.0 / 1e6;
-            if seconds > 0.0 {
-                println!("{name}: {figure} takes {seconds:.2} s of the chunkservers' processor time per GiB");
-            }
+    /// Records a cost of a figure's latest sample.
+    pub(crate) fn cost(&mut self, target: &str, figure: &str, name: &str, cost: Cost) {
+        self.costs.add(target, figure, name, cost);
+    }
+
+    fn add_processor_time(&mut self, target: &str, figure: &str, bytes: u64, used: &CpuUsage) {
+        let mut parts = Vec::new();
+        if used.server_s + used.client_s > 0.0 {
+            parts.push(("all daemons", used.server_s + used.client_s));
+            parts.push(("mounts", used.client_s));
+        }
+        // Only MooseNG tells its servers apart.
+        if used.chunkserver_s > 0.0 {
+            parts.push(("chunkservers", used.chunkserver_s));
+            parts.push(("masters", used.server_s - used.chunkserver_s));
+        }
+        for (part, seconds) in parts {
+            self.cost(target, figure, &format!("CPU s/GiB, {part}"), Cost::from(seconds / gib(bytes)));
+        }
+    }
+
+    fn print_costs(&self) {
+        let lines: Vec<String> = self.order.iter().flat_map(|figure| self.costs.lines(figure)).collect();
+        if !lines.is_empty() {
+            println!("\n{:24} {:44} {:15} {:>9} [min, max]", "figure", "cost", "target", "median");
+            println!("{}\n", lines.join("\n"));
         }
     }
 
@@ -217,7 +245,7 @@ impl Report {
                 sides.insert(name.clone(), side);
             }
         }
-        json!({"figure": figure, "unit": unit(figure), "targets": sides})
+        json!({"figure": figure, "unit": unit(figure), "targets": sides, "costs": self.costs.json(figure)})
     }
 }
 
@@ -246,6 +274,10 @@ impl Series {
     fn noisy(&self) -> usize {
         self.0.iter().filter(|sample| sample.used.noisy).count()
     }
+}
+
+pub(super) fn gib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 30)
 }
 
 fn is_bandwidth(figure: &str) -> bool {

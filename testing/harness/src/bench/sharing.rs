@@ -30,6 +30,7 @@ pub(super) fn run_round(runner: &mut Runner<'_>, source: &Source) -> Result<()> 
     let work = tempfile::Builder::new().prefix("xtask-bench-").tempdir_in(&top)?;
     let name = work.path().strip_prefix(&top)?;
     let mounts = [vec![top], runner.target.more_mounts(MOUNTS - 1)?].concat();
+    ensure!(mounts.len() == MOUNTS, "{} has only one mount", runner.target.name());
     let views: Vec<PathBuf> = mounts.iter().map(|mount| mount.join(name)).collect();
     tree::run(tree::program("tar").current_dir(&views[0]).arg("-xf").arg(source.directory.join("tree.tar")))?;
     ["queue", "spool"].iter().try_for_each(|name| fs::create_dir(views[0].join(name)))?;
@@ -109,7 +110,7 @@ pub(super) fn increment(lock: &File, counter: &Path) -> Result<()> {
 }
 
 /// Times threads, each of which returns its number of operations.
-fn together(threads: usize, work: impl Fn(usize) -> Result<u64> + Sync) -> Result<Measurement> {
+pub(super) fn together(threads: usize, work: impl Fn(usize) -> Result<u64> + Sync) -> Result<Measurement> {
     let (start, work) = (Instant::now(), &work);
     thread::scope(|scope| {
         let running: Vec<_> = (0..threads).map(|rank| scope.spawn(move || work(rank))).collect();

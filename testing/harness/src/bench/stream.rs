@@ -3,12 +3,12 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Measurement, Runner};
+use super::{Measurement, Runner, sharing};
 use crate::random::Random;
 use crate::wait;
 
@@ -94,6 +94,16 @@ pub(super) fn read(path: &Path, bytes: u64) -> Result<Measurement> {
         }
     }
     Ok(Measurement { operations: latencies_us.len() as u64, bytes, time: start.elapsed(), latencies_us })
+}
+
+/// Runs [`write()`] or [`read()`] on all files at once.
+pub(super) fn together(
+    paths: &[PathBuf],
+    bytes: u64,
+    transfer: fn(&Path, u64) -> Result<Measurement>,
+) -> Result<Measurement> {
+    let done = sharing::together(paths.len(), |rank| Ok(transfer(&paths[rank], bytes)?.operations))?;
+    Ok(Measurement { bytes: bytes * paths.len() as u64, ..done })
 }
 
 fn read_at_random(path: &Path, bytes: u64, threads: u64, time: Duration) -> Result<Measurement> {

@@ -23,9 +23,9 @@ pub(crate) trait Target {
     fn pids(&self) -> Pids;
     /// Unmounts and mounts again, so that the client has nothing cached.
     fn remount(&mut self) -> Result<()>;
-    /// Returns further mounts, which it keeps from the first call on.
+    /// Returns further mounts, which it keeps from the first call on; none if it can have only one.
     fn more_mounts(&mut self, _count: usize) -> Result<Vec<PathBuf>> {
-        anyhow::bail!("{} has only one mount", self.name())
+        Ok(Vec::new())
     }
     /// The directories in which its servers keep file data.
     fn disks(&self) -> Vec<PathBuf> {

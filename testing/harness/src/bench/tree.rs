@@ -155,7 +155,7 @@ fn one_directory(runner: &mut Runner<'_>) -> Result<()> {
     runner.measure("ls_l_cold", || timed(program("ls").arg("-l").arg(&directory), files))
 }
 
-fn read_names(directory: &Path, files: u64, readings: u32) -> Result<Measurement> {
+pub(super) fn read_names(directory: &Path, files: u64, readings: u32) -> Result<Measurement> {
     let start = Instant::now();
     for _ in 0..readings {
         let mut found = 0;

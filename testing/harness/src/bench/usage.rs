@@ -1,4 +1,4 @@
-//! CPU time and memory of processes, from `/proc`.
+//! CPU time, disk reads and memory of processes, from `/proc`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,6 +87,15 @@ fn every_process() -> BTreeMap<u32, f64> {
 /// Returns nothing for a kernel thread, whose parent is kthreadd.
 fn cpu_seconds(stat: &Stat) -> Option<f64> {
     (stat.parent != 2).then(|| stat.ticks as f64 / TICKS_PER_SECOND)
+}
+
+/// Returns the bytes that the processes have read from disks, and not from the page cache.
+pub(super) fn disk_read_bytes(pids: &[u32]) -> u64 {
+    let of_process = |pid: &u32| {
+        let counters = procfs::read(*pid, "io");
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse::<u64>().ok()
+    };
+    pids.iter().filter_map(of_process).sum()
 }
 
 /// Resident memory of the processes together, in MiB.
