@@ -7,7 +7,11 @@
 //! `MOOSENG_HARD_DISK` names a file that contains a number: how many times slower than a hard disk the directories are. They
 //! have their own speed while the file does not exist. The file `disk-N.busy` beside each directory has the microseconds for
 //! which the disk has worked, in eight little-endian bytes.
+//!
+//! With `MOOSENG_DISK_DELAY`, requests take a fixed time instead, and overlap (`delay.rs`).
 #![expect(unsafe_code, reason = "it replaces functions of the C library")]
+
+mod delay;
 
 use std::ffi::{c_int, c_void};
 use std::fs::File;
@@ -113,6 +117,7 @@ fn finish(fd: c_int, ends_at: Instant) {
 /// As for that function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pread64(fd: c_int, buffer: *mut c_void, bytes: usize, offset: i64) -> isize {
+    delay::wait(fd, offset, bytes);
     let ends_at = enqueue(fd, Request::Transfer { offset, bytes });
     // SAFETY: the caller vouches for the arguments.
     let result = unsafe { libc::syscall(libc::SYS_pread64, fd, buffer, bytes, offset) };
@@ -128,6 +133,7 @@ pub unsafe extern "C" fn pread64(fd: c_int, buffer: *mut c_void, bytes: usize, o
 /// As for that function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite64(fd: c_int, buffer: *const c_void, bytes: usize, offset: i64) -> isize {
+    delay::wait(fd, offset, bytes);
     let ends_at =
         if bytes < WRITE_BYTES_MIN { None } else { enqueue(fd, Request::Transfer { offset, bytes }) };
     // SAFETY: the caller vouches for the arguments.

@@ -9,6 +9,7 @@ mod cells;
 mod cephfs;
 pub(crate) mod counts;
 mod csi;
+mod delay;
 mod disk;
 mod disks;
 mod empty;
@@ -33,6 +34,7 @@ mod scale;
 mod seaweedfs;
 mod servers;
 mod sharing;
+mod slow_disks;
 mod small_copies;
 mod snapshots;
 mod start;
@@ -81,6 +83,12 @@ pub(crate) struct Measurement {
     pub(crate) latencies_us: Vec<f64>,
 }
 
+/// What a phase has done.
+struct Totals {
+    operations: u64,
+    bytes: u64,
+}
+
 /// Runs phases of one round on one target and records them.
 pub(crate) struct Runner<'a> {
     pub(crate) target: &'a mut dyn Target,
@@ -104,14 +112,20 @@ impl Runner<'_> {
     }
 
     pub(crate) fn measure(&mut self, name: &str, phase: impl FnOnce() -> Result<Measurement>) -> Result<()> {
+        self.measure_totals(name, phase).map(drop)
+    }
+
+    /// Like `measure`, for a caller that derives costs from what the phase has done.
+    fn measure_totals(&mut self, name: &str, phase: impl FnOnce() -> Result<Measurement>) -> Result<Totals> {
         wait::check_interrupt()?;
         let pids = self.target.pids();
         let before = Snapshot::take(&pids);
         let start = Instant::now();
         let done = phase().with_context(|| format!("{name} on {}", self.target.name()))?;
         let used = before.until_now(&pids, start.elapsed());
+        let totals = Totals { operations: done.operations, bytes: done.bytes };
         self.report.add(self.target.name(), name, done, used);
-        Ok(())
+        Ok(totals)
     }
 
     /// Records a cost of a phase that was measured.
@@ -166,7 +180,7 @@ pub(crate) fn run(
         bail!("--runs must be 1 to 100");
     }
     if args.rtt_ms.is_some() && !args.suite.is_none_or(SuiteName::has_round_trip_time) {
-        bail!("--rtt-ms applies only to the default load and the suites everyday, sharing and heavy");
+        bail!("--rtt-ms applies only to the default load and the suites everyday, sharing, heavy and delay");
     }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("mooseng-bench-").tempdir_in(scratch)?;
@@ -177,6 +191,7 @@ pub(crate) fn run(
         Some(SuiteName::Everyday) => return compare_everyday(root, args, scratch.path()),
         Some(SuiteName::Sharing) => return compare_sharing(root, args, scratch.path()),
         Some(SuiteName::Heavy) => return compare_heavy(root, args, scratch.path()),
+        Some(SuiteName::Delay) => return delay::run(root, args, scratch.path()),
         Some(SuiteName::Sustained) => return compare_sustained(root, args, scratch.path()),
         Some(SuiteName::Failover) => return failover::run(root, args, scratch.path()),
         Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
@@ -304,7 +319,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
             mode: args.fsync_mode,
             masters: 3,
             class: None,
-            local_reads: !args.remote_reads && rtt.is_none(),
+            local_reads: !args.remote_reads && rtt.is_none() && !matches!(args.suite, Some(SuiteName::Delay)),
             plaintext: false,
         };
         port_base += mooseng::PORTS;

@@ -30,9 +30,12 @@ pub(crate) struct BenchArgs {
     /// MiB of files in the `rebuild` and `disks` suites; they need about 2.5 and 4 times as much disk space.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
     pub(super) stored: u64,
-    /// MiB that a phase of the `heavy` suite writes or reads [default: 512].
+    /// MiB that a phase writes or reads in `heavy` [default: 512] and `delay` [default: 384].
     #[arg(long, value_parser = clap::value_parser!(u64).range(8..=100_000))]
     pub(super) mib: Option<u64>,
+    /// Latency of each large disk request in the `delay` suite.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=1000))]
+    pub(super) disk_delay_ms: u64,
     /// How many times slower than hard disks those of the `disks` suite are.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub(super) slowdown: u32,
@@ -61,7 +64,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, conflicts_with = "dir")]
     pub(super) remote_reads: bool,
     /// Put this round-trip time between all processes of MooseNG, MooseFS and CephFS; implies --remote-reads.
-    #[arg(long, conflicts_with_all = ["dir", "counts"], value_parser = clap::value_parser!(u64).range(1..=20))]
+    #[arg(long, conflicts_with_all = ["dir", "counts"], value_parser = clap::value_parser!(u64).range(1..=100))]
     pub(super) rtt_ms: Option<u64>,
     /// What fsync waits for on the MooseNG mount.
     #[arg(long, value_enum, default_value = "disk")]
@@ -123,6 +126,9 @@ pub(crate) enum SuiteName {
     /// Streams, random I/O, a large listing and the start of Python, with their processor time and disk traffic; compares
     /// with MooseFS unless another peer is given.
     Heavy,
+    /// Streams through one mount and four, over 24 delayed disks, with the processor time of each role and its busiest
+    /// thread and lock; implies --remote-reads.
+    Delay,
     /// Writes and deletes 20 KiB files until all background work is done; compares with MooseFS, with and without syncs,
     /// and SeaweedFS unless another peer is given.
     Sustained,
@@ -169,7 +175,7 @@ pub(crate) enum SuiteName {
 impl SuiteName {
     /// Whether `--rtt-ms` applies.
     pub(super) fn has_round_trip_time(self) -> bool {
-        matches!(self, Self::Everyday | Self::Sharing | Self::Heavy)
+        matches!(self, Self::Everyday | Self::Sharing | Self::Heavy | Self::Delay)
     }
 }
 

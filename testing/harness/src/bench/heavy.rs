@@ -89,12 +89,7 @@ fn random(runner: &mut Runner<'_>, path: &Path, job: &fio::Job) -> Result<()> {
     let servers = runner.target.pids().servers;
     let time = Duration::from_millis(runner.scaled(fio::TIME_MS));
     let read_before = usage::disk_read_bytes(&servers);
-    let mut operations = 0;
-    runner.measure(job.figure, || {
-        let done = job.run(path, time)?;
-        operations = done.operations;
-        Ok(done)
-    })?;
+    let operations = runner.measure_totals(job.figure, || job.run(path, time))?.operations;
     if !servers.is_empty() {
         let kib = usage::disk_read_bytes(&servers).saturating_sub(read_before) as f64 / 1024.0;
         runner.cost(job.figure, "KiB read from disk per operation", kib / operations as f64);
@@ -129,12 +124,7 @@ fn streams(runner: &mut Runner<'_>, views: &Views, bytes: u64) -> Result<()> {
 fn small_files(runner: &mut Runner<'_>, views: &Views) -> Result<()> {
     python::install(&views.writer.join("python"))?;
     let mut load = Load::new(&views.writer, 1, runner.scaled(NAMES))?;
-    let mut names = 0;
-    runner.measure("create_1t", || {
-        let done = load.run(Operation::Create)?;
-        names = done.operations;
-        Ok(done)
-    })?;
+    let names = runner.measure_totals("create_1t", || load.run(Operation::Create))?.operations;
     File::open(views.writer.join("t0"))?.sync_all()?;
     views.make_cold(runner)?;
     python::warm_interpreter()?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::FsyncMode;
+use super::slow_disks::{self, DiskDelay};
 use super::target::{Pids, Target};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
@@ -18,6 +19,8 @@ pub(super) const PORTS: u16 = 100;
 pub(super) const CODED: &str = "EC4+2";
 /// As many servers as that code can lose.
 const SPARE: [&str; 2] = ["chunkserver-1", "chunkserver-2"];
+/// Those of each chunkserver.
+const DELAYED_DISKS: u32 = 4;
 const LIMIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct MooseNg {
@@ -124,6 +127,13 @@ impl Target for MooseNg {
     fn disks(&self) -> Vec<PathBuf> {
         let disk = |number| self.cluster.data().join(format!("chunkserver-{number}/disk"));
         (1..=self.cluster.chunkservers()).map(disk).collect()
+    }
+
+    fn delay_disks(&mut self, delay: &DiskDelay) -> Result<()> {
+        for server in 1..=self.cluster.chunkservers() {
+            slow_disks::give_disks(&self.cluster, server, DELAYED_DISKS)?;
+        }
+        delay.attach(&mut self.cluster)
     }
 
     fn is_coded(&self) -> bool {

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
+
+use super::slow_disks::DiskDelay;
 
 /// The processes whose CPU time and memory are counted.
 #[derive(Debug, Default, Clone)]
@@ -30,6 +32,10 @@ pub(crate) trait Target {
     /// The directories in which its servers keep file data.
     fn disks(&self) -> Vec<PathBuf> {
         Vec::new()
+    }
+    /// Gives each of its empty servers several disks with this delay.
+    fn delay_disks(&mut self, _delay: &DiskDelay) -> Result<()> {
+        bail!("the disks of {} cannot be delayed", self.name())
     }
     /// Whether it writes an erasure code.
     fn is_coded(&self) -> bool {

@@ -8,11 +8,11 @@ use anyhow::Result;
 
 use super::Layout;
 use crate::bench::rebuild::copies::Copies;
-use crate::bench::{BenchArgs, stream};
+use crate::bench::{BenchArgs, slow_disks, stream};
 use crate::chunks::Chunks;
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
-use crate::{cargo, shell, wait};
+use crate::{shell, wait};
 
 pub(super) const SERVERS: u32 = 8;
 pub(super) const DISKS_PER_SERVER: u32 = 3;
@@ -43,8 +43,7 @@ impl Progress {
 impl Site {
     /// Starts the cluster and fills it at full speed, and then slows its disks.
     pub(super) fn start(root: &Path, args: &BenchArgs, scratch: &Path, layout: Layout) -> Result<Self> {
-        cargo::run(root, &["build", "--quiet", "--package", "mooseng-hard-disk"])?;
-        let library = cargo::target_directory(root).join("debug/libmooseng_hard_disk.so");
+        let library = slow_disks::build_library(root)?;
         let switch = scratch.join("slowdown");
         let options = Options {
             binary: args.binary(root)?,
@@ -105,19 +104,14 @@ impl Site {
     }
 
     fn disks(&self, server: u32) -> Vec<PathBuf> {
-        let directory = self.cluster.data().join(format!("chunkserver-{server}"));
-        (0..DISKS_PER_SERVER).map(|disk| directory.join(format!("disk-{disk}"))).collect()
+        slow_disks::directories(&self.cluster, server, DISKS_PER_SERVER)
     }
 
     /// Restarts a server with the slowed disks in place of its empty one.
     fn give_disks(&mut self, server: u32, library: &Path, switch: &Path) -> Result<()> {
         let name = format!("chunkserver-{server}");
         self.cluster.stop_one(&name)?;
-        let disks = self.disks(server);
-        for disk in &disks {
-            fs::create_dir(disk)?;
-        }
-        self.cluster.set_key(&name, "disks", &format!("{disks:?}"))?;
+        slow_disks::give_disks(&self.cluster, server, DISKS_PER_SERVER)?;
         if server == VICTIM {
             self.cluster.set_key(&name, "labels", "[\"V\"]")?;
         }
