@@ -70,7 +70,12 @@ impl Report {
         let count = done.latencies_us.len();
         let mean_us = done.latencies_us.iter().sum::<f64>() / count.max(1) as f64;
         let p99_us = done.latencies_us.get(count * 99 / 100).copied().unwrap_or_default();
-        println!("  {figure:24} {value:12.1} {:7}  {}", unit(figure), if used.noisy { "noisy" } else { "" });
+        let decimals = decimals(value);
+        println!(
+            "  {figure:24} {value:12.decimals$} {:7}  {}",
+            unit(figure),
+            if used.noisy { "noisy" } else { "" }
+        );
         if !self.order.iter().any(|known| known == figure) {
             self.order.push(figure.to_owned());
         }
@@ -166,13 +171,16 @@ impl Report {
             };
             let (least, most) = series.range();
             let value = series.median(|sample| sample.value);
-            let range = format!("[{least:.0}, {most:.0}]");
+            let decimals = decimals(value);
+            let range = format!("[{least:.0$}, {most:.0$}]", decimals - 1);
             let (server, client) = (
                 series.us_per_operation(|used| used.server_s),
                 series.us_per_operation(|used| used.client_s),
             );
             let noisy = if series.noisy() > 0 { "~" } else { " " };
-            line.push_str(&format!(" | {value:>13.1}{noisy} {range:>19} {server:>9.1} {client:>9.1}"));
+            line.push_str(&format!(
+                " | {value:>13.decimals$}{noisy} {range:>19} {server:>9.1} {client:>9.1}"
+            ));
         }
         for (other, _) in self.targets.iter().skip(1) {
             let ratios = self.ratios(figure, other);
@@ -278,6 +286,10 @@ impl Series {
 
 pub(super) fn gib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 30)
+}
+
+fn decimals(value: f64) -> usize {
+    if value < 10.0 { 3 } else { 1 }
 }
 
 fn is_bandwidth(figure: &str) -> bool {

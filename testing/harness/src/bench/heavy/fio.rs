@@ -40,9 +40,11 @@ pub(super) const WRITES: [Job; 3] = [
 
 /// So few operations that hardly any finds its block in a server's cache.
 pub(super) const COLD_READ: Job =
-    Job { figure: "rand_read_cold", options: "--number_ios=400 --rw=randread --direct=1" };
-pub(super) const COLD_WRITE: Job =
-    Job { figure: "rand_write_cold", options: "--number_ios=400 --rw=randwrite --direct=1 --end_fsync=1" };
+    Job { figure: "rand_read_cold", options: "--number_ios=400 --randrepeat=0 --rw=randread --direct=1" };
+pub(super) const COLD_WRITE: Job = Job {
+    figure: "rand_write_cold",
+    options: "--number_ios=400 --randrepeat=0 --rw=randwrite --direct=1 --end_fsync=1",
+};
 
 impl Job {
     /// Runs on an existing file, for at most `time`.
