@@ -291,7 +291,7 @@ fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 3 };
     let workload = if args.tiny { counts::SMALL } else { counts::LARGE };
-    counts::run(&mut Cluster::start(&options)?, scratch, workload)
+    counts::run(root, &mut Cluster::start(&options)?, scratch, workload)
 }
 
 /// The targets, all running at once, in the order in which each round takes them.

@@ -64,6 +64,13 @@ impl Scrape {
         values.reduce(|sum, value| sum + value).with_context(|| format!("there is no metric {name}"))
     }
 
+    /// Returns the requests of one type that have no reply yet.
+    pub(crate) fn in_flight(&self, request: &str) -> u64 {
+        let label = format!("request=\"{request}\"");
+        let series = self.series("mooseng_rpc_in_flight").filter(|(labels, _)| labels.contains(&label));
+        series.map(|(_, count)| count).sum()
+    }
+
     /// Returns the completed requests by type.
     pub(crate) fn requests(&self) -> BTreeMap<String, u64> {
         let mut requests = BTreeMap::new();

@@ -3,10 +3,11 @@
 //!
 //! Request and round-trip counts are machine-independent, so each has a limit that catches regressions regardless of
 //! load; [`small_files`] also limits log records and syncs. Futex calls have a limit only in a full run. Context switches
-//! and CPU time are only reported.
+//! and CPU time are only reported. What is in flight at once has a minimum ([`parallel`]).
 
 mod bulk;
 mod costs;
+mod parallel;
 mod perf;
 mod proc;
 mod sharing;
@@ -22,6 +23,7 @@ use rustix::fs::{AtFlags, FlockOperation, StatxFlags, fcntl_lock, flock};
 
 use self::costs::{COMPONENTS, Cost, Costs, Counter};
 use super::metadata::{Load, Operation};
+use super::slow_disks::DiskDelay;
 use crate::cluster::Cluster;
 use crate::{shell, wait};
 
@@ -102,7 +104,7 @@ pub(crate) const SMALL: Workload = Workload { operations: 100, mib: 64, is_full:
 pub(crate) const LARGE: Workload = Workload { operations: 1000, mib: 1024, is_full: true };
 
 /// Counts on an otherwise idle cluster. Fails if an operation exceeds its limit.
-pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> Result<()> {
+pub(crate) fn run(root: &Path, cluster: &mut Cluster, scratch: &Path, workload: Workload) -> Result<()> {
     let directory = scratch.join("counts");
     fs::create_dir(&directory)?;
     let counter = Counter::new(&directory);
@@ -118,6 +120,7 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> 
     locks(&mut table, cluster, workload.operations)?;
     small_files::count(&mut table, cluster)?;
     sharing::count(&mut table, cluster)?;
+    parallel::count(&mut table, cluster, &DiskDelay::new(root, &directory)?)?;
     ensure!(table.over.is_empty(), "limits exceeded:\n  {}", table.over.join("\n  "));
     Ok(())
 }
@@ -147,6 +150,13 @@ impl Table<'_> {
     fn limit(&mut self, name: &str, what: &str, count: f64, most: f64) {
         if count > most {
             self.over.push(format!("{name}: {count:.2} {what}, limit {most:.2}"));
+        }
+    }
+
+    fn at_least(&mut self, name: &str, what: &str, count: u64, least: u64) {
+        println!("{name:<18} {count:>6} {what}");
+        if count < least {
+            self.over.push(format!("{name}: {count} {what}, minimum {least}"));
         }
     }
 }

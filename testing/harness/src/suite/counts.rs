@@ -7,6 +7,6 @@ use crate::bench::counts;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;
-    counts::run(&mut cluster, &context.scratch, counts::SMALL)?;
+    counts::run(&context.root, &mut cluster, &context.scratch, counts::SMALL)?;
     Ok(Outcome::Passed)
 }

@@ -48,7 +48,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
         "ip",
         "iproute2",
         &["failover", "join", "package", "procedures", "regions_packets"],
-        &["model", "release_data", "web"],
+        &["counts", "model", "release_data", "web"],
     ),
     program("mfschunkserver", "moosefs-chunkserver", &["migration"], &[]),
     program("mfsmaster", "moosefs-master", &["migration"], &[]),
