@@ -1,10 +1,9 @@
 //! Decides when the patches at one position are merged, and which of them (docs/design/patches.md). Pure.
 
 use mooseng_types::allocation::blocks_touching;
-use mooseng_types::{ByteRanges, PATCH_RANGES_MAX};
+use mooseng_types::{ByteRanges, ChunkIndex, PATCH_RANGES_MAX};
 
 use crate::chunk::bytes;
-use crate::pin::ExtentId;
 
 /// The maximum number of patches over one chunk.
 pub(crate) const PATCHES_MAX: usize = 16;
@@ -60,12 +59,11 @@ impl Stack {
         self.patches.len() >= PATCHES_MAX || self.has_too_many_ranges() || self.is_wasteful()
     }
 
-    /// Whether a merge should precede the next patch at this position, although there is room for one. The depth differs
+    /// Whether a merge should precede the next patch of a file's chunk, although there is room for one. The depth differs
     /// between neighbouring chunks, so that the writer of a large file does not wait for all of them after one snapshot.
-    pub(crate) fn is_due_early(&self, (inode, index): ExtentId) -> bool {
-        let depths = (PATCHES_MAX - EARLY_MERGED_MIN) as u64;
-        let spare = inode.raw().wrapping_add(index.raw().into()) % depths;
-        self.patches.len() + spare as usize >= PATCHES_MAX && self.count_to_merge() >= EARLY_MERGED_MIN
+    pub(crate) fn is_due_early(&self, index: ChunkIndex) -> bool {
+        let spare = index.raw() as usize % (PATCHES_MAX - EARLY_MERGED_MIN);
+        self.patches.len() + spare >= PATCHES_MAX && self.count_to_merge() >= EARLY_MERGED_MIN
     }
 
     /// Whether a merge into a whole chunk pays although no writer needs one.
@@ -122,7 +120,7 @@ impl Stack {
 mod tests {
     use std::collections::BTreeMap;
 
-    use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkIndex, InodeId};
+    use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE};
 
     use super::*;
 
@@ -145,12 +143,11 @@ mod tests {
 
     /// Adds each change as a patch to the chunk with this index. Returns the bytes of each merge, by its round.
     fn merges(index: u32, changes: impl Iterator<Item = ByteRanges>) -> BTreeMap<usize, u64> {
-        let at = (InodeId::from_raw(8), ChunkIndex::from_raw(index));
         let mut stack = stack(Vec::new());
         let mut written = BTreeMap::new();
         for (round, change) in changes.enumerate() {
             let mut top = ByteRanges::new();
-            if stack.is_full() || stack.is_due_early(at) {
+            if stack.is_full() || stack.is_due_early(ChunkIndex::from_raw(index)) {
                 let merged = stack.merge();
                 let is_patch = stack.prefers(&merged);
                 written.insert(round, if is_patch { bytes(&merged.ranges) } else { CHUNK_SIZE });

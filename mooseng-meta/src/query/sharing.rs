@@ -76,7 +76,7 @@ impl MetaState {
         if t.needs_copy(chunk, &row) {
             return true;
         }
-        t.is_immutable(chunk, &row) && t.stack_of(&row).is_due_early(at) && t.idle_patch(at).is_some()
+        t.is_immutable(chunk, &row) && t.stack_of(&row).is_due_early(at.1) && t.idle_patch(at).is_some()
     }
 
     /// Returns the patch at a position, if it can be copied now.

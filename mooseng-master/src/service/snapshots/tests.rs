@@ -299,51 +299,43 @@ fn deleted_data_is_kept_until_space_is_short() {
     it.assert_abandoned("add space");
 }
 
+/// Writes one byte to a chunk of the fixture's file, with two requests from `seq` on.
+fn write_byte(fixture: &mut Fixture, seq: u64, index: u32, offset: u32) {
+    let inode = fixture.inode;
+    let lease = fixture.leader.call(1, &pb::GrantWriteRequest { index, ..grant(1, seq, inode) }).unwrap();
+    let pb::GrantWriteReply { chunk, version, .. } = lease;
+    let written = vec![pb::ByteRange { from: offset, to: offset + 1 }];
+    let chunks =
+        vec![pb::CommittedChunk { index, chunk, version, release: true, written, ..Default::default() }];
+    let size_at_least = ChunkIndex::from_raw(index).start() + 1000;
+    let commit =
+        pb::CommitWriteRequest { meta: meta(1, seq + 1), inode, size_at_least, chunks, mtime_ns: None };
+    fixture.leader.call(1, &commit).unwrap();
+    for conn in [101, 102] {
+        fixture.report(&(conn, pb::CopyChunk { chunk, version, ..Default::default() }), true);
+    }
+}
+
 #[test]
 fn merge_for_a_writer_comes_early_and_waits_for_no_tick() {
+    const INDEX: u32 = 3;
     let mut fixture = Fixture::new();
     fixture.commit(4, true);
-    let inode = fixture.inode;
-    let at = (InodeId::from_raw(inode), ChunkIndex::from_raw(0));
-    let mut patches = 0;
     let mut seq = 5;
-    loop {
-        let name = FileName::parse(format!("s{patches}").as_bytes()).unwrap();
+    // The first round writes the chunk, and each further one a patch.
+    for round in 0..=16 - INDEX {
+        write_byte(&mut fixture, seq, INDEX, 2 * round);
+        seq += 2;
+        let name = FileName::parse(format!("s{round}").as_bytes()).unwrap();
         let new =
             NewSnapshot { root: InodeId::ROOT, path: "/".into(), name, origin: Origin::Manual, token: 0 };
         propose(fixture.leader.core.groups.root_mut(), TreeCommand::Create(new));
         fixture.pass(TICKS);
-        if fixture.leader.core.state().needs_copy(at) {
-            break;
-        }
-        let lease = fixture.leader.call(1, &grant(1, seq, inode)).unwrap();
-        let written = vec![pb::ByteRange { from: 2 * patches, to: 2 * patches + 1 }];
-        let chunk = pb::CommittedChunk {
-            chunk: lease.chunk,
-            version: lease.version,
-            release: true,
-            written,
-            ..Default::default()
-        };
-        let commit = pb::CommitWriteRequest {
-            meta: meta(1, seq + 1),
-            inode,
-            chunks: vec![chunk],
-            ..Default::default()
-        };
-        fixture.leader.call(1, &commit).unwrap();
-        for conn in [101, 102] {
-            fixture.report(
-                &(conn, pb::CopyChunk { chunk: lease.chunk, version: lease.version, ..Default::default() }),
-                true,
-            );
-        }
-        patches += 1;
-        seq += 2;
     }
 
     // No time passes from here on.
-    assert_eq!(fixture.leader.send(1, 7, &grant(1, seq, inode)), []);
+    let request = pb::GrantWriteRequest { index: INDEX, ..grant(1, seq, fixture.inode) };
+    assert_eq!(fixture.leader.send(1, 7, &request), []);
     let copies = fixture.pushed::<pb::CopyChunk>();
     assert_eq!(copies.len(), 2);
     let mut replies = Vec::new();
@@ -354,7 +346,6 @@ fn merge_for_a_writer_comes_early_and_waits_for_no_tick() {
     }
     let (_, granted) = replies.iter().find(|(conn, _)| number(*conn) == 1).unwrap();
     Leader::read::<pb::GrantWriteRequest>(granted).unwrap();
-    assert_eq!(u64::from(patches), 16 - inode % 8);
     assert_eq!(check(fixture.leader.core.state()), []);
 }
 
