@@ -21,6 +21,7 @@ use crate::pure::file::write::buffer::PIECE_SIZE;
 /// The cache keeps this much for repeated reads and resting streams. Only active streams use more of its size.
 pub(crate) const RESIDENT_BYTES: usize = 64 << 20;
 const RESIDENT_PIECES: usize = RESIDENT_BYTES / PIECE_SIZE as usize;
+const WAIT_QUEUES: usize = 64;
 
 /// Identifies a piece by file, MiB index and file state. An overwrite or another client's change starts a new state,
 /// which hides older pieces.
@@ -86,7 +87,8 @@ pub(crate) enum Refusal {
 pub(crate) struct DataCache {
     pieces_max: usize,
     pieces: Mutex<Pieces>,
-    loaded: Condvar,
+    /// Each is signalled for some of the pieces. With only one, every fetch would wake all waiting readers.
+    loaded: [Condvar; WAIT_QUEUES],
 }
 
 /// The claim to fetch one piece. If it is dropped without a result, waiting readers fetch the data themselves.
@@ -102,7 +104,7 @@ impl DataCache {
         Arc::new(Self {
             pieces_max: bytes_max / PIECE_SIZE as usize,
             pieces: Mutex::default(),
-            loaded: Condvar::default(),
+            loaded: std::array::from_fn(|_| Condvar::default()),
         })
     }
 
@@ -177,7 +179,7 @@ impl DataCache {
         };
         loop {
             let mut pieces = self.pieces.lock();
-            if !self.loaded.wait_while_for(&mut pieces, waits, POLL_INTERVAL).timed_out() {
+            if !self.loaded(key).wait_while_for(&mut pieces, waits, POLL_INTERVAL).timed_out() {
                 return Ok(consume(&mut pieces, key, range, now));
             }
             if let Some(piece) = pieces.get_mut(&key).filter(|piece| piece.state == State::Queued) {
@@ -186,6 +188,12 @@ impl DataCache {
             drop(pieces);
             interrupt::check()?;
         }
+    }
+
+    fn loaded(&self, key: PieceKey) -> &Condvar {
+        // The streams of different files often stand at the same offset.
+        let hash = key.inode.raw().wrapping_mul(31).wrapping_add(key.number);
+        &self.loaded[hash as usize % WAIT_QUEUES]
     }
 
     /// Returns the size of the cache for a claim in `cell`. Unfinished fetches of other cells, which may be stalled,
@@ -247,7 +255,7 @@ impl Drop for Loading {
         }
         drop(pieces);
         if is_awaited {
-            self.cache.loaded.notify_all();
+            self.cache.loaded(self.key).notify_all();
         }
     }
 }

@@ -16,6 +16,9 @@ const TRANSFERS_MAX: usize = 384;
 const LATENCY_MAX: Duration = Duration::from_secs(1);
 /// A round that has not ended after this time is evaluated as it is.
 const ROUND_MAX: Duration = Duration::from_secs(1);
+/// The base latency is the lowest of this many rounds. The first ones of a stream also open connections and fill buffers,
+/// and a base that is too high would keep a large window on saturated servers.
+const BASE_ROUNDS: usize = 3;
 /// The memory for each transfer, in pieces. One file then has about this many transfers in each of its chunks, and a
 /// larger window reaches more disks.
 pub(crate) const SPAN_PER_TRANSFER: usize = 8;
@@ -32,6 +35,8 @@ pub(crate) struct Window {
     transfers: usize,
     span_bytes: usize,
     base_latency: Duration,
+    /// The latencies of the last rounds with the smallest window, oldest first.
+    at_smallest: [Duration; BASE_ROUNDS],
     /// The mean latency of the last round that had a transfer.
     latency: Duration,
     round: Round,
@@ -55,6 +60,7 @@ impl Window {
             transfers: smallest,
             span_bytes: SPAN_MIN,
             base_latency: Duration::ZERO,
+            at_smallest: [Duration::ZERO; BASE_ROUNDS],
             latency: Duration::ZERO,
             round: Round::default(),
         }
@@ -105,14 +111,22 @@ impl Window {
         }
     }
 
+    /// A base that is too low for a new load shrinks the window to its smallest size, and is then measured anew.
+    fn update_base(&mut self) {
+        if self.transfers > self.smallest {
+            self.base_latency = self.base_latency.min(self.latency);
+            return;
+        }
+        self.at_smallest.rotate_left(1);
+        self.at_smallest[BASE_ROUNDS - 1] = self.latency;
+        self.base_latency = self.at_smallest.into_iter().min().unwrap_or_default();
+    }
+
     fn end_round(&mut self, now: Duration) {
         let round = std::mem::replace(&mut self.round, Round { begun: now, ..Round::default() });
         if round.transfers > 0 {
             self.latency = round.total_latency / round.transfers;
-            // A base that is too low for a new load shrinks the window to its smallest size, and is then measured anew.
-            if self.transfers == self.smallest || self.latency < self.base_latency {
-                self.base_latency = self.latency;
-            }
+            self.update_base();
         }
         // Slow transfers that end together would otherwise look like a fast link.
         let lasted = now.saturating_sub(round.begun).max(self.latency);
@@ -165,7 +179,7 @@ mod tests {
 
     #[test]
     fn window_is_twice_what_the_servers_deliver_in_their_latency() {
-        assert_eq!(Load::new(GIB).run(4, 50, 1000.0), (100, 800), "slow disks, within four rounds");
+        assert_eq!(Load::new(GIB).run(6, 50, 1000.0), (100, 800), "slow disks, within six rounds");
         assert_eq!(Load::new(GIB).run(99, 50, 1000.0), (100, 800), "it stays there");
         assert_eq!(Load::new(4 * GIB).run(99, 10, 10_000.0), (200, 1600), "100 Gbit/s");
         assert_eq!(Load::new(GIB).run(99, 1, 500.0), (16, 128), "the smallest window already queues");
@@ -200,7 +214,14 @@ mod tests {
     fn window_adapts_to_disks_after_cached_data() {
         let mut load = Load::new(GIB);
         assert_eq!(load.run(9, 2, 10_000.0).0, 40);
-        assert_eq!(load.run(9, 50, 1000.0).0, 100);
+        assert_eq!(load.run(12, 50, 1000.0).0, 100);
+    }
+
+    #[test]
+    fn slow_start_does_not_enlarge_the_window_of_saturated_servers() {
+        let mut load = Load::new(GIB);
+        load.run(2, 200, 500.0);
+        assert_eq!(load.run(99, 1, 500.0), (16, 128));
     }
 
     #[test]
