@@ -114,3 +114,35 @@ fn ranges_of_a_patch_behind_a_gap_wait_for_the_next_commit() {
     let flush = Flush::new(&file, true, cluster.now);
     assert_eq!(next_commit(&mut cluster, &mut file, flush), (5, vec![(2, 5)]));
 }
+
+#[test]
+fn encoded_chunk_is_committed_after_the_full_copies_before_it() {
+    let mut cluster = Cluster::new(6);
+    cluster.code = Code::new(4, 2);
+    let mut file = open(&mut cluster);
+    cluster.write(&mut file, (CHUNK - MIB) as u64, &pattern(2 * MIB, 1));
+    let mut flush = Flush::new(&file, true, cluster.now);
+    let mut commits = Vec::new();
+    while let Step::Do(action) = flush.next(&mut file, cluster.now) {
+        if let Action::Commit(job) = &action {
+            commits.push((job.commit.size_at_least >> 20, job.commit.release));
+        }
+        cluster.step(1, &mut file, action).unwrap();
+    }
+    assert_eq!(commits, [(64, false), (65, true)]);
+}
+
+#[test]
+fn complete_encoded_chunk_waits_for_an_earlier_piece_in_flight() {
+    let mut cluster = Cluster::new(2);
+    cluster.code = Code::new(4, 2);
+    let mut file = open(&mut cluster);
+    let piece = pattern(MIB, 1);
+    cluster.write(&mut file, (CHUNK - MIB) as u64, &piece);
+    let _late = next_write(&mut cluster, &mut file);
+    for offset in (CHUNK..2 * CHUNK).step_by(MIB) {
+        cluster.write(&mut file, offset as u64, &piece);
+    }
+    cluster.run(1, &mut file, SendFull).unwrap();
+    assert_eq!((file.buffered(), cluster.size), (MIB, 0));
+}

@@ -1,4 +1,4 @@
-//! Keeps a commit from extending a file over data that is still in the write buffer. Pure.
+//! Keeps a commit from extending a file over data that it does not include. Pure.
 //!
 //! A program may go on writing during a flush, and its pieces are acknowledged in any order. A length that included
 //! the last of them would show other clients zeros in place of the others.
@@ -7,7 +7,44 @@ use mooseng_types::{CHUNK_SIZE, ChunkIndex};
 
 use crate::pure::file::{CommitJob, File};
 
+/// Erasure-coded chunks that one commit can include.
+#[derive(Debug, Default)]
+pub(super) struct EncodedRun {
+    /// The chunks with full copies that extend the file before them, and so must be committed first.
+    pub(super) preceding: Vec<ChunkIndex>,
+    pub(super) encoded: Vec<ChunkIndex>,
+}
+
 impl File {
+    /// Whether data that extends the file is still in the buffer before this chunk.
+    pub(super) fn has_gap_before(&self, index: ChunkIndex) -> bool {
+        self.buffer.first_byte_from(self.committed_size()).is_some_and(|gap| gap < index.start())
+    }
+
+    fn committed_size(&self) -> u64 {
+        self.content.attr().map_or(0, |attr| attr.size)
+    }
+
+    /// Returns the first uncommitted erasure-coded chunks among those `in_scope`, if there are any.
+    pub(super) fn first_encoded_run(&self, in_scope: impl Fn(&ChunkIndex) -> bool) -> Option<EncodedRun> {
+        let mut run = EncodedRun::default();
+        for (index, lease) in &self.leases {
+            if !in_scope(index) || !lease.is_uncommitted() {
+                continue;
+            }
+            if lease.code().is_some() {
+                run.encoded.push(*index);
+            } else if lease.acked_end <= self.committed_size() {
+                // Overwrites leave no gap, and a steady series of them would always come first.
+            } else if run.encoded.is_empty() {
+                run.preceding.push(*index);
+            } else {
+                break;
+            }
+        }
+        if run.encoded.is_empty() { None } else { Some(run) }
+    }
+
     /// Returns the last chunk in which the writes so far may have left anything to flush.
     pub(super) fn last_written_chunk(&self) -> Option<ChunkIndex> {
         let last_byte = self.size.max(self.acked_end).saturating_sub(1);

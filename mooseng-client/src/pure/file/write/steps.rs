@@ -164,7 +164,7 @@ impl File {
         }
     }
 
-    /// Commits the first complete erasure-coded chunk if no earlier chunk is uncommitted, so that the end of a file
+    /// Commits the first complete erasure-coded chunk if no earlier chunk is incomplete, so that the end of a file
     /// never appears without its beginning. Returns `Ready` if there is none.
     pub(crate) fn commit_full_encoded(&mut self, now: Duration) -> Progress {
         let first = self.leases.iter().find(|(_, lease)| lease.is_uncommitted());
@@ -172,8 +172,8 @@ impl File {
             lease.code().is_some() && lease.pieces.are_all() && lease.users == 0
         };
         match first.filter(is_full).map(|(index, _)| *index) {
-            Some(index) => self.commit_step(Some(&[index]), true, now),
-            None => Progress::Ready,
+            Some(index) if !self.has_gap_before(index) => self.commit_step(Some(&[index]), true, now),
+            _ => Progress::Ready,
         }
     }
 
@@ -323,15 +323,14 @@ impl File {
         }
         let in_scope = |index: &ChunkIndex| only.is_none_or(|only| only.contains(index));
         // An erasure-coded chunk has a single commit, which ends its lease.
-        if !release {
-            let encoded = |(index, lease): &(&ChunkIndex, &WriteLease)| {
-                in_scope(index) && lease.is_uncommitted() && lease.code().is_some()
-            };
-            let encoded_chunks: Vec<_> =
-                self.leases.iter().filter(encoded).map(|(index, _)| *index).collect();
-            if !encoded_chunks.is_empty() {
-                return self.commit_step(Some(&encoded_chunks), true, now);
+        if !release && let Some(run) = self.first_encoded_run(in_scope) {
+            if !run.preceding.is_empty() {
+                match self.commit_step(Some(&run.preceding), false, now) {
+                    Progress::Ready => {}
+                    other => return other,
+                }
             }
+            return self.commit_step(Some(&run.encoded), true, now);
         }
         let indexes: Vec<ChunkIndex> = self
             .leases
