@@ -2,7 +2,7 @@
 
 use mooseng_types::tuning::CACHE_BYTES_MIN;
 
-/// By default, the cache may take one part in this many of the machine's memory. The rest is left to the kernel's copy of
+/// By default, the cache may take the machine's memory divided by this. The rest is for the kernel's copy of
 /// the stores, and to other daemons, which may include further masters.
 const MEMORY_DIVISOR: u64 = 32;
 /// The limits of that default. The upper one holds the rows of six million files.

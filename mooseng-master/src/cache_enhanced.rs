@@ -220,12 +220,14 @@ impl<S> CachedStore<S> {
     /// Runs a scan of the store, and caches its rows if they are the entries of a directory.
     fn keep_listed(&self, prefix: &[u8], visit: Visit<'_>, scan: impl FnOnce(Visit<'_>)) {
         let is_directory = prefix.len() == DIRECTORY_PREFIX && Table::of(prefix) == Table::Entries;
-        let Some(writes) = self.writes().filter(|_| is_directory) else {
+        if !is_directory {
             return scan(visit);
-        };
+        }
+        let Some(writes) = self.writes() else { return scan(visit) };
         let cached = &self.cache.table(prefix).rows;
         let mut listed: Vec<(Box<[u8]>, Option<Row>)> = Vec::new();
-        let (mut scanned, mut is_new) = (0_usize, false);
+        let mut scanned = 0_usize;
+        let mut is_new = false;
         scan(&mut |key, value| {
             if scanned.is_multiple_of(PROBE_EVERY) {
                 is_new = !cached.contains_key(&self.wanted(key));

@@ -82,7 +82,7 @@ fn write(file: &File, bytes: &[u8]) -> Result<()> {
 fn keep_flushing(file: &File, is_written: &AtomicBool) -> Result<()> {
     loop {
         let is_last = is_written.load(Ordering::SeqCst);
-        // The kernel holds back the writer during an `fsync`, but not during the close of another descriptor.
+        // The kernel blocks the writer during an `fsync`, but not during the close of another descriptor.
         drop(file.try_clone()?);
         if is_last {
             return Ok(file.sync_all()?);
