@@ -7,7 +7,7 @@ use mooseng_types::{Attributes, ByteRanges, ChunkCause, FsError};
 
 use super::content::Layout;
 use super::write::buffer::Piece;
-use super::write::lease::{GrantEffect, Verdict};
+use super::write::lease::{GrantEffect, Phase, Verdict};
 use super::{CommitJob, Event, File, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob};
 use crate::pure::chunk::{Fault, Granted, Located, Opened};
 use crate::pure::eviction::Sieve;
@@ -389,7 +389,9 @@ impl File {
     /// Handles a refused commit. Unless a lease was renewed meanwhile, one of the leases is lost.
     fn commit_refused(&mut self, job: &CommitJob, refusal: FsError) {
         let renewed = job.commit.chunks.iter().any(|chunk| {
-            self.leases.get(&chunk.index).is_some_and(|lease| !lease.is_newest((chunk.chunk, chunk.version)))
+            let Some(lease) = self.leases.get(&chunk.index) else { return false };
+            // A renewal without a reply may have overtaken the commit. The next grant shows whether the lease is lost.
+            lease.phase != Phase::Held || !lease.is_newest((chunk.chunk, chunk.version))
         });
         if refusal == FsError::LeaseLost && (renewed || job.leases.len() > 1) {
             self.commit_width = if renewed { self.commit_width } else { 1 };

@@ -1,8 +1,10 @@
 //! Tests of a stream whose pieces are in flight in several chunks at once.
 
+use mooseng_types::ChunkCause;
+
 use super::regions::next_action;
 use super::*;
-use crate::pure::chunk::{Located, PatchBase};
+use crate::pure::chunk::{Fault, Located, PatchBase};
 use crate::pure::file::erasure::patch::Patch;
 
 const CHUNK: usize = CHUNK_SIZE as usize;
@@ -145,4 +147,63 @@ fn complete_encoded_chunk_waits_for_an_earlier_piece_in_flight() {
     }
     cluster.run(1, &mut file, SendFull).unwrap();
     assert_eq!((file.buffered(), cluster.size), (MIB, 0));
+}
+
+#[test]
+fn repeated_truncation_does_not_undo_a_write_whose_reply_is_late() {
+    let mut cluster = Cluster::new(2);
+    let mut file = open(&mut cluster);
+    let content = pattern(4 * MIB, 1);
+    cluster.write(&mut file, 0, &content[..MIB]);
+    fsync(&mut cluster, 1, &mut file).unwrap();
+    release(&mut cluster, 1, &mut file).unwrap();
+    // The next lease begins by truncating the copies to 1 MiB.
+    cluster.write(&mut file, MIB as u64, &content[MIB..]);
+    let [first, second, refused] = [(); 3].map(|()| next_write(&mut cluster, &mut file));
+    let late_replies = [first, second].map(|job| cluster.execute(1, Action::Write(job)));
+
+    // A snapshot voids the tokens, and the next grant has the same version.
+    let fault = Fault { server: None, cause: ChunkCause::TokenExpired };
+    cluster.apply(&mut file, Event::Wrote(refused, Err(fault)));
+    cluster.now += Duration::from_secs(1);
+    cluster.run(1, &mut file, SendFull).unwrap();
+    for reply in late_replies {
+        cluster.apply(&mut file, reply);
+    }
+    fsync(&mut cluster, 1, &mut file).unwrap();
+
+    let mut other = open(&mut cluster);
+    assert!(cluster.read(2, &mut other, 0, 9 * MIB as u64).unwrap() == content);
+}
+
+#[test]
+fn commit_that_a_renewal_has_overtaken_is_repeated() {
+    let mut cluster = Cluster::new(2);
+    let mut file = open(&mut cluster);
+    let content = pattern(2 * MIB, 1);
+    cluster.write(&mut file, 0, &content[..MIB]);
+    let mut flush = Flush::new(&file, true, cluster.now);
+    let commit = loop {
+        match next_action(&mut cluster, &mut file, &mut flush) {
+            commit @ Action::Commit(_) => break commit,
+            action => cluster.step(1, &mut file, action).unwrap(),
+        }
+    };
+    cluster.write(&mut file, MIB as u64, &content[MIB..]);
+    let failed = next_write(&mut cluster, &mut file);
+    cluster.apply(&mut file, Event::Wrote(failed, Err(Fault { server: None, cause: ChunkCause::Fenced })));
+    cluster.now += Duration::from_secs(1);
+
+    // The masters raise the version and then refuse the commit, but the refusal arrives first.
+    let renewal = next_action(&mut cluster, &mut file, &mut SendFull);
+    let granted = cluster.execute(1, renewal);
+    cluster.step(1, &mut file, commit).unwrap();
+    assert_eq!(cluster.size, 0);
+    cluster.apply(&mut file, granted);
+    cluster.run(1, &mut file, flush).unwrap();
+    fsync(&mut cluster, 1, &mut file).unwrap();
+
+    assert!(!file.has_unreported_losses());
+    let mut other = open(&mut cluster);
+    assert!(cluster.read(2, &mut other, 0, 9 * MIB as u64).unwrap() == content);
 }

@@ -213,7 +213,7 @@ impl WriteLease {
     }
 
     /// Whether a patch has acknowledged data that cannot be committed yet.
-    fn awaits_sync(&self) -> bool {
+    pub(crate) fn awaits_sync(&self) -> bool {
         self.patch.as_ref().is_some_and(|patch| !patch.confirmed().is_empty())
     }
 
@@ -255,6 +255,15 @@ impl WriteLease {
     /// Whether the masters may be replacing this chunk, because no write to it was acknowledged.
     pub(crate) fn may_be_recreated(&self) -> bool {
         self.phase == Phase::Granting && self.confirmed == 0
+    }
+
+    /// Whether the next grant request waits for the requests in flight.
+    pub(crate) fn must_drain(&self) -> bool {
+        // The leader may have to move a copy.
+        let lacks_space = self.shortage == Shortage::Found;
+        // The grant may have the same version, so a late reply would count although the truncation has undone its write.
+        let repeats_cut = self.confirmed == 0 && self.cut.is_some();
+        self.users > 0 && (lacks_space || repeats_cut)
     }
 
     /// Starts a grant request and returns its parameters.

@@ -68,11 +68,6 @@ impl WriteLease {
         self.full.insert(server);
     }
 
-    /// Whether the next grant request waits for the requests in flight, because the leader may have to move a copy.
-    pub(crate) fn must_drain(&self) -> bool {
-        self.shortage == Shortage::Found && self.users > 0
-    }
-
     pub(crate) fn has_reported_shortage(&self) -> bool {
         self.shortage == Shortage::Reported
     }
