@@ -5,6 +5,7 @@ mod cluster;
 mod copy;
 mod encoded;
 mod faults;
+mod interleavings;
 mod overwrite;
 mod packed;
 mod regions;

@@ -3,15 +3,18 @@
 //! The file is long because the masters and the chunkservers share one state, which every action changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::{
-    Attr, CHUNK_SIZE, ChunkCause, ChunkId, ChunkIndex, ChunkVersion, Code, FileKind, FsError, INLINE_MAX,
-    InodeId, ServerId, TimeNs,
+    Attr, ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkIndex, ChunkVersion, Code, FileKind, FsError,
+    INLINE_MAX, InodeId, ServerId, TimeNs,
 };
 
-use crate::pure::chunk::{ChunkRef, Fault, Grant, Granted, GrantedShards, Located, Opened, Placement};
+use crate::pure::chunk::{
+    ChunkRef, Fault, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement,
+};
 use crate::pure::file::{
     Action, Event, EventTime, File, FileOptions, GrantParams, HedgePolicy, Operation, Prepare, RangeRead,
     RangeStep, ReadReply, ReadRequest, ReadStep, Source, Span, Step, WriteJob,
@@ -28,6 +31,40 @@ pub(crate) struct Row {
     pub(crate) valid_length: u64,
     /// Which client holds the lease.
     pub(crate) lease: Option<u32>,
+    /// A snapshot holds the chunk, so the next lease gets a patch.
+    pub(crate) is_shared: bool,
+    /// For a patch, the chunk beneath it and its own ranges.
+    pub(crate) below: Option<(Box<Row>, ByteRanges)>,
+}
+
+impl Row {
+    fn located(&self, index: ChunkIndex) -> Located {
+        let place = |number: &u32| Placement { server: ServerId::from_raw(*number), address: String::new() };
+        Located {
+            below: self.base(index),
+            index,
+            chunk: ChunkRef {
+                chunk: ChunkId::from_raw(self.chunk),
+                version: ChunkVersion::from_raw(self.committed),
+                token: Bytes::new(),
+            },
+            valid_length: self.valid_length,
+            servers: self.servers.iter().map(place).collect(),
+            nearest: 0,
+            differs: false,
+            code: None,
+        }
+    }
+
+    fn base(&self, index: ChunkIndex) -> Option<PatchBase> {
+        let (base, patched) = self.below.as_ref()?;
+        Some(PatchBase { chunk: Arc::new(base.located(index)), patched: patched.clone() })
+    }
+
+    /// Returns the row that readers get.
+    fn visible(&self) -> Option<&Self> {
+        if self.committed > 0 { Some(self) } else { self.below.as_ref().map(|(base, _)| &**base) }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -332,9 +369,10 @@ impl Cluster {
         let is_hurt = |row: &Row| row.committed == 0 && row.servers.iter().any(|it| failed.contains(it));
         if params.nothing_written && self.rows.get(&index).is_some_and(is_hurt) {
             // A new chunk replaces it, with versions starting over.
-            self.rows.remove(&index);
+            let base = self.rows.remove(&index).and_then(|row| row.below);
+            self.rows.extend(base.map(|(base, _)| (index, *base)));
         }
-        if !self.rows.contains_key(&index) {
+        if self.rows.get(&index).is_none_or(|row| row.is_shared) {
             let servers: Vec<u32> = self
                 .servers
                 .keys()
@@ -347,9 +385,17 @@ impl Cluster {
             }
             self.next_chunk += 1;
             fresh = true;
-            let (chunk, valid_length) = (self.next_chunk, CHUNK_SIZE);
-            self.rows
-                .insert(index, Row { chunk, committed: 0, granted: 1, servers, valid_length, lease: None });
+            let row = Row {
+                chunk: self.next_chunk,
+                committed: 0,
+                granted: 1,
+                servers,
+                valid_length: CHUNK_SIZE,
+                lease: None,
+                is_shared: false,
+                below: self.rows.remove(&index).map(|base| (Box::new(base), ByteRanges::new())),
+            };
+            self.rows.insert(index, row);
         }
         let row = self.rows.get_mut(&index).unwrap();
         if row.lease.is_some_and(|holder| holder != client) {
@@ -379,7 +425,8 @@ impl Cluster {
         let code = self.code.filter(|_| if fresh { params.piece > 0 } else { is_uncommitted });
         let parts = code.map(|code| GrantedShards { code, tokens: Vec::new() });
         let grant = Grant { chunk, servers, parts };
-        Ok(Granted { grant, valid_length, inline, fresh, attr: Some(self.attr()), below: None })
+        let below = row.base(index);
+        Ok(Granted { grant, valid_length, inline, fresh, attr: Some(self.attr()), below })
     }
 
     fn chain(
@@ -455,6 +502,10 @@ impl Cluster {
             let row = self.rows.get_mut(&chunk.index).unwrap();
             row.committed = row.granted;
             row.valid_length = self.size.saturating_sub(chunk.index.start()).min(CHUNK_SIZE);
+            if let Some((_, patched)) = &mut row.below {
+                patched.extend(chunk.written.iter().cloned());
+                patched.remove(row.valid_length as u32..u32::MAX);
+            }
             if commit.release {
                 row.lease = None;
             }
@@ -476,31 +527,23 @@ impl Cluster {
             row.lease = None;
             let inside = if row.committed == 0 { 0 } else { size.saturating_sub(index.start()) };
             row.valid_length = row.valid_length.min(inside);
+            if let Some((base, _)) = row.below.take_if(|_| row.committed == 0) {
+                *row = *base;
+            }
+        }
+    }
+
+    /// Shares every committed chunk with a snapshot, unless one of them is leased.
+    pub(crate) fn try_snapshot(&mut self) {
+        if self.rows.values().all(|row| row.committed == 0 || row.lease.is_none()) {
+            self.rows.values_mut().for_each(|row| row.is_shared = row.committed > 0);
         }
     }
 
     fn locate(&self, first: ChunkIndex, count: u32) -> (Opened, Vec<Located>) {
         let wanted = first.raw()..first.raw() + count;
-        let rows = self.rows.iter().filter(|(index, row)| wanted.contains(&index.raw()) && row.committed > 0);
-        let located = rows.map(|(index, row)| Located {
-            below: None,
-            index: *index,
-            chunk: ChunkRef {
-                chunk: ChunkId::from_raw(row.chunk),
-                version: ChunkVersion::from_raw(row.committed),
-                token: Bytes::new(),
-            },
-            valid_length: row.valid_length,
-            servers: row
-                .servers
-                .iter()
-                .map(|number| Placement { server: ServerId::from_raw(*number), address: String::new() })
-                .collect(),
-            nearest: 0,
-            differs: false,
-            code: None,
-        });
-        let located = located.collect();
+        let rows = self.rows.iter().filter(|(index, _)| wanted.contains(&index.raw()));
+        let located = rows.filter_map(|(index, row)| Some(row.visible()?.located(*index))).collect();
         let inline = self.inline.clone().filter(|_| first.raw() == 0).map(Bytes::from);
         (Opened { attr: self.attr(), inline }, located)
     }

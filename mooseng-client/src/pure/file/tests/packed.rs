@@ -30,6 +30,8 @@ fn commit(cluster: &mut Cluster, job: &PackedJob) -> Attr {
         servers: vec![1, 2],
         valid_length: CHUNK_SIZE,
         lease: None,
+        is_shared: false,
+        below: None,
     };
     cluster.rows.insert(ChunkIndex::from_raw(0), row);
     (cluster.size, cluster.content_version) = (job.piece.data.len() as u64, 1);

@@ -192,8 +192,9 @@ impl Flush {
                 // The lease was synced when it was released; if it was lost, the loss is already recorded.
                 continue;
             }
-            let is_encoded = file.leases.get(index).is_some_and(|lease| lease.code().is_some());
-            let need = match self.durable || is_encoded {
+            // Shards and new ranges of a patch are committed only from disk. A commit of some would leave gaps.
+            let needs_disks = |lease: &WriteLease| lease.code().is_some() || lease.awaits_sync();
+            let need = match self.durable || file.leases.get(index).is_some_and(needs_disks) {
                 true => Need::Disks { up_to: *target },
                 // The call must report any loss that happened before it.
                 false => Need::Intact { since: self.begun },
