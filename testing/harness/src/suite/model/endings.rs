@@ -13,6 +13,7 @@ use super::access::{AUDITOR, TOP};
 use super::run::Run;
 use super::state::{self, Backup, Id, Object};
 use super::swarm::Element;
+use crate::chunks::Chunks;
 use crate::suite::differential::{Bits, Kernel, System as _};
 use crate::wait;
 
@@ -40,7 +41,9 @@ impl Run<'_> {
     pub(super) fn await_reconciled(&self) -> Result<()> {
         self.note("wait for the chunks in doubt");
         wait::until(SETTLE_LIMIT, "the chunks in doubt to be reconciled", || {
-            Ok(self.admin(&["chunk", "list", "--in-doubt", "--json"])?.trim().is_empty())
+            let chunks: Chunks = serde_json::from_str(&self.admin(&["chunk", "matrix", "--json"])?)?;
+            // The leader counts a chunk as in doubt only some seconds after its row has changed.
+            Ok(chunks.is_settled() && chunks.count("in-doubt") == 0)
         })
     }
 
