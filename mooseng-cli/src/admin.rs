@@ -34,6 +34,7 @@ use mooseng_types::address::{self, MASTER_PORT};
 use crate::Target;
 use crate::exit::Exit;
 use crate::layout::Layout;
+use crate::local_cluster::DATA_DEFAULT;
 use crate::machine::Machine;
 use crate::output::Progress;
 
@@ -102,8 +103,17 @@ pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
 /// The masters of the cluster in `--data`, or else those that this machine has joined.
 pub(crate) fn known_masters(target: &Target) -> anyhow::Result<Vec<String>> {
     let Some(data) = &target.data else {
-        return Some(Machine::this().masters()?).filter(|masters| !masters.is_empty()).context(
-            "no cluster specified: use --data DIR (or MOOSENG_DATA) or --master ADDR,ADDR, or set this machine up with `mooseng cluster init` or `mooseng join`",
+        let masters = Machine::this().masters()?;
+        if !masters.is_empty() {
+            return Ok(masters);
+        }
+        if let Some(reason) = &target.local_cluster_ignored {
+            bail!(
+                "no cluster specified, and {DATA_DEFAULT} is not used because {reason}: use --data DIR or --master ADDR,ADDR"
+            );
+        }
+        bail!(
+            "no cluster specified: run this command in the directory of `mooseng up`, use --data DIR (or MOOSENG_DATA) or --master ADDR,ADDR, or set this machine up with `mooseng cluster init` or `mooseng join TOKEN --role ROLE`"
         );
     };
     let layout = Layout::load(data)?.with_context(|| {

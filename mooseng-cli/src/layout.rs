@@ -340,6 +340,11 @@ pub(crate) fn config_path(data: &Path, name: &str) -> PathBuf {
     data.join(name).join("config.toml")
 }
 
+/// Returns the path of the file with a running daemon's pid.
+pub(crate) fn pid_path(data: &Path, name: &str) -> PathBuf {
+    data.join("run").join(format!("{name}.pid"))
+}
+
 /// Returns a mount's identity file, unless its configuration has none, or one that an administrator has chosen.
 pub(crate) fn mount_certificate(data: &Path, name: &str) -> Option<PathBuf> {
     let config: ExistingMountConfig = config::load(&config_path(data, name), config::parse).ok()?;

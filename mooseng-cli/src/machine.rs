@@ -75,6 +75,12 @@ impl Machine {
         self.root == Path::new("/")
     }
 
+    /// Whether the machine has a configuration or the key of a cluster. A file that this user may not see counts too.
+    pub(crate) fn is_set_up(&self) -> bool {
+        let mut files = Role::ALL.into_iter().map(|role| self.config(role)).chain([self.key(Role::Master)]);
+        files.any(|file| !matches!(file.try_exists(), Ok(false)))
+    }
+
     pub(crate) fn config_dir(&self) -> PathBuf {
         self.root.join("etc/mooseng")
     }

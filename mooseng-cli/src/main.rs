@@ -8,6 +8,7 @@ mod exit;
 mod help;
 mod interrupt;
 mod layout;
+mod local_cluster;
 mod machine;
 mod mfs;
 mod monitor;
@@ -25,7 +26,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -40,11 +41,29 @@ struct Cli {
     command: Command,
 }
 
+/// A command line, with the cluster in the working directory selected if it has no other.
+#[derive(Debug)]
+struct Invocation(Cli);
+
+impl FromArgMatches for Invocation {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut cli = Cli::from_arg_matches(matches)?;
+        if cli.command.takes_local_cluster() {
+            local_cluster::select(&mut cli.target, &local_cluster::path_arguments(matches));
+        }
+        Ok(Self(cli))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.update_from_arg_matches(matches)
+    }
+}
+
 /// Selects the cluster.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Target {
-    /// Data directory of a cluster run by `mooseng up`
+    /// Data directory of a cluster run by `mooseng up` [default: ./mooseng-data, on a machine without another cluster]
     #[arg(long, global = true, env = "MOOSENG_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
     /// Comma-separated master addresses
@@ -62,6 +81,9 @@ pub(crate) struct Target {
     /// Act only on the cell with this number, or at this path on a mount or from the file system root
     #[arg(id = "selected_cell", long = "cell", global = true, value_name = "PATH|ID")]
     cell: Option<PathBuf>,
+    /// Why the cluster in the working directory was not selected.
+    #[arg(skip)]
+    local_cluster_ignored: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -206,6 +228,27 @@ enum Command {
 }
 
 impl Command {
+    /// Whether it may use the cluster in the working directory. The others set a machine up, have a source of their own
+    /// for the masters, or need no cluster.
+    fn takes_local_cluster(&self) -> bool {
+        match self {
+            Self::Up(_)
+            | Self::Join(_)
+            | Self::Daemon(_)
+            | Self::Bench(_)
+            | Self::Trace(_)
+            | Self::Umount(_)
+            | Self::UpgradeMount(_)
+            | Self::Completions(_)
+            | Self::Man(_) => false,
+            Self::Host(command) => matches!(command, command::host::HostCommand::Retire(_)),
+            Self::Backup(command) => command.needs_cluster(),
+            Self::Import(args) => !args.names_cluster(),
+            Self::Mount(args) => !args.names_cluster(),
+            _ => true,
+        }
+    }
+
     /// Whether `--cell` limits it. The others act on the whole cluster, or find the cell from their arguments.
     fn takes_cell(&self) -> bool {
         use command::balance::BalanceCommand;
@@ -268,7 +311,7 @@ fn main() -> ExitCode {
     if let Some(tool) = mfs::named(&args) {
         return tool.run(args);
     }
-    exit::parse(help::lay_out(Cli::command()), args).map_or_else(|code| code, run)
+    exit::parse(help::lay_out(Cli::command()), args).map_or_else(|code| code, |Invocation(cli)| run(cli))
 }
 
 fn run(cli: Cli) -> ExitCode {
@@ -351,6 +394,25 @@ mod tests {
     #[test]
     fn command_definitions_are_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn command_with_its_own_source_of_masters_ignores_the_local_cluster() {
+        let takes = |line: &str| Cli::parse_from(line.split(' ')).command.takes_local_cluster();
+        for line in ["status", "mount dir -o ro", "import a /b", "backup verify", "host retire a"] {
+            assert!(takes(&format!("mooseng {line}")), "{line}");
+        }
+        for line in [
+            "mount dir -o ro,config=file",
+            "mount :/a dir -o masters=a",
+            "import a /b --config file",
+            "backup verify file",
+            "backup restore file",
+            "host set-masters a",
+            "join token --role client",
+        ] {
+            assert!(!takes(&format!("mooseng {line}")), "{line}");
+        }
     }
 
     #[test]

@@ -136,6 +136,16 @@ pub(crate) fn time(time: TimeNs) -> String {
     httpdate::fmt_http_date(SystemTime::UNIX_EPOCH + since)
 }
 
+/// Formats a path as one word of a shell command that a message suggests.
+pub(crate) fn shell_word(file: &std::path::Path) -> String {
+    let shown = path(file);
+    if shown.chars().all(|letter| letter.is_alphanumeric() || "/._-+,:@".contains(letter)) {
+        shown
+    } else {
+        format!("'{}'", shown.replace('\'', r"'\''"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -5,6 +5,7 @@
 
 mod daemons;
 mod examples;
+mod hints;
 mod links;
 mod metrics;
 mod proxy;
@@ -31,6 +32,7 @@ use self::links::Links;
 use crate::admin::provision::{self, SecurityArgs};
 use crate::admin::{self, Masters, Server};
 use crate::layout::{self, Layout, LayoutOptions, Mount, RegionOptions};
+use crate::local_cluster::DATA_DEFAULT;
 use crate::machine::AUTHORITIES;
 use crate::{Target, output, rtt, units};
 
@@ -77,9 +79,6 @@ pub(crate) struct UpArgs {
     #[command(flatten)]
     security: SecurityArgs,
 }
-
-/// The default data directory.
-const DATA_DEFAULT: &str = "./mooseng-data";
 
 /// Whether the cluster gets its mounts.
 #[derive(Debug, PartialEq, Eq)]
@@ -136,7 +135,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         let web = web::start(&data, &layout);
         // The gateway uses a mount's configuration, but not the mount.
         let (_gateway, s3) = s3::start(&data, &layout, &mounts).unzip();
-        announce(&data, &masters, mounted, &layout, web.as_ref(), s3);
+        announce(&data, &masters, mounted, &layout, web.as_ref(), s3.as_deref());
         if let Mounting::Unavailable(reason) = &mounting {
             output::line(&format!("not mounted: {reason}"));
             output::line(&format!("  a container needs  {CONTAINER_OPTIONS}"));
@@ -337,10 +336,9 @@ fn announce(
     mounts: &[Mount],
     layout: &Layout,
     web: Option<&crate::web::Local>,
-    s3: Option<String>,
+    s3: Option<&str>,
 ) {
     let targets = metrics::targets_path(data);
-    let data = data.display();
     output::line(&format!("cluster {} is up", layout.cluster_id));
     for node in layout.masters.iter().chain(&layout.chunkservers) {
         let region = layout.region_name(node.region).unwrap_or_default();
@@ -349,8 +347,8 @@ fn announce(
     if let Some(regions) = &layout.regions {
         output::line(&format!("  round trip between regions {} ms", regions.rtt_ms));
     }
-    output::line(&format!("  data {data}"));
-    output::line(&format!("  logs {data}/log"));
+    output::line(&format!("  data {}", data.display()));
+    output::line(&format!("  logs {}/log", data.display()));
     output::line(&format!("  metrics targets {}", output::path(&targets)));
     mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
     if let Some(web) = web {
@@ -363,37 +361,7 @@ fn announce(
         output::line("example directories in every mount (all others are stretched over the regions):");
         examples.iter().for_each(|line| output::line(&format!("  {line}")));
     }
-    output::line("try:");
-    // Use this executable's path, since it may not be in `PATH`.
-    let program =
-        std::env::current_exe().map_or_else(|_| "mooseng".into(), |path| path.display().to_string());
-    let mooseng = format!("{program} --data {data}");
-    match (mounts, &layout.regions) {
-        ([first, second, ..], Some(regions)) => {
-            let (first, second, region) = (first.point.display(), second.point.display(), regions.name(1));
-            output::line(&format!("  cp /bin/sh {first}/ && sync {first}/sh"));
-            output::line(&format!("  {mooseng} link cut {region} --kill"));
-            output::line(&format!("  cmp /bin/sh {second}/sh   # the other regions have it"));
-            output::line(&format!("  {mooseng} region status"));
-            output::line(&format!("  {mooseng} link restore"));
-            output::line(&format!("  {mooseng} cell list"));
-        }
-        _ => {
-            for mount in mounts.iter().map(|mount| mount.point.display()) {
-                output::line(&format!("  cp -a /etc {mount}/ && ls -l {mount}/etc"));
-            }
-            output::line(&format!("  {mooseng} cluster status"));
-            output::line(&format!(
-                "  kill -9 $(cat {data}/run/master-1.pid)   # the file system stays available"
-            ));
-        }
-    }
-    if let Some(url) = s3 {
-        output::line(&format!(
-            "  export $({mooseng} s3 key create --export / --user $(id -u) --group $(id -g))"
-        ));
-        output::line(&format!("  aws --endpoint-url {url} s3 mb s3://first-bucket"));
-    }
+    hints::print(data, layout, mounts, s3);
 }
 
 /// Waits for a stop signal. Meanwhile it serves `mooseng link` and reports daemons that die.

@@ -35,6 +35,17 @@ pub(crate) enum BackupCommand {
     Restore(restore::RestoreArgs),
 }
 
+impl BackupCommand {
+    /// Whether it acts on a running cluster, and not on a backup that may be of any cluster.
+    pub(crate) fn needs_cluster(&self) -> bool {
+        match self {
+            Self::Create(_) | Self::List(_) => true,
+            Self::Verify(args) => args.file.is_none(),
+            Self::Restore(_) => false,
+        }
+    }
+}
+
 pub(crate) fn run(target: &Target, command: &BackupCommand) -> anyhow::Result<ExitCode> {
     match command {
         BackupCommand::Create(args) => create::run(target, args),

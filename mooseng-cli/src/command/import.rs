@@ -66,6 +66,13 @@ pub(crate) struct ImportArgs {
     json: bool,
 }
 
+impl ImportArgs {
+    /// Whether a configuration file selects the cluster.
+    pub(crate) fn names_cluster(&self) -> bool {
+        self.config.is_some()
+    }
+}
+
 pub(crate) fn run(target: &Target, args: &ImportArgs) -> Result<ExitCode> {
     let options = options(target, args)?;
     let masters =

@@ -65,7 +65,7 @@ pub(crate) struct RestoreArgs {
 
 pub(crate) fn run(target: &Target, command: &LinkCommand) -> anyhow::Result<ExitCode> {
     let data = target.data.as_deref().context(
-        "`link` controls a cluster that `mooseng up --regions` runs: name it with --data DIR (or MOOSENG_DATA)",
+        "`link` controls a cluster that `mooseng up --regions` runs: run it in the same directory, or name the cluster with --data DIR (or MOOSENG_DATA)",
     )?;
     ensure!(
         Layout::load(data)?.is_some_and(|layout| layout.regions.is_some()),

@@ -75,7 +75,10 @@ pub(crate) fn with_socket_path<T>(data: &Path, act: impl FnOnce(&Path) -> io::Re
 pub(crate) fn call(data: &Path, request: &Request) -> anyhow::Result<Reply> {
     let stream = match with_socket_path(data, |path| UnixStream::connect(path)) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
-            bail!("the cluster is not running: start it with `mooseng up --data {}`", data.display())
+            bail!(
+                "the cluster is not running: start it with `mooseng up --data {}`",
+                crate::output::shell_word(data)
+            )
         }
         stream => {
             stream.with_context(|| format!("connect to {}", data.join("run").join(SOCKET).display()))?

@@ -139,7 +139,7 @@ impl Service {
             unit: None,
             config: output::json_path(&config),
             log: output::json_path(&log),
-            stop: format!("kill $(cat {})", quoted(&output::json_path(&pid_file))),
+            stop: format!("kill $(cat {})", output::shell_word(&pid_file)),
             child: None,
         };
         if started(&pid_file, &config).is_some() {
@@ -213,12 +213,6 @@ fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
 fn has_exited(pid: Pid) -> bool {
     let process = pid.as_raw_pid().cast_unsigned();
     procfs::state(process).is_none_or(|state| state == 'Z' && procfs::threads(process).count() <= 1)
-}
-
-/// Quotes a word for a shell, if it needs that.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Runs a program that must succeed, and returns its output.

@@ -88,7 +88,7 @@ impl Daemons {
     }
 
     fn pid_file(&self, name: &str) -> PathBuf {
-        self.data.join("run").join(format!("{name}.pid"))
+        crate::layout::pid_path(&self.data, name)
     }
 
     fn log_file(&self, name: &str) -> PathBuf {

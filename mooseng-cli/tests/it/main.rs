@@ -1,4 +1,4 @@
-//! Tests of the client library against real daemons on loopback. They need no mount and no privilege.
+//! Tests of the commands and the client library against real daemons on loopback. They need no mount and no privilege.
 
 #![expect(
     clippy::unwrap_used,
@@ -7,3 +7,5 @@
 
 mod cluster;
 mod escape;
+mod host;
+mod local_cluster;

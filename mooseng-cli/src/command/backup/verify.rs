@@ -19,7 +19,7 @@ use crate::{Target, admin, output};
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
     /// Read this file, or with `-` standard input; needs no cluster [default: the newest backup on the chunkservers]
-    file: Option<PathBuf>,
+    pub(super) file: Option<PathBuf>,
     /// Read the chunkservers' backup with this id
     #[arg(long, conflicts_with = "file")]
     id: Option<String>,

@@ -62,6 +62,15 @@ pub(crate) struct StartArgs {
     pub(crate) foreground: bool,
 }
 
+impl StartArgs {
+    /// Whether a mount option selects the cluster.
+    pub(crate) fn names_cluster(&self) -> bool {
+        let options = self.options.iter().flat_map(|list| list.split(','));
+        let mut keys = options.filter_map(|option| Some(option.split_once('=')?.0.trim()));
+        keys.any(|key| key.eq_ignore_ascii_case("config") || key.eq_ignore_ascii_case("masters"))
+    }
+}
+
 /// What to mount, where and how.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
