@@ -36,16 +36,17 @@ function finding(it) {
 /** @param {View} view */
 export function health(view) {
   const findings = view.findings.length > 0 && html("ul", { class: "findings" }, ...view.findings.map(finding));
-  return [banner(STATES[view.state], view.summary, findings, ...view.notes.map(note))];
+  const safety = view.summary !== view.headline && note(`Data: ${view.summary}`);
+  return [banner(STATES[view.state], view.headline, safety, findings, ...view.notes.map(note))];
 }
 
 /**
  * The state above another tab.
  * @param {View} view
  */
-export function briefHealth({ state, summary, findings }) {
+export function briefHealth({ state, headline, findings }) {
   const link = findings.length > 0 && html("a", { href: "#" }, `The overview has ${plural(findings.length, "finding")}.`);
-  return [banner(STATES[state], summary, link)];
+  return [banner(STATES[state], headline, link)];
 }
 
 /**

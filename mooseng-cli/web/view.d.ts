@@ -140,6 +140,9 @@ export interface FileAtRisk {
 
 export interface View {
   state: "starting" | "healthy" | "warning" | "error" | "no-leader" | "unreachable";
+  /** The cause of the state. */
+  headline: string;
+  /** How safe the data is. */
   summary: string;
   notes: string[];
   findings: Finding[];

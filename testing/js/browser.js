@@ -94,6 +94,9 @@ const STEPS = {
     await state("Error");
     await sees("#summary", /Chunkservers1 of 3 up/);
     await sees("#health li", server);
+    const { headline, findings } = await (await fetch(`${page.url()}api/view`)).json();
+    assert.ok(headline.startsWith(findings[0].what), headline);
+    await sees("#health .headline p", /\(and \d+ more\)$/);
     await sees("#chunks td .pill.error", /^[1-9]/);
     await isText("#files", file);
     const withheld = await (await fetch(`${page.url()}api/view`)).json();

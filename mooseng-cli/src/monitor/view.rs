@@ -38,7 +38,9 @@ pub(crate) enum State {
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct View {
     pub(crate) state: State,
-    /// One sentence that explains the state.
+    /// One sentence that names the cause of the state.
+    pub(crate) headline: String,
+    /// One sentence on the safety of the data, or on why that is unknown.
     pub(crate) summary: String,
     /// Why parts of the view are missing or old.
     pub(crate) notes: Vec<String>,
@@ -130,6 +132,12 @@ pub(crate) struct Client {
     pub(crate) throughput: Throughput,
 }
 
+impl View {
+    fn without_status(state: State, reason: &str) -> Self {
+        Self { state, headline: reason.into(), summary: reason.into(), ..Self::default() }
+    }
+}
+
 impl Server {
     pub(crate) fn is_online(&self) -> bool {
         !["down", "unreachable"].contains(&self.state)
@@ -158,10 +166,8 @@ impl Sources {
 
     pub(super) fn view(&self, now: Duration, interval: Duration) -> View {
         let status = match &self.status {
-            None => return View { summary: "asking the masters".into(), ..View::default() },
-            Some(Err(error)) => {
-                return View { state: State::Unreachable, summary: format!("{error:#}"), ..View::default() };
-            }
+            None => return View::without_status(State::Starting, "asking the masters"),
+            Some(Err(error)) => return View::without_status(State::Unreachable, &format!("{error:#}")),
             Some(Ok(status)) => status,
         };
         let overview = &status.overview;
@@ -175,6 +181,12 @@ impl Sources {
         clients.sort_by_cached_key(|it| (name_order(&it.name), it.session));
         View {
             state: state(overview),
+            headline: headline(
+                state(overview),
+                &overview.findings,
+                overview.incomplete.as_deref(),
+                &overview.summary,
+            ),
             summary: overview.summary.clone(),
             notes: self.notes(status, now.saturating_sub(status.at), interval),
             findings: overview.findings.clone(),
@@ -289,6 +301,16 @@ fn state(overview: &Overview) -> State {
     }
 }
 
+/// The data may be safe during a warning, so the summary of its safety does not explain one.
+fn headline(state: State, findings: &[Finding], incomplete: Option<&str>, summary: &str) -> String {
+    match (state, findings, incomplete) {
+        (State::NoLeader, ..) | (_, [], None) => summary.into(),
+        (_, [], Some(reason)) => format!("the status is incomplete: {reason}"),
+        (_, [only], _) => only.message.clone(),
+        (_, [worst, rest @ ..], _) => format!("{} (and {} more)", worst.message, rest.len()),
+    }
+}
+
 fn cluster(overview: &Overview) -> Cluster {
     let (status, capacity) = (&overview.cluster, &overview.capacity);
     Cluster {
@@ -317,4 +339,27 @@ fn requests(load: Option<Load>) -> Requests {
 fn name_order(name: &str) -> (String, usize, String) {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     (stem.to_owned(), name.len(), name.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::Severity;
+
+    #[test]
+    fn headline_names_the_cause_of_the_state() {
+        const SAFE: &str = "all 1298 chunks meet their goal";
+        let findings = ["store1 is down", "store2 is down"].map(|message| Finding {
+            id: "SERVER_DOWN".into(),
+            severity: Severity::Warning,
+            message: message.into(),
+            action: String::new(),
+            command: String::new(),
+        });
+        assert_eq!(headline(State::Healthy, &[], None, SAFE), SAFE);
+        assert_eq!(headline(State::Warning, &findings[..1], None, SAFE), "store1 is down");
+        assert_eq!(headline(State::Warning, &findings, None, SAFE), "store1 is down (and 1 more)");
+        assert_eq!(headline(State::Warning, &[], Some("late"), SAFE), "the status is incomplete: late");
+        assert_eq!(headline(State::NoLeader, &findings, None, "no leader"), "no leader");
+    }
 }

@@ -241,9 +241,11 @@ fn health(view: &View) -> Line<'static> {
         State::Unreachable => ("UNREACHABLE", Color::Red),
     };
     let detail = match view.findings.as_slice() {
-        [worst] if view.state != State::NoLeader => worst.message.clone(),
-        [worst, rest @ ..] if view.state != State::NoLeader => format!("(+{}) {}", rest.len(), worst.message),
-        _ => view.summary.clone(),
+        // The count comes first, because the screen may cut the line off.
+        [worst, rest @ ..] if view.state != State::NoLeader && !rest.is_empty() => {
+            format!("(+{}) {}", rest.len(), worst.message)
+        }
+        _ => view.headline.clone(),
     };
     Line::from(vec![
         "health  ".bold(),

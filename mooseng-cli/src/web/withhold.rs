@@ -25,12 +25,20 @@ fn shorten_cell_names(reply: &mut Value) {
     };
     let cells: Vec<_> = reply["cells"].as_array().into_iter().flatten().filter_map(names).collect();
     for finding in reply.get_mut("findings").and_then(Value::as_array_mut).into_iter().flatten() {
-        let what = finding["what"].as_str().unwrap_or_default();
-        let shorten =
-            |(long, short): &(String, String)| Some(format!("{short}: {}", what.strip_prefix(long)?));
-        if let Some(shortened) = cells.iter().find_map(shorten) {
-            finding["what"] = shortened.into();
-        }
+        shorten(&mut finding["what"], &cells);
+    }
+    if let Some(headline) = reply.get_mut("headline") {
+        shorten(headline, &cells);
+    }
+}
+
+/// `cells` has the long and the short name of each cell.
+fn shorten(sentence: &mut Value, cells: &[(String, String)]) {
+    let text = sentence.as_str().unwrap_or_default();
+    let shortened =
+        cells.iter().find_map(|(long, short)| Some(format!("{short}: {}", text.strip_prefix(long)?)));
+    if let Some(shortened) = shortened {
+        *sentence = shortened.into();
     }
 }
 
@@ -62,6 +70,7 @@ mod tests {
     fn nothing_follows_the_start_of_a_path() {
         let reply = |[quota, leader, file, cell]: [&str; 4]| {
             json!({
+                "headline": quota,
                 "findings": [{ "what": quota }, { "what": leader }, { "what": "disk /srv/disk of a is full" }],
                 "files_at_risk": [{ "file": file }],
                 "cells": [{ "cell": 0, "path": "/" }, { "cell": 1, "path": cell }],
