@@ -116,6 +116,15 @@ export function quotas(content, { filter, view }) {
 }
 
 /**
+ * As in the findings, a goal that no object has is not a problem.
+ * @param {Class} storageClass
+ */
+function fulfilment({ states, objects }) {
+  if (states.every((state) => state.fulfilled)) return pill("fulfilled", "ok");
+  return objects === 0 ? pill("unused, cannot be fulfilled", "neutral") : pill("not fulfilled", "error");
+}
+
+/**
  * @param {{ classes: Class[] }} content
  * @param {Context} context
  */
@@ -136,7 +145,7 @@ export function classes(content, { filter }) {
       it.trash_retention_s > 0 ? period(it.trash_retention_s) : "off",
       count(it.objects),
       count(it.states.length > 0 ? Math.min(...it.states.map((state) => state.losses_survived)) : null),
-      html("div", {}, it.states.every((state) => state.fulfilled) ? pill("fulfilled", "ok") : pill("not fulfilled", "error"), ...warnings(it)),
+      html("div", {}, fulfilment(it), ...warnings(it)),
     ],
   });
   return [card(title("Storage classes"), ...rows)];

@@ -87,7 +87,7 @@ async function tabs(driver, link, accessKey, secretKey) {
   const { page, sees, isText } = driver;
   const expected = {
     Quotas: { names: [PATH], rows: [/\\xff1full100%3 MiB/, /^\/secret\/old moved/, /^user 4321/] },
-    Classes: { names: ["<script>alert(4)</script>"], rows: [/^wide.*fulfilled/] },
+    Classes: { names: ["<script>alert(4)</script>"], rows: [/^wide.*fulfilled/, /^EC16\+4.*unused, cannot be fulfilled/] },
     Snapshots: { names: [PATH, "<img src=x>"], rows: [/manual.*3 MiB/, /^\/secret\/old moved.*1 h3/] },
     Backups: { names: [], rows: [/\d .iB.*chunkserver-\d/] },
     Exports: { names: [PATH], rows: [/^hostile.*activeread-only/, /^moved\/secret\/old0moved/] },
@@ -100,6 +100,7 @@ async function tabs(driver, link, accessKey, secretKey) {
     await sees("nav [aria-current]", label);
     for (const row of rows) await sees("#content tbody tr", row);
     for (const name of names) await isText("#content", name);
+    if (label === "Classes") assert.equal(await page.locator("#content .pill.error").count(), 0);
     if (label === "Backups") await sees("#content h2", /^Last good backup \d+ (s|min) ago$/);
     await inspect(driver, label.toLowerCase());
   }
