@@ -115,8 +115,8 @@ export function events(content, { filter, view }) {
       { head: "Event", wrap: true },
       { head: "By", wrap: true },
     ],
-    words: (it) => [date(it.time_ns), it.kind, it.subject, it.message, it.actor],
-    cells: (it) => [html("time", {}, date(it.time_ns)), String(it.cell), text(it.kind), text(it.message), text(it.actor)],
+    words: (it) => [date(it.time_ns), it.kind, it.subject, it.message, it.description, it.actor],
+    cells: (it) => [html("time", {}, date(it.time_ns)), String(it.cell), text(it.kind), text(it.description), text(it.actor)],
   });
   return [card(title("Events"), ...rows)];
 }

@@ -278,6 +278,8 @@ export interface ClusterEvent {
   kind: string;
   subject: string;
   message: string;
+  /** The message, with paths in place of the inode numbers that the leader could name. */
+  description: string;
   actor: string;
 }
 

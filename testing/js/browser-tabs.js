@@ -92,7 +92,7 @@ async function tabs(driver, link, accessKey, secretKey) {
     Backups: { names: [], rows: [/\d .iB.*chunkserver-\d/] },
     Exports: { names: [PATH], rows: [/^hostile.*activeread-only/, /^moved\/secret\/old0moved/] },
     Gateways: { names: [accessKey], rows: [/^http:\/\/127/, /hostile43214321/] },
-    Events: { names: [], rows: [/\d0admin.*wide/, /\d1leader/] },
+    Events: { names: [], rows: [/quota of directory \/secret\/east\/<img src=x/, /quota of directory \/secret\/new was set/, /\d0admin.*wide/, /\d1leader/] },
     Versions: { names: ["master-1", "chunkserver-2"], rows: [/format version/] },
   };
   for (const [label, { names, rows }] of Object.entries(expected)) {

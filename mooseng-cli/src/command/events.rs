@@ -9,7 +9,7 @@ use mooseng_env::{Clock as _, SystemClock};
 use mooseng_types::TimeNs;
 use serde::Serialize;
 
-use crate::admin::{self, Event, Masters};
+use crate::admin::{self, Event, EventPaths, Masters};
 use crate::exit::Exit;
 use crate::output;
 use crate::{Target, units};
@@ -79,7 +79,9 @@ pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode
     if args.json && !args.follow {
         output::json(&Json { stale, events: &events })?;
     } else {
-        events.iter().try_for_each(|event| print(event, args.json))?;
+        // Only a leader finds paths.
+        let timeout = if stale { Duration::ZERO } else { admin::LOOKUP_TIMEOUT };
+        print(&masters, &events, args, timeout)?;
     }
     if args.follow {
         return follow(&masters, args, last);
@@ -121,12 +123,10 @@ fn follow(masters: &Masters, args: &EventsArgs, mut last: u64) -> anyhow::Result
     while !output::is_closed() {
         clock.sleep(FOLLOW_EVERY);
         match read(masters, last, false) {
-            Ok((events, end)) => {
+            Ok((mut events, end)) => {
                 // A new event is never too old.
-                events
-                    .iter()
-                    .filter(|event| args.selects(event, 0))
-                    .try_for_each(|event| print(event, args.json))?;
+                events.retain(|event| args.selects(event, 0));
+                print(masters, &events, args, admin::LOOKUP_TIMEOUT)?;
                 (last, is_waiting) = (end, false);
             }
             Err(error) if Exit::of(&error) == Exit::NoLeader => {
@@ -140,13 +140,22 @@ fn follow(masters: &Masters, args: &EventsArgs, mut last: u64) -> anyhow::Result
     Ok(Exit::Done.into())
 }
 
-fn print(event: &Event, json: bool) -> anyhow::Result<()> {
-    if json {
-        return output::json_line(event);
+/// Prints events, and waits at most `timeout` for the paths in them. JSON has the messages as they are stored.
+fn print(masters: &Masters, events: &[Event], args: &EventsArgs, timeout: Duration) -> anyhow::Result<()> {
+    if args.json {
+        return events.iter().try_for_each(output::json_line);
     }
+    let paths = EventPaths::look_up(masters, events, timeout);
+    for event in events {
+        print_line(event, &paths);
+    }
+    Ok(())
+}
+
+fn print_line(event: &Event, paths: &EventPaths) {
     let (time, kind) = (output::time(TimeNs::from_raw(event.time_ns)), output::name(&event.kind));
     let actor =
         if event.actor.is_empty() { String::new() } else { format!("  [by {}]", output::name(&event.actor)) };
-    output::line(&format!("{time}  {kind:<7}  {}{actor}", output::name(&event.message)));
-    Ok(())
+    let message = output::printable(&paths.describe(event, output::name));
+    output::line(&format!("{time}  {kind:<7}  {message}{actor}"));
 }

@@ -1,7 +1,7 @@
 //! The tabs of the web view, which are fetched on demand. `web/view.d.ts` mirrors their JSON.
 //!
 //! Their rows are those of the commands' `--json`. Unlike a command, a tab reads a bounded number of rows, and never makes
-//! the leader scan for the path of a directory that has moved.
+//! the leader scan for the path of a directory that has moved. Only the events ask for paths, within fixed limits.
 
 mod directories;
 mod lists;

@@ -7,5 +7,6 @@
 
 mod cluster;
 mod escape;
+mod event_paths;
 mod host;
 mod local_cluster;

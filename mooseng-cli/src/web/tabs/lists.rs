@@ -1,13 +1,14 @@
 //! The tabs whose rows come from every cell, and can be very many: quotas, snapshots and events.
 
 use std::cmp::Reverse;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use mooseng_protocol::{pb, schema};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::admin::{self, Cells, Event, Masters};
+use crate::admin::{self, Cells, Event, EventPaths, Masters};
 use crate::command::{quota, snapshot};
 use crate::output;
 use crate::overview::Overview;
@@ -150,6 +151,8 @@ pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value>
 #[derive(Debug, Serialize)]
 struct CellEvent {
     cell: u16,
+    /// The message, with paths in place of inode numbers.
+    description: String,
     #[serde(flatten)]
     event: Event,
 }
@@ -157,14 +160,24 @@ struct CellEvent {
 /// Reads the newest page of each cell's log.
 pub(super) fn events(cells: &Cells, overview: &Overview, notes: &mut Vec<String>) -> Result<Value> {
     let (mut events, mut has_older, allow_stale) = (Selection::new(), false, overview.leader.is_none());
+    // All cells share the time for the paths, which only a leader can find.
+    let mut time_left = if allow_stale { Duration::ZERO } else { admin::LOOKUP_TIMEOUT };
     each(cells, notes, |masters| {
         let page =
             admin::call_recent(masters, &pb::ListEventsRequest { after: None, limit: 0, allow_stale })?;
         has_older |= page.events.first().is_some_and(|first| first.number > page.first);
-        let ranked = |it: pb::ClusterEvent| {
-            (Reverse((it.time_ns, it.number)), CellEvent { cell: masters.cell().raw(), event: it.into() })
+        let page: Vec<Event> = page.events.into_iter().map(Event::from).collect();
+        let began = Instant::now();
+        let paths = EventPaths::look_up(masters, &page, time_left);
+        time_left = time_left.saturating_sub(began.elapsed());
+        let ranked = |event: Event| {
+            let description = paths.describe(&event, str::to_owned);
+            (
+                Reverse((event.time_ns, event.number)),
+                CellEvent { cell: masters.cell().raw(), description, event },
+            )
         };
-        events.add(page.events.into_iter().map(ranked).collect());
+        events.add(page.into_iter().map(ranked).collect());
         Ok(())
     })?;
     if allow_stale {
