@@ -41,10 +41,13 @@ impl Credentials {
             _ if !matches!(role, Role::Admin | Role::Client) => {
                 unusable(&format!("is for the role {role}: use an administrator's certificate"))
             }
-            None if key.is_none() => unusable("holds no certificate: create one with `mooseng cert issue`"),
-            Some(own) if key.is_none() && own.is_expired(tls::now()) => unusable(
-                "has expired: check this machine's clock, pass --key-file, or get a new one with `mooseng cert issue`",
-            ),
+            None if key.is_none() => unusable(&format!(
+                "holds no certificate: have an administrator create one with `mooseng cert issue NAME --role {role} --output FILE`"
+            )),
+            Some(own) if key.is_none() && own.is_expired(tls::now()) => {
+                let remedy = tls::expiry_remedy(path, &own.subject);
+                unusable(&format!("has expired: check this machine's clock, pass --key-file, or {remedy}"))
+            }
             _ => Ok(Self(Caller::with_endpoint(hello(role), key, Endpoint::new(node), nonce))),
         }
     }

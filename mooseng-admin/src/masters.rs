@@ -18,7 +18,8 @@ use crate::error::{Error, Result, with_causes};
 use crate::escape;
 use crate::transport::{Transport, bound_cell};
 
-const NEEDS_ADMIN: &str = "this machine has only the client key or a client's certificate: run this command on a master, or use --key-file or --cert-file";
+const NEEDS_ADMIN: &str = "this command has only the client key or a client's certificate";
+const ADMIN_REMEDY: &str = "run this command on a master, or use --key-file or --cert-file";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a leader is waited for.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,6 +44,8 @@ pub struct Masters {
     transport: Transport,
     is_background: bool,
     begin_wait: fn() -> Box<dyn Any>,
+    /// The advice for a client that makes an administrator's call.
+    admin_remedy: Arc<str>,
     pub(crate) leader_timeout: Duration,
     /// The path of the cell's root directory; empty for the root cell, or if it is unknown.
     pub(crate) junction: Vec<u8>,
@@ -59,6 +62,7 @@ impl Masters {
             transport: Transport::default(),
             is_background: false,
             begin_wait: || Box::new(()),
+            admin_remedy: ADMIN_REMEDY.into(),
             leader_timeout: LEADER_TIMEOUT,
             junction: Vec::new(),
         }
@@ -67,6 +71,18 @@ impl Masters {
     /// Runs `begin_wait` when a call starts to wait for a leader, and drops its result when the wait ends.
     pub fn on_leader_wait(self, begin_wait: fn() -> Box<dyn Any>) -> Self {
         Self { begin_wait, ..self }
+    }
+
+    /// Replaces the advice with which a call fails if it needs an administrator, and the credentials are a client's.
+    #[doc(hidden)]
+    pub fn with_admin_remedy(self, remedy: &str) -> Self {
+        Self { admin_remedy: remedy.into(), ..self }
+    }
+
+    /// Returns that advice.
+    #[doc(hidden)]
+    pub fn admin_remedy(&self) -> &str {
+        &self.admin_remedy
     }
 
     /// Makes calls to the leader give up soon and announce no wait, for a caller that repeats them anyway.
@@ -177,7 +193,7 @@ impl Masters {
         self.enrolment.prepare(&self.caller, &self.addresses, role == Role::Chunkserver);
         match self.transport.call(&self.caller.clone().to(role), address, request, timeout) {
             Err(CallError::Forbidden { role: Role::Client, .. }) => {
-                Err(CallError::Rejected { message: NEEDS_ADMIN.into() })
+                Err(CallError::Rejected { message: format!("{NEEDS_ADMIN}: {}", self.admin_remedy) })
             }
             other => other,
         }

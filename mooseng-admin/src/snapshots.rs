@@ -60,7 +60,7 @@ pub fn until_taken<E: From<Error>>(
         };
         let waited = clock.monotonic();
         if waited > WAIT_MAX {
-            let remedy = "bring it and its chunkservers back, or end it with `mooseng session evict`";
+            let remedy = "bring it and its chunkservers back, or end it with `mooseng session evict SESSION`";
             return Err(Error::Busy(format!("{writer} has not flushed its files: {remedy}")).into());
         }
         if waited > NOTE_AFTER && !is_noted {

@@ -26,7 +26,7 @@ use crate::store::{DiskState, IDENTITY_FILE};
 const FILE: &str = "disks";
 const FIRST_LINE: &str = "mooseng disks, format 1";
 /// The advice for a directory that cannot be claimed. The command checks the mount before it changes the owner.
-const REMEDY: &str = "mount a working disk there, and run `mooseng disk add` on its machine";
+const REMEDY: &str = "mount a working disk there, and run `mooseng disk add DIR` on its machine";
 const STATE_NAMES: [(DiskState, &str); 4] = [
     (DiskState::ReadWrite, "read-write"),
     (DiskState::ReadOnly, "read-only"),
@@ -135,7 +135,7 @@ impl DiskSet {
         }
         // A deleted directory is no mount point, and is created again.
         let is_deleted = self.disk.device(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        let reason = "the disk is not mounted or cannot be read: mount it, or mount a new one and run `mooseng disk replace`";
+        let reason = "the disk is not mounted or cannot be read: mount it, or mount a new one and run `mooseng disk replace DIR` on its machine";
         (before.is_some() && !is_deleted).then(|| reason.to_owned())
     }
 

@@ -92,6 +92,9 @@ pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
             .map_err(|error| Exit::Usage.error(anyhow::anyhow!("--master: {error}")))?
     };
     let mut masters = client(addresses, credentials::of(target)?);
+    if !masters.is_administrator() {
+        masters = masters.with_admin_remedy(&credentials::admin_remedy(target));
+    }
     let is_installed = target.master.is_empty() && target.data.is_none();
     if is_installed && known_masters::extend(&mut masters.addresses, Machine::this().remembered()) {
         masters.prefer_responding();

@@ -276,8 +276,12 @@ fn activity(
         }
     }
     for master in &cluster.joining {
-        let what = if master.returns { "is rejoining" } else { "waits for `mooseng cluster add-master`" };
-        add("join", format!("{} {what}", master.name));
+        let name = &master.name;
+        if master.returns {
+            add("join", format!("{name} is rejoining"));
+        } else {
+            add("join", format!("{name} waits for `mooseng cluster add-master {name}`"));
+        }
     }
     if let Some(scan) = &cluster.reply.scan {
         let kind = if scan.kind == "check" { "fsck" } else { "scan" };

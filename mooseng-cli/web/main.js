@@ -98,7 +98,7 @@ function accept(reply) {
 /** @param {unknown} error */
 function disconnect(error) {
   const reason = error instanceof Error ? error.message : String(error);
-  const advice = `The web server does not reply (${reason}). Check that mooseng web or mooseng up is running.`;
+  const advice = `The web server does not reply (${reason}). Check that the command that printed this address is running.`;
   document.title = "Disconnected · MooseNG";
   for (const id of ["cluster", "tab"]) element(id).classList.add("stale");
   show("health", [overview.banner(["Disconnected", "error"], advice)]);

@@ -23,7 +23,7 @@ export function lastBackup({ backup: it }) {
     it.problem !== null && html("p", { class: "error" }, text(it.problem)),
     note(`${schedule ?? `One is due every ${period(it.interval_s)}.`} Backups hold the metadata, not the chunks.`),
   ];
-  if (it.created_ns === null || it.age_s === null) return banner(["No backup yet", "warning"], "mooseng backup create takes one.", ...details);
+  if (it.created_ns === null || it.age_s === null) return banner(["No backup yet", "warning"], "To take one: mooseng backup create", ...details);
   const tone = it.problem === null && it.copies > 0 && ["scheduled", "running"].includes(it.state) ? "ok" : "warning";
   const summary = `${date(it.created_ns)}, on ${plural(it.copies, "chunkserver")}`;
   return banner([`Last good backup ${duration(it.age_s)} ago`, tone], summary, ...details);
@@ -56,7 +56,7 @@ export function backups(content, { filter, view }) {
  */
 export function exports(content, { filter, view }) {
   const rows = listing(content.exports, filter, {
-    empty: "No export is listed. mooseng export create adds one.",
+    empty: "No export is listed. To add one: mooseng export create NAME DIR --output FILE",
     columns: [
       { head: "Name" },
       { head: "Directory", wrap: true },
@@ -77,7 +77,7 @@ export function exports(content, { filter, view }) {
   });
   const isDisplaced = content.exports.some((it) => it.state === "displaced");
   const key = html("span", {}, "the shared client key, which mounts everything, is ", pill(content.client_key));
-  return [card(title("Exports", key), ...rows, isDisplaced && note("mooseng export list finds a directory that has moved."))];
+  return [card(title("Exports", key), ...rows, isDisplaced && note("To find a directory that has moved: mooseng export list"))];
 }
 
 /**
@@ -86,13 +86,13 @@ export function exports(content, { filter, view }) {
  */
 export function gateways(content, { filter }) {
   const running = listing(content.gateways, filter, {
-    empty: "No gateway has reported to the leader. That of mooseng up reports after its first signed request.",
+    empty: "No gateway has reported to the leader. That of a local cluster reports after its first signed request.",
     columns: [{ head: "URL" }],
     words: (url) => [url],
     cells: (url) => [text(url)],
   });
   const keys = listing(content.keys, filter, {
-    empty: "No access key is listed. mooseng s3 key create adds one.",
+    empty: "No access key is listed. To add one: mooseng s3 key create --export EXPORT --user USER",
     columns: [{ head: "Access key" }, { head: "Export" }, ...numbers("User", "Group", "Created")],
     words: (it) => [it.access_key, it.export, String(it.uid)],
     cells: (it) => [text(it.access_key), text(it.export), String(it.uid), String(it.gid), date(it.created_ns)],

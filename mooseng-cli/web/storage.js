@@ -92,7 +92,7 @@ function quotaShare(it) {
  */
 export function quotas(content, { filter, view }) {
   const rows = listing(content.quotas, filter, {
-    empty: "No quota is listed. mooseng quota set creates one.",
+    empty: "No quota is listed. To create one: mooseng quota set DIR --bytes SIZE",
     columns: [
       { head: "Quota" },
       { head: "Cell", number: true, hidden: view.cells.length === 0 },
@@ -159,13 +159,13 @@ export function classes(content, { filter }) {
 export function snapshots(content, { filter, view }) {
   const where = [{ head: "Directory" }, { head: "Cell", number: true, hidden: view.cells.length === 0 }];
   const schedules = listing(content.schedules, filter, {
-    empty: "No schedule is listed. mooseng snapshot schedule sets one.",
+    empty: "No schedule is listed. To set one: mooseng snapshot schedule DIR --every daily --daily 7",
     columns: [...where, ...numbers("Every", "Keep last", "Hourly", "Daily", "Weekly", "Monthly")],
     words: (it) => [it.path],
     cells: (it) => [place(it), String(it.cell), period(it.every_s), ...[it.last, it.hourly, it.daily, it.weekly, it.monthly].map(count)],
   });
   const taken = listing(content.snapshots, filter, {
-    empty: "No snapshot is listed. mooseng snapshot create takes one.",
+    empty: "No snapshot is listed. To take one: mooseng snapshot create DIR",
     columns: [...where, { head: "Name", wrap: true }, { head: "Origin" }, { head: "Created" }, ...numbers("Files", "Length", "Held")],
     words: (it) => [it.path, it.name, it.origin, date(it.created_ns)],
     cells: (it) => [

@@ -29,6 +29,8 @@ mod mount;
 mod pure;
 mod runtime;
 
+#[doc(hidden)]
+pub use common::config::discovery::default_config;
 pub use common::config::{ClientConfig, ClientOptions, FsyncMode};
 pub use common::error::{ClientError, Loss, Unreadable};
 pub use common::file_request::{FileRequest, FileRequestError};

@@ -21,7 +21,7 @@ use crate::config::Config;
 
 const MASTERS: &str = "masters";
 const MASTERS_BYTES_MAX: u64 = 64 << 10;
-const REMEDY: &str = "apply the output of `mooseng csi secret`";
+const REMEDY: &str = "apply the output of `mooseng csi secret DIR`";
 
 /// Returns the manifest of a Secret, in YAML. `name` must be a valid name in Kubernetes.
 pub fn manifest(name: &str, masters: &[String], client: &IdentityFile, admin: &IdentityFile) -> String {

@@ -182,7 +182,9 @@ impl<'a> Issuer<'a> {
         let wanted = Roles::from_bits(offer.wanted).ok_or_else(malformed)?;
         let token = self.token(offer.token, allowed);
         offer_mac(&token, &request.offer).verify_slice(&request.mac).map_err(|_| {
-            reject("this cluster did not issue the token: create one with `mooseng cluster token`")
+            reject(
+                "this cluster did not issue the token: create one with `mooseng cluster token` on a master",
+            )
         })?;
         let node_key = <[u8; 32]>::try_from(&offer.node_key[..]).map_err(|_| malformed())?;
         signature::UnparsedPublicKey::new(&ED25519, node_key)

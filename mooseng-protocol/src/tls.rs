@@ -20,6 +20,7 @@ mod policy;
 #[doc(hidden)]
 pub mod record;
 mod refusal;
+mod remedy;
 mod signatures;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,8 @@ pub use self::node::{NodeOptions, NodeTls, Update};
 pub use self::pem::certificates_pem;
 pub use self::policy::{ExportRule, Policy, PolicyVersion, parse_network};
 pub use self::refusal::{Refusal, Rejection};
+#[doc(hidden)]
+pub use self::remedy::{REPLACE, expiry_remedy};
 pub use crate::net::{ALPN_FRAMES, ALPN_GRPC};
 
 #[expect(deprecated, reason = "re-exports deprecated names")]

@@ -131,7 +131,9 @@ impl Config {
     /// Reads the gateway key; empty if there is none.
     pub(crate) fn gateway_key(&self) -> anyhow::Result<Bytes> {
         let Some(path) = &self.gateway_key_file else { return Ok(Bytes::new()) };
-        Ok(Bytes::copy_from_slice(Secret::load(path, "create it with `mooseng key s3`")?.bytes()))
+        Ok(Bytes::copy_from_slice(
+            Secret::load(path, "copy the file that `mooseng key s3 --to FILE` writes on a master")?.bytes(),
+        ))
     }
 
     pub(crate) fn connect(&self) -> std::io::Result<FileSystem> {

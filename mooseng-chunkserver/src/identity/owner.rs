@@ -38,7 +38,7 @@ impl ForeignOwner {
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Server => {
-                "belongs to another server: run `mooseng disk add` to adopt it, or mount the right disk"
+                "belongs to another server: run `mooseng disk add DIR` on its machine to adopt it, or mount the right disk"
             }
             Self::Cluster => "belongs to another cluster: mount the right disk, or correct the path",
         }

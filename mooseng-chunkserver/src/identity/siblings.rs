@@ -32,7 +32,7 @@ pub(crate) fn check_distinct<'a>(
         if stored_id(disk, &other.data).or_else(|| inherited_id(disk, other)) == Some(inherited) {
             return Err(StartError::named(format!(
                 "further_servers: {} belongs to the server of {}: list it there again, and move it with `mooseng disk \
-                 retire` and `mooseng disk add --label`",
+                 retire DIR` and `mooseng disk add DIR --label LABEL`",
                 config.disks[0].display(),
                 other.disks[0].display()
             )));
@@ -95,7 +95,7 @@ mod tests {
         identity.claim_disk(&FsDisk, &SystemEntropy, &further.disks[0]).unwrap();
 
         let error = check_distinct(&FsDisk, &further, [&first, &further].into_iter()).unwrap_err();
-        assert!(error.to_string().contains("mooseng disk add --label"), "{error}");
+        assert!(error.to_string().contains("mooseng disk add DIR --label"), "{error}");
         check_distinct(&FsDisk, &first, [&first, &further].into_iter()).unwrap();
 
         hand_to(&FsDisk, &SystemEntropy, &further.data, &further.disks[0]).unwrap();

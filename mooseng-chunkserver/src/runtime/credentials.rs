@@ -47,7 +47,9 @@ impl Credentials {
         let token_key =
             secret.as_ref().map(|secret| TokenKey::new(secret.bytes())).or_else(|| node.token_key());
         let token_key = token_key.ok_or_else(|| {
-            bad(format!("{path} has no token key: get one with `mooseng join`, or provide key_file"))
+            bad(format!(
+                "{path} has no token key: get one with `mooseng join --renew TOKEN`, or provide key_file"
+            ))
         })?;
         let keys = secret.map(|secret| Keyring::derive(secret.bytes()));
         Ok(Self {
@@ -61,8 +63,9 @@ impl Credentials {
     /// Fails if the certificate has expired and cannot be replaced with the key.
     pub(crate) fn check_expiry(&self) -> Result<(), ConfigError> {
         if self.keys.is_none() && self.endpoint.node().valid_identity(tls::now()).is_none() {
-            let problem =
-                "the certificate has expired: check this machine's clock, or run `mooseng join --renew`";
+            let problem = "the certificate has expired: check this machine's clock, or get a token on a master with \
+                `mooseng cluster token --role chunkserver`, and run `mooseng join --renew TOKEN` here as root; a machine \
+                that has not joined needs a file from `mooseng cert issue NAME --role chunkserver --output FILE`";
             return Err(ConfigError::value("certificate_file", problem));
         }
         Ok(())

@@ -72,7 +72,7 @@ impl DiskChanges<'_> {
                 tracing::info!(disk = %disk.root().display(), "the missing disk has appeared and is in use")
             }
             Err(error) => {
-                tracing::error!(%error, "failed to use a disk that has appeared; it waits for `mooseng disk add`")
+                tracing::error!(%error, "failed to use a disk that has appeared; it waits for `mooseng disk add DIR`")
             }
         }
     }

@@ -14,8 +14,8 @@ pub(crate) struct BackupNodes<'a>(pub(crate) &'a Masters);
 impl Nodes for BackupNodes<'_> {
     fn request<R: Rpc>(&self, node: Node<'_>, request: &R) -> Result<R::Reply, CallError> {
         if !self.0.is_administrator() {
-            let message = "backups need an administrator: run this command on a master, or use --key-file or --cert-file";
-            return Err(CallError::Rejected { message: message.into() });
+            let message = format!("backups need an administrator: {}", self.0.admin_remedy());
+            return Err(CallError::Rejected { message });
         }
         match node {
             Node::Master(address, cell) => self.0.with_cell(cell).call(address, request, REPLY_TIMEOUT),

@@ -1,21 +1,73 @@
 //! Finds the key or certificate with which commands authenticate.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use mooseng_admin::Credentials;
 use mooseng_env::secret::Secret;
 use mooseng_protocol::principal::{Keyring, PrincipalKey, Role};
 
-use crate::Target;
-use crate::layout::{ADMIN_KEY, CLIENT_KEY};
+use crate::layout::{ADMIN_KEY, CLIENT_KEY, CLUSTER_KEY};
 use crate::machine::Machine;
+use crate::{Target, output};
 
 /// Reads the administrator's key that the command line names.
 pub(crate) fn admin_key(target: &Target) -> anyhow::Result<PrincipalKey> {
-    let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
-    let path = target.key_file.clone().or(in_data).unwrap_or_else(|| Machine::this().key(Role::Admin));
-    let remedy = "run this command as root on a master, or pass the administrator key with --key-file or a certificate with --cert-file; `mooseng key admin` derives the key from the cluster key";
-    Ok(PrincipalKey::new(Secret::load(&path, remedy)?.bytes()))
+    let path = target.key_file.clone().unwrap_or_else(|| KeyFiles::of(target).admin);
+    let remedy = if target.key_file.is_some() {
+        "correct --key-file; on a master, `mooseng key admin --to FILE` writes the administrator's key".into()
+    } else {
+        KeyFiles::of(target).remedy()
+    };
+    Ok(PrincipalKey::new(Secret::load(&path, &remedy)?.bytes()))
+}
+
+/// Returns the advice for a command that needs an administrator, but has a client's credential.
+pub(super) fn admin_remedy(target: &Target) -> String {
+    if target.cert_file.is_some() {
+        return "pass an administrator's certificate with --cert-file, or run this command on a master without that option".into();
+    }
+    KeyFiles::of(target).remedy()
+}
+
+/// Where the keys are by default: in the data directory of `up`, or else in this machine's configuration.
+#[derive(Debug)]
+struct KeyFiles {
+    cluster: PathBuf,
+    admin: PathBuf,
+}
+
+impl KeyFiles {
+    fn of(target: &Target) -> Self {
+        match &target.data {
+            Some(data) if target.master.is_empty() => {
+                Self { cluster: data.join(CLUSTER_KEY), admin: data.join(ADMIN_KEY) }
+            }
+            _ => {
+                let machine = Machine::this();
+                Self { cluster: machine.key(Role::Master), admin: machine.key(Role::Admin) }
+            }
+        }
+    }
+
+    /// Returns the advice for an administrator's key that is missing or unusable.
+    fn remedy(&self) -> String {
+        if !self.cluster.exists() {
+            return "run this command on a master as root, or use --key-file or --cert-file".into();
+        }
+        let force = match File::open(&self.admin) {
+            Err(error) if error.kind() == ErrorKind::NotFound => "",
+            Err(_) => return "run this command as root, or use --key-file or --cert-file".into(),
+            Ok(_) => " --force",
+        };
+        let user = if File::open(&self.cluster).is_ok() { "" } else { "as root, " };
+        let from = output::shell_word(&self.cluster);
+        let to = output::shell_word(&self.admin);
+        format!(
+            "{user}restore the administrator's key with `mooseng key admin --from {from} --to {to}{force}`"
+        )
+    }
 }
 
 /// Returns the credentials that the command line selects: with the named files, or else with this machine's.

@@ -186,9 +186,15 @@ pub(crate) fn fetch_token_key(path: &Path, masters: &[String]) -> anyhow::Result
 /// Updates the policy in a client's identity file, and renews its certificate if that is due. Returns whether it was.
 pub(crate) fn renew_client(path: &Path, masters: &[String]) -> anyhow::Result<bool> {
     let node = NodeTls::open(NodeOptions { file: Some(path.to_owned()), ..NodeOptions::default() })?;
-    let failed = || format!("cannot renew {}; `mooseng join --renew` replaces it", output::path(path));
-    let before =
-        node.valid_identity(tls::now()).context("the certificate has expired").with_context(failed)?;
+    let failed = || format!("cannot renew {}", output::path(path));
+    let before = match node.identity() {
+        Some(own) if own.is_expired(tls::now()) => {
+            Err(anyhow!("the certificate has expired: {}", tls::expiry_remedy(path, &own.subject)))
+        }
+        Some(own) => Ok(own),
+        None => Err(anyhow!("it holds no certificate: {}", tls::REPLACE)),
+    };
+    let before = before.with_context(failed)?;
     let hello = pb::Hello::new(Role::Client.into(), "mooseng", None, SUPPORTED);
     let caller = Caller::with_endpoint(hello, None, Endpoint::new(node.clone()), nonce);
     let caller = caller.to(Role::Master).enrolling("");

@@ -92,7 +92,7 @@ fn check_allowed(token: &JoinToken, roles: Roles) -> anyhow::Result<()> {
     let allowed = token.roles;
     ensure!(
         allowed.includes(roles),
-        "the token allows only the roles {allowed}: create another with `mooseng cluster token --role {roles}`"
+        "the token allows only the roles {allowed}: create another with `mooseng cluster token --role {roles}` on a master"
     );
     Ok(())
 }
@@ -108,7 +108,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
     if let Some(location) = &s3 {
         setup.check_gateway(location)?;
     } else if !roles.needs_cluster_key() {
-        let remedy = "it can mount the file system; `mooseng join --renew` replaces its certificate";
+        let remedy = "it can mount the file system; `mooseng join --renew TOKEN` replaces its certificate";
         setup.refuse_existing(&[machine.config(Role::Client)], remedy)?;
     }
     setup.check(&node)?;

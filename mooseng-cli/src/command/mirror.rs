@@ -92,7 +92,7 @@ fn shown(junction: &pb::Junction) -> String {
 fn refuse_shared(junction: &pb::Junction) -> anyhow::Result<()> {
     ensure!(
         junction.kind() != pb::JunctionKind::Shared,
-        "{} is a shared directory, which has no mirrors: use `mooseng cell add`, `cell remove --region` and `cell list`",
+        "{} is a shared directory, which has no mirrors: use `mooseng cell add DIR --region REGION`, `mooseng cell remove DIR --region REGION` and `mooseng cell list`",
         shown(junction)
     );
     Ok(())
@@ -104,7 +104,7 @@ fn junction_at<'a>(cells: &'a Cells, typed: &Path) -> anyhow::Result<&'a pb::Jun
     let unescaped = output::unescape(&literal);
     let Some(junction) = cells.junction_at(&literal).or_else(|| cells.junction_at(&unescaped)) else {
         return Err(cells.absent(format!(
-            "{} is not a cell, and only cells have mirrors: create one with `mooseng cell create`, and copy the files into it",
+            "{} is not a cell, and only cells have mirrors: create one with `mooseng cell create DIR`, and copy the files into it",
             output::path(typed)
         )));
     };

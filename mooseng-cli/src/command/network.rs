@@ -69,8 +69,8 @@ pub(crate) fn run(target: &Target, command: &NetworkCommand) -> anyhow::Result<E
     let depth = if args.quick { Depth::Quick } else { Depth::Full };
     let rows = match list_members(&masters) {
         Listing::Members(members) if args.servers => {
-            let refusal = "--servers needs an administrator: run this command on a master";
-            anyhow::ensure!(masters.is_administrator(), refusal);
+            let remedy = masters.admin_remedy();
+            anyhow::ensure!(masters.is_administrator(), "--servers needs an administrator: {remedy}");
             between_servers(&masters, &members, &select(&members, &args.names)?, depth)
         }
         Listing::Members(members) => from_here(&masters, &select(&members, &args.names)?, depth),

@@ -91,7 +91,9 @@ pub(crate) fn run(args: &TraceArgs) -> anyhow::Result<ExitCode> {
 fn with_remedy(error: ControlError) -> anyhow::Error {
     match error {
         ControlError::Unsupported => {
-            anyhow!("the mount daemon is too old for this command: run mooseng upgrade-mount")
+            anyhow!(
+                "the mount daemon is too old for this command: run `mooseng upgrade-mount DIR` on its mount point"
+            )
         }
         ControlError::Io(error) if error.kind() == ErrorKind::PermissionDenied => {
             anyhow!("only root and the user who mounted may trace a mount")

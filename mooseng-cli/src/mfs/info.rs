@@ -18,7 +18,7 @@ use crate::command::du;
 use crate::command::file::objects::Object;
 
 pub(super) fn directory(call: &Call<'_>) -> Result<ExitCode> {
-    call.refuse("p", "use `mooseng file du`, which walks the tree")?;
+    call.refuse("p", "use `mooseng file du PATH`, which walks the tree")?;
     call::each(&call.operands, |path, object| {
         let it = du::measure(&call.access, object, false)?;
         // The masters keep no such total.
@@ -84,7 +84,7 @@ pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
 }
 
 pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
-    call.refuse("cs", "its checksums differ; use `mooseng scrub` or sha256sum")?;
+    call.refuse("cs", "its checksums differ; use `mooseng scrub start` or sha256sum")?;
     if call.has('q') {
         return check(call);
     }

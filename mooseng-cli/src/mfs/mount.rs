@@ -96,7 +96,7 @@ impl Settings {
             | "mfsnoposixlocks"
             | "mfsnobsdlocks" => self.warnings.push(format!("{key} is ignored")),
             "mfsdelayedinit" => self.options.push("_netdev".into()),
-            "mfsmeta" | "mfsflattrash" => bail!("MooseNG does not support {key}: use `mooseng trash`"),
+            "mfsmeta" | "mfsflattrash" => bail!("MooseNG does not support {key}: use `mooseng trash list`"),
             _ if key.starts_with("mfs") => bail!("MooseNG does not support {option}: remove it"),
             _ => self.options.push(option.trim().into()),
         }
@@ -144,7 +144,7 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
         });
         return Ok(ExitCode::SUCCESS);
     }
-    call.refuse("m", "use `mooseng trash`")?;
+    call.refuse("m", "use `mooseng trash list`")?;
     call.refuse("p", CREDENTIALS)?;
     call.refuse("dBL", "remove it")?;
     let mut options = Vec::from_iter((!call.has('n')).then(|| "allow_other".to_owned()));

@@ -109,7 +109,7 @@ fn normal(typed: &[u8]) -> Result<Vec<u8>, &'static str> {
     }
     let path = [b"/", &names.join(&b'/')[..]].concat();
     if path.len() > EXPORT_PATH_MAX {
-        return Err("the masters look up paths of at most 1024 bytes: use `mooseng du` on a mount");
+        return Err("the masters look up paths of at most 1024 bytes: use `mooseng du DIR` on a mount");
     }
     Ok(path)
 }

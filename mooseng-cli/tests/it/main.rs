@@ -10,3 +10,4 @@ mod escape;
 mod event_paths;
 mod host;
 mod local_cluster;
+mod remedies;

@@ -220,8 +220,7 @@ impl ClientConfig {
 
     /// Reads the key that authenticates this client.
     pub fn read_key(&self) -> Result<PrincipalKey, ConfigError> {
-        const REMEDY: &str =
-            "make it from the cluster's key with `mooseng key client`, or correct client_key_file";
+        const REMEDY: &str = "copy the file that `mooseng key client --to FILE` writes on a master, or correct client_key_file";
         Ok(PrincipalKey::new(Secret::load(&self.client_key_file, REMEDY)?.bytes()))
     }
 

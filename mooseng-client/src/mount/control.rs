@@ -38,7 +38,7 @@ pub enum ControlError {
     #[error("the mount daemon is not running; data that it had not synced may be lost")]
     Disconnected,
     /// Programs are using the mount.
-    #[error("the mount is busy; close the programs that use it (`fuser -vm` lists them)")]
+    #[error("the mount is busy; close the programs that use it (`fuser -vm DIR` lists them)")]
     Busy,
     /// Some data is not durable, for the given reason.
     #[error("written data was lost or could not be saved: {0}; the mount's log names the files")]

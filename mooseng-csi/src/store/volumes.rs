@@ -104,7 +104,9 @@ impl Store {
             .iter()
             .any(|it| it.origin() != pb::SnapshotOrigin::Clone)
         {
-            return refuse("has snapshots of an administrator: remove them with `mooseng snapshot remove`");
+            return refuse(
+                "has snapshots of an administrator: remove them with `mooseng snapshot remove DIR NAME`",
+            );
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use crate::group::{Group, Now};
 const TTL_MAX_S: u64 = 30 * 24 * 3600;
 /// The number of machines named in a token's status.
 const HOSTS_LISTED: usize = 8;
-const REMEDY: &str = "create a new one with `mooseng cluster token`";
+const REMEDY: &str = "create a new one with `mooseng cluster token` on a master";
 
 /// What a committed token command is answered with.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ fn check_export(state: &MetaState, export: u32) -> Result<(), CallError> {
             rejected(format!("there is no export {export}: see mooseng export list"))
         }
         _ if state.security().mode == TlsMode::Off => {
-            rejected("exports need TLS: run mooseng tls set optional first".into())
+            rejected("exports need TLS: run `mooseng tls set optional` first".into())
         }
         _ => Ok(()),
     }

@@ -59,7 +59,7 @@ pub(crate) fn issuer(cluster: &Cluster, root: &MetaState) -> Result<tls::Authori
     let message = match cluster.registry.credentials.issuer(root.security()) {
         Some(Ok(authority)) => return Ok(authority),
         Some(Err(error)) => format!("this master cannot use the certificate authority: {error}"),
-        None => "the cluster has no certificate authority: mooseng tls set optional creates one".into(),
+        None => "the cluster has no certificate authority: `mooseng tls set optional` creates one".into(),
     };
     Err(CallError::Rejected { message })
 }

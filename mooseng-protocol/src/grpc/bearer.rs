@@ -29,7 +29,7 @@ pub enum BearerError {
     Missing,
     /// The daemon has no key with which to check tokens.
     #[error(
-        "this daemon has no shared keys and accepts no token: present an admin certificate (`mooseng cert issue`)"
+        "this daemon has no shared keys and accepts no token: present an admin certificate (`mooseng cert issue NAME --role admin --output FILE`)"
     )]
     NoKey,
     /// The text is not a token.

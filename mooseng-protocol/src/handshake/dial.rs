@@ -262,6 +262,6 @@ fn no_credential(node: Option<&NodeTls>) -> CallError {
         Some(_) => "this node's certificate has expired, and it has no shared key",
         None => "this node has neither a certificate nor a shared key",
     };
-    let message = format!("{problem}: get a certificate with `mooseng join` or `mooseng cert issue`");
+    let message = format!("{problem}; {}", crate::tls::REPLACE);
     CallError::Denied { reason: Refusal::Expired.label().into(), message }
 }

@@ -73,7 +73,7 @@ pub const CONDITIONS: &[Condition] = &[
         id: "CLOCK_SKEW",
         meaning: "The clock of a master or a chunkserver differs from the masters' time by more than a second, that of a client by more than a minute, or file times are more than a minute ahead of it.",
         remedy: "Run NTP on that machine. Data is not at risk, but times in logs and on files may be wrong.",
-        command: "timedatectl timesync-status",
+        command: "timedatectl status",
     },
     Condition {
         id: "PATH_BROKEN",
@@ -246,7 +246,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "REGION_LATENCY",
         meaning: "A link between masters is slower than the timers allow.",
-        remedy: "Check the network, or raise the limit with region set --rtt-max.",
+        remedy: "Check the network, or raise the limit with `mooseng region set --rtt-max TIME`.",
         command: "mooseng region status",
     },
     Condition {
@@ -270,7 +270,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "CELL_ONE_VOTER",
         meaning: "A restore or a forced recovery has left a cell with one voter, and its region has other masters. The loss of that voter would lose the cell's metadata.",
-        remedy: "Give the cell its other voters again, with cluster add-master and --cell.",
+        remedy: "Give the cell its other voters again, with `mooseng --cell CELL cluster add-master NAME`.",
         command: "mooseng cell list",
     },
     Condition {
@@ -300,19 +300,19 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "CONFLICTS_UNRESOLVED",
         meaning: "Several regions changed the same paths of a shared directory. Every version is kept, all but one as conflict files.",
-        remedy: "Choose a version with `mooseng conflict resolve`, or merge the files and delete the conflict files.",
+        remedy: "Choose a version with `mooseng conflict resolve PATH --keep VERSION`, or merge the files and delete the conflict files.",
         command: "mooseng conflict list",
     },
     Condition {
         id: "QUOTA_NEAR_LIMIT",
         meaning: "A directory, user or group has used 90 % of a limit. At the limit, programs get EDQUOT. At most 32 quotas of each cell are reported.",
-        remedy: "Delete files, or raise the limit with `mooseng quota set`.",
+        remedy: "Delete files, or raise the limit with `mooseng quota set DIR --bytes SIZE`, or with --inodes, --user or --group.",
         command: "mooseng quota list --near",
     },
     Condition {
         id: "SNAPSHOT_OVERDUE",
         meaning: "A scheduled snapshot is more than five minutes late. No older one expires meanwhile.",
-        remedy: "Take one with `mooseng snapshot create`, which names the cause. After a promotion, set the schedule in the new primary, and remove it from the former one with --cell.",
+        remedy: "Take one with `mooseng snapshot create DIR`, which names the cause. After a promotion, set the schedule in the new primary, and remove it from the former one with --cell.",
         command: "mooseng snapshot schedule",
     },
     Condition {
@@ -324,7 +324,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "CERTIFICATE_EXPIRED",
         meaning: "A node's certificate has expired, so it cannot open new connections. This is an error for a master or chunkserver that is still connected.",
-        remedy: "Replace it with `mooseng join --renew` or `mooseng cert issue`, or revoke it if it is no longer used.",
+        remedy: "On a machine that has joined, run `mooseng join --renew TOKEN`. Otherwise replace the file with `mooseng cert issue NAME --role ROLE --output FILE --force`. Revoke the certificate if it is no longer used.",
         command: "mooseng cert list",
     },
     Condition {

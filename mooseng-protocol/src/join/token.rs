@@ -108,7 +108,7 @@ pub struct JoinToken {
 pub enum ParseTokenError {
     /// It lacks the prefix.
     #[error(
-        "this is not a join token, which begins with {TOKEN_PREFIX}: create one with `mooseng cluster token`"
+        "this is not a join token, which begins with {TOKEN_PREFIX}: create one with `mooseng cluster token` on a master"
     )]
     Prefix,
     /// It is truncated, or its checksum is wrong.

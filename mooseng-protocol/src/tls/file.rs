@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use zeroize::Zeroizing;
 
+use super::REPLACE;
 use super::error::{PkiError, invalid};
 use super::identity::{Chain, Identity};
 use super::key::{NodeKey, random};
@@ -38,11 +39,14 @@ pub struct IdentityFile {
 impl IdentityFile {
     /// Reads a file; `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Self>, PkiError> {
-        let advice = "restore it, or replace it with `mooseng join --renew` or `mooseng cert issue`; a node that has \
-                      a key file enrols again if the file is removed";
+        let advice = || {
+            format!(
+                "restore it, or remove it and {REPLACE}; a node that has a key file enrols again by itself"
+            )
+        };
         match read_pem(path) {
             Ok(text) => {
-                Self::parse(&text).map(Some).map_err(|error| in_file(path, format!("{error}; {advice}")))
+                Self::parse(&text).map(Some).map_err(|error| in_file(path, format!("{error}; {}", advice())))
             }
             Err(PkiError::Io { cause, .. }) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),

@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError};
 
+use super::REPLACE;
 use super::identity::key_name;
 use crate::pb::SharedKey;
 use crate::role::Role;
-
-const RENEW: &str = "replace it with `mooseng join --renew` or `mooseng cert issue`";
 
 /// Why a node refuses a peer. The messages suit the logs of both sides.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -25,19 +24,21 @@ pub enum Refusal {
     #[error("a node was revoked, and this connection has no certificate; connect again")]
     Unidentified,
     /// The certificate has expired.
-    #[error("the certificate has expired; check the clocks, or {RENEW}")]
+    #[error("the certificate has expired; check the clocks, or {REPLACE}")]
     Expired,
     /// The certificate is not valid yet.
     #[error("the certificate is not valid yet; check the clocks of both machines")]
     NotYetValid,
     /// The chain leads to no trusted CA.
-    #[error("the certificate is from an unknown or retired CA; check the address of the cluster, or {RENEW}")]
+    #[error(
+        "the certificate is from an unknown or retired CA; check the address of the cluster, or {REPLACE}"
+    )]
     UnknownAuthority,
     /// The chain does not lead to a CA of the node's `ca_file`.
     #[error("the server's certificate is not from a CA in the CA file; check the address and the CA file")]
     NotPinned,
     /// The certificate is malformed, or not one of a node.
-    #[error("the certificate is not a valid MooseNG node certificate; {RENEW}")]
+    #[error("the certificate is not a valid MooseNG node certificate; {REPLACE}")]
     Malformed,
     /// The certificate names another cluster.
     #[error("the certificate belongs to another cluster; check the address and the certificate file")]
@@ -53,10 +54,10 @@ pub enum Refusal {
         found: Role,
     },
     /// The node is revoked.
-    #[error("the certificate is revoked; an administrator can {RENEW}")]
+    #[error("the certificate is revoked; an administrator can {REPLACE}")]
     Revoked,
     /// The shared key that the peer proved, or enrolled with, is revoked.
-    #[error("the shared {} key is revoked; use a certificate from `mooseng join` or `mooseng cert issue`", key_name(*.0))]
+    #[error("the shared {} key is revoked; {}", key_name(*.0), key_remedy(*.0))]
     RevokedKey(SharedKey),
     /// The certificate names an export that the policy lacks.
     #[error("the certificate's export (id {0}) does not exist; ask an administrator for a new certificate")]
@@ -73,17 +74,27 @@ pub enum Refusal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Rejection {
     /// `certificate_expired`.
-    #[error("it has expired or is not valid yet; check the clocks, or {RENEW}")]
+    #[error("it has expired or is not valid yet; check the clocks, or {REPLACE}")]
     Expired,
     /// `certificate_revoked`.
-    #[error("it is revoked; an administrator can {RENEW}")]
+    #[error("it is revoked; an administrator can {REPLACE}")]
     Revoked,
     /// `unknown_ca`.
-    #[error("it is from an unknown or retired CA; check the address of the cluster, or {RENEW}")]
+    #[error("it is from an unknown or retired CA; check the address of the cluster, or {REPLACE}")]
     UnknownAuthority,
     /// Another alert about a certificate.
     #[error("it is invalid, or for another cluster or role; check the address and the certificate file")]
     Unsuitable,
+}
+
+/// `join` gives an administrator no certificate, and `cert issue` needs one already.
+fn key_remedy(key: SharedKey) -> &'static str {
+    match key {
+        SharedKey::Admin => {
+            "pass an administrator's certificate with --cert-file, or see security.md in the manual"
+        }
+        SharedKey::None | SharedKey::Client | SharedKey::Server => REPLACE,
+    }
 }
 
 impl Refusal {

@@ -184,7 +184,7 @@ fn check_format_versions(hello: &pb::Hello, local: &pb::HelloReply) -> Result<()
             "the cluster has format version {cluster_version}, and {name} supports {remote}: upgrade {name}"
         )),
         Some(cluster_version) if cluster_version < remote.lowest() => reject(format!(
-            "the cluster has format version {cluster_version}, and {name} supports {remote}: raise the cluster first (mooseng cluster upgrade)"
+            "the cluster has format version {cluster_version}, and {name} supports {remote}: raise the cluster first with `mooseng cluster upgrade`"
         )),
         _ => Ok(()),
     }

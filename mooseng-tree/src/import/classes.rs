@@ -158,7 +158,7 @@ impl Transfer<'_> {
         if last.is_some_and(|last| last != *wanted && is_alike(&last, &present)) {
             if !self.is_whole && is_weaker(wanted, &present) {
                 let what = format!(
-                    "the lower redundancy of the class {old}, which other trees may have: use mooseng class change"
+                    "the lower redundancy of the class {old}, which other trees may have: use `mooseng class change {old} --keep GOAL`"
                 );
                 self.report.omit(&what, None);
                 return Ok(present);

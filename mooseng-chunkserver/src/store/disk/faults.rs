@@ -47,7 +47,7 @@ impl ChunkDisk {
             }
             tracing::error!(
                 disk = %self.root.display(), error = %source,
-                "disk failed and is out of use: correct the cause and run `mooseng disk enable`, or mount a new one and run `mooseng disk replace`"
+                "disk failed and is out of use: correct the cause and run `mooseng disk enable SERVER DIR`, or mount a new one and run `mooseng disk replace DIR` on this machine"
             );
         }
     }

@@ -150,7 +150,7 @@ impl Discovery {
 
     /// Fails if one of these masters has a group, or a chunkserver hears from a leader at any address.
     pub(super) fn ensure_masters_are_lost(&self, masters: &[String]) -> anyhow::Result<()> {
-        const REMEDY: &str = "A surviving master is newer than any backup (see `mooseng cluster recover`). To restore anyway, stop all masters first";
+        const REMEDY: &str = "A surviving master is newer than any backup (see `mooseng cluster recover --help`). To restore anyway, stop all masters first";
         let has_group =
             in_parallel(masters, |it| match FrameStream::connect(it, &self.to_master, CONNECT_TIMEOUT) {
                 Ok((_, reply)) => reply.epoch > 0,

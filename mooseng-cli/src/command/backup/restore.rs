@@ -121,7 +121,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         }
         ensure!(
             args.replace || recover::plan(&config).is_err(),
-            "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover`, or use --replace",
+            "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover --help`, or use --replace",
             output::path(&config.data)
         );
         let input = Metered::new(spool, io::sink(), "restoring", Some(backup.length_bytes));
@@ -244,7 +244,7 @@ fn prepare(
     let data = config.map_or_else(|| machine.data(Role::Master), |it| it.data.clone());
     let mut prepared = fetch(&copies, &discovery, key.as_ref(), &data).map_err(|error| match args.file {
         None if !error.is::<SpoolError>() => {
-            anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from`")
+            anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from HOST`")
         }
         _ => error,
     })?;

@@ -179,8 +179,9 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
             bail!("{title} does not answer; it will be removed if it is empty when it has a leader again");
         }
         bail!(
-            "{title} is not empty: it has {}, including its trash and open files; delete them and run `mooseng trash purge`, or destroy them with --force",
-            Summary::new(path, &left).contents()
+            "{title} is not empty: it has {}, including its trash and open files; delete them and run `mooseng --cell {} trash purge --all`, or destroy them with --force",
+            Summary::new(path, &left).contents(),
+            left.cell
         );
     }
     if args.json {

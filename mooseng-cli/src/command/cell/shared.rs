@@ -106,7 +106,7 @@ fn junction_at<'a>(cells: &'a Cells, typed: &Path) -> anyhow::Result<&'a pb::Jun
     let (literal, junction) = (admin::from_root(cells, typed)?, cells.junction_of(typed)?);
     let Some(junction) = junction.filter(|it| it.kind() == pb::JunctionKind::Shared) else {
         return Err(cells.absent(format!(
-            "{} is not a shared directory: other cells gain and lose regions with `mooseng mirror`",
+            "{} is not a shared directory: other cells gain a region with `mooseng mirror add DIR --region REGION`, and lose it with `mooseng mirror remove DIR --region REGION`",
             output::path(typed)
         )));
     };
@@ -229,9 +229,10 @@ pub(super) fn remove(
 
 fn not_empty(path: &[u8], info: &pb::CellInfo) -> String {
     format!(
-        "{} is not empty: it has {}, including its trash and open files; delete them and run `mooseng trash purge`, or destroy them with --force",
+        "{} is not empty: it has {}, including its trash and open files; delete them and run `mooseng --cell {} trash purge --all`, or destroy them with --force",
         title(path, info),
-        Summary::new(path, info).contents()
+        Summary::new(path, info).contents(),
+        info.cell
     )
 }
 

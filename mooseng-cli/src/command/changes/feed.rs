@@ -141,7 +141,9 @@ fn with_remedy(error: FileRequestError) -> anyhow::Error {
             )
         }
         FileRequestError::Unsupported => {
-            anyhow!("{error}: run mooseng upgrade-mount, or pass --master and --key-file")
+            anyhow!(
+                "{error}: run `mooseng upgrade-mount DIR` on its mount point, or pass --master and --key-file"
+            )
         }
         FileRequestError::MastersTooOld => anyhow!("{error}: upgrade them"),
         other => other.into(),

@@ -43,7 +43,9 @@ struct Created {
 
 pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     if args.role.contains(&NodeRole::S3) {
-        return Err(node::usage("add the gateway afterwards, with `mooseng join --role s3`"));
+        return Err(node::usage(
+            "add the gateway afterwards, with a token from `mooseng cluster token --role s3` and `mooseng join TOKEN --role s3`",
+        ));
     }
     if !args.role.contains(&NodeRole::Master) {
         return Err(node::usage("the first machine needs a master: add it to --role"));
@@ -54,7 +56,10 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let setup = Setup::open(machine.clone(), "init")?;
     let files: Vec<_> =
         Role::ALL.into_iter().flat_map(|role| [machine.config(role), machine.key(role)]).collect();
-    setup.refuse_existing(&files, "see `mooseng status`, or add a role with `mooseng join`")?;
+    setup.refuse_existing(
+        &files,
+        "see `mooseng status`, or add a role with `mooseng join TOKEN --role ROLE`",
+    )?;
     setup.check(&node)?;
     setup.begin()?;
 

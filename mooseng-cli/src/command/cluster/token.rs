@@ -136,14 +136,26 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
                 output::line(&new.token);
                 let who =
                     if args.uses == 1 { "one machine".into() } else { format!("{} machines", args.uses) };
-                let (ttl, roles) = (output::duration(ttl), new.status.roles.join("|"));
-                let roles =
-                    if args.role.contains(&NodeRole::S3) && export == 0 { roles + "|s3" } else { roles };
-                output::note(&format!("within {ttl}, {who} can run: mooseng join TOKEN --role {roles}"));
+                let mut roles = new.status.roles;
+                if args.role.contains(&NodeRole::S3) && export == 0 {
+                    roles.push(crate::machine::gateway::NAME);
+                }
+                output::note(&format!(
+                    "within {}, {who} can run {}",
+                    output::duration(ttl),
+                    join_hint(&roles)
+                ));
             }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn join_hint(roles: &[&str]) -> String {
+    match roles {
+        [role] => format!("`mooseng join TOKEN --role {role}`"),
+        several => format!("`mooseng join TOKEN --role ROLE`, where ROLE is {}", several.join(" or ")),
+    }
 }
 
 /// Finds all masters, and checks that they know tokens.

@@ -52,7 +52,9 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
             shown(&path.full)
         );
     } else if junctions.is_empty() && !args.json {
-        output::line("no shared directories; `mooseng cell create --shared` creates one");
+        output::line(
+            "no shared directories; `mooseng cell create DIR --shared --regions REGION,REGION` creates one",
+        );
     }
     let in_region = |it: &&pb::Junction| member(&cells, it, args.region.as_deref(), None).is_ok();
     if args.region.is_some() && junctions.iter().any(in_region) {

@@ -73,11 +73,11 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         }
         () if disk.safe_to_pull => {
             output::line(&format!(
-                "{shown} is drained: safe to pull now, after mooseng disk remove {name} {shown}"
+                "{shown} is drained: safe to pull now, after `mooseng disk remove {name} {shown}`"
             ));
         }
         () => output::line(&format!(
-            "{shown} is draining, {} copies left; mooseng disk list shows when it can be pulled",
+            "{shown} is draining, {} copies left; `mooseng disk list` shows when it can be pulled",
             disk.copies
         )),
     }

@@ -123,7 +123,7 @@ pub(super) fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
     let is_in_use = server.find(&old)?.is_some_and(|disk| disk.is_in_service());
     if new == old && is_in_use && local::owner_of(&[(&old).into()])?.is_some() {
         bail!(
-            "{old} is in service: name the new disk's directory too, or run `mooseng disk retire`, swap the disk and run `mooseng disk add`"
+            "{old} is in service: name the new disk's directory too, or run `mooseng disk retire {old}`, swap the disk and run `mooseng disk add {old}`"
         );
     }
     let added = server.add(&new, args.force)?;

@@ -45,7 +45,7 @@ pub(super) fn is_in_one_member(cells: &Cells, export: &Export) -> bool {
 pub(super) fn note_member(cells: &Cells, export: &Export) {
     if is_in_one_member(cells, export) {
         output::note(&format!(
-            "{} is inside a shared directory, so export {} always uses the member in cell {}; `export create --cell` chooses another",
+            "{} is inside a shared directory, so export {} always uses the member in cell {}; `mooseng export create NAME DIR --cell CELL --output FILE` chooses another",
             view::path(&export.path),
             export.name,
             export.cell.raw()

@@ -68,7 +68,7 @@ fn check_whole_processes(masters: &Masters, status: &ClusterStatus, host: &Selec
         for other in staying.iter().filter(|other| machine(other) == machine(server)) {
             ensure!(
                 process(server).is_none_or(|own| Some(own) != process(other)),
-                "{} runs in one process with {}: retire their host, or run `mooseng disk retire` there for each of its disks",
+                "{} runs in one process with {}: retire their host, or run `mooseng disk retire DIR` there for each of its disks",
                 server.name,
                 other.name
             );
@@ -120,7 +120,7 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
     let missing = chunks.count("missing");
     if let Some(down) = leaving.iter().find(|it| it.state != "up" && missing > 0) {
         bail!(
-            "{missing} chunks are missing, and {} may have their only copies: bring it back, or adopt its disks with `mooseng disk add`. If those are destroyed, give the chunks up (`mooseng chunk list --missing`, `mooseng file repair`)",
+            "{missing} chunks are missing, and {} may have their only copies: bring it back, or adopt its disks with `mooseng disk add DIR`. If those are destroyed, give the chunks up (`mooseng chunk list --missing`, `mooseng file repair FILE`)",
             down.name
         );
     }
@@ -141,7 +141,7 @@ pub(super) fn check_mounts(masters: &Masters, host: &Selection) -> anyhow::Resul
     for session in admin::sessions(masters)?.iter().filter(|it| it.state == "active" && is_mount(&it.name)) {
         ensure!(
             host.certificates.iter().all(|it| it.id != session.certificate),
-            "{} is mounted, and would lose its unwritten data: run `mooseng umount` there; if the host is dead, repeat the command when its session has lapsed",
+            "{} is mounted, and would lose its unwritten data: run `mooseng umount DIR` there; if the host is dead, repeat the command when its session has lapsed",
             session.name
         );
     }

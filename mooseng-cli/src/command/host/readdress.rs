@@ -112,7 +112,7 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
     args.further.check(&roles)?;
     ensure!(
         !old.is_empty() || host.gateway.is_some() || !named.is_empty(),
-        "this host runs no server, so its address may change freely; if the masters have moved, run `mooseng host set-masters`"
+        "this host runs no server, so its address may change freely; if the masters have moved, run `mooseng host set-masters ADDR`"
     );
     let mut running: Vec<Location> = old.values().chain(&host.gateway).cloned().collect();
     running.extend(host.further_servers()?);

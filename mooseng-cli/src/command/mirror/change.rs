@@ -117,7 +117,7 @@ pub(super) fn add(
             .context("the mirror was removed meanwhile")?;
         ensure!(
             info.phase() != pb::CellPhase::Creating,
-            "the mirror is still being created, which needs all of {voters}: check them, or give up with `mooseng mirror remove`"
+            "the mirror is still being created, which needs all of {voters}: check them, or give up with `mooseng mirror remove DIR --region REGION`"
         );
     }
     let done = if which.dry_run { "would be added" } else { "was added" };
@@ -157,7 +157,7 @@ pub(super) fn remove(target: &Target, RemoveArgs { which, force, yes }: &RemoveA
     let (masters, (junction, info)) = (cells.masters(CellId::ROOT), which.find(&cells)?);
     ensure!(
         junction.primary != info.cell,
-        "the cell in that region is the primary of {}: promote a mirror first, or remove all mirrors and then use `mooseng cell remove`",
+        "the cell in that region is the primary of {}: promote a mirror first, or remove all mirrors and then use `mooseng cell remove DIR`",
         shown(junction)
     );
     let request = |dry_run| pb::RemoveCellRequest { cell: info.cell, force: *force, dry_run };

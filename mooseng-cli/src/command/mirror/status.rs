@@ -173,7 +173,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<()> {
         return output::json(&Listed { mirrors: &rows });
     }
     if rows.is_empty() {
-        output::line("no mirrors; `mooseng mirror add` creates one");
+        output::line("no mirrors; `mooseng mirror add DIR --region REGION` creates one");
         return Ok(());
     }
     let head = ["PATH", "REGION", "CELL", "ROLE", "STATE", "RECOVERY POINT", "ROUND", "BACKLOG", "LIMIT"];

@@ -105,7 +105,7 @@ fn sources(cells: &Cells, path: &Path) -> anyhow::Result<Vec<CellId>> {
     }
     ensure!(
         !found.is_empty(),
-        "the data is durable, but no cell at or below this path is in another region: add a mirror with `mooseng mirror add`"
+        "the data is durable, but no cell at or below this path is in another region: add a mirror with `mooseng mirror add DIR --region REGION`"
     );
     Ok(found)
 }

@@ -185,7 +185,9 @@ impl Request<'_> {
             mount.stdin(Stdio::null()).output().is_ok_and(|output| output.status.success())
         });
         if !registered {
-            output::note("umount(8) may not wait for this mount's data; unmount it with `mooseng umount`");
+            output::note(
+                "umount(8) may not wait for this mount's data; unmount it with `mooseng umount DIR`",
+            );
         }
     }
 }

@@ -213,7 +213,7 @@ fn resolve(known: &BTreeSet<String>, typed: &str) -> Option<String> {
 }
 
 fn find(known: &BTreeSet<String>, typed: &str) -> anyhow::Result<String> {
-    ensure!(!known.is_empty(), "the cluster has no regions: add them with `mooseng region add`");
+    ensure!(!known.is_empty(), "the cluster has no regions: add them with `mooseng region add REGION`");
     resolve(known, typed).with_context(|| {
         let names: Vec<&str> = known.iter().map(String::as_str).collect();
         format!("unknown region {typed:?}; the regions are {}", names.join(", "))

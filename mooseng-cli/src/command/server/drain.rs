@@ -100,7 +100,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         }
         () if safe => output::line(&format!("{name} is drained: safe to pull now")),
         () => output::line(&format!(
-            "{name} is draining, {} copies left; mooseng server list shows when it can be removed",
+            "{name} is draining, {} copies left; `mooseng server list` shows when it can be removed",
             plan.copies
         )),
     }

@@ -44,9 +44,8 @@ impl ClientOptions {
                 Err(bad(format!("{path} is for the role {}: use a client's certificate", own.subject.role)))
             }
             Some(own) if own.is_expired(tls::now()) && (!has_key || own.subject.export != 0) => {
-                Err(bad(format!(
-                    "{path} has expired: check this machine's clock, or get a new certificate with `mooseng cert issue`"
-                )))
+                let remedy = tls::expiry_remedy(&self.certificate_file, &own.subject);
+                Err(bad(format!("{path} has expired: check this machine's clock, or {remedy}")))
             }
             Some(_) => Ok(node),
         }
@@ -59,8 +58,9 @@ fn given(path: &Path) -> Option<&Path> {
 
 fn missing(path: &Path) -> ConfigError {
     let problem = format!(
-        "{} holds no certificate, and there is no client key: correct the path, or create the file with `mooseng cert issue`",
-        path.display()
+        "{} holds no certificate, and there is no client key: correct the path, or {}",
+        path.display(),
+        tls::REPLACE
     );
     ConfigError::value("certificate_file", problem)
 }

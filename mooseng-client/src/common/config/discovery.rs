@@ -31,7 +31,9 @@ pub(crate) fn prefer_users_credentials(client: &mut ClientOptions, overrides: &[
     }
 }
 
-pub(crate) fn default_config() -> Option<PathBuf> {
+/// Returns the configuration that a client reads if none is named.
+#[must_use]
+pub fn default_config() -> Option<PathBuf> {
     users_file("mount.toml").or_else(|| Path::new(INSTALLED_CONFIG).exists().then(|| INSTALLED_CONFIG.into()))
 }
 

@@ -111,7 +111,7 @@ pub enum Refusal {
     )]
     NoServers(String),
     /// A region to remove still has voters.
-    #[error("region {0} still has voters: remove them first with mooseng cluster remove-master")]
+    #[error("region {0} still has voters: remove them first with `mooseng cluster remove-master NAME`")]
     HasVoters(String),
     /// The round-trip time is below the measured one.
     #[error(

@@ -190,7 +190,7 @@ fn check_region(cluster: &Cluster, state: &MetaState, region: &str) -> Result<Ve
     match (region.is_empty(), layout.regions.is_empty()) {
         (true, true) => return Ok(Vec::new()),
         (false, true) => {
-            return rejected("the cluster has no regions: add them with `mooseng region add`".into());
+            return rejected("the cluster has no regions: add them with `mooseng region add REGION`".into());
         }
         // Such a cell would look stretched, but would not survive the loss of a region.
         (true, false) => {

@@ -95,7 +95,10 @@ fn put(
     if let Some((id, _)) = state.class_named(&class.name)
         && changed != Some(id)
     {
-        return rejected(format!("there is a class {} already: mooseng class change {0}", class.name));
+        return rejected(format!(
+            "there is a class {} already: change it with `mooseng class change {0} --keep GOAL`",
+            class.name
+        ));
     }
     if changed.is_some_and(|id| id.raw() == 0) && class.name.as_str() != it.change {
         return rejected(format!("class {} keeps its name: it is the default class", it.change));
@@ -214,7 +217,7 @@ fn remove(
     match group.state().objects_of(id).map(in_cells).transpose()? {
         None => rejected(format!("class {} stays: it is the default class", class.name)),
         Some(objects) if objects > 0 => rejected(format!(
-            "{objects} objects have class {}: give them another with `mooseng file class --set` first, and remove the snapshots that have them",
+            "{objects} objects have class {}: give them another with `mooseng file class --set CLASS -r DIR` first, and remove the snapshots that have them",
             class.name
         )),
         Some(_) if it.dry_run => respond(&pb::RemoveClassReply {}),
@@ -262,7 +265,7 @@ fn derive(group: &Group, class: StorageClass, it: &pb::SetClassRequest) -> Resul
     }
     if state.classes().len() >= derived::CLASSES_MAX {
         return rejected(format!(
-            "there are too many classes to add {name}: remove unused ones with `mooseng class remove`"
+            "there are too many classes to add {name}: remove unused ones with `mooseng class remove CLASS`"
         ));
     }
     must_differ_beyond_case(state, None, &class)?;

@@ -22,10 +22,10 @@ const REBUILDING: &str =
 
 /// The reply for a chunk whose open tail no server can measure.
 const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: start a server that has one, or adopt its disk \
-     with `mooseng disk add`. If the disks are destroyed, use --force to give up the last appends and read the file's other chunks";
+     with `mooseng disk add DIR`. If the disks are destroyed, use --force to give up the last appends and read the file's other chunks";
 
 /// The advice for a chunk that no running server has. A backup comes last, because the data may be on an absent disk.
-const NOT_HERE: &str = "if a disk that had it can still be read, mount it on any chunkserver and run `mooseng disk add`; \
+const NOT_HERE: &str = "if a disk that had it can still be read, mount it on any chunkserver and run `mooseng disk add DIR`; \
      otherwise take the file from a backup";
 
 const GIVEN_UP: &str = "it still has no copy, and its last appends are now given up for good; the file's other chunks can be read";
@@ -111,7 +111,7 @@ fn choose(
     name: impl Fn(ServerId) -> String,
 ) -> Result<(ServerId, CopyState), String> {
     if view.leased {
-        return Err("a client is writing the chunk: repair continues when it has finished, or after `mooseng session evict`".into());
+        return Err("a client is writing the chunk: repair continues when it has finished, or after `mooseng session evict SESSION`".into());
     }
     if view.listed.iter().chain(&view.unlisted).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
         return Err("it has a good copy, and the others are rebuilt from it".into());
@@ -133,7 +133,7 @@ fn choose(
                 name(server)
             ),
             None => format!(
-                "{absent} is away and may have a complete copy: start it, or adopt its disks with `mooseng disk add`. \
+                "{absent} is away and may have a complete copy: start it, or adopt its disks with `mooseng disk add DIR`. \
                  Use --force only if they are destroyed"
             ),
         });
@@ -181,7 +181,7 @@ fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> Stri
             "other servers have enough further shards, which the masters are verifying: run this again in a minute".into()
         }
         (Some((server, _)), _) => {
-            format!("{} is away and has a shard: start it, or adopt its disks with `mooseng disk add`", name(*server))
+            format!("{} is away and has a shard: start it, or adopt its disks with `mooseng disk add DIR`", name(*server))
         }
         (None, Some(row)) => format!(
             "row {row} is damaged in too many shards; the intact rows can still be read: take the file from a backup"

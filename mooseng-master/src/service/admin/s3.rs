@@ -14,7 +14,7 @@ use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
 
 const NOT_A_GATEWAY: &str = "only a gateway with this cluster's gateway key may read the S3 secrets: join with a token from \
-                             `mooseng cluster token --role s3`, or set gateway_key_file to a file from `mooseng key s3`";
+                             `mooseng cluster token --role s3`, or set gateway_key_file to a file from `mooseng key s3 --to FILE`";
 
 pub(crate) fn dispatch(
     cluster: &mut Cluster,

@@ -47,10 +47,10 @@ fn none(nodes: impl IntoIterator<Item = String>, problem: &str, remedy: &str) ->
 fn require_tls(census: &Census<'_>, absent: &[String]) -> Result<(), String> {
     if census.state.security().mode == TlsMode::Off {
         return Err(
-            "TLS is off, so the nodes have no certificates yet: run mooseng tls set optional first".into()
+            "TLS is off, so the nodes have no certificates yet: run `mooseng tls set optional` first".into(),
         );
     }
-    let wait = "They switch within seconds of mooseng tls set optional: retry";
+    let wait = "They switch within seconds of `mooseng tls set optional`: retry";
     none(
         absent.iter().cloned(),
         "these nodes are not connected and may lack certificates",
@@ -81,15 +81,15 @@ fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(
     match key {
         _ if security.revoked_keys.contains(&key) => Ok(()),
         _ if uses_key(from) => Err(format!(
-            "this request uses the {name} key: create a certificate with mooseng cert issue --role admin, and repeat the request with it"
+            "this request uses the {name} key: create a certificate with `mooseng cert issue NAME --role admin --output FILE`, and repeat the request with --cert-file FILE"
         )),
         _ if security.mode == TlsMode::Off => {
-            Err(format!("TLS is off, so nodes need the {name} key: run mooseng tls set optional first"))
+            Err(format!("TLS is off, so nodes need the {name} key: run `mooseng tls set optional` first"))
         }
         SharedKey::Admin => Ok(()),
         SharedKey::Client => {
             let clients = census.peers().filter(|it| it.role == Role::Client && uses_key(it));
-            let remedy = "Remount them with certificates from mooseng cert issue or mooseng join";
+            let remedy = "Remount them with certificates from `mooseng join --renew TOKEN` or `mooseng cert issue NAME --role client --output FILE`";
             none(clients.map(ToString::to_string), "these clients use the client key", remedy)
         }
         SharedKey::Server => {
@@ -151,7 +151,7 @@ fn revoke_node(census: &Census<'_>, from: &Principal, node: &NodeId) -> Result<(
     });
     let is_voter = census.root.members().members.iter().any(|member| member.voter && member.name == it.name);
     if it.role == NodeRole::Master && is_voter && (census.is_connected(node) || !is_replaced) {
-        return Err(format!("{} is a voter: run mooseng cluster remove-master first", holder(it)));
+        return Err(format!("{} is a voter: run `mooseng cluster remove-master NAME` first", holder(it)));
     }
     Ok(())
 }

@@ -130,7 +130,7 @@ fn command_for(
         Change::RevokeKey(key) => set_key(key, true),
         Change::AllowKey(key) => set_key(key, false),
         Change::RotateAuthority(new) if !new.key_pem.is_empty() && !from.is_encrypted() => rejected(
-            "this connection is not encrypted, so the key may have been exposed: run mooseng tls set optional, and import a new key"
+            "this connection is not encrypted, so the key may have been exposed: run `mooseng tls set optional`, and import a new key"
                 .into(),
         ),
         Change::RotateAuthority(new) => new_authority(census, &new, force),

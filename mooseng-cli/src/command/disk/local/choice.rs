@@ -26,7 +26,7 @@ pub(super) fn server_for<'a>(
     if let Some(server) = listing(host, disk) {
         if !has_all(&server) {
             bail!(
-                "{} is in use with {}: run `mooseng disk retire` first, or change `labels` in the configuration for all disks of its server",
+                "{} is in use with {}: run `mooseng disk retire DIR` first, or change `labels` in the configuration for all disks of its server",
                 output::path(disk),
                 describe(server)
             );

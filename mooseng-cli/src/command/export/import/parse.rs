@@ -30,10 +30,14 @@ const UNSUPPORTED: &[(&str, &str, bool)] = &[
     ("admin", ADMIN, false),
     ("canchangequota", ADMIN, false),
     ("allcanchangequota", ADMIN, false),
-    ("nonrootmeta", "use `mooseng trash`", false),
+    ("nonrootmeta", "use `mooseng trash list`", false),
     ("ignoregid", "group permissions are always checked", false),
     ("nomasterpermcheck", "the masters check permissions under squash", false),
-    ("disable", "an export cannot forbid single operations; consider `export change --read-only`", true),
+    (
+        "disable",
+        "an export cannot forbid single operations; consider `mooseng export change NAME --read-only`",
+        true,
+    ),
     ("umask", "an export has no umask; consider a default ACL", true),
     ("minversion", "an export does not check client versions", true),
     ("sclassgroups", CLASSES, true),
@@ -162,7 +166,8 @@ impl Parser<'_> {
         let (directory, rest) = rest.split_first().ok_or("the directory is missing after the address")?;
         let options = self.options(rest, defaults.clone())?;
         if *directory == "." {
-            self.warnings = vec!["not imported: there is no meta file system; use `mooseng trash`".into()];
+            self.warnings =
+                vec!["not imported: there is no meta file system; use `mooseng trash list`".into()];
             return Ok(None);
         }
         let path = self.path(directory)?;

@@ -91,7 +91,7 @@ pub(super) fn repeated(
         || !cells.cells_of(junction.id).map(|cell| &cell.region).eq(&it.regions)
     {
         return rejected(format!(
-            "{} is a shared directory already: add regions with `mooseng cell add`",
+            "{} is a shared directory already: add regions with `mooseng cell add DIR --region REGION`",
             shown(&junction.path())
         ));
     }

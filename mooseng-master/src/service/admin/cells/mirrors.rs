@@ -77,11 +77,11 @@ fn junction_for<'a>(cells: &'a CellMap, it: &pb::AddMirrorRequest) -> Result<&'a
     match u16::try_from(number).ok().and_then(|id| cells.junctions.get(&CellId::from_raw(id))) {
         Some(junction) if (junction.kind == JunctionKind::Shared) == it.member => Ok(junction),
         Some(junction) if it.member => rejected(format!(
-            "{} is not shared: add a read-only copy with `mooseng mirror add`",
+            "{} is not shared: add a read-only copy with `mooseng mirror add DIR --region REGION`",
             shown(&junction.path())
         )),
         Some(junction) => rejected(format!(
-            "{} is shared, and has no mirrors: add a region with `mooseng cell add`",
+            "{} is shared, and has no mirrors: add a region with `mooseng cell add DIR --region REGION`",
             shown(&junction.path())
         )),
         None => rejected(format!("there is no junction {number}: see `mooseng cell list`")),
@@ -145,7 +145,7 @@ pub(super) fn check_removal(
     let (number, region) = (cell.id.raw(), &cell.region);
     let refusal = if role.primary == cell.id {
         format!(
-            "cell {number} is the primary of {path}: remove its mirrors first with `mooseng mirror remove`, or promote one with `mooseng mirror promote`"
+            "cell {number} is the primary of {path}: remove its mirrors first with `mooseng mirror remove DIR --region REGION`, or promote one with `mooseng mirror promote DIR --region REGION`"
         )
     } else if junction.primary == Some(cell.id)
         || reported(role.primary).is_some_and(|it| it.successor == Some(cell.id))

@@ -27,7 +27,7 @@ pub(super) fn describe_omitted(omitted: Omitted, source: CellId) -> String {
 
 pub(super) fn too_many_versions(path: &[u8]) -> String {
     format!(
-        "{:?} has too many conflicting versions for a round: run `mooseng conflict resolve` on it, with the source's region as --region",
+        "{:?} has too many conflicting versions for a round: run `mooseng conflict resolve PATH --keep VERSION --region REGION` on it, with the source's region",
         String::from_utf8_lossy(path)
     )
 }
