@@ -17,6 +17,8 @@ mod output;
 mod overview;
 mod programs;
 mod rtt;
+#[cfg(test)]
+mod suggestions;
 mod top;
 mod units;
 mod up;
