@@ -28,5 +28,5 @@ find bin lib share ! -type d | while read -r file; do
     mv -f "$prefix/$file.new" "$prefix/$file"
 done
 for helper in $helpers; do ln -sf "$prefix/bin/mooseng" "/sbin/$helper"; done
-sh scripts/postinst configure
+MOOSENG_PREFIX=$prefix sh scripts/postinst configure
 echo "Installed MooseNG in $prefix. Next: mooseng cluster init, or mooseng join TOKEN."

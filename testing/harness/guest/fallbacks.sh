@@ -6,10 +6,11 @@ mkdir "$A/limited"
 admin quota set /limited --bytes 4MiB
 mooseng mount -o exclusive,log_file="$TMPDIR/log" /mnt/mooseng
 case $(uname -r) in
+    5.10.*) expected='off="kernel_leases,direct_mmap,resend,write_back_cache"' ;;
     6.1.*) expected='off="direct_mmap,resend,write_back_cache"' ;;
     *) expected='off=""' ;;
 esac
-eventually grep -q "kernel features" "$TMPDIR/log"
+eventually grep "kernel features" "$TMPDIR/log"
 grep -F "$expected" "$TMPDIR/log"
 
 for file in /mnt/mooseng/{,limited/}mapped; do

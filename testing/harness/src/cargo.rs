@@ -42,15 +42,6 @@ pub(crate) fn build_debug(root: &Path, name: &str) -> Result<PathBuf> {
 
 /// Makes a release build of `mooseng` and returns its path.
 pub(crate) fn build_release(root: &Path) -> Result<PathBuf> {
-    build_optimised(root, "release")
-}
-
-/// Builds `mooseng` as the packages have it, and returns its path.
-pub(crate) fn build_for_packages(root: &Path) -> Result<PathBuf> {
-    build_optimised(root, "packaging")
-}
-
-fn build_optimised(root: &Path, profile: &str) -> Result<PathBuf> {
-    run(root, &["build", "--package", "mooseng-cli", "--bin", "mooseng", "--profile", profile])?;
-    Ok(target_directory(root).join(profile).join("mooseng"))
+    run(root, &["build", "--package", "mooseng-cli", "--bin", "mooseng", "--profile", "release"])?;
+    Ok(target_directory(root).join("release/mooseng"))
 }

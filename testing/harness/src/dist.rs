@@ -1,21 +1,28 @@
-//! `dist` builds the release files: a Debian package, a tarball and a container image.
+//! `dist` builds the release files: a Debian package, an RPM, a tarball, a container image and their checksums.
 
+mod binary;
+mod deb;
+mod description;
 mod image;
+pub(crate) mod publish;
+mod rpm;
 mod tree;
 mod units;
 
+use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use sha2::{Digest as _, Sha256};
 
+use self::binary::Binary;
+use crate::architecture::Architecture;
+use crate::toolchain::Toolchain;
 use crate::{cargo, shell};
 
-/// The names in `/sbin`. A mount has the type `fuse.mooseng` in the mount table, which `umount(8)` looks up.
-const MOUNT_HELPERS: [&str; 4] =
-    ["mount.mooseng", "mount.fuse.mooseng", "umount.mooseng", "umount.fuse.mooseng"];
 /// The commands of MooseFS that the binary stands in for.
 pub(crate) const MFS_TOOLS: [&str; 16] = [
     "mfsgetgoal",
@@ -35,10 +42,17 @@ pub(crate) const MFS_TOOLS: [&str; 16] = [
     "mfsmount",
     "mount.moosefs",
 ];
-const SCRIPTS: [&str; 2] = ["postinst", "prerm"];
+/// The programs that build the two packages.
+const DEB_PACKER: &str = "dpkg-deb";
+const RPM_PACKER: &str = "rpmbuild";
+/// The revision of an RPM within its version.
+pub(crate) const FIRST_REVISION: u32 = 1;
 
 #[derive(Debug, Args)]
 pub(crate) struct DistArgs {
+    /// Build for these architectures [default: that of this machine].
+    #[arg(long = "arch", value_name = "ARCH", value_delimiter = ',', conflicts_with = "binary")]
+    architectures: Vec<Architecture>,
     /// Package this `mooseng` binary instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -47,119 +61,153 @@ pub(crate) struct DistArgs {
     output: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Compression {
+    Least,
+    Best,
+}
+
 /// What to package, and where.
 #[derive(Debug)]
 pub(crate) struct Dist<'a> {
-    pub(crate) root: &'a Path,
-    pub(crate) binary: &'a Path,
-    /// An absolute path.
-    pub(crate) output: &'a Path,
-    /// Whether to compress as little as possible.
-    pub(crate) is_quick: bool,
+    root: &'a Path,
+    binary: Binary,
+    output: PathBuf,
+    compression: Compression,
 }
 
 pub(crate) fn run(root: &Path, args: &DistArgs) -> Result<()> {
-    let binary = match &args.binary {
-        Some(binary) => std::path::absolute(binary)?,
-        None => cargo::build_for_packages(root)?,
+    let binaries = match &args.binary {
+        Some(binary) => vec![binary.clone()],
+        None if args.architectures.is_empty() => build(root, &[Architecture::native()?])?,
+        None => build(root, &args.architectures)?,
     };
-    let output = args.output.clone().unwrap_or_else(|| cargo::target_directory(root).join("dist"));
-    let dist = Dist { root, binary: &binary, output: &std::path::absolute(output)?, is_quick: false };
-    println!("{}", dist.tarball()?.display());
-    println!("{}", dist.image()?.display());
-    if shell::has_program("dpkg-deb") {
-        println!("{}", dist.deb()?.display());
-    } else {
-        eprintln!("xtask: no .deb was built, because dpkg-deb is missing");
+    let output = args.output.clone().unwrap_or_else(|| default_output(root));
+    for file in package(root, &binaries, &output)? {
+        println!("{}", file.display());
     }
     Ok(())
 }
 
-impl Dist<'_> {
-    /// Builds the package, which installs into `/usr`.
-    pub(crate) fn deb(&self) -> Result<PathBuf> {
-        let work = self.work_directory()?;
-        let (stage, packaging) = (work.path(), self.root.join("packaging"));
-        let prefix = stage.join("usr");
-        tree::stage(self.root, self.binary, &prefix, "/usr")?;
-        for name in MOUNT_HELPERS {
-            tree::link("../bin/mooseng", &prefix.join("sbin").join(name))?;
+fn default_output(root: &Path) -> PathBuf {
+    cargo::target_directory(root).join("dist")
+}
+
+/// Builds a binary for each architecture, and checks that it runs on all supported distributions.
+fn build(root: &Path, architectures: &[Architecture]) -> Result<Vec<PathBuf>> {
+    // A missing tool must not show only after the first build.
+    let mut toolchains = Vec::new();
+    for architecture in architectures {
+        let toolchain = Toolchain::install(root, *architecture)?;
+        if !architecture.is_native() {
+            toolchain.emulator()?;
         }
-        tree::copy(&packaging.join("logrotate"), &stage.join("etc/logrotate.d/mooseng"))?;
-        let size = shell::stdout(Command::new("du").args(["-sk", "--apparent-size"]).arg(stage))?;
-        let architecture = shell::stdout(Command::new("dpkg").arg("--print-architecture"))?;
-        // Debian sorts a pre-release before its release only with a tilde.
-        let version = self.version()?.replace('-', "~");
-        let control = fs::read_to_string(packaging.join("debian/control"))?
-            .replace("@VERSION@", &version)
-            .replace("@ARCHITECTURE@", architecture.trim())
-            .replace("@SIZE@", size.split_whitespace().next().unwrap_or_default())
-            .replace("@GLIBC@", &glibc_version(&fs::read(self.binary)?));
-        tree::write(&stage.join("DEBIAN/control"), &control)?;
-        tree::write(&stage.join("DEBIAN/conffiles"), "/etc/logrotate.d/mooseng\n")?;
-        self.copy_scripts(&stage.join("DEBIAN"))?;
-        tree::normalize_modes(stage)?;
-        let deb = self.output.join(format!("mooseng_{version}_{}.deb", architecture.trim()));
-        let compression = if self.is_quick { "-Znone" } else { "-Zxz" };
-        let mut build = Command::new("dpkg-deb");
-        shell::stdout(build.args(["--root-owner-group", compression, "--build"]).arg(stage).arg(&deb))?;
-        Ok(deb)
+        toolchains.push(toolchain);
+    }
+    let mut binaries = Vec::new();
+    for toolchain in toolchains {
+        let path = toolchain.build_for_packages(root)?;
+        Binary::open(root, &path)?.needs.check_portable()?;
+        binaries.push(path);
+    }
+    Ok(binaries)
+}
+
+/// Returns the files that it has written.
+fn package(root: &Path, binaries: &[PathBuf], output: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for binary in binaries {
+        let dist = Dist::new(root, binary, output, Compression::Best)?;
+        if let Err(error) = dist.binary.needs.check_portable() {
+            eprintln!("xtask: these packages do not run on every distribution: {error}");
+        }
+        files.push(dist.tarball()?);
+        files.push(dist.image()?);
+        if has_packer(DEB_PACKER) {
+            files.push(dist.deb()?);
+        }
+        if has_packer(RPM_PACKER) {
+            files.push(dist.rpm(FIRST_REVISION)?);
+        }
+    }
+    let checksums = std::path::absolute(output)?.join("SHA256SUMS");
+    fs::write(&checksums, list_checksums(&files)?)?;
+    files.push(checksums);
+    Ok(files)
+}
+
+fn has_packer(program: &str) -> bool {
+    let is_installed = shell::has_program(program);
+    if !is_installed {
+        eprintln!("xtask: a package was not built, because {program} is missing");
+    }
+    is_installed
+}
+
+/// Returns a list that `sha256sum --check` reads.
+fn list_checksums(files: &[PathBuf]) -> Result<String> {
+    let mut list = String::new();
+    for file in files {
+        let name = file.file_name().context("a file has a name")?;
+        writeln!(list, "{}  {}", digest(&fs::read(file)?), name.display())?;
+    }
+    Ok(list)
+}
+
+fn digest(content: &[u8]) -> String {
+    hex_simd::encode_to_string(Sha256::digest(content), hex_simd::AsciiCase::Lower)
+}
+
+impl<'a> Dist<'a> {
+    pub(crate) fn new(
+        root: &'a Path,
+        binary: &Path,
+        output: &Path,
+        compression: Compression,
+    ) -> Result<Self> {
+        let binary = Binary::open(root, binary)?;
+        Ok(Self { root, binary, output: std::path::absolute(output)?, compression })
     }
 
     /// Builds the tarball, whose `install.sh` installs into `/usr/local`.
     pub(crate) fn tarball(&self) -> Result<PathBuf> {
         let work = self.work_directory()?;
-        let name = format!("mooseng-{}-linux-{}", self.version()?, std::env::consts::ARCH);
+        let name = format!("mooseng-{}-linux-{}", self.binary.version()?, self.architecture().machine());
         let stage = work.path().join(&name);
-        tree::stage(self.root, self.binary, &stage, "/usr/local")?;
+        tree::stage(self.root, &self.binary, &stage, "/usr/local")?;
         tree::copy(&self.root.join("packaging/install.sh"), &stage.join("install.sh"))?;
-        self.copy_scripts(&stage.join("scripts"))?;
+        tree::copy(&self.scripts(), &stage.join("scripts"))?;
         tree::normalize_modes(&stage)?;
         let tarball = self.output.join(format!("{name}.tar.gz"));
         let mut tar = Command::new("tar");
         tar.args(["--create", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-I"]);
-        tar.arg(if self.is_quick { "gzip -n1" } else { "gzip -n9" });
+        tar.arg(format!("gzip {}", self.gzip_options()));
         shell::stdout(tar.arg("--file").arg(&tarball).arg(&name).current_dir(work.path()))?;
         Ok(tarball)
     }
 
+    fn architecture(&self) -> Architecture {
+        self.binary.needs.architecture
+    }
+
+    fn gzip_options(&self) -> &'static str {
+        match self.compression {
+            Compression::Least => "-n1",
+            Compression::Best => "-n9",
+        }
+    }
+
     fn work_directory(&self) -> Result<tempfile::TempDir> {
-        let created = fs::create_dir_all(self.output).and_then(|()| tempfile::tempdir_in(self.output));
+        let created = fs::create_dir_all(&self.output).and_then(|()| tempfile::tempdir_in(&self.output));
         created.with_context(|| format!("create a directory in {}", self.output.display()))
     }
 
-    fn version(&self) -> Result<String> {
-        let printed = shell::stdout(Command::new(self.binary).arg("--version"))?;
-        let version = printed.strip_prefix("mooseng ").and_then(|rest| rest.split_whitespace().next());
-        Ok(version
-            .with_context(|| format!("{} is not the mooseng binary", self.binary.display()))?
-            .to_owned())
-    }
-
-    fn copy_scripts(&self, to: &Path) -> Result<()> {
-        let from = self.root.join("packaging/debian");
-        SCRIPTS.iter().try_for_each(|script| tree::copy(&from.join(script), &to.join(script)))
+    fn scripts(&self) -> PathBuf {
+        self.root.join("packaging/scripts")
     }
 }
 
-/// Returns the newest glibc whose symbol versions a binary names.
-fn glibc_version(binary: &[u8]) -> String {
-    const TAG: &[u8] = b"GLIBC_2.";
-    let minor =
-        |name: &[u8]| str::from_utf8(name.strip_prefix(TAG)?).ok()?.split('.').next()?.parse::<u32>().ok();
-    // The dynamic string table is near the start.
-    let start = &binary[..binary.len().min(1 << 20)];
-    // Rust itself requires 2.17.
-    format!("2.{}", start.split(|byte| *byte == 0).filter_map(minor).fold(17, u32::max))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn newest_glibc_version_is_required() {
-        assert_eq!(glibc_version(b"\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GCC_4.2.0\0"), "2.34");
-        assert_eq!(glibc_version(b"static"), "2.17");
-    }
+/// Both package managers sort a pre-release before its release only with a tilde.
+fn sortable(version: &str) -> String {
+    version.replace('-', "~")
 }

@@ -36,17 +36,18 @@ struct Package {
     manifest_path: PathBuf,
 }
 
-/// Returns the notices. Fails if a crate's notice is missing.
-pub(crate) fn notices(root: &Path) -> Result<String> {
-    render(&dependencies(root)?, &root.join("packaging/notices"))
+/// Returns the notices for a target of Rust. Fails if a crate's notice is missing.
+pub(crate) fn notices(root: &Path, target: &str) -> Result<String> {
+    render(&dependencies(root, target)?, &root.join("packaging/notices"))
 }
 
-fn dependencies(root: &Path) -> Result<Vec<Package>> {
+fn dependencies(root: &Path, target: &str) -> Result<Vec<Package>> {
     let ask = |args: &[&str]| shell::stdout(cargo::command(root, args).args(["--locked", "--color=never"]));
     // Unlike the metadata, the tree omits what only tests and unused features need.
-    let tree = ask(&["tree", "--package=mooseng-cli", "--edges=normal", "--prefix=none"])?;
+    let tree =
+        ask(&["tree", "--package=mooseng-cli", "--edges=normal", "--prefix=none", "--target", target])?;
     let used: BTreeSet<_> = tree.lines().filter_map(|line| line.split(" (").next()).collect();
-    let metadata = ask(&["metadata", "--format-version=1", "--filter-platform=host-tuple"])?;
+    let metadata = ask(&["metadata", "--format-version=1", "--filter-platform", target])?;
     let Metadata { mut packages } = serde_json::from_str(&metadata)?;
     packages.retain(|it| used.contains(&*format!("{} v{}", it.name, it.version)));
     ensure!(packages.len() == used.len(), "`cargo tree` and `cargo metadata` name different crates");

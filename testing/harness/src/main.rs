@@ -1,13 +1,15 @@
-//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench`, `fuzz` and `dist`.
+//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench`, `fuzz`, `dist` and `publish`.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod api;
+mod architecture;
 mod bench;
 mod cargo;
 mod chunks;
 mod cluster;
 mod conda;
 mod csi;
+mod debian;
 mod dist;
 mod emulation;
 mod extra_mount;
@@ -30,6 +32,8 @@ mod status;
 mod suite;
 mod test;
 mod tidy;
+mod tool_cache;
+mod toolchain;
 mod tree;
 mod verify;
 mod wait;
@@ -63,8 +67,13 @@ enum Task {
     Bench(bench::BenchArgs),
     /// Fuzz every decoder.
     Fuzz(fuzz::FuzzArgs),
-    /// Build the Debian package and the tarball.
+    /// Build the Debian package, the RPM, the tarball and the container image.
     Dist(dist::DistArgs),
+    /// Build those for all architectures, and attach them to a release on GitHub.
+    Publish {
+        /// The tag that is checked out, such as v1.2.3.
+        tag: String,
+    },
     /// Write the data fixture of an earlier release with that release's binary.
     Fixture {
         /// The commit of the release.
@@ -120,6 +129,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Bench(args) => bench::run(&root()?, &args, test::run_timed)?,
         Task::Fuzz(args) => fuzz::run(&root()?, &args)?,
         Task::Dist(args) => dist::run(&root()?, &args)?,
+        Task::Publish { tag } => dist::publish::run(&root()?, &tag)?,
         Task::Fixture { release } => fixture::write(&root()?, &release)?,
         Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, steps, full }) => {
             let context = Context { root: root()?, binary, scratch, port_base, full, rounds, seed, steps };

@@ -13,6 +13,7 @@ mod counts;
 mod csi;
 mod dead_mount;
 mod differential;
+mod distribution;
 mod erasure_coding;
 mod exports;
 mod failover;
@@ -68,6 +69,7 @@ mod small_files;
 mod smoke;
 mod snapshots;
 mod soak;
+mod source_tree;
 mod sparse;
 mod sparse_file;
 mod steps;
@@ -210,6 +212,7 @@ const fn suite(
 pub(crate) const SUITES: &[Suite] = &[
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("kernels", Usage::AllCores, |_| minutes(180), kernels::run),
+    suite("distribution", Usage::AllCores, |_| minutes(180), distribution::run),
     suite("kubernetes", Usage::AllCores, |_| minutes(90), kubernetes::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("model", Busy, |context| minutes(5 + 6 * model::rounds(context)), model::run),

@@ -1,5 +1,6 @@
 //! `test`: runs a tier, a shard of the long tier, or the named checks.
 
+mod arm64;
 mod checks;
 mod child;
 mod job;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
+use crate::architecture::Architecture;
 use crate::cargo::{self, BUILD_LIMIT};
 use crate::{javascript, licences, shell, skip, tidy};
 
@@ -13,12 +14,14 @@ pub(crate) fn verify(root: &Path) -> Result<()> {
     let start = Instant::now();
     tidy::run(root)?;
     cargo::run(root, &["fmt", "--all", "--check"])?;
-    licences::notices(root)?;
+    for architecture in Architecture::ALL {
+        licences::notices(root, &architecture.rust_target())?;
+    }
     javascript::check(root)?;
     lint_with(root, "cargo-deny", &["--locked", "check", "bans", "licenses", "sources"])?;
     // All Python programs are tests.
     lint_with(root, "flake8", &["--max-line-length=120", "testing/harness/src"])?;
-    lint_with(root, "actionlint", &[".github/workflows/ci.yml"])?;
+    lint_with(root, "actionlint", &[".github/workflows/ci.yml", ".github/workflows/release.yml"])?;
     shell::visible(clippy(root).args(["--", "-D", "warnings"]), BUILD_LIMIT)?;
     println!("verify: all good in {} s", start.elapsed().as_secs());
     Ok(())

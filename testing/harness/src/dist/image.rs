@@ -6,9 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
-use super::{Dist, tree};
+use super::{Dist, digest, tree};
+use crate::debian::Debian;
 use crate::shell;
 
 const PROGRAM: &str = "usr/bin/mooseng";
@@ -17,22 +17,19 @@ const LIBRARY_PACKAGES: [&str; 2] = ["libc6", "libgcc-s1"];
 
 impl Dist<'_> {
     pub(crate) fn image(&self) -> Result<PathBuf> {
-        let (work, version) = (self.work_directory()?, self.version()?);
+        let work = self.work_directory()?;
+        let version = self.binary.version()?;
         let (files, layout, layer) = ["files", "layout", "layer"].map(|name| work.path().join(name)).into();
         self.stage_image(&files)?;
         pack(&files, &layer)?;
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
+        let architecture = self.architecture().to_string();
         let config = json!({
             "architecture": architecture,
             "os": "linux",
             "config": { "Entrypoint": [format!("/{PROGRAM}")], "Env": ["PATH=/usr/bin"] },
             "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", digest(&fs::read(&layer)?))] },
         });
-        shell::stdout(Command::new("gzip").arg(if self.is_quick { "-n1" } else { "-n9" }).arg(&layer))?;
+        shell::stdout(Command::new("gzip").arg(self.gzip_options()).arg(&layer))?;
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": media_type("manifest.v1+json"),
@@ -51,24 +48,45 @@ impl Dist<'_> {
     }
 
     fn stage_image(&self, files: &Path) -> Result<()> {
-        let (program, documents) = (files.join(PROGRAM), files.join("usr/share/doc"));
-        tree::copy(self.binary, &program)?;
-        shell::stdout(Command::new("strip").arg(&program))
-            .context("strip the binary, which needs binutils")?;
-        let linked = shell::stdout(Command::new("ldd").arg(&program))?;
-        for library in linked.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
-            tree::copy(&Path::new("/").join(library), &files.join(library))?;
-        }
+        let documents = files.join("usr/share/doc/mooseng");
+        self.binary.copy_stripped(&files.join(PROGRAM))?;
         tree::write(&files.join("etc/nsswitch.conf"), "hosts: files dns\n")?;
-        tree::copy(&self.root.join("LICENSE"), &documents.join("mooseng/copyright"))?;
-        tree::stage_notices(self.root, &documents.join("mooseng"))?;
+        tree::copy(&self.root.join("LICENSE"), &documents.join("copyright"))?;
+        tree::stage_notices(self.root, self.architecture(), &documents)?;
+        if self.architecture().is_native() {
+            return self.stage_libraries(Path::new("/"), files);
+        }
+        // The toolchain's glibc gets no security updates.
+        let work = self.work_directory()?;
+        let system = work.path().join("debian");
+        Debian::version_12(self.architecture()).unpack_packages(self.root, &LIBRARY_PACKAGES, &system)?;
+        self.stage_libraries(&system, files)
+    }
+
+    /// Copies the binary's libraries and their licences from the root directory `system`.
+    fn stage_libraries(&self, system: &Path, files: &Path) -> Result<()> {
+        let multiarch = format!("lib/{}-linux-gnu", self.architecture().machine());
+        let find = |name: &str| {
+            let mut candidates =
+                [&multiarch, "lib64", "lib"].into_iter().map(|lib| Path::new(lib).join(name));
+            candidates.find(|path| system.join(path).exists()).with_context(|| format!("{name} is missing"))
+        };
+        for library in &self.binary.needs.libraries {
+            let path = find(library)?;
+            tree::copy(&system.join(&path), &files.join(&path))?;
+        }
+        if let Some(interpreter) = &self.binary.needs.interpreter {
+            // Its own path may be an absolute link, which would lead out of `system`.
+            let name = interpreter.rsplit('/').next().unwrap_or_default();
+            tree::copy(&system.join(find(name)?), &files.join(interpreter.trim_start_matches('/')))?;
+        }
         for package in LIBRARY_PACKAGES {
-            let licence = Path::new("/usr/share/doc").join(package).join("copyright");
-            if licence.exists() {
-                tree::copy(&licence, &documents.join(package).join("copyright"))?;
+            let licence = Path::new("usr/share/doc").join(package).join("copyright");
+            if system.join(&licence).exists() {
+                tree::copy(&system.join(&licence), &files.join(&licence))?;
             } else {
                 eprintln!(
-                    "xtask: the image lacks the licence of {package}, because {} is missing",
+                    "xtask: the image lacks the licence of {package}, because /{} is missing",
                     licence.display()
                 );
             }
@@ -79,10 +97,6 @@ impl Dist<'_> {
 
 fn media_type(kind: &str) -> String {
     format!("application/vnd.oci.image.{kind}")
-}
-
-fn digest(content: &[u8]) -> String {
-    hex_simd::encode_to_string(Sha256::digest(content), hex_simd::AsciiCase::Lower)
 }
 
 /// Stores content under its digest, and returns its descriptor.

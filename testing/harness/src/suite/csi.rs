@@ -8,7 +8,7 @@ use anyhow::Result;
 use super::{Context, Outcome, minutes};
 use crate::cluster::Cluster;
 use crate::conda::{CSI_TOOLS, python};
-use crate::dist::Dist;
+use crate::dist::{Compression, Dist};
 use crate::regions::{HOME, Proxied, Stretched as _};
 use crate::shell;
 
@@ -51,5 +51,5 @@ fn run_step(context: &Context, step: &str, cluster: &Cluster, mount: &Path) -> R
 
 /// Builds the image of a binary.
 pub(super) fn image(context: &Context, binary: &Path, output: &Path) -> Result<PathBuf> {
-    Dist { root: &context.root, binary, output: &std::path::absolute(output)?, is_quick: true }.image()
+    Dist::new(&context.root, binary, output, Compression::Least)?.image()
 }

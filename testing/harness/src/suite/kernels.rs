@@ -1,22 +1,29 @@
 //! Boots Debian's kernels under QEMU, and runs other suites and the recipes of docs/platforms.md there.
 //!
-//! The steps are the versions and the parts. Without a version all are booted, and without a part all run.
+//! The steps are the systems and the parts. Without a system all are booted, and without a part all run.
 
 pub(super) mod guest;
 mod recipes;
+pub(crate) mod systems;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use self::guest::Guest;
+use self::guest::{Guest, Userland};
+use self::systems::{SYSTEMS, System};
 use super::{Context, Outcome, script, tools};
-use crate::emulation;
-
-pub(crate) const VERSIONS: [&str; 2] = ["6.1", "6.12"];
+use crate::architecture::Architecture;
+use crate::toolchain::Toolchain;
+use crate::{emulation, shell};
 
 /// The parts that are other suites, each with the arguments of the task `suite`.
-const SUITES: [(&str, &[&str]); 4] = [
+const SUITES: [(&str, &[&str]); 5] = [
     ("posix", &["pjdfstest"]),
     ("permissions", &["acl"]),
+    // The releases wrote their data on x86-64.
+    ("releases", &["release_data"]),
     ("coherence", &["two_mounts", "--steps", COHERENCE]),
     ("model", &["model", "--rounds", "2"]),
 ];
@@ -24,42 +31,85 @@ const SUITES: [(&str, &[&str]); 4] = [
 const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reader,removed,access,length,gap,dirty gap,dirty page,\
                          new end,listings,capabilities,direct";
 
+/// The parts that run on arm64. The others need programs that its guests lack, and depend on neither the processor nor
+/// the size of a page.
+const ON_ARM64: [&str; 4] = ["fallbacks", "releases", "coherence", "model"];
+const PROGRAMS: [&str; 3] = ["mooseng", "mooseng-script", "mooseng-harness"];
+
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if emulation::is_inside() {
         return recipes::run(context).map(|()| Outcome::Passed);
     }
-    if !cfg!(target_arch = "x86_64") || !rustix::process::geteuid().is_root() {
-        return Ok(Outcome::Skipped("the guests need root on x86-64".into()));
+    if let Some(reason) = obstacle() {
+        return Ok(Outcome::Skipped(reason));
     }
     let recipes = recipes::NAMES.map(|name| (name, vec!["kernels", "--steps", name]));
     let parts: Vec<_> =
         recipes.into_iter().chain(SUITES.map(|(name, words)| (name, words.to_vec()))).collect();
-    let names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
-    drop(context.step_filter(&[&VERSIONS[..], &names].concat())?);
-    let names = selected(context, &names);
-    if names.contains(&"posix") {
-        // The guest has no network.
-        tools::PJDFSTEST.install(&context.root)?;
-    }
-    let programs = [
-        ("mooseng", context.binary.clone()),
-        ("mooseng-script", script::program(context)?),
-        ("mooseng-harness", std::env::current_exe()?),
-    ];
+    let part_names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
+    let system_names = SYSTEMS.map(|system| system.name);
+    drop(context.step_filter(&[&system_names[..], &part_names].concat())?);
+    let part_names = selected(context, &part_names);
+    let system_names = selected(context, &system_names);
+
     let mut failed = Vec::new();
-    for version in selected(context, &VERSIONS) {
-        let guest = Guest::prepare(context, version, &programs)?;
-        for (name, words) in parts.iter().filter(|(name, _)| names.contains(name)) {
-            println!("kernels: Linux {version}: {name}");
+    for system in SYSTEMS.into_iter().filter(|system| system_names.contains(&system.name)) {
+        let guest = prepare(context, system)?;
+        for (part, words) in &parts {
+            if !part_names.contains(part) || !runs_on(part, system.architecture()) {
+                continue;
+            }
+            if *part == "posix" {
+                // The guest has no network.
+                tools::PJDFSTEST.install(&context.root)?;
+            }
+            println!("kernels: {}: {part}", system.name);
             if let Err(error) = guest.run_suite(words) {
                 crate::wait::check_interrupt()?;
-                println!("kernels: Linux {version}: {name}: FAILED: {error:#}");
-                failed.push(format!("{version},{name}"));
+                println!("kernels: {}: {part}: FAILED: {error:#}", system.name);
+                failed.push(format!("{},{part}", system.name));
             }
         }
     }
     ensure!(failed.is_empty(), "repeat with --steps S, for S in {failed:?}");
     Ok(Outcome::Passed)
+}
+
+/// Returns why no guest can run here.
+pub(super) fn obstacle() -> Option<String> {
+    if Architecture::Amd64.is_native() && rustix::process::geteuid().is_root() {
+        return None;
+    }
+    Some("the guests need root on x86-64".into())
+}
+
+fn runs_on(part: &str, architecture: Architecture) -> bool {
+    match architecture {
+        Architecture::Amd64 => part != "releases",
+        Architecture::Arm64 => ON_ARM64.contains(&part),
+    }
+}
+
+/// Prepares a guest that has the [`PROGRAMS`].
+fn prepare(context: &Context, system: System) -> Result<Guest> {
+    if system.architecture().is_native() {
+        let guest = Guest::prepare(context, system, Userland::Host)?;
+        let builds = [context.binary.clone(), script::program(context)?, std::env::current_exe()?];
+        add_programs(&guest, Path::new("strip"), &builds)?;
+        return Ok(guest);
+    }
+    let guest = Guest::prepare(context, system, Userland::Distribution)?;
+    let toolchain = Toolchain::install(&context.root, system.architecture())?;
+    let directory = toolchain.build_debug(&context.root, &PROGRAMS)?;
+    add_programs(&guest, &toolchain.program("strip"), &PROGRAMS.map(|name| directory.join(name)))?;
+    Ok(guest)
+}
+
+fn add_programs(guest: &Guest, strip: &Path, builds: &[PathBuf]) -> Result<()> {
+    for (name, build) in PROGRAMS.iter().zip(builds) {
+        shell::stdout(Command::new(strip).arg("-o").arg(guest.shared.join("bin").join(name)).arg(build))?;
+    }
+    Ok(())
 }
 
 /// Returns those of `all` that the steps name, or all if they name none.

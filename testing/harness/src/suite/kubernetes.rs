@@ -5,7 +5,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::kernels::guest::Guest;
+use super::kernels::guest::{Guest, Userland};
+use super::kernels::systems::LINUX_6_12;
 use super::{Context, Outcome, csi, minutes};
 use crate::conda::python;
 use crate::shell;
@@ -26,7 +27,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     {
         return Ok(Outcome::Skipped("needs root on x86-64, and micromamba to install Kubernetes".into()));
     }
-    let guest = Guest::prepare(context, "6.12", &[])?;
+    let guest = Guest::prepare(context, LINUX_6_12, Userland::Host)?;
     guest.set_job("kubelet.sh", &[])?;
     // Any other program counts as an upgrade.
     let (newer, images) = (context.scratch.join("newer"), guest.shared.join("images"));

@@ -86,6 +86,18 @@ impl Machines {
         shell::stdout(&mut self.in_rack(&self.scratch, &script)).map(drop)
     }
 
+    /// Returns a command that runs QEMU with an interface on the switch.
+    pub(super) fn on_switch(&self, emulator: &Command, number: u8) -> Command {
+        let script = format!(
+            "ip tuntap add tap{number} mode tap; ip link set tap{number} up master switch
+             exec \"$@\" -netdev tap,id=switch,ifname=tap{number},script=no,downscript=no \
+                 -device virtio-net-pci,netdev=switch,romfile=,mac=52:54:00:00:00:{number:02x}"
+        );
+        let mut command = self.in_rack(&self.scratch, &script);
+        command.arg(emulator.get_program()).args(emulator.get_args());
+        command
+    }
+
     /// Sets a file below `/proc/sys/net` of a machine, which `systemd-nspawn` shows it read-only.
     pub(super) fn set_network_sysctl(&self, name: &str, key: &str, value: u32) -> Result<()> {
         let script = format!("nsenter --net=/run/netns/{name} sh -c 'echo {value} >/proc/sys/net/{key}'");

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::machines::Machines;
 
 /// A line such as `moose1# mooseng status`, and the output that the manual shows for it.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Prompt {
     machine: String,
     command: String,
@@ -28,6 +28,11 @@ pub(super) fn blocks(root: &Path, page: &str, heading: &str) -> Result<Vec<Block
 /// Returns the commands of a section as a script, for a test in which one machine plays all parts.
 pub(super) fn script(root: &Path, page: &str, heading: &str) -> Result<String> {
     Ok(blocks(root, page, heading)?.iter().flatten().flat_map(|prompt| [&prompt.command, "\n"]).collect())
+}
+
+/// Returns the same commands for another machine.
+pub(super) fn on_machine(machine: &str, block: &Block) -> Block {
+    block.iter().map(|prompt| Prompt { machine: machine.to_owned(), ..prompt.clone() }).collect()
 }
 
 /// Returns the first block of a page in this language.

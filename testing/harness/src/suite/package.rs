@@ -1,6 +1,8 @@
 //! Installs the release files as an administrator would, starts a cluster from the units, and mounts it.
 
 mod mounts;
+pub(super) mod rpm;
+mod updatedb;
 
 use std::path::Path;
 use std::process::Command;
@@ -8,8 +10,9 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use super::machines::{INSTALL, Init, Machine, Machines};
-use super::{Context, Outcome};
-use crate::dist::Dist;
+use super::{Context, Outcome, source_tree};
+use crate::cluster::{Cluster, Options};
+use crate::dist::{Compression, Dist, FIRST_REVISION};
 use crate::{cargo, shell};
 
 /// The packages have no profile. With the same quick one, all builds from source share their dependencies.
@@ -25,21 +28,43 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
     }
+    let is_selected = context.step_filter(&["deb", "rpm", "source"])?;
+    let runs_all = context.full || !context.steps.is_empty();
+    let runs = |step: &str| is_selected(step) && (runs_all || step == "deb");
     let mut machines = Machines::new(context)?;
-    let output = machines.share();
-    let binary = std::path::absolute(&context.binary)?;
-    let dist = Dist { root: &context.root, binary: &binary, output: &output, is_quick: true };
+    let dist = Dist::new(&context.root, &context.binary, &machines.share(), Compression::Least)?;
     dist.deb()?;
+    if runs("deb") {
+        check_deb(&dist, &mut machines)?;
+    }
+    if runs("rpm") {
+        check_rpm(&dist, &mut machines).with_context(|| machines.log_tails())?;
+    }
+    drop(machines);
+    if runs("source") {
+        build_from_source(context)?;
+    }
+    Ok(Outcome::Passed)
+}
+
+fn check_deb(dist: &Dist<'_>, machines: &mut Machines) -> Result<()> {
     dist.tarball()?;
     let machine = machines.add("moose1", 1, Init::Script)?;
     // Without a network, the daemons listen on localhost.
     machine.run("ip address flush dev eth0")?;
-    use_packages(machine).with_context(|| machine.log_tails())?;
-    drop(machines);
-    if context.full {
-        build_from_source(&context.root, &std::path::absolute(&context.scratch)?)?;
-    }
-    Ok(Outcome::Passed)
+    use_packages(machine).with_context(|| machine.log_tails())
+}
+
+/// Compares the RPM with the Debian package, and installs both beside `updatedb`.
+fn check_rpm(dist: &Dist<'_>, machines: &mut Machines) -> Result<()> {
+    dist.rpm(FIRST_REVISION)?;
+    dist.rpm(FIRST_REVISION + 1)?;
+    updatedb::download(&machines.share())?;
+    let from_deb = rpm::install_deb(machines.add("moose1", 1, Init::Script)?)?;
+    let machine = machines.add("moose1", 1, Init::Script)?;
+    rpm::check(machine, &from_deb)?;
+    updatedb::check_rpm(machine)?;
+    updatedb::check_deb(machines.add("moose1", 1, Init::Script)?)
 }
 
 fn use_packages(machine: &Machine) -> Result<()> {
@@ -79,7 +104,7 @@ fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
         "cd {prefix}/share
          zgrep -q config man/man1/mooseng-mount.1.gz
          test -s man/man1/mooseng.1.gz -a -s man/man1/mooseng-cluster-init.1.gz -a -s man/man1/mooseng-web.1.gz
-         test -s zsh/*/_mooseng -a -s fish/vendor_completions.d/mooseng.fish
+         test -s zsh/site-functions/_mooseng -a -s fish/vendor_completions.d/mooseng.fish
          grep -q '^subtle .*BSD-3-Clause' doc/mooseng/THIRD-PARTY-NOTICES
          grep -q 'Redistributions in binary form' doc/mooseng/THIRD-PARTY-NOTICES
          nm ../bin/mooseng 2>&1 | grep -q 'no symbols'
@@ -111,7 +136,9 @@ fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
 }
 
 /// Verifies every crate's package. Then installs the program as the manual says, from a git URL and from the packages.
-fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
+fn build_from_source(context: &Context) -> Result<()> {
+    let root = &context.root;
+    let scratch = std::path::absolute(&context.scratch)?;
     // Cargo caches the packed crates by version and target directory, so a reused one would verify against old sources.
     let target = scratch.join("target").display().to_string();
     let mut package = cargo::command(root, &["package", "--workspace", "--locked", "--allow-dirty"]);
@@ -133,7 +160,8 @@ fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
         shell::visible(install.arg("--target-dir").arg(&target), cargo::BUILD_LIMIT)?;
         shell::stdout(Command::new(prefix.join("bin/mooseng")).args(["daemon", "master", "--version"]))?;
     }
-    Ok(())
+    let binary = scratch.join("git/bin/mooseng");
+    source_tree::copy_through(root, &mut Cluster::start(&Options { binary, ..context.options() })?)
 }
 
 /// Returns the arguments that install from the unpacked crates in a directory, as if a registry had them.

@@ -9,6 +9,7 @@ mod gateway;
 mod mixed;
 mod named_files;
 mod network;
+mod removal;
 mod site;
 
 use std::time::Instant;
@@ -22,12 +23,13 @@ use super::{Context, Outcome};
 type Procedure = fn(&mut Site<'_>) -> Result<()>;
 
 /// Any can be left out. The later ones change the addresses and machines that the earlier ones name.
-const PROCEDURES: [(&str, Procedure); 9] = [
+const PROCEDURES: [(&str, Procedure); 10] = [
     ("reinstall", reinstall),
     ("disks", change_disks),
     ("mount", upgrade_mount),
     ("boot", boot_order::masters_boot_last),
     ("storage", network::storage_network),
+    ("keys", replace_admin_credentials),
     ("restore", restore),
     ("address", change_address),
     ("renumber", renumber),
@@ -36,9 +38,10 @@ const PROCEDURES: [(&str, Procedure); 9] = [
 /// The last steps, each of which sets up another cluster.
 const MIXED: &str = "mixed";
 const IPV6: &str = "ipv6";
+const REMOVAL: &str = "removal";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let steps = [&PROCEDURES.map(|(name, _)| name)[..], &[MIXED, IPV6]].concat();
+    let steps = [&PROCEDURES.map(|(name, _)| name)[..], &[MIXED, IPV6, REMOVAL]].concat();
     let is_selected = context.step_filter(&steps)?;
     if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
@@ -71,6 +74,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
             result = result.and_then(|()| network::restore_under_name(&mut site));
         }
         result.with_context(|| format!("{}step {IPV6}", site.machines.log_tails()))?;
+    }
+    if is_selected(REMOVAL) && (context.full || !context.steps.is_empty()) {
+        removal::remove_cluster(&mut site)
+            .with_context(|| format!("{}step {REMOVAL}", site.machines.log_tails()))?;
     }
     Ok(Outcome::Passed)
 }
@@ -136,6 +143,41 @@ fn upgrade_mount(site: &mut Site<'_>) -> Result<()> {
     client.until(&format!("{binary} | grep -x /usr/bin/mooseng"))?;
     client.refuses("flock --nonblock --conflict-exit-code 9 /mnt/mooseng/open true", 9, "")?;
     client.expect("echo after >/run/input; flock /mnt/mooseng/open cat /run/output", "before\nafter")
+}
+
+/// Loses the admin key, then has it stolen, and then loses the certificate that has replaced it.
+fn replace_admin_credentials(site: &mut Site<'_>) -> Result<()> {
+    const MASTERS: [&str; 3] = ["moose1", "moose2", "moose3"];
+    const ADMINISTER: &str = "mooseng cluster token list";
+    const AS_THIEF: &str = "mooseng --key-file /share/stolen.key cluster token list";
+    let [derive, revoke, accept, issue, refuse] =
+        site.blocks("security.md", "Replacing an administrator's key")?;
+
+    site.run("moose1", "mv /etc/mooseng/admin.key /share/stolen.key")?;
+    site.machines.refuse("moose1", ADMINISTER, "admin")?;
+    site.follow(&derive)?;
+    site.run("moose1", ADMINISTER)?;
+
+    site.run(CLIENT, AS_THIEF)?;
+    site.follow(&revoke)?;
+    site.machines.refuse(CLIENT, AS_THIEF, "revoked")?;
+    site.run("moose1", ADMINISTER)?;
+
+    site.run("moose1", "mv /etc/mooseng/admin.pem /share/lost.pem")?;
+    site.machines.refuse("moose1", ADMINISTER, "revoked")?;
+    for master in MASTERS {
+        site.follow_on(master, &accept)?;
+    }
+    site.follow(&issue)?;
+    for master in MASTERS {
+        site.follow_on(master, &refuse)?;
+    }
+    site.run("moose1", ADMINISTER)?;
+    site.machines.refuse(CLIENT, AS_THIEF, "revoked")?;
+    site.machines.refuse(CLIENT, "mooseng --cert-file /share/lost.pem cluster token list", "revoked")?;
+
+    // The later procedures use the key.
+    site.run("moose1", "mooseng key allow admin; rm /etc/mooseng/admin.pem /share/stolen.key /share/lost.pem")
 }
 
 /// Replaces all three masters with blank machines. Only the cluster key and store1 are left, and only store1 knows that the

@@ -109,8 +109,11 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program("wirefilter", "vde-wirefilter", &["regions_packets"], &[]),
 ];
 
-/// With `--full`, suite `procedures` boots its machines with this program.
-pub(crate) const NSPAWN: Program = program("systemd-nspawn", "systemd-container", &["procedures"], &[]);
+/// Only the large loads need these.
+pub(crate) const FOR_LARGE_LOADS: [Program; 2] = [
+    program("rpmbuild", "rpm", &["distribution", "package"], &[]),
+    program("systemd-nspawn", "systemd-container", &["procedures"], &[]),
+];
 
 /// Suite `file_systems` makes its disks with these. Only the long tier installs them.
 pub(crate) const MKFS: [Program; 2] = [
@@ -118,18 +121,21 @@ pub(crate) const MKFS: [Program; 2] = [
     program("mkfs.xfs", "xfsprogs", &["file_systems"], &[]),
 ];
 
-/// Two suites boot their guests with these, and run the rest in them. Only the long tier installs them.
-pub(crate) const FOR_GUESTS: [Program; 10] = [
-    program("busybox", "busybox-static", &["kernels", "kubernetes"], &[]),
+/// Some checks emulate other machines with these, and run the rest there. Only the long tier installs them.
+pub(crate) const FOR_GUESTS: [Program; 13] = [
+    program("busybox", "busybox-static", &["distribution", "kernels", "kubernetes"], &[]),
     program("containerd", "containerd", &["kubernetes"], &[]),
     program("cryptsetup", "cryptsetup-bin", &["kernels"], &[]),
-    program("depmod", "kmod", &["kernels", "kubernetes"], &[]),
+    program("depmod", "kmod", &["distribution", "kernels", "kubernetes"], &[]),
     program("exportfs", "nfs-kernel-server", &["kernels"], &[]),
     program("mount.cifs", "cifs-utils", &["kernels"], &[]),
-    program("qemu-system-x86_64", "qemu-system-x86", &["kernels", "kubernetes"], &[]),
+    program("patchelf", "patchelf", &["distribution"], &[]),
+    program("qemu-aarch64", "qemu-user", &["arm64", "distribution"], &[]),
+    program("qemu-system-aarch64", "qemu-system-arm", &["distribution", "kernels"], &[]),
+    program("qemu-system-x86_64", "qemu-system-x86", &["distribution", "kernels", "kubernetes"], &[]),
     program("smbclient", "smbclient", &["kernels"], &[]),
     program("smbd", "samba", &["kernels"], &[]),
-    program("xz", "xz-utils", &["kernels", "kubernetes"], &[]),
+    program("xz", "xz-utils", &["distribution", "kernels", "kubernetes"], &[]),
 ];
 
 /// A test tool from crates.io. The crate, its program and any suite that runs it have the same name.

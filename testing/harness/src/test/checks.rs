@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::job::Load;
-use super::simulator;
+use super::{arm64, simulator};
 use crate::cargo::{self, BUILD_LIMIT};
 use crate::suite::Usage::{AllCores, Exclusive};
 use crate::suite::{Outcome, Usage};
@@ -43,6 +43,7 @@ pub(super) const CHECKS: &[Check] = &[
     Check { name: "simulator", usage: AllCores, run: |context| simulator::tests(context).map(passed) },
     Check { name: "explore", usage: AllCores, run: |context| simulator::explore(context).map(passed) },
     Check { name: "histories", usage: AllCores, run: |context| simulator::histories(context).map(passed) },
+    Check { name: "arm64", usage: AllCores, run: arm64::check },
     Check { name: "doc", usage: Exclusive, run: doc },
     Check { name: "rustdoc", usage: Exclusive, run: rustdoc },
     Check { name: "bare_client", usage: Exclusive, run: bare_client },

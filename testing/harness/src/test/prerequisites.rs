@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use super::job::{Job, Load, Work};
-use crate::suite::tools::{FOR_GUESTS, MKFS, NSPAWN, PROGRAMS, Program};
+use crate::suite::tools::{FOR_GUESTS, FOR_LARGE_LOADS, MKFS, PROGRAMS, Program};
 use crate::{mounts, shell};
 
 /// The only suite that needs no FUSE.
@@ -93,8 +93,10 @@ fn missing_programs(jobs: &[&Job], is_installed: impl Fn(&str) -> bool) -> Vec<&
         .chain(&FOR_GUESTS)
         .chain(&MKFS)
         .filter(|program| jobs.iter().any(|job| uses(job, program)));
-    let boots_systemd = jobs.iter().any(|job| job.load == Load::Large && uses(job, &NSPAWN));
-    used.chain(boots_systemd.then_some(&NSPAWN)).filter(|program| !is_installed(program.name)).collect()
+    let used_by_large_loads = FOR_LARGE_LOADS
+        .iter()
+        .filter(|program| jobs.iter().any(|job| job.load == Load::Large && uses(job, program)));
+    used.chain(used_by_large_loads).filter(|program| !is_installed(program.name)).collect()
 }
 
 fn describe(programs: &[&Program]) -> String {
@@ -134,7 +136,7 @@ mod tests {
     fn programs_refer_to_existing_checks_and_ci_installs_them() {
         let script = std::fs::read_to_string(crate::root().unwrap().join(".ci/run")).unwrap();
         for Program { name, package, required_by, optional_for } in
-            PROGRAMS.iter().chain(&FOR_GUESTS).chain(&MKFS).chain([&NSPAWN])
+            PROGRAMS.iter().chain(&FOR_GUESTS).chain(&MKFS).chain(&FOR_LARGE_LOADS)
         {
             assert!(required_by.iter().chain(*optional_for).all(|check| job(check).name() == *check));
             assert!(script.contains(&format!("[{name}]={package}")), ".ci/run lacks {name}");

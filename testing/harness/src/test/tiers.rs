@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::job::{Job, Load};
 use super::simulator::HISTORY_STEPS;
-use crate::suite::kernels;
+use crate::suite::kernels::systems::SYSTEMS;
 use crate::{release, stall};
 
 /// `cargo xtask test`. These need no root, no download and no git history.
@@ -56,6 +56,8 @@ const LARGE: &[&str] = &[
     "soak counts",
     "explore",
     "api",
+    "arm64",
+    "distribution",
     "fuzz",
     "model",
 ];
@@ -103,7 +105,7 @@ pub(super) fn shards() -> Result<Vec<Stage>> {
     shards.extend(LARGE.iter().map(|names| jobs(names, Load::Large)));
     shards.push(jobs(&format!("smoke {}", stall::SUITES.join(" ")), Load::Timed));
     shards.extend(release::ROLLING.map(|commit| one_step("rolling_upgrade", commit.to_owned())));
-    shards.extend(kernels::VERSIONS.map(|version| one_step("kernels", version.to_owned())));
+    shards.extend(SYSTEMS.map(|system| one_step("kernels", system.name.to_owned())));
     shards.extend(HISTORY_STEPS.map(|step| one_step("histories", step.to_string())));
     (1..).zip(shards).map(|(number, jobs)| Ok(Stage::new(format!("shard {number}"), jobs?))).collect()
 }
@@ -155,6 +157,8 @@ mod tests {
         let left = Work::all().map(Work::name).filter(|name| reached.iter().all(|job| job.name() != *name));
         let longest = [
             "api",
+            "arm64",
+            "distribution",
             "explore",
             "file_systems",
             "fuzz",

@@ -29,10 +29,7 @@ const COMPARE: &str = "mkdir -p /mnt/fresh; mooseng mount /mnt/fresh
 
 /// Replaces all machines with a cluster of mixed hosts.
 pub(super) fn set_up(site: &mut Site<'_>) -> Result<()> {
-    let names: Vec<String> = site.machines.names().map(str::to_owned).collect();
-    names.iter().try_for_each(|name| site.machines.destroy(name))?;
-    // An earlier step may have renumbered the network.
-    site.move_to_network("10.0.0")?;
+    site.clear()?;
     HOSTS.iter().try_for_each(|name| provide(site, name))?;
     site.follow_section(PAGE, "Setting up mixed hosts")?;
     site.run("moose1", "mooseng config set encode_delay 1s")?;

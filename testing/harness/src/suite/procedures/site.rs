@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, anyhow};
 
-use crate::dist::Dist;
+use crate::dist::{Compression, Dist};
 use crate::suite::Context;
 use crate::suite::machines::{INSTALL, Init, Machines};
 use crate::suite::manual::{self, Block, Reader};
@@ -32,13 +32,22 @@ pub(super) struct Site<'a> {
 impl<'a> Site<'a> {
     /// Builds the package. There is no machine yet.
     pub(super) fn new(context: &'a Context) -> Result<Self> {
-        let (machines, binary) = (Machines::new(context)?, std::path::absolute(&context.binary)?);
-        Dist { root: &context.root, binary: &binary, output: &machines.share(), is_quick: true }.deb()?;
+        let machines = Machines::new(context)?;
+        Dist::new(&context.root, &context.binary, &machines.share(), Compression::Least)?.deb()?;
         Ok(Self { context, machines, reader: Reader::new("procedures"), network: "10.0.0" })
     }
 
     pub(super) fn has_systemd(&self) -> bool {
         self.context.full
+    }
+
+    /// Destroys all machines, and returns to the first network.
+    pub(super) fn clear(&mut self) -> Result<()> {
+        let names: Vec<String> = self.machines.names().map(str::to_owned).collect();
+        for name in names {
+            self.machines.destroy(&name)?;
+        }
+        self.move_to_network("10.0.0")
     }
 
     /// Boots blank machines, and installs the package.
@@ -91,6 +100,11 @@ impl<'a> Site<'a> {
 
     pub(super) fn follow(&mut self, block: &Block) -> Result<()> {
         self.reader.follow(&self.machines, block)
+    }
+
+    /// Follows a block that the manual shows for one host, but prescribes for several.
+    pub(super) fn follow_on(&mut self, host: &str, block: &Block) -> Result<()> {
+        self.reader.follow(&self.machines, &manual::on_machine(host, block))
     }
 
     pub(super) fn follow_section(&mut self, page: &str, heading: &str) -> Result<()> {
