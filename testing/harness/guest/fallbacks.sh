@@ -6,9 +6,9 @@ mkdir "$A/limited"
 admin quota set /limited --bytes 4MiB
 mooseng mount -o exclusive,log_file="$TMPDIR/log" /mnt/mooseng
 case $(uname -r) in
-    5.10.*) expected='off="kernel_leases,direct_mmap,resend,write_back_cache"' ;;
-    6.1.*) expected='off="direct_mmap,resend,write_back_cache"' ;;
-    *) expected='off=""' ;;
+    5.10.*) expected='off="kernel_leases,direct_mmap,resend,syncfs,write_back_cache"' ;;
+    6.1.*) expected='off="direct_mmap,resend,syncfs,write_back_cache"' ;;
+    *) expected='off="syncfs"' ;;
 esac
 eventually grep "kernel features" "$TMPDIR/log"
 grep -F "$expected" "$TMPDIR/log"

@@ -103,7 +103,7 @@ fn oldest_glibc(context: &Context, machines: &mut Machines) -> Result<()> {
 }
 
 fn rpm(_: &Context, machines: &mut Machines) -> Result<()> {
-    let machine = machines.add("moose1", 1, Init::Script)?;
+    let machine = machines.add("moose1", 1, Init::Systemd)?;
     package::rpm::record_base_system(machine)?;
     machine.run("rpm --install /share/*.x86_64.rpm")?;
     machine.run(UNPACK_SOURCE)?;

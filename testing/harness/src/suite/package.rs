@@ -61,7 +61,8 @@ fn check_rpm(dist: &Dist<'_>, machines: &mut Machines) -> Result<()> {
     dist.rpm(FIRST_REVISION + 1)?;
     updatedb::download(&machines.share())?;
     let from_deb = rpm::install_deb(machines.add("moose1", 1, Init::Script)?)?;
-    let machine = machines.add("moose1", 1, Init::Script)?;
+    // rpm resets PATH, so its scripts would not find the stand-in for `systemctl`.
+    let machine = machines.add("moose1", 1, Init::Systemd)?;
     rpm::check(machine, &from_deb)?;
     updatedb::check_rpm(machine)?;
     updatedb::check_deb(machines.add("moose1", 1, Init::Script)?)

@@ -112,7 +112,7 @@ pub(crate) const PROGRAMS: &[Program] = &[
 /// Only the large loads need these.
 pub(crate) const FOR_LARGE_LOADS: [Program; 2] = [
     program("rpmbuild", "rpm", &["distribution", "package"], &[]),
-    program("systemd-nspawn", "systemd-container", &["procedures"], &[]),
+    program("systemd-nspawn", "systemd-container", &["distribution", "package", "procedures"], &[]),
 ];
 
 /// Suite `file_systems` makes its disks with these. Only the long tier installs them.
