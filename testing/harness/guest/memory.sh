@@ -21,7 +21,11 @@ with open(sys.argv[1], "rb") as source, open(sys.argv[2], "w+b") as target:
         source.readinto(mapping)
         mapping.flush()' "$TMPDIR/source" /mnt/mooseng/mapped
     # Each of these is smaller than the mount, and together they exceed the limit.
-    for _ in $(seq 12); do limited python3 -S -c 'import time; kept = b"x" * (8 << 20); time.sleep(15)' & done
+    # Linux 5.10 lets the survivors evict each other's code for many minutes, so their time is limited.
+    for _ in $(seq 12); do
+        timeout --signal=KILL 60 sh -c 'echo 0 >"$0"; exec "$@"' "$group/cgroup.procs" \
+            python3 -S -c 'import time; kept = b"x" * (8 << 20); time.sleep(15)' &
+    done
     wait
     fails grep -qx 'oom_kill 0' "$group/memory.events"
     is "$(mount_processes)" "$processes"

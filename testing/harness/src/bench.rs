@@ -321,6 +321,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
             class: None,
             local_reads: !args.remote_reads && rtt.is_none() && !matches!(args.suite, Some(SuiteName::Delay)),
             plaintext: false,
+            mount_setting: None,
         };
         port_base += mooseng::PORTS;
         setup
@@ -354,6 +355,9 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
             Peer::Plaintext => {
                 start(name, Setup { plaintext: true, class: args.class.clone(), ..usual(built()?) })?
             }
+            Peer::NoKernelLeases => start(name, usual(built()?).with("kernel_leases", "false"))?,
+            Peer::CachedWrites => start(name, usual(built()?).with("cache_writes", "true"))?,
+            Peer::Exclusive => start(name, usual(built()?).with("exclusive", "true"))?,
             Peer::Remote => start(name, Setup { local_reads: false, ..usual(built()?) })?,
         });
     }

@@ -201,6 +201,12 @@ pub(crate) enum Peer {
     Remote,
     /// This build without encryption.
     Plaintext,
+    /// This build as on a kernel without the feature `kernel_leases`.
+    NoKernelLeases,
+    /// This build with writes through the page cache, as on a kernel without `direct_mmap` and `write_back_cache`.
+    CachedWrites,
+    /// This build with an exclusive mount.
+    Exclusive,
 }
 
 impl Peer {
@@ -220,6 +226,9 @@ impl Peer {
             Self::Coded => "coded",
             Self::Remote => "remote",
             Self::Plaintext => "plaintext",
+            Self::NoKernelLeases => "no-kernel-leases",
+            Self::CachedWrites => "cached-writes",
+            Self::Exclusive => "exclusive",
             Self::Empty => "empty",
         }
     }

@@ -46,6 +46,14 @@ pub(super) struct Setup {
     pub(super) local_reads: bool,
     /// Whether traffic is left unencrypted.
     pub(super) plaintext: bool,
+    /// A key of the mount's configuration, and its value.
+    pub(super) mount_setting: Option<(&'static str, &'static str)>,
+}
+
+impl Setup {
+    pub(super) fn with(self, key: &'static str, value: &'static str) -> Self {
+        Self { mount_setting: Some((key, value)), ..self }
+    }
 }
 
 pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<MooseNg> {
@@ -63,6 +71,9 @@ pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<
         cluster.remount_with("fsync", "'memory'")?;
     }
     cluster.remount_with("local_reads", &setup.local_reads.to_string())?;
+    if let Some((key, value)) = setup.mount_setting {
+        cluster.remount_with(key, value)?;
+    }
     if let Some(class) = &setup.class {
         let mut set = cluster.mooseng(&["file", "class", "--set", class]);
         shell::stdout_within(set.arg(cluster.mount_point()), LIMIT)?;

@@ -13,7 +13,7 @@ use crate::shell;
 use crate::suite::{Context, manual};
 
 /// Each has a script in `testing/harness/guest`.
-pub(super) const NAMES: [&str; 6] = ["fallbacks", "crash", "nfs", "samba", "luks", "memory"];
+pub(super) const NAMES: [&str; 7] = ["fallbacks", "requests", "crash", "nfs", "samba", "luks", "memory"];
 const PAGE: &str = "platforms.md";
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 
