@@ -65,7 +65,7 @@ pub(crate) trait FrontEnd: Debug + Send + Sync {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Duties {
     pub(crate) has_acls: bool,
-    /// Whether set-user-ID and set-group-ID are cleared here, rather than by a kernel.
+    /// Whether set-user-ID and set-group-ID are cleared here at a change of owner, rather than by a kernel.
     pub(crate) drops_privileges: bool,
     /// Whether a kernel checks permissions first.
     pub(crate) kernel_checks: bool,

@@ -27,7 +27,9 @@ pub(crate) enum Cause {
 impl CellFs {
     /// The mode that an object must get; `None` if it keeps its mode.
     pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<Option<u16>> {
-        if !self.duties.drops_privileges {
+        // A kernel that clears the bits itself still misses a write that bypasses its cache, and a squashed root.
+        let changes_content = matches!(cause, Cause::UnprivilegedWrite | Cause::Allocate);
+        if !self.duties.drops_privileges && !changes_content {
             return Ok(None);
         }
         let open = self.client.inodes.loaded_attr(inode);
