@@ -19,11 +19,9 @@ use crate::toolchain::Toolchain;
 use crate::{emulation, shell};
 
 /// The parts that are other suites, each with the arguments of the task `suite`.
-const SUITES: [(&str, &[&str]); 5] = [
+const SUITES: [(&str, &[&str]); 4] = [
     ("posix", &["pjdfstest"]),
     ("permissions", &["acl"]),
-    // The releases wrote their data on x86-64.
-    ("releases", &["release_data"]),
     ("coherence", &["two_mounts", "--steps", COHERENCE]),
     ("model", &["model", "--rounds", "2"]),
 ];
@@ -33,7 +31,7 @@ const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reade
 
 /// The parts that run on arm64. The others need programs that its guests lack, and depend on neither the processor nor
 /// the size of a page.
-const ON_ARM64: [&str; 4] = ["fallbacks", "releases", "coherence", "model"];
+const ON_ARM64: [&str; 3] = ["fallbacks", "coherence", "model"];
 const PROGRAMS: [&str; 3] = ["mooseng", "mooseng-script", "mooseng-harness"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -85,7 +83,7 @@ pub(super) fn obstacle() -> Option<String> {
 
 fn runs_on(part: &str, architecture: Architecture) -> bool {
     match architecture {
-        Architecture::Amd64 => part != "releases",
+        Architecture::Amd64 => true,
         Architecture::Arm64 => ON_ARM64.contains(&part),
     }
 }

@@ -154,7 +154,7 @@ fn replace_admin_credentials(site: &mut Site<'_>) -> Result<()> {
         site.blocks("security.md", "Replacing an administrator's key")?;
 
     site.run("moose1", "mv /etc/mooseng/admin.key /share/stolen.key")?;
-    site.machines.refuse("moose1", ADMINISTER, "key")?;
+    site.machines.refuse("moose1", ADMINISTER, "mooseng key admin")?;
     site.follow(&derive)?;
     site.run("moose1", ADMINISTER)?;
 

@@ -16,7 +16,7 @@ use crate::shell::{self, Finished};
 use crate::suite::differential::{Library, unshare_working_directory};
 use crate::suite::script::Script;
 use crate::suite::syscall::spawn_with_own_descriptors;
-use crate::wait;
+use crate::{emulation, wait};
 
 /// A step that takes longer hangs. Most faults last until their steps have ended, so none can wait them out.
 pub(super) const STEP_LIMIT: Duration = Duration::from_secs(90);
@@ -114,7 +114,9 @@ impl<'a> Driver<'a> {
                     reply.send(shell::finish(&mut command, STEP_LIMIT).context("hang")?).ok();
                 }
                 Ok(Message::Done(result)) => return result,
-                Err(RecvTimeoutError::Timeout) if heard.elapsed() < STEP_LIMIT => continue,
+                Err(RecvTimeoutError::Timeout) if heard.elapsed() < emulation::stretched(STEP_LIMIT) => {
+                    continue;
+                }
                 Err(RecvTimeoutError::Timeout) => {
                     bail!("hang: {}", self.record.history.last().map_or("", |it| it))
                 }
