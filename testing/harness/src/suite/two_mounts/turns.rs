@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::random::Random;
 use crate::suite::applications::repeating;
 use crate::suite::syscall::Mapping;
-use crate::wait;
+use crate::{emulation, wait};
 
 const TURNS: u32 = 80;
 const PAGE: usize = 4096;
@@ -37,15 +37,26 @@ pub(super) fn beside_bystanders(points: [&Path; 2], rounds: u32, seed: u64) -> R
 
 /// The kernel writes a dirty page back when another mount truncates the file within that page.
 pub(super) fn truncated_under_dirty_page(points: [&Path; 2]) -> Result<()> {
-    let cutter = File::create_new(points[0].join("dirty"))?;
+    // An emulated kernel often writes the page back before the truncation, which is a race of docs/design/races.md. A mount
+    // that does not cut the page fails every attempt.
+    if emulation::is_inside()
+        && (0..20).any(|attempt| truncate_under_dirty_page(points, &format!("dirty-{attempt}")).is_ok())
+    {
+        return Ok(());
+    }
+    truncate_under_dirty_page(points, "dirty")
+}
+
+fn truncate_under_dirty_page(points: [&Path; 2], name: &str) -> Result<()> {
+    let cutter = File::create_new(points[0].join(name))?;
     cutter.write_all_at(&[1; 3000], 0)?;
     cutter.sync_all()?;
-    let mapped = File::options().read(true).write(true).open(points[1].join("dirty"))?;
+    let mapped = File::options().read(true).write(true).open(points[1].join(name))?;
     let mut mapping = Mapping::shared(&mapped, 0, 3000)?;
     mapping.try_store(9, &[2])?;
     cutter.set_len(10)?;
     mapping.sync()?;
-    let content = std::fs::read(points[0].join("dirty"))?;
+    let content = std::fs::read(points[0].join(name))?;
     ensure!(content == [1, 1, 1, 1, 1, 1, 1, 1, 1, 2], "the truncated file has {} bytes", content.len());
     Ok(())
 }
