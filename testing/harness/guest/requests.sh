@@ -33,8 +33,8 @@ for call in lambda: os.stat(path), read, lambda: output.write(b"x" * 4096):
 
 # A stat, an open with a read and a close, and a write; on an ordinary and on an exclusive mount.
 case $(uname -r) in
-    5.10.*) expected="" ;;
-    6.1.*) expected="" ;;
-    *) expected="" ;;
+    5.10.*) expected="3 6 2, 3 6 2" ;;
+    6.1.*) expected="0 2 1, 0 2 1" ;;
+    *) expected="0 2 1, 0 4 0" ;;
 esac
 is "$(count defaults), $(count exclusive)" "$expected"

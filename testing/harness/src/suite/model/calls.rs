@@ -5,6 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use mooseng_types::{CHUNK_SIZE, INLINE_MAX};
+use rustix::fs::FallocateFlags;
 use rustix::fs::{FlockOperation, OFlags, RenameFlags};
 use rustix::io::Errno;
 
@@ -13,6 +14,7 @@ use super::run::{NAMES, Run, USERS};
 use super::state::{self, Id, Object, WINDOW, is_live};
 use super::swarm::Element;
 use crate::s3::PART_BYTES;
+use crate::shell;
 use crate::suite::differential::{Bits, FileCall, PathCall};
 use crate::suite::sparse_file::{FALLOCATE_MODES, near_boundary, pattern};
 use crate::suite::syscall::Mapping;
@@ -129,6 +131,10 @@ impl<'a> Run<'a> {
     pub(super) fn allocate(&mut self) -> Result<bool> {
         let handle = self.writer()?;
         let ((offset, length), mode) = (self.range(handle.id), self.pick(&FALLOCATE_MODES));
+        // An earlier kernel refuses this mode for every FUSE file system.
+        if mode.contains(FallocateFlags::ZERO_RANGE) && !shell::kernel_is_at_least([5, 14]) {
+            return Ok(false);
+        }
         self.note(format_args!("fallocate {handle}, {length} at {offset}, {mode:?}"));
         handle.call(FileCall::Fallocate { mode, offset, length })?;
         self.tree.objects[handle.id].content.fallocate(mode, offset, length);
