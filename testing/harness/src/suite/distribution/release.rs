@@ -18,8 +18,9 @@ const GH: &str = r#"#!/bin/sh
 [ "$1 $2 $3" = "release create $TAG" ] || exit 2
 for argument; do [ ! -f "$argument" ] || cp "$argument" "$UPLOADS"; done
 "#;
-/// Checks out the last commit of `$0` and tags it. The build of an earlier run stays.
-const CHECK_OUT: &str = r#"git init -q; git fetch -q --no-tags "$0" HEAD; git checkout -qf FETCH_HEAD
+/// Checks out the last commit of `$0` and tags it. The build of an earlier run stays, but any checkout links it again.
+const CHECK_OUT: &str = r#"git init -q; git fetch -q --no-tags "$0" HEAD
+                           [ "$(git rev-parse HEAD)" = "$(git rev-parse FETCH_HEAD)" ] || git checkout -qf FETCH_HEAD
                            git clean -qfd; git -c tag.gpgSign=false tag -f "$1""#;
 
 /// Leaves the files of the release in `uploads`.
