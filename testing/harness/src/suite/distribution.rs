@@ -16,8 +16,8 @@ use super::machines::{Init, Machine, Machines};
 use super::{Context, Outcome, kernels, package, source_tree};
 use crate::architecture::Architecture;
 use crate::cluster::{Cluster, Options};
-use crate::shell;
 use crate::toolchain::Toolchain;
+use crate::{shell, wait};
 
 type Step = fn(&Context, &mut Machines) -> Result<()>;
 
@@ -44,12 +44,16 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut archive = Command::new("git");
     archive.current_dir(&context.root).args(["archive", "HEAD", "--output"]).arg(share.join("source.tar"));
     shell::stdout(&mut archive)?;
-    for (name, step) in STEPS {
-        if is_selected(name) {
-            println!("distribution: {name}");
-            step(context, &mut machines).with_context(|| format!("{}step {name}", machines.log_tails()))?;
+    let mut failed = Vec::new();
+    for (name, step) in STEPS.into_iter().filter(|(name, _)| is_selected(name)) {
+        println!("distribution: {name}");
+        if let Err(error) = step(context, &mut machines) {
+            wait::check_interrupt()?;
+            println!("{}distribution: {name}: FAILED: {error:#}", machines.log_tails());
+            failed.push(name);
         }
     }
+    ensure!(failed.is_empty(), "these steps failed: {failed:?}");
     Ok(Outcome::Passed)
 }
 
@@ -111,7 +115,7 @@ fn rpm(_: &Context, machines: &mut Machines) -> Result<()> {
     // rpm installs a package only on its own architecture, so this one can merely be read.
     machine.expect("rpm --query --package --queryformat '%{ARCH}' /share/*.aarch64.rpm", "aarch64")?;
     machine.run(
-        "rpm2archive - </share/mooseng-*.aarch64.rpm | tar -xzO ./usr/bin/mooseng >from-rpm
+        "cat /share/*.aarch64.rpm | rpm2archive - | tar -xzO ./usr/bin/mooseng >from-rpm
                  dpkg-deb --fsys-tarfile /share/*_arm64.deb | tar -xO ./usr/bin/mooseng | cmp from-rpm",
     )?;
     machines.destroy("moose1")
