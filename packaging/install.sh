@@ -13,6 +13,11 @@ case "$*" in
     *) echo "usage: $0 [--remove]" >&2; exit 2 ;;
 esac
 [ "$(id -u)" = 0 ] || { echo "$0: run it as root" >&2; exit 1; }
+# Both have the same units and helpers, so removing either would stop the other's servers and break its mounts.
+if [ -x /usr/lib/mooseng/mfs-links ] && [ -x /usr/bin/mooseng ]; then
+    echo "$0: the package mooseng is installed: remove it first. Its data and configuration stay." >&2
+    exit 1
+fi
 
 if [ "$*" = --remove ]; then
     MOOSENG_PREFIX=$prefix sh scripts/prerm remove

@@ -70,7 +70,7 @@ pub(crate) struct UpArgs {
     /// Do not mount; serve only S3, the web view and the client library
     #[arg(long)]
     no_mount: bool,
-    /// First port to use on 127.0.0.1, or with regions on 127.0.N.1 [default: 9421]
+    /// First port of a new cluster on 127.0.0.1, or with regions on 127.0.N.1 [default: 9421]
     #[arg(long)]
     port_base: Option<u16>,
     /// Restart daemons that die
@@ -110,7 +110,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         port_base: args.port_base,
         regions: RegionOptions { count: args.regions, rtt_ms: args.rtt, tiebreaker: args.tiebreaker },
     };
-    let layout = Layout::load_or_create(&data, &options)?;
+    let layout = open_layout(&data, &options)?;
     relocate::relocate(&data, &layout)?;
     layout.write_keys(&data)?;
     layout.write_configs(&data, &mount)?;
@@ -119,7 +119,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     if mounting == Mounting::Wanted {
         check_mount_points(&mount, &mounts)?;
     }
-    check_ports_are_free(&layout)?;
+    check_ports_are_free(&layout, "Stop the program that has it, such as the original of a copied cluster")?;
     let links = layout.regions.as_ref().map(|regions| Links::start(&data, regions)).transpose()?;
     let masters = administrator(target, &data, &layout)?;
     let serve = || {
@@ -209,14 +209,26 @@ fn check_mount_points(mount: &Path, mounts: &[Mount]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Loads the cluster in `data`, or creates one whose ports are free.
+fn open_layout(data: &Path, options: &LayoutOptions) -> anyhow::Result<Layout> {
+    let is_new = Layout::load(data)?.is_none();
+    let layout = Layout::load_or_create(data, options)?;
+    if is_new && let Err(error) = check_ports_are_free(&layout, "Choose other ports with --port-base") {
+        // A cluster keeps its ports, so the next attempt must create it again.
+        std::fs::remove_file(data.join(layout::LAYOUT_FILE))?;
+        return Err(error);
+    }
+    Ok(layout)
+}
+
 /// A copy of a cluster has the original's addresses, id and keys. While the original runs, the copy's mount would use it.
-fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
+fn check_ports_are_free(layout: &Layout, remedy: &str) -> anyhow::Result<()> {
     for master in &layout.masters {
         let address = &master.address;
         ensure!(
             !std::net::TcpListener::bind(address)
                 .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse),
-            "{} cannot listen on {address}: the port is in use. Stop the program that has it, such as the original of a copied cluster",
+            "{} cannot listen on {address}: the port is in use. {remedy}",
             master.name
         );
     }

@@ -1,20 +1,23 @@
 //! `mooseng key`: derives keys for roles that must not have the cluster key, and revokes the shared keys.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use mooseng_env::owner::AsOwner;
-use mooseng_env::secret::{self, Secret};
+use mooseng_env::secret::Secret;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::change_security_request::Change;
 use mooseng_protocol::principal::{Keyring, Role};
 
 use super::tls::ChangeArgs;
 use crate::command::confirm::confirm;
+use crate::layout::CLUSTER_KEY;
 use crate::machine::Machine;
 use crate::{Target, admin, output};
+
+const FROM_DEFAULT: &str = "/etc/mooseng/cluster.key";
 
 /// The role of a derived key.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -37,7 +40,7 @@ pub(crate) struct KeyArgs {
     #[arg(ignore_case = true, required = true)]
     role: Option<KeyRole>,
     /// Read the cluster key from this file
-    #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/cluster.key")]
+    #[arg(long, value_name = "FILE", default_value = FROM_DEFAULT)]
     from: PathBuf,
     /// Write the key to this file, readable only by its owner
     #[arg(long, value_name = "FILE", required = true)]
@@ -99,7 +102,7 @@ impl SharedKey {
 
 pub(crate) fn run(target: &Target, args: &KeyArgs) -> anyhow::Result<ExitCode> {
     match &args.command {
-        None => return derive(args),
+        None => return derive(args, target.data.as_deref()),
         Some(KeyCommand::Allow { key, options }) => {
             let (name, key, _) = key.describe();
             let result = format!("the {name} key is accepted");
@@ -117,9 +120,14 @@ pub(crate) fn run(target: &Target, args: &KeyArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn derive(args: &KeyArgs) -> anyhow::Result<ExitCode> {
+/// `data` is the directory of an `up`, whose key is used on a machine that has none.
+fn derive(args: &KeyArgs, data: Option<&Path>) -> anyhow::Result<ExitCode> {
     let (role, path) = args.role.zip(args.to.as_ref()).context("name a role, and a file with --to")?;
-    let cluster_key = Secret::load(&args.from, secret::REMEDY)?;
+    let from = match data {
+        Some(data) if args.from == Path::new(FROM_DEFAULT) && !args.from.exists() => data.join(CLUSTER_KEY),
+        _ => args.from.clone(),
+    };
+    let cluster_key = Secret::load(&from, "run this command as root on a master, or correct --from")?;
     let keys = Keyring::derive(cluster_key.bytes());
     let of = |role: Role| (role.name(), *keys.of(role).bytes());
     let (role, mut bytes) = match role {
@@ -171,13 +179,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         let key = |role, to: &str, force| {
-            derive(&KeyArgs {
-                command: None,
-                role: Some(role),
-                from: path("cluster"),
-                to: Some(path(to)),
-                force,
-            })
+            let args =
+                KeyArgs { command: None, role: Some(role), from: path("cluster"), to: Some(path(to)), force };
+            derive(&args, None)
         };
         let digits = "5a".repeat(32);
         fs::write(path("cluster"), &digits).unwrap();

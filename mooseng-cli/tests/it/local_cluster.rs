@@ -47,3 +47,23 @@ fn directory_of_another_user_is_used_only_if_named_needs_root() {
     assert!(message.contains("belongs to another user"), "{message}");
     laptop.run("mooseng --data mooseng-data cluster status");
 }
+
+#[test]
+fn key_is_derived_from_that_of_the_local_cluster() {
+    let master = Host::master();
+    let laptop = Host::new();
+    add_data_directory(&laptop, &master);
+    fs::copy(master.path("etc/mooseng/cluster.key"), laptop.path("mooseng-data/cluster.key")).unwrap();
+    laptop.run("mooseng key admin --to derived");
+    laptop.run("cmp derived mooseng-data/admin.key");
+}
+
+#[test]
+fn up_on_busy_ports_leaves_no_cluster() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+    let laptop = Host::new();
+    let message = laptop.fail(&format!("mooseng up --no-mount --port-base {port}"));
+    assert!(message.contains("--port-base"), "{message}");
+    assert!(!laptop.path("mooseng-data/cluster.toml").exists());
+}

@@ -72,7 +72,10 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
         }
         Command::Batch(batch) => {
             let (subject, first) = describe(state, batch.changes().first()?)?;
-            Some((subject, format!("{first}, with {} more", batch.changes().len() - 1)))
+            match batch.changes().len() - 1 {
+                0 => Some((subject, first)),
+                others => Some((subject, format!("{first}, with {others} more"))),
+            }
         }
         Command::Name(NameCommand::Resolve(it)) => Some((
             "conflict".into(),

@@ -7,8 +7,9 @@ use crate::role::Role;
 
 /// The advice of a node that cannot tell where the certificate came from.
 #[doc(hidden)]
-pub const REPLACE: &str = "get a new certificate with `mooseng join --renew TOKEN` on a machine that has joined, \
-    and otherwise from `mooseng cert issue NAME --role ROLE --output FILE`";
+pub const REPLACE: &str = "get a new certificate: renew those of a joined machine with `mooseng join --renew TOKEN`; for \
+    admin.pem or any other, run `mooseng cert issue NAME --role ROLE --output FILE --force` where a valid admin credential \
+    is, and copy the file";
 
 /// Returns the advice for the expired certificate of a client or an administrator in the file at `path`.
 #[doc(hidden)]

@@ -7,12 +7,14 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use mooseng_env::owner::AsOwner;
 use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::tls::{self, Identity, IdentityFile, NodeKey};
 use serde::Serialize;
 
 use crate::admin::security::{self, Certificate};
 use crate::admin::{self, Masters};
 use crate::exit::Exit;
+use crate::machine::Machine;
 use crate::{output, units};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -111,9 +113,7 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         ensure!(has_ca, "the cluster has no CA yet; `mooseng tls status` shows the next step");
         None
     } else {
-        // A chunkserver must be able to read a new file in its data directory.
-        let output = std::path::absolute(&args.output)?;
-        let _owner = (args.role == CertRole::Chunkserver).then(|| AsOwner::of(&output)).transpose()?;
+        let _owner = act_as_reader(args.role, &std::path::absolute(&args.output)?)?;
         let issued = issue_to(masters, request, args.host.as_deref().unwrap_or_default(), &args.output)?;
         if args.role == CertRole::Chunkserver {
             admin::provision::fetch_token_key(&args.output, &masters.addresses)?;
@@ -138,6 +138,20 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         None => format!("dry run: write {what}"),
     });
     Ok(())
+}
+
+/// Gives a new file to the service that will read it, if any.
+fn act_as_reader(role: CertRole, output: &Path) -> std::io::Result<Option<AsOwner>> {
+    let machine = Machine::this();
+    match role {
+        // The file is in the chunkserver's data directory.
+        CertRole::Chunkserver => AsOwner::of(output).map(Some),
+        // The web view runs as the user who owns the cluster key.
+        CertRole::Admin if output == machine.certificate(Role::Admin) => {
+            AsOwner::of(&machine.key(Role::Master)).map(Some)
+        }
+        CertRole::Admin | CertRole::Client => Ok(None),
+    }
 }
 
 fn export_id(masters: &Masters, name: &str) -> anyhow::Result<u32> {

@@ -77,9 +77,12 @@ fn use_packages(machine: &Machine) -> Result<()> {
     mounts::check(machine)?;
 
     println!("package: replace it with the tarball");
+    machine.run("tar -xf /share/*.tar.gz")?;
+    machine.refuses("./mooseng-*/install.sh", 1, "remove it first")?;
+    machine.refuses("./mooseng-*/install.sh --remove", 1, "remove it first")?;
     machine.run("dpkg --no-triggers --purge mooseng")?;
     machine.run("! test -e /usr/bin/mooseng && ! test -L /sbin/mount.mooseng && ! pgrep -u mooseng")?;
-    machine.run("tar -xf /share/*.tar.gz && ./mooseng-*/install.sh")?;
+    machine.run("./mooseng-*/install.sh")?;
     check_files(machine, "/usr/local")?;
     machine
         .run("systemctl is-enabled mooseng-master.service && ! systemctl is-enabled mooseng-web.service")?;

@@ -149,6 +149,7 @@ fn upgrade_mount(site: &mut Site<'_>) -> Result<()> {
 fn replace_admin_credentials(site: &mut Site<'_>) -> Result<()> {
     const MASTERS: [&str; 3] = ["moose1", "moose2", "moose3"];
     const ADMINISTER: &str = "mooseng cluster token list";
+    const AS_WEB_VIEW: &str = "setpriv --reuid=mooseng --regid=mooseng --init-groups env -C / mooseng events";
     const AS_THIEF: &str = "mooseng --key-file /share/stolen.key cluster token list";
     let [derive, revoke, accept, issue, refuse] =
         site.blocks("security.md", "Replacing an administrator's key")?;
@@ -162,6 +163,7 @@ fn replace_admin_credentials(site: &mut Site<'_>) -> Result<()> {
     site.follow(&revoke)?;
     site.machines.refuse(CLIENT, AS_THIEF, "revoked")?;
     site.run("moose1", ADMINISTER)?;
+    site.run("moose1", AS_WEB_VIEW)?;
 
     site.run("moose1", "mv /etc/mooseng/admin.pem /share/lost.pem")?;
     site.machines.refuse("moose1", ADMINISTER, "revoked")?;
@@ -173,8 +175,9 @@ fn replace_admin_credentials(site: &mut Site<'_>) -> Result<()> {
         site.follow_on(master, &refuse)?;
     }
     site.run("moose1", ADMINISTER)?;
+    site.run("moose1", AS_WEB_VIEW)?;
     site.machines.refuse(CLIENT, AS_THIEF, "revoked")?;
-    site.machines.refuse(CLIENT, "mooseng --cert-file /share/lost.pem cluster token list", "revoked")?;
+    site.machines.refuse(CLIENT, "mooseng --cert-file /share/lost.pem cluster token list", "cert issue")?;
 
     // The later procedures use the key.
     site.run("moose1", "mooseng key allow admin; rm /etc/mooseng/admin.pem /share/stolen.key /share/lost.pem")

@@ -25,7 +25,7 @@ stop() {
 }
 
 is_encoded() {
-    mooseng file info --json "$1" | grep -q '"data_shards": *2'
+    mooseng file info --json "$1" | grep -q '"data_parts": *2'
 }
 
 # Writes inline, packed, replicated and erasure-coded files.

@@ -56,6 +56,7 @@ for unit in $units; do
         start) start ;;
         stop) stop ;;
         restart) stop; start ;;
+        try-restart) if is_active; then stop; start; fi ;;
         enable) touch "/run/$unit.enabled"; [ -z "$now" ] || start ;;
         disable) rm -f "/run/$unit.enabled"; [ -z "$now" ] || stop ;;
         is-enabled) [ -e "/run/$unit.enabled" ] ;;

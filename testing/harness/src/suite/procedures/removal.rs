@@ -20,6 +20,8 @@ pub(super) fn remove_cluster(site: &mut Site<'_>) -> Result<()> {
     install(site)?;
     checks::all(&site.machines)?;
 
+    site.run(CLIENT, "echo '# Local mooseng disks' >>/etc/fstab")?;
+
     let [list, unmount, purge, erase] = site.blocks(PAGE, "Removing a cluster")?;
     site.follow(&list)?;
     for block in [unmount, purge] {
@@ -28,6 +30,7 @@ pub(super) fn remove_cluster(site: &mut Site<'_>) -> Result<()> {
         }
     }
     site.follow(&erase)?;
+    site.machines.get(CLIENT)?.expect("cat /etc/fstab; : >/etc/fstab", "# Local mooseng disks")?;
     for host in HOSTS {
         let machine = site.machines.get(host)?;
         machine.expect(LEFTOVERS, "")?;
