@@ -7,12 +7,17 @@ use anyhow::{Result, ensure};
 use crate::suite::machines::Machine;
 
 const DIRECTORIES: [&str; 4] = ["/etc/", "/var/lib/", "/usr/", "/sbin/"];
-const ABSENT: [&str; 5] = [
+const ABSENT: [&str; 8] = [
     // An earlier default, which still works.
     "/etc/mooseng/mooseng-chunkserver.toml",
     // The reader makes these.
     "/etc/mooseng/admin.pem",
     "/etc/mooseng/projects.pem",
+    "/etc/systemd/system/mooseng-*",
+    // Only a real systemd makes this.
+    "/var/lib/systemd/timers/stamp-mooseng-*",
+    // The tarball has this.
+    "/usr/local/lib/mooseng/prune-updatedb",
     // These exist only during a join, and while the package is removed.
     "/etc/mooseng/join.pending",
     "/etc/mooseng/enabled-units",
