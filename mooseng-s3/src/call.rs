@@ -1,6 +1,5 @@
 //! What an operation works with.
 
-use std::any::Any;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -36,9 +35,6 @@ use crate::sorted::Directories;
 /// Each has a thread. One that has sent a change outlasts its connection.
 pub(crate) const OPERATIONS_MAX: usize = 1024;
 const LABELS_MAX: usize = 8192;
-
-type AnyOutput = Box<dyn Any + Send>;
-type AnyOperation = Box<dyn FnOnce(&mut Call) -> Result<AnyOutput> + Send>;
 
 pub(crate) struct Shared {
     pub(crate) keys: Keys,
@@ -180,19 +176,6 @@ impl Shared {
         request: Authenticated,
         operation: impl FnOnce(&mut Call) -> Result<O> + Send + 'static,
     ) -> S3Result<(O, HeaderMap)> {
-        // The compiler would otherwise generate Tokio's code for a task anew for each operation.
-        let erased = move |call: &mut Call| -> Result<AnyOutput> { Ok(Box::new(operation(call)?)) };
-        let (output, headers) = self.run_erased(name, request, Box::new(erased)).await?;
-        let output = output.downcast().map_err(|_| s3_error!(InternalError))?;
-        Ok((*output, headers))
-    }
-
-    async fn run_erased(
-        self: &Arc<Self>,
-        name: &'static str,
-        request: Authenticated,
-        operation: AnyOperation,
-    ) -> S3Result<(AnyOutput, HeaderMap)> {
         let Authenticated { method, uri, headers, body, trailers, progress, key } = request;
         progress.operation.set(name).ok();
         require!(

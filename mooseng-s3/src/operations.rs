@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use s3s::{S3Request, S3Response, S3Result, dto, s3_error};
 
 use crate::call::{Call, Original, Shared};
+use crate::error::Result;
 use crate::{attributes, buckets, cors, download, listing, multipart, screen, tags, write};
 
 pub(crate) struct Operations(pub(crate) Arc<Shared>);
@@ -17,14 +19,30 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl s3s::S3 for Operations {
             $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                let original = request.extensions.get().and_then(Original::take).ok_or_else(|| s3_error!(AccessDenied))?;
-                screen::check_parameters(stringify!($name), &$parameters, &original.method, &original.uri)?;
-                let operation = move |call: &mut Call| $function(call, request.input);
-                let (output, headers) = self.0.run(stringify!($name), original, operation).await?;
-                Ok(S3Response::with_headers(output, headers))
+                self.serve(stringify!($name), &$parameters, request, $function).await
             })*
         }
     };
+}
+
+impl Operations {
+    /// The box saves a minute of every build: the compiler would otherwise prove for each operation that the future is `Send`.
+    fn serve<I: Send + 'static, O: Send + 'static>(
+        &self,
+        name: &'static str,
+        parameters: &'static [&'static str],
+        request: S3Request<I>,
+        function: impl FnOnce(&mut Call, I) -> Result<O> + Send + 'static,
+    ) -> BoxFuture<'_, S3Result<S3Response<O>>> {
+        Box::pin(async move {
+            let original =
+                request.extensions.get().and_then(Original::take).ok_or_else(|| s3_error!(AccessDenied))?;
+            screen::check_parameters(name, parameters, &original.method, &original.uri)?;
+            let operation = move |call: &mut Call| function(call, request.input);
+            let (output, headers) = self.0.run(name, original, operation).await?;
+            Ok(S3Response::with_headers(output, headers))
+        })
+    }
 }
 
 operations! {
