@@ -1,4 +1,4 @@
-//! The Debian package.
+//! Generates the control files of the Debian package, and builds it with `dpkg-deb`.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

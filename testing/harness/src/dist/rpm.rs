@@ -1,4 +1,4 @@
-//! The RPM.
+//! Generates the spec of the RPM, and builds the package with `rpmbuild`.
 
 use std::fmt::Write as _;
 use std::fs;
