@@ -55,7 +55,7 @@ fn key_is_derived_from_that_of_the_local_cluster() {
     add_data_directory(&laptop, &master);
     fs::copy(master.path("etc/mooseng/cluster.key"), laptop.path("mooseng-data/cluster.key")).unwrap();
     laptop.run("mooseng key admin --to derived");
-    laptop.run("cmp derived mooseng-data/admin.key");
+    laptop.run("mooseng --key-file derived cert list");
 }
 
 #[test]
