@@ -24,7 +24,7 @@ pub(super) fn install_deb(machine: &Machine) -> Result<String> {
     machine.run(&format!("dpkg --listfiles mooseng | {DESCRIBE}"))
 }
 
-/// The machine's programs come from dpkg, so rpm must be told about them before it can check a package's requirements.
+/// The machine's programs come from dpkg, so rpm needs a record of them to check a package's requirements.
 pub(in crate::suite) fn record_base_system(machine: &Machine) -> Result<()> {
     install_stub(machine, "base-system", BASE_SYSTEM)
 }
