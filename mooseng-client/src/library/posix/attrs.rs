@@ -51,9 +51,10 @@ impl CellFs {
         length: u64,
         is_unprivileged: bool,
     ) -> Result<Attributes> {
-        self.client.attrs.file_attr(file)?.flags().check_unrestricted()?;
+        let attr = self.client.attrs.file_attr(file)?;
+        attr.flags().check_unrestricted()?;
         if is_unprivileged || ids.is_mapped {
-            self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, ids)?;
+            self.clear_set_id(&attr, Cause::UnprivilegedWrite, ids)?;
         }
         self.client.ranges.extend(file, length)?;
         self.client.attrs.file_attr(file)

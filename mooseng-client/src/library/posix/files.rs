@@ -139,7 +139,7 @@ impl CellFs {
         let attr = self.client.attrs.file_attr(file)?;
         attr.flags().check_write(offset.unwrap_or(attr.size), attr.size)?;
         if let Some(cause) = cause {
-            self.clear_set_id(file.inode(), cause, ids)?;
+            self.clear_set_id(&attr, cause, ids)?;
         }
         self.client.attr_writer.drop_capabilities(&file.inode)
     }
@@ -153,10 +153,13 @@ impl CellFs {
         allocation: Allocation,
     ) -> Result<()> {
         let client = &self.client;
-        let (flags, only_adds) =
-            (client.attrs.file_attr(file)?.flags(), matches!(allocation, Allocation::Allocate { .. }));
-        if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?;
-        self.clear_set_id(file.inode(), Cause::Allocate, ids)?;
+        let attr = client.attrs.file_attr(file)?;
+        if matches!(allocation, Allocation::Allocate { .. }) {
+            attr.flags().check_mutable()?;
+        } else {
+            attr.flags().check_unrestricted()?;
+        }
+        self.clear_set_id(&attr, Cause::Allocate, ids)?;
         if ids.is_declared() {
             client.attr_writer.drop_capabilities(&file.inode)?;
         }

@@ -32,8 +32,8 @@ impl CellFs {
         if !self.duties.drops_privileges && !changes_content {
             return Ok(None);
         }
-        let open = self.client.inodes.loaded_attr(inode);
-        let attr = match open {
+        // The result replaces the whole mode, so an old one would undo another client's `chmod`.
+        let attr = match self.client.attrs.known_attr(inode) {
             Some(attr) => attr,
             None => self.client.attrs.getattr_current(inode)?.0,
         };
@@ -44,8 +44,12 @@ impl CellFs {
         Ok((mode != attr.mode).then_some(mode))
     }
 
-    /// Clears the bits before a file's content changes.
-    pub(super) fn clear_set_id(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<()> {
+    /// Clears the bits before a file's content changes. The caller has just revalidated `attr`.
+    pub(super) fn clear_set_id(&self, attr: &Attributes, cause: Cause, ids: Ids<'_>) -> Result<()> {
+        if attr.mode & (SET_UID | SET_GID) == 0 {
+            return Ok(());
+        }
+        let inode = attr.inode;
         if let mode @ Some(_) = self.reduced_mode(inode, cause, ids)? {
             self.client.attr_writer.setattr(inode, SetAttr { mode, ..SetAttr::default() })?;
             self.front_end.changed(inode);

@@ -27,7 +27,7 @@ const SUITES: [(&str, &[&str]); 4] = [
 ];
 /// The steps of `two_mounts` that depend on the kernel, and not on its speed.
 const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reader,removed,access,length,gap,dirty gap,dirty page,\
-                         new end,listings,capabilities,direct";
+                         new end,listings,capabilities,set-ID,direct";
 
 /// The parts that run on arm64. The others need programs that its guests lack, and depend on neither the processor nor
 /// the size of a page.

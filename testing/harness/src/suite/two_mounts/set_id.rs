@@ -1,0 +1,60 @@
+//! A call that clears the set-ID bits of an open file must start from the mode that another mount has set since.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+use rustix::fs::{FallocateFlags, fallocate};
+
+use crate::suite::differential::become_user;
+
+const USER: u32 = 61_002;
+/// The mode at the open, the one that the other mount then sets, and the one after the call.
+const MODES: [[u32; 3]; 3] = [[0o6777, 0o600, 0o600], [0o2775, 0o640, 0o640], [0o777, 0o6777, 0o777]];
+
+type Call = fn(&File) -> io::Result<()>;
+
+/// Each call, and the user who makes it.
+const CALLS: [(&str, u32, Call); 4] = [
+    ("ftruncate", USER, |file| file.set_len(1)),
+    ("write", USER, |file| file.write_all_at(b"x", 0)),
+    ("fallocate", USER, |file| Ok(fallocate(file, FallocateFlags::empty(), 0, 99)?)),
+    ("fchown", 0, |file| fchown(file, Some(USER), None)),
+];
+
+pub(super) fn cleared_after_chmod(points: [&Path; 2]) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        crate::skip::note("two_mounts: acting as another user needs root");
+        return Ok(());
+    }
+    let mut wrong = Vec::new();
+    for (name, user, call) in CALLS {
+        for [first, second, expected] in MODES {
+            let [here, there] = points.map(|point| point.join(format!("set-id-{name}-{first:o}")));
+            fs::write(&here, "abc")?;
+            fs::set_permissions(&here, Permissions::from_mode(first))?;
+            let file = File::options().write(true).open(&there)?;
+            fs::set_permissions(&here, Permissions::from_mode(second))?;
+            call_as(user, call, &file)?;
+            file.sync_all()?;
+            let mode = fs::metadata(&here)?.mode() & 0o7777;
+            if mode != expected {
+                wrong.push(format!("{name} after a chmod from {first:o} to {second:o} leaves {mode:o}"));
+            }
+        }
+    }
+    ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+    Ok(())
+}
+
+fn call_as(user: u32, call: Call, file: &File) -> Result<()> {
+    let as_user = || {
+        if user != 0 {
+            become_user(user)?;
+        }
+        anyhow::Ok(call(file)?)
+    };
+    std::thread::scope(|scope| scope.spawn(as_user).join()).map_err(|_| anyhow!("a thread panicked"))?
+}
