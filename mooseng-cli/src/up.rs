@@ -31,7 +31,7 @@ use self::daemons::Daemons;
 use self::links::Links;
 use crate::admin::provision::{self, SecurityArgs};
 use crate::admin::{self, Masters, Server};
-use crate::layout::{self, Layout, LayoutOptions, Mount, RegionOptions};
+use crate::layout::{self, Layout, LayoutOptions, Mount, Node, RegionOptions};
 use crate::local_cluster::DATA_DEFAULT;
 use crate::machine::AUTHORITIES;
 use crate::{Target, output, rtt, units};
@@ -119,7 +119,11 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     if mounting == Mounting::Wanted {
         check_mount_points(&mount, &mounts)?;
     }
-    check_ports_are_free(&layout, "Stop the program that has it, such as the original of a copied cluster")?;
+    // A copy of a cluster has the original's addresses, id and keys. While the original runs, the copy's mount would use it.
+    check_ports_are_free(
+        &layout.masters,
+        "Stop the program that has it, such as the original of a copied cluster",
+    )?;
     let links = layout.regions.as_ref().map(|regions| Links::start(&data, regions)).transpose()?;
     let masters = administrator(target, &data, &layout)?;
     let serve = || {
@@ -213,7 +217,11 @@ fn check_mount_points(mount: &Path, mounts: &[Mount]) -> anyhow::Result<()> {
 fn open_layout(data: &Path, options: &LayoutOptions) -> anyhow::Result<Layout> {
     let is_new = Layout::load(data)?.is_none();
     let layout = Layout::load_or_create(data, options)?;
-    if is_new && let Err(error) = check_ports_are_free(&layout, "Choose other ports with --port-base") {
+    if !is_new {
+        note_ignored_port_base(&layout, options.port_base);
+        return Ok(layout);
+    }
+    if let Err(error) = check_ports_are_free(&listeners(&layout), "Choose other ports with --port-base") {
         // A cluster keeps its ports, so the next attempt must create it again.
         std::fs::remove_file(data.join(layout::LAYOUT_FILE))?;
         return Err(error);
@@ -221,15 +229,37 @@ fn open_layout(data: &Path, options: &LayoutOptions) -> anyhow::Result<Layout> {
     Ok(layout)
 }
 
-/// A copy of a cluster has the original's addresses, id and keys. While the original runs, the copy's mount would use it.
-fn check_ports_are_free(layout: &Layout, remedy: &str) -> anyhow::Result<()> {
+fn note_ignored_port_base(layout: &Layout, port_base: Option<u16>) {
+    if let Some(port_base) = port_base
+        && let Some(first) = layout.masters.first()
+        && !first.address.ends_with(&format!(":{port_base}"))
+    {
+        output::note(&format!(
+            "--port-base applies only to a new cluster, and this one keeps its ports from {}; another --data gets a new one",
+            first.address
+        ));
+    }
+}
+
+/// Returns everything without whose port the cluster cannot start.
+fn listeners(layout: &Layout) -> Vec<Node> {
+    let mut listeners = [&layout.masters[..], &layout.chunkservers].concat();
     for master in &layout.masters {
-        let address = &master.address;
+        if let Some(proxy) = layout.proxy(master.region) {
+            listeners.push(Node { name: "the proxy".into(), address: proxy.to_string(), ..master.clone() });
+        }
+    }
+    listeners
+}
+
+fn check_ports_are_free(nodes: &[Node], remedy: &str) -> anyhow::Result<()> {
+    for node in nodes {
+        let address = &node.address;
         ensure!(
             !std::net::TcpListener::bind(address)
                 .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse),
             "{} cannot listen on {address}: the port is in use. {remedy}",
-            master.name
+            node.name
         );
     }
     Ok(())

@@ -62,8 +62,11 @@ fn key_is_derived_from_that_of_the_local_cluster() {
 fn up_on_busy_ports_leaves_no_cluster() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let laptop = Host::new();
-    let message = laptop.fail(&format!("mooseng up --no-mount --port-base {port}"));
-    assert!(message.contains("--port-base"), "{message}");
-    assert!(!laptop.path("mooseng-data/cluster.toml").exists());
+    // The port is that of the first master, and then that of the first chunkserver.
+    for base in [port, port - 20] {
+        let laptop = Host::new();
+        let message = laptop.fail(&format!("mooseng up --no-mount --port-base {base}"));
+        assert!(message.contains("--port-base"), "{message}");
+        assert!(!laptop.path("mooseng-data/cluster.toml").exists());
+    }
 }
