@@ -63,6 +63,17 @@ fn expired_client_renews_as_it_is_told() {
 }
 
 #[test]
+fn replacing_an_exports_certificate_without_the_export_is_noted() {
+    let master = Host::master();
+    master.run("mooseng export create all / --output own.pem");
+    let notes = |options: &str| {
+        master.run(&format!("mooseng cert issue own --role client --output own.pem --force {options} 2>&1"))
+    };
+    assert!(!notes("--export all").contains("whole file system"));
+    assert!(notes("").contains("whole file system"));
+}
+
+#[test]
 fn expired_issued_certificate_is_replaced_as_its_holder_is_told() {
     let master = Host::master();
     let holder = Host::new();

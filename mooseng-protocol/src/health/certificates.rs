@@ -34,8 +34,11 @@ pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Fi
         for it in summary.overdue.iter().filter(|it| it.state == state) {
             let is_server = matches!(it.role.as_str(), "master" | "chunkserver");
             let node = hex_simd::encode_to_string(&it.node, hex_simd::AsciiCase::Lower);
-            let message =
+            let mut message =
                 format!("the certificate of {} {} {} (node {node})", it.role, it.name, when(it.expires_ns));
+            if it.export != 0 {
+                message += "; it is for an export, which `mooseng cert list` shows";
+            }
             found.push(Finding::new(
                 id,
                 Severity::error_if(state == "expired" && is_server && it.connected),

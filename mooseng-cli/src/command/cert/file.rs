@@ -96,6 +96,12 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
     usage(args.lifetime.is_some_and(|it| it.as_secs() == 0), "--lifetime must be at least 1s")?;
     let export = args.export.as_deref().map(|name| export_id(masters, name)).transpose()?;
     check_output(&args.output, args.force)?;
+    if args.role == CertRole::Client && export.is_none() && is_for_export(&args.output) {
+        output::note(&format!(
+            "{} was for an export, but its replacement opens the whole file system; to confine it, revoke it and repeat the command with --export",
+            output::path(&args.output)
+        ));
+    }
     let role = match args.role {
         CertRole::Client => "client",
         CertRole::Admin => "admin",
@@ -138,6 +144,11 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         None => format!("dry run: write {what}"),
     });
     Ok(())
+}
+
+fn is_for_export(path: &Path) -> bool {
+    let Ok(Some(file)) = IdentityFile::load(path) else { return false };
+    Identity::of(&file.chain).is_ok_and(|identity| identity.subject.export != 0)
 }
 
 /// Gives a new file to the service that will read it, if any.
