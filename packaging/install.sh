@@ -22,6 +22,9 @@ fi
 if [ "$*" = --remove ]; then
     MOOSENG_PREFIX=$prefix sh scripts/prerm remove
     find bin lib share ! -type d | while read -r file; do rm -f "$prefix/$file"; done
+    find lib share -depth -type d -path '*/mooseng*' | while read -r directory; do
+        rmdir "$prefix/$directory" 2>/dev/null || true
+    done
     for helper in $helpers; do rm -f "/sbin/$helper"; done
     exit 0
 fi

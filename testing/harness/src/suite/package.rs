@@ -90,7 +90,7 @@ fn use_packages(machine: &Machine) -> Result<()> {
     check_units(machine, "/usr/local")?;
     machine.run("mount -a -t mooseng && cmp /run/sample /mnt/all/sample && umount /mnt/all")?;
     machine.run("./mooseng-*/install.sh --remove")?;
-    machine.expect("find /usr/local /sbin/ -name '*mooseng*' ! -type d", "")?;
+    machine.expect("find /usr/local /sbin/ -name '*mooseng*'", "")?;
     machine.run("test -s /etc/mooseng/cluster.key -a -s /etc/mooseng/client.pem -a -s /var/lib/mooseng/master/node.pem").map(drop)
 }
 
