@@ -183,9 +183,10 @@ impl Filesystem for Adapter {
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
             let inode = fs.id(ino);
-            if let Err(error) = fs.recheck_change(ids, inode, &change, fh) {
-                return call.fail(error);
-            }
+            let change = match fs.recheck_change(ids, inode, change, fh) {
+                Ok(change) => change,
+                Err(error) => return call.fail(error),
+            };
             let apply =
                 || fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid);
             let result = match fh.zip(size) {

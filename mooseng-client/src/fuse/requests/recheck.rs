@@ -14,39 +14,52 @@ impl FuseFs {
         if may_be_old { self.posix.confirm_access(ids, inode, wanted) } else { Ok(()) }
     }
 
+    /// Returns the change that the caller may make.
     pub(crate) fn recheck_change(
         &self,
         ids: Ids,
         inode: InodeId,
-        change: &SetAttr,
+        change: SetAttr,
         handle: Option<FileHandle>,
-    ) -> Result<()> {
-        match (change.size, handle) {
-            (Some(_), Some(_)) => Ok(()),
-            (Some(_), None) => self.recheck_access(ids, inode, WRITE),
-            (None, _) => self.recheck_owner(ids, inode, |attr| {
-                // An old kernel clears set-ID bits in the name of any writer.
-                let only_clears = |mode: u16| {
-                    let is_possible = !self.features.drops_privileges && attr.kind == FileKind::File;
-                    is_possible && mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0
-                };
-                change.uid.or(change.gid).is_some()
-                    || !change.mode.is_none_or(only_clears)
-                    || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))
-            }),
+    ) -> Result<SetAttr> {
+        if change.size.is_some() {
+            if handle.is_none() {
+                self.recheck_access(ids, inode, WRITE)?;
+            }
+            return Ok(change);
         }
+        if !self.may_have_old_owner(inode) {
+            return Ok(change);
+        }
+        self.posix.confirm_owner(ids, inode, |attr| self.needs_owner(&change, attr))?;
+        self.posix.confirm_group(ids, inode, change)
     }
 
-    /// The kernel compares the caller with the owner that it has cached, even if the attributes are invalid.
+    fn needs_owner(&self, change: &SetAttr, attr: &Attributes) -> bool {
+        // An old kernel clears set-ID bits in the name of any writer.
+        let only_clears = |mode: u16| {
+            let is_possible = !self.features.drops_privileges && attr.kind == FileKind::File;
+            is_possible && mode & !attr.mode == 0 && (mode ^ attr.mode) & !(SET_UID | SET_GID) == 0
+        };
+        change.uid.or(change.gid).is_some()
+            || !change.mode.is_none_or(only_clears)
+            || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))
+    }
+
     pub(crate) fn recheck_owner(
         &self,
         ids: Ids,
         inode: InodeId,
         needs_owner: impl FnOnce(&Attributes) -> bool,
     ) -> Result<()> {
-        if self.features.writes_back || !self.kernel.state(inode).sent.may_have_old_owner() {
+        if !self.may_have_old_owner(inode) {
             return Ok(());
         }
         self.posix.confirm_owner(ids, inode, needs_owner)
+    }
+
+    /// The kernel compares the caller with the owner and the group that it has cached, even if the attributes are invalid.
+    fn may_have_old_owner(&self, inode: InodeId) -> bool {
+        !self.features.writes_back && self.kernel.state(inode).sent.may_have_old_owner()
     }
 }

@@ -34,6 +34,11 @@ impl CellFs {
         }
         if ids.is_declared() && (change.size.is_some() || cause == Some(Cause::Chown)) {
             self.remove_capabilities(inode)?;
+        } else if change.size.is_some()
+            && let Some(loaded) = self.client.inodes.get(inode)
+        {
+            // After one write, the kernel assumes that the file has none, even if another client has set them since.
+            self.client.attr_writer.drop_capabilities(&loaded)?;
         }
         // An empty change still asks for the attributes.
         if change == SetAttr::default() {
@@ -56,6 +61,7 @@ impl CellFs {
         if is_unprivileged || ids.is_mapped {
             self.clear_set_id(&attr, Cause::UnprivilegedWrite, ids)?;
         }
+        self.client.attr_writer.drop_capabilities(&file.inode)?;
         self.client.ranges.extend(file, length)?;
         self.client.attrs.file_attr(file)
     }

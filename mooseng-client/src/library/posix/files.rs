@@ -160,9 +160,7 @@ impl CellFs {
             attr.flags().check_unrestricted()?;
         }
         self.clear_set_id(&attr, Cause::Allocate, ids)?;
-        if ids.is_declared() {
-            client.attr_writer.drop_capabilities(&file.inode)?;
-        }
+        client.attr_writer.drop_capabilities(&file.inode)?;
         match allocation {
             Allocation::Allocate { keep_size: true } => client.ranges.fallocate_within(file, offset, length),
             Allocation::Allocate { keep_size: false } => client.fallocate(file, offset, length),

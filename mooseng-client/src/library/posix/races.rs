@@ -1,7 +1,7 @@
 //! Makes the checks that a front end misses when another client creates or replaces a name between its lookup and its
 //! request (docs/design/fuse.md).
 
-use mooseng_types::permission::{Actor, WRITE};
+use mooseng_types::permission::{Actor, SET_GID, WRITE};
 use mooseng_types::{Accessor, Acl, AclKind, Attributes, FileKind, FsError, InodeId, SetAttr};
 
 use super::ids::Privilege;
@@ -73,6 +73,27 @@ impl CellFs {
         let is_refused =
             is_foreign && matches!(real.privilege(), Privilege::None) && real.shares_user_namespace();
         require(!is_refused, FsError::NotPermitted)
+    }
+
+    /// Like `confirm_owner`, for what depends on the object's group. Returns the change that the caller may make.
+    pub(crate) fn confirm_group(&self, ids: Ids<'_>, inode: InodeId, change: SetAttr) -> Result<SetAttr> {
+        let sets_set_gid = change.mode.is_some_and(|mode| mode & SET_GID != 0);
+        if !sets_set_gid && change.gid.is_none() {
+            return Ok(change);
+        }
+        let real = ids.unsquashed();
+        let is_ordinary = real.uid.is_some_and(|uid| uid != 0) && real.privilege() == Privilege::None;
+        if !self.duties.kernel_checks || !is_ordinary || !real.shares_user_namespace() {
+            return Ok(change);
+        }
+        let Ok(attr) = self.client.attrs.current_attr(inode) else { return Ok(change) };
+        let group = change.gid.unwrap_or(attr.gid);
+        if real.groups().contains(&group) {
+            return Ok(change);
+        }
+        // An owner may keep a foreign group, but may neither choose one nor make a program run with it.
+        require(group == attr.gid, FsError::NotPermitted)?;
+        Ok(SetAttr { mode: change.mode.map(|mode| mode & !SET_GID), ..change })
     }
 
     /// Checks and truncates an existing file that a create has opened, and returns its attributes.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rustix::fs::{OFlags, XattrFlags, getxattr, setxattr};
+use rustix::fs::{FallocateFlags, OFlags, XattrFlags, fallocate, getxattr, setxattr};
 use rustix::process::Signal;
 
 use crate::cluster::Cluster;
@@ -87,7 +87,7 @@ pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
     Ok(())
 }
 
-/// A write takes away the capabilities that another mount has given to the open file.
+/// A change of the content takes away the capabilities that another mount has given to the open file.
 pub(super) fn capabilities(points: [&Path; 2]) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         crate::skip::note("file capabilities need root");
@@ -96,9 +96,20 @@ pub(super) fn capabilities(points: [&Path; 2]) -> Result<()> {
     let [ours, theirs] = points.map(|point| point.join("capable"));
     fs::write(&ours, "program")?;
     let writer = File::options().write(true).open(&ours)?;
-    setxattr(&theirs, "security.capability", &CAPABLE, XattrFlags::empty())?;
-    writer.write_all_at(b"another", 0)?;
-    let left = getxattr(&theirs, "security.capability", &mut [0; 64]);
-    ensure!(left == Err(rustix::io::Errno::NODATA), "capabilities after a write: {left:?}");
+    let calls: [(&str, &dyn Fn() -> std::io::Result<()>); 4] = [
+        ("write", &|| writer.write_all_at(b"another", 0)),
+        ("shortening", &|| writer.set_len(1)),
+        ("extension", &|| writer.set_len(99)),
+        ("fallocate", &|| Ok(fallocate(&writer, FallocateFlags::empty(), 0, 999)?)),
+    ];
+    for (name, call) in calls {
+        setxattr(&theirs, "security.capability", &CAPABLE, XattrFlags::empty())?;
+        call()?;
+        let left = getxattr(&theirs, "security.capability", &mut [0; 64]);
+        ensure!(left == Err(rustix::io::Errno::NODATA), "capabilities after a {name}: {left:?}");
+        // The kernel then remembers that the file has none.
+        writer.write_all_at(b"x", 0)?;
+        writer.sync_all()?;
+    }
     Ok(fs::remove_file(ours)?)
 }

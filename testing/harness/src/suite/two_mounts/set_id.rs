@@ -1,8 +1,8 @@
-//! A call that clears the set-ID bits of an open file must start from the mode that another mount has set since.
+//! The set-ID bits of an open file depend on the mode and the group that another mount has set since the open.
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
@@ -11,6 +11,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use crate::suite::differential::become_user;
 
 const USER: u32 = 61_002;
+const FOREIGN_GROUP: u32 = 61_099;
 /// The mode at the open, the one that the other mount then sets, and the one after the call.
 const MODES: [[u32; 3]; 3] = [[0o6777, 0o600, 0o600], [0o2775, 0o640, 0o640], [0o777, 0o6777, 0o777]];
 
@@ -46,6 +47,27 @@ pub(super) fn cleared_after_chmod(points: [&Path; 2]) -> Result<()> {
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+    former_group_gives_no_rights(points)
+}
+
+/// The kernel checks `chmod` and `chgrp` against the group that it has cached.
+fn former_group_gives_no_rights(points: [&Path; 2]) -> Result<()> {
+    let open_before_chgrp = |name: &str, [first, second]: [u32; 2]| {
+        let [here, there] = points.map(|point| point.join(name));
+        fs::write(&here, "abc")?;
+        chown(&here, Some(USER), Some(first))?;
+        let file = File::open(there)?;
+        chown(&here, None, Some(second))?;
+        anyhow::Ok(file)
+    };
+    let file = open_before_chgrp("own-group", [USER, FOREIGN_GROUP])?;
+    call_as(USER, |file| file.set_permissions(Permissions::from_mode(0o2755)), &file)?;
+    let mode = file.metadata()?.mode() & 0o7777;
+    ensure!(mode == 0o755, "an owner outside the file's group has set the mode {mode:o}");
+
+    let file = open_before_chgrp("foreign-group", [FOREIGN_GROUP, USER])?;
+    let result = call_as(USER, |file| fchown(file, None, Some(FOREIGN_GROUP)), &file);
+    ensure!(result.is_err() && file.metadata()?.gid() == USER, "an owner has chosen a foreign group");
     Ok(())
 }
 
