@@ -324,7 +324,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "CERTIFICATE_EXPIRED",
         meaning: "A node's certificate has expired, so it cannot open new connections. This is an error for a master or chunkserver that is still connected.",
-        remedy: "On a machine that has joined, run `mooseng join --renew TOKEN`. Otherwise replace the file with `mooseng cert issue NAME --role ROLE --output FILE --force`, and add --export if it has one. If it is replaced or no longer used, run `mooseng cert revoke ID`.",
+        remedy: "On a machine that has joined, run `mooseng join --renew TOKEN`. For the Kubernetes driver, run `mooseng csi secret DIR` with its former options, and apply the output. Otherwise replace the file with `mooseng cert issue NAME --role ROLE --output FILE --force`, and add --export if it has one. If it is replaced or no longer used, run `mooseng cert revoke ID`.",
         command: "mooseng cert list",
     },
     Condition {

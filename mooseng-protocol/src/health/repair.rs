@@ -27,8 +27,8 @@ fn stuck(stuck: &StuckChunks) -> Finding {
             "Start or add a server that the class allows, end its drain or maintenance, or change the class.",
         ),
         Ok(RepairObstacle::NoSpace) => (
-            "the servers that could take a copy are full",
-            "Wait if balancing is freeing space. Otherwise delete files, or add disks or servers.",
+            "the servers that could take a copy are full, or have no working disk",
+            "Wait if balancing is freeing space. Otherwise delete files, replace failed disks, or add disks or servers.",
         ),
         Ok(RepairObstacle::HungDisk) => (
             "a disk of one of their servers hangs",

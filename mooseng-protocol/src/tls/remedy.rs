@@ -9,7 +9,7 @@ use crate::role::Role;
 #[doc(hidden)]
 pub const REPLACE: &str = "get a new certificate: renew those of a joined machine with `mooseng join --renew TOKEN`; for \
     admin.pem or any other, run `mooseng cert issue NAME --role ROLE --output FILE --force` where a valid admin credential \
-    is, with --export if the old one had an export, and copy the file";
+    is, with --export for the client of an export, and copy the file";
 
 /// Returns the advice for the expired certificate of a client or an administrator in the file at `path`.
 #[doc(hidden)]

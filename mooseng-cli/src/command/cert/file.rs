@@ -96,9 +96,9 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
     usage(args.lifetime.is_some_and(|it| it.as_secs() == 0), "--lifetime must be at least 1s")?;
     let export = args.export.as_deref().map(|name| export_id(masters, name)).transpose()?;
     check_output(&args.output, args.force)?;
-    if args.role == CertRole::Client && export.is_none() && is_for_export(&args.output) {
+    if export.is_none() && is_for_export(&args.output) {
         output::note(&format!(
-            "{} was for an export, but its replacement opens the whole file system; to confine it, revoke it and repeat the command with --export",
+            "{} was for an export, but its replacement opens the whole file system; for a client, repeat the command with --export, and revoke the new id",
             output::path(&args.output)
         ));
     }
