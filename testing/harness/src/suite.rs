@@ -264,7 +264,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("restart", Idle, |_| minutes(12), restart::run),
     suite("join", Idle, |_| minutes(10), join::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),
-    suite("package", Idle, |context| minutes(context.scale(10, 90)), package::run),
+    suite("package", Idle, package::limit, package::run),
     suite("web", Idle, |_| minutes(12), web::run),
     suite("sparse", Idle, |_| minutes(10), sparse::run),
     suite("usage", Idle, |_| minutes(10), usage::run),

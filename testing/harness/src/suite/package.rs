@@ -6,11 +6,12 @@ mod updatedb;
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
 use super::machines::{INSTALL, Init, Machine, Machines};
-use super::{Context, Outcome, source_tree};
+use super::{Context, Outcome, minutes, source_tree};
 use crate::cluster::{Cluster, Options};
 use crate::dist::{Compression, Dist, FIRST_REVISION};
 use crate::{cargo, shell};
@@ -24,13 +25,21 @@ const QUICK_PROFILE: [(&str, &str); 5] = [
     ("CARGO_PROFILE_DEV_INCREMENTAL", "false"),
 ];
 
+/// Whether it runs more than the first step.
+fn is_long(context: &Context) -> bool {
+    context.full || !context.steps.is_empty()
+}
+
+pub(super) fn limit(context: &Context) -> Duration {
+    minutes(if is_long(context) { 90 } else { 10 })
+}
+
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
     }
     let is_selected = context.step_filter(&["deb", "rpm", "source"])?;
-    let runs_all = context.full || !context.steps.is_empty();
-    let runs = |step: &str| is_selected(step) && (runs_all || step == "deb");
+    let runs = |step: &str| is_selected(step) && (is_long(context) || step == "deb");
     let mut machines = Machines::new(context)?;
     let dist = Dist::new(&context.root, &context.binary, &machines.share(), Compression::Least)?;
     dist.deb()?;
