@@ -95,7 +95,7 @@ pub(super) fn capabilities(points: [&Path; 2]) -> Result<()> {
     }
     let [ours, theirs] = points.map(|point| point.join("capable"));
     fs::write(&ours, "program")?;
-    let writer = File::options().write(true).open(&ours)?;
+    let writer = File::options().read(true).write(true).open(&ours)?;
     let calls: [(&str, &dyn Fn() -> std::io::Result<()>); 4] = [
         ("write", &|| writer.write_all_at(b"another", 0)),
         ("shortening", &|| writer.set_len(1)),
