@@ -22,6 +22,13 @@ pub(super) struct Mapping {
 }
 
 impl Mapping {
+    /// Rounds an offset down to this machine's page size.
+    pub(super) fn page_start(offset: u64) -> u64 {
+        // SAFETY: the call has no preconditions.
+        let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+        offset - offset % page_bytes.unsigned_abs()
+    }
+
     /// Maps `length` bytes from `offset`, a multiple of the page size. The file must cover that range and must not be
     /// truncated meanwhile: accessing a page beyond its end raises SIGBUS.
     pub(super) fn shared(file: &File, offset: u64, length: usize) -> io::Result<Mapping> {
@@ -149,8 +156,9 @@ mod tests {
     fn mapped_store_reaches_file() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&[7; 5000]).unwrap();
-        let mut mapping = Mapping::shared(&file, 4096, 904).unwrap();
-        mapping.store(900, b"abcdefgh");
+        let first = Mapping::page_start(4996);
+        let mut mapping = Mapping::shared(&file, first, 5000 - first as usize).unwrap();
+        mapping.store(4996 - first as usize, b"abcdefgh");
         mapping.sync().unwrap();
         drop(mapping);
         let mut back = [0; 6];

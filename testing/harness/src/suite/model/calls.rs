@@ -157,8 +157,10 @@ impl<'a> Run<'a> {
             (handle.size() != Ok(size)).then(|| format!("{:?} instead of {size}", handle.size()))
         });
         ensure!(wrong.is_none(), "wrong size: {handle} has {wrong:?}");
-        let (at, bytes) = ((start % PAGE) as usize, self.bytes(length as u64));
-        let mut mapping = Mapping::shared(file, start - start % PAGE, at + length)?;
+        let first = Mapping::page_start(start);
+        let at = (start - first) as usize;
+        let bytes = self.bytes(length as u64);
+        let mut mapping = Mapping::shared(file, first, at + length)?;
         let expected = self.tree.objects[handle.id].content.read(start, length as u64);
         let wrong = self.patiently(|| match mapping.try_load(at, length) {
             Ok(read) => state::difference(start, &expected, &read),

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 
 use crate::random::Random;
 use crate::suite::applications::repeating;
@@ -37,14 +37,18 @@ pub(super) fn beside_bystanders(points: [&Path; 2], rounds: u32, seed: u64) -> R
 
 /// The kernel writes a dirty page back when another mount truncates the file within that page.
 pub(super) fn truncated_under_dirty_page(points: [&Path; 2]) -> Result<()> {
-    // An emulated kernel often writes the page back before the truncation, which is a race of docs/design/races.md. A mount
-    // that does not cut the page fails every attempt.
-    if emulation::is_inside()
-        && (0..20).any(|attempt| truncate_under_dirty_page(points, &format!("dirty-{attempt}")).is_ok())
-    {
+    // The kernel may start its write-back at once for a thread that has dirtied 128 KiB. The page would then be written
+    // before the truncation, which is a race of docs/design/races.md.
+    let in_new_thread = |name: &str| {
+        let result =
+            std::thread::scope(|scope| scope.spawn(|| truncate_under_dirty_page(points, name)).join());
+        result.map_err(|_| anyhow!("a thread panicked"))?
+    };
+    // A slow machine can still lose that race. A mount that does not cut the page fails every attempt.
+    if emulation::is_inside() && (0..3).any(|attempt| in_new_thread(&format!("dirty-{attempt}")).is_ok()) {
         return Ok(());
     }
-    truncate_under_dirty_page(points, "dirty")
+    in_new_thread("dirty")
 }
 
 fn truncate_under_dirty_page(points: [&Path; 2], name: &str) -> Result<()> {

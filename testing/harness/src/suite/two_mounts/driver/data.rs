@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 
-use super::super::content::{PAGE, to_index};
+use super::super::content::to_index;
 use super::super::model::{FileNumber, Handle, Side, other};
 use super::{Driver, HANDLES_MAX, SIZE_MAX};
 use crate::suite::syscall::{self, Mapping};
@@ -162,7 +162,7 @@ impl Driver {
         let at = self.offset(size).min(size - 1);
         let mut bytes = self.bytes();
         bytes.truncate(to_index(size - at));
-        let first = at - at % PAGE;
+        let first = Mapping::page_start(at);
         let early = self.random.below(2) == 0;
         let when = if early { "close, " } else { "" };
         self.log_operation(
