@@ -32,6 +32,8 @@ const COHERENCE: &str = "first write,blocks,appends,mapped,open files,idle reade
 /// The parts that run on arm64. The others need programs that its guests lack, and depend on neither the processor nor
 /// the size of a page.
 const ON_ARM64: [&str; 3] = ["fallbacks", "coherence", "model"];
+/// One seed takes half an hour there.
+const MODEL_ON_ARM64: &[&str] = &["model", "--rounds", "1"];
 const PROGRAMS: [&str; 3] = ["mooseng", "mooseng-script", "mooseng-harness"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -62,6 +64,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
                 tools::PJDFSTEST.install(&context.root)?;
             }
             println!("kernels: {}: {part}", system.name);
+            let words = match (system.architecture(), *part) {
+                (Architecture::Arm64, "model") => MODEL_ON_ARM64,
+                _ => words,
+            };
             if let Err(error) = guest.run_suite(words) {
                 crate::wait::check_interrupt()?;
                 println!("kernels: {}: {part}: FAILED: {error:#}", system.name);
