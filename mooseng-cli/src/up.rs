@@ -36,7 +36,7 @@ use crate::local_cluster::DATA_DEFAULT;
 use crate::machine::AUTHORITIES;
 use crate::{Target, output, rtt, units};
 
-/// How long the cluster may take to start.
+/// How long each stage of the start may take.
 const START_MAX: Duration = Duration::from_secs(60);
 /// The polling interval during startup, and for signals while `link` is served.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -265,7 +265,7 @@ fn check_ports_are_free(nodes: &[Node], remedy: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The start of the daemons, which has one time limit.
+/// The start of the daemons. Each stage has its own time limit, so that a slow machine that makes progress gets there.
 struct Startup<'a> {
     daemons: &'a mut Daemons,
     signals: &'a mut Signals,
@@ -276,9 +276,10 @@ impl Startup<'_> {
     /// Waits while `missing` describes what the cluster still lacks. Returns `false` on a stop signal.
     fn wait(&mut self, missing: impl Fn() -> anyhow::Result<Option<String>>) -> anyhow::Result<bool> {
         let Self { daemons, signals, clock } = self;
+        let deadline = clock.monotonic() + START_MAX;
         while let Some(state) = missing()? {
             ensure!(
-                clock.monotonic() < START_MAX,
+                clock.monotonic() < deadline,
                 "the cluster did not start within a minute: {state}; see {}",
                 daemons.logs()
             );
