@@ -40,6 +40,9 @@ impl Site {
         let other_disks = others.collect::<Result<_>>()?;
         let master_disk = disk(MASTER)?;
         let mut cluster = start_cluster()?;
+        if crate::emulation::is_inside() {
+            lengthen_leases(&mut cluster, options.masters)?;
+        }
         let config = cluster.config(SERVER);
         let both = format!("disks = [{:?}, ", server_disks[1].point);
         fs::write(&config, fs::read_to_string(&config)?.replace("disks = [", &both))?;
@@ -102,4 +105,15 @@ impl Site {
         });
         waited.with_context(|| format!("`health` printed {last}"))
     }
+}
+
+/// A busy guest can take longer for every round trip between its masters than the default lease lasts. The leader would then
+/// serve no read, so the masters get the setting that docs/config.md prescribes for such hosts.
+fn lengthen_leases(cluster: &mut Cluster, masters: u32) -> Result<()> {
+    for number in 1..=masters {
+        let name = format!("master-{number}");
+        cluster.set_key(&name, "election_ms", "2500")?;
+        cluster.replace(&name, |_| Ok(()))?;
+    }
+    Ok(())
 }

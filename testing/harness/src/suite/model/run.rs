@@ -201,14 +201,11 @@ impl<'a> Run<'a> {
         let started = Instant::now();
         loop {
             let done = self.mooseng(words)?;
-            // A command waits 10 s for a leader, and an emulated machine can starve the masters for longer.
-            let is_starved = crate::emulation::is_inside() && done.stderr.contains("no leader among");
-            let may_fail = self.weather != Weather::Calm || is_starved;
-            if done.status.success() || (may_fail && has_effect()) {
+            if done.status.success() || (self.weather != Weather::Calm && has_effect()) {
                 return Ok(done.stdout);
             }
             let may_repeat =
-                may_fail && started.elapsed() < crate::emulation::stretched(super::driver::STEP_LIMIT / 2);
+                self.weather != Weather::Calm && started.elapsed() < super::driver::STEP_LIMIT / 2;
             ensure!(may_repeat, "{words:?}: {}{}", shell::tail(&done.stdout), shell::tail(&done.stderr));
             wait::sleep(Duration::from_millis(500))?;
         }
