@@ -23,6 +23,7 @@ impl CellFs {
             SetAttr { mode: Some(_), .. } => None,
             _ if change.uid.is_some() || change.gid.is_some() => Some(Cause::Chown),
             _ if is_unprivileged || change.size.is_some() && ids.is_mapped => Some(Cause::UnprivilegedWrite),
+            _ if change.size.is_some() => self.unreported_cause(),
             _ => (change == SetAttr::default()).then_some(Cause::EmptyChange),
         };
         self.check_change(ids, inode, &mut change, is_open)?;

@@ -138,7 +138,7 @@ impl CellFs {
     ) -> Result<()> {
         let attr = self.client.attrs.file_attr(file)?;
         attr.flags().check_write(offset.unwrap_or(attr.size), attr.size)?;
-        if let Some(cause) = cause {
+        if let Some(cause) = cause.or(self.unreported_cause()) {
             self.clear_set_id(&attr, cause, ids)?;
         }
         self.client.attr_writer.drop_capabilities(&file.inode)

@@ -44,6 +44,12 @@ impl CellFs {
         Ok((mode != attr.mode).then_some(mode))
     }
 
+    /// Returns the cause for a write or truncation that the kernel has not marked as unprivileged. An old kernel marks few,
+    /// and clears only the bits of the mode that it has cached.
+    pub(super) fn unreported_cause(&self) -> Option<Cause> {
+        if self.duties.drops_privileges { None } else { Some(Cause::Allocate) }
+    }
+
     /// Clears the bits before a file's content changes. The caller has just revalidated `attr`.
     pub(super) fn clear_set_id(&self, attr: &Attributes, cause: Cause, ids: Ids<'_>) -> Result<()> {
         if attr.mode & (SET_UID | SET_GID) == 0 {
