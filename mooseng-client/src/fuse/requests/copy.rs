@@ -37,7 +37,7 @@ impl FuseFs {
             return Err(FsError::NotSupported.into());
         }
         // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
-        self.posix.admit_write(ids, &target, Some(to.1), Some(Cause::Allocate))?;
+        self.posix.admit_write(ids, &target, Some(to.1), Some(Cause::UncheckedWrite))?;
         let copied = self.client.copy_range((&source, from.1), (&target, to.1), length);
         if let Ok(copied @ 1..) = copied {
             let end = to.1.saturating_add(copied);

@@ -100,7 +100,7 @@ impl File {
             if length == 0 {
                 return Ok(0);
             }
-            cell.admit_write(fs.ids(), file, Some(to), Some(Cause::Allocate))?;
+            cell.admit_write(fs.ids(), file, Some(to), Some(Cause::UncheckedWrite))?;
             cell.client.access_times.record_read(source.file.inode());
             cell.client.copy_range((&source.file, from), (file, to), length)
         };
@@ -202,7 +202,7 @@ impl File {
         ensure(handle.mode.writes(), libc::EBADF)?;
         let at = (!handle.mode.has(libc::O_APPEND)).then_some(offset);
         let write = move |fs: &FileSystem, cell: &CellFs, file: &OpenFile, data: &[u8]| {
-            cell.admit_write(fs.ids(), file, at, Some(Cause::Allocate))?;
+            cell.admit_write(fs.ids(), file, at, Some(Cause::UncheckedWrite))?;
             crate::common::interrupt::check()?;
             at.map_or_else(
                 || cell.client.append(file, data),

@@ -22,8 +22,7 @@ impl CellFs {
         let cause = match change {
             SetAttr { mode: Some(_), .. } => None,
             _ if change.uid.is_some() || change.gid.is_some() => Some(Cause::Chown),
-            _ if is_unprivileged || change.size.is_some() && ids.is_mapped => Some(Cause::UnprivilegedWrite),
-            _ if change.size.is_some() => self.unreported_cause(),
+            _ if is_unprivileged || change.size.is_some() => self.truncation_cause(ids, is_unprivileged),
             _ => (change == SetAttr::default()).then_some(Cause::EmptyChange),
         };
         self.check_change(ids, inode, &mut change, is_open)?;
@@ -59,8 +58,8 @@ impl CellFs {
     ) -> Result<Attributes> {
         let attr = self.client.attrs.file_attr(file)?;
         attr.flags().check_unrestricted()?;
-        if is_unprivileged || ids.is_mapped {
-            self.clear_set_id(&attr, Cause::UnprivilegedWrite, ids)?;
+        if let Some(cause) = self.truncation_cause(ids, is_unprivileged) {
+            self.clear_set_id(&attr, cause, ids)?;
         }
         self.client.attr_writer.drop_capabilities(&file.inode)?;
         self.client.ranges.extend(file, length)?;

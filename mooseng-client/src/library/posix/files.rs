@@ -159,7 +159,7 @@ impl CellFs {
         } else {
             attr.flags().check_unrestricted()?;
         }
-        self.clear_set_id(&attr, Cause::Allocate, ids)?;
+        self.clear_set_id(&attr, Cause::UncheckedWrite, ids)?;
         client.attr_writer.drop_capabilities(&file.inode)?;
         match allocation {
             Allocation::Allocate { keep_size: true } => client.ranges.fallocate_within(file, offset, length),

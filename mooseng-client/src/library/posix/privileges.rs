@@ -16,8 +16,9 @@ const GROUP_EXECUTE: u16 = 0o010;
 pub(crate) enum Cause {
     /// A write or truncate by a caller that the kernel has found to lack `CAP_FSETID`.
     UnprivilegedWrite,
-    /// `fallocate(2)` and other changes for which the kernel does not pass that on.
-    Allocate,
+    /// A change of the content for which the kernel does not report that capability: `fallocate(2)`, a copy, and most
+    /// writes on an old kernel.
+    UncheckedWrite,
     /// `chown(2)`, which the kernel has permitted.
     Chown,
     /// A request that sets nothing: `chown(2)` with both ids -1. The kernel has checked no permission.
@@ -28,7 +29,7 @@ impl CellFs {
     /// The mode that an object must get; `None` if it keeps its mode.
     pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<Option<u16>> {
         // A kernel that clears the bits itself still misses a write that bypasses its cache, and a squashed root.
-        let changes_content = matches!(cause, Cause::UnprivilegedWrite | Cause::Allocate);
+        let changes_content = matches!(cause, Cause::UnprivilegedWrite | Cause::UncheckedWrite);
         if !self.duties.drops_privileges && !changes_content {
             return Ok(None);
         }
@@ -47,7 +48,16 @@ impl CellFs {
     /// Returns the cause for a write or truncation that the kernel has not marked as unprivileged. An old kernel marks few,
     /// and clears only the bits of the mode that it has cached.
     pub(super) fn unreported_cause(&self) -> Option<Cause> {
-        if self.duties.drops_privileges { None } else { Some(Cause::Allocate) }
+        if self.duties.drops_privileges { None } else { Some(Cause::UncheckedWrite) }
+    }
+
+    /// Returns the cause for a truncation. The kernel does not mark that of a squashed root, who has no privileges here.
+    pub(super) fn truncation_cause(&self, ids: Ids<'_>, is_unprivileged: bool) -> Option<Cause> {
+        if is_unprivileged || ids.is_mapped {
+            Some(Cause::UnprivilegedWrite)
+        } else {
+            self.unreported_cause()
+        }
     }
 
     /// Clears the bits before a file's content changes. The caller has just revalidated `attr`.
@@ -67,7 +77,7 @@ impl CellFs {
 fn cleared_bits(attr: &Attributes, cause: Cause, uid: Option<u32>, caller: &Capabilities) -> u16 {
     let applies = match cause {
         Cause::UnprivilegedWrite => attr.kind == FileKind::File,
-        Cause::Allocate => attr.kind == FileKind::File && !caller.keeps_set_id,
+        Cause::UncheckedWrite => attr.kind == FileKind::File && !caller.keeps_set_id,
         Cause::Chown => attr.kind != FileKind::Directory,
         Cause::EmptyChange => {
             attr.kind != FileKind::Directory && (uid == Some(attr.uid) || caller.acts_as_owner)

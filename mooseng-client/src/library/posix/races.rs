@@ -134,7 +134,7 @@ impl CellFs {
         }
         self.check_access(ids, attr.inode, WRITE)?;
         attr.flags().check_unrestricted()?;
-        self.clear_set_id(&attr, Cause::Allocate, ids)?;
+        self.clear_set_id(&attr, Cause::UncheckedWrite, ids)?;
         self.client.attr_writer.drop_capabilities(&file.inode)?;
         self.client.attr_writer.setattr(attr.inode, SetAttr { size: Some(0), ..SetAttr::default() })
     }

@@ -84,7 +84,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("contested", &|| replaced::contested(points)),
         ("races", &|| races::races(points)),
         ("access", &|| access::changed_with_content(points)),
-        ("set-ID", &|| set_id::cleared_after_chmod(points)),
+        ("set-ID", &|| set_id::cleared_after_chmod(&cluster, points)),
         ("length", &|| length::extended(points, false)),
         ("gap", &|| length::written_past_an_append(points)),
         ("dirty gap", &|| length::extended_under_a_dirty_page(points)),

@@ -2,12 +2,16 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{
+    FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown,
+};
 use std::path::Path;
 
 use anyhow::{Result, anyhow, ensure};
 use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::cluster::Cluster;
+use crate::extra_mount::ExtraMount;
 use crate::suite::differential::become_user;
 
 const USER: u32 = 61_002;
@@ -25,7 +29,7 @@ const CALLS: [(&str, u32, Call); 4] = [
     ("fchown", 0, |file| fchown(file, Some(USER), None)),
 ];
 
-pub(super) fn cleared_after_chmod(points: [&Path; 2]) -> Result<()> {
+pub(super) fn cleared_after_chmod(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         crate::skip::note("two_mounts: acting as another user needs root");
         return Ok(());
@@ -47,7 +51,25 @@ pub(super) fn cleared_after_chmod(points: [&Path; 2]) -> Result<()> {
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("; "));
-    former_group_gives_no_rights(points)
+    former_group_gives_no_rights(points)?;
+    cleared_by_suspected_rollback(cluster, points[0])
+}
+
+/// A mount that cannot inspect its callers takes a direct writer's truncation to the current length for a possible rollback,
+/// which it serves on another path.
+fn cleared_by_suspected_rollback(cluster: &Cluster, point: &Path) -> Result<()> {
+    let Some(apart) = ExtraMount::start_in_pid_namespace(cluster, "set-id-apart", "")? else { return Ok(()) };
+    let here = point.join("set-id-direct");
+    fs::write(&here, "abc")?;
+    let there = apart.point().join("set-id-direct");
+    let file = File::options().write(true).custom_flags(libc::O_DIRECT).open(there)?;
+    fs::set_permissions(&here, Permissions::from_mode(0o6777))?;
+    call_as(USER, |file| file.set_len(3), &file)?;
+    file.sync_all()?;
+    drop(file);
+    let mode = fs::metadata(&here)?.mode() & 0o7777;
+    ensure!(mode == 0o777, "a direct writer's ftruncate leaves the mode {mode:o}");
+    apart.stop()
 }
 
 /// The kernel checks `chmod` and `chgrp` against the group that it has cached.
