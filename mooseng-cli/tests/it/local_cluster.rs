@@ -70,3 +70,13 @@ fn up_on_busy_ports_leaves_no_cluster() {
         assert!(!laptop.path("mooseng-data/cluster.toml").exists());
     }
 }
+
+#[test]
+fn up_says_that_an_existing_cluster_keeps_its_ports() {
+    // The running master has the port, so `up` stops before it starts a daemon.
+    let master = Host::master();
+    let laptop = Host::new();
+    add_data_directory(&laptop, &master);
+    let message = laptop.fail("mooseng up --no-mount --port-base 2000");
+    assert!(message.contains(&format!("keeps its ports from {}", master.address())), "{message}");
+}

@@ -98,6 +98,8 @@ fn use_packages(machine: &Machine) -> Result<()> {
     machine.run("systemctl start mooseng-master.service mooseng-chunkserver.service mooseng-web.service")?;
     check_units(machine, "/usr/local")?;
     machine.run("mount -a -t mooseng && cmp /run/sample /mnt/all/sample && umount /mnt/all")?;
+    machine.expect(&format!("({INSTALL}) 2>&1 | grep -c 'hides this package'"), "1")?;
+    machine.run("dpkg --no-triggers --purge mooseng")?;
     machine.run("./mooseng-*/install.sh --remove")?;
     machine.expect("find /usr/local /sbin/ -name '*mooseng*'", "")?;
     machine.run("test -s /etc/mooseng/cluster.key -a -s /etc/mooseng/client.pem -a -s /var/lib/mooseng/master/node.pem").map(drop)
