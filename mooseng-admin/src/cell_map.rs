@@ -24,12 +24,14 @@ pub(crate) fn fetch(masters: &Masters) -> Result<pb::CellMap> {
     let masters = masters.with_cell(CellId::ROOT);
     let (sender, answers) = sync_channel(masters.addresses.len());
     for address in masters.addresses.clone() {
-        let (masters, sender) = (masters.clone(), sender.clone());
+        let masters = masters.clone();
+        let sender = sender.clone();
         let ask = move || drop(sender.send(ask_for_map(&masters, &address)));
         thread::Builder::new().name("cell-map".into()).spawn(ask)?;
     }
     drop(sender);
-    let (mut newest, mut first_reply) = (None::<pb::CellMap>, None::<Instant>);
+    let mut newest = None::<pb::CellMap>;
+    let mut first_reply = None::<Instant>;
     while let Ok(answer) = answers
         .recv_timeout(first_reply.map_or(Duration::MAX, |at| LEADER_PATIENCE.saturating_sub(at.elapsed())))
     {

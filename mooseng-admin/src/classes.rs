@@ -26,7 +26,8 @@ impl Masters {
     pub fn await_classes(&self, names: &[&str], notice: impl Fn(&str)) {
         // The classes are stored, so a failure here is no error.
         let Ok(cluster) = Cluster::fetch(&self.clone().in_background()) else { return };
-        let (clock, silent) = (SystemClock::default(), cluster.silent());
+        let clock = SystemClock::default();
+        let silent = cluster.silent();
         for cell in cluster.active() {
             let masters = cluster.masters(cell);
             let knows = |name: &&str| {

@@ -48,7 +48,8 @@ pub fn until_taken<E: From<Error>>(
     ask: impl Fn() -> Result<pb::CreateSnapshotReply, E>,
     notice: impl Fn(&str),
 ) -> Result<pb::CreateSnapshotReply, E> {
-    let (clock, mut is_noted) = (SystemClock::default(), false);
+    let clock = SystemClock::default();
+    let mut is_noted = false;
     loop {
         let reply = ask()?;
         if reply.is_taken {

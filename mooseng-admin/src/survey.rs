@@ -33,8 +33,11 @@ impl Masters {
     pub fn survey(&self, patience: Patience) -> Result<Vec<(String, pb::ClusterStatusReply)>> {
         let mut addresses = self.addresses.clone();
         let (sender, answers) = sync_channel(addresses.len().max(MASTERS_MAX));
-        let (mut replies, mut errors, mut pending) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut asked, mut asked_at) = (0, Instant::now());
+        let mut replies = Vec::new();
+        let mut errors = Vec::new();
+        let mut pending = Vec::new();
+        let mut asked = 0;
+        let mut asked_at = Instant::now();
         loop {
             for address in &addresses[asked..] {
                 ask(self, address, sender.clone())?;
@@ -93,7 +96,8 @@ fn explain(masters: &Masters, errors: &[CallError]) -> Error {
 
 /// Calls one master on a thread that ends with the call's timeouts, even if the survey has ended before.
 fn ask(masters: &Masters, address: &str, answers: SyncSender<Answer>) -> std::io::Result<()> {
-    let (masters, address) = (masters.clone(), address.to_owned());
+    let masters = masters.clone();
+    let address = address.to_owned();
     let call = move || {
         let answer = masters.call(&address, &pb::ClusterStatusRequest {}, REPLY_TIMEOUT);
         drop(answers.send((address, answer)));

@@ -117,7 +117,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let authority = Authority::generate(ClusterId::from_bytes([1; 16]), tls::now()).unwrap();
-        let (mode, authorities) = (pb::TlsMode::Required.into(), vec![authority.certificate().clone()]);
+        let mode = pb::TlsMode::Required.into();
+        let authorities = vec![authority.certificate().clone()];
         let policy = Some(pb::SecurityPolicy { mode, authorities, ..Default::default() });
         let server = std::thread::spawn(move || {
             let serve = |_| {

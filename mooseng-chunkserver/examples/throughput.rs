@@ -101,7 +101,8 @@ fn token(chunk: u64) -> bytes::Bytes {
 }
 
 fn measure(what: &str, bytes: u64, body: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let (start, cpu) = (Instant::now(), cpu_seconds()?);
+    let start = Instant::now();
+    let cpu = cpu_seconds()?;
     body()?;
     let seconds = start.elapsed().as_secs_f64();
     let rate = bytes as f64 / 1e6 / seconds;
@@ -127,7 +128,8 @@ fn write_all(
         if in_flight.len() == WRITES_IN_FLIGHT {
             receive_written(client, &mut in_flight)?;
         }
-        let (chunk, offset) = (base + 1 + at / CHUNK_SIZE, at % CHUNK_SIZE);
+        let chunk = base + 1 + at / CHUNK_SIZE;
+        let offset = at % CHUNK_SIZE;
         let request = pb::WriteChunkRequest {
             hole_length: 0,
             token: token(chunk),

@@ -380,7 +380,8 @@ impl Inbox {
     fn bound(&mut self) {
         if self.by_replica.len() > EVENTS_MAX {
             self.by_replica.clear();
-            (self.overflowed, self.urgent) = (true, true);
+            self.overflowed = true;
+            self.urgent = true;
         }
     }
 }
@@ -426,7 +427,8 @@ mod tests {
     #[test]
     fn requeued_event_yields_to_newer_event() {
         let events = CopyEvents::default();
-        let (a, b) = (replica(1), replica(2));
+        let a = replica(1);
+        let b = replica(2);
         let present =
             CopyEvent::Present { version: ChunkVersion::from_raw(1), in_doubt: false, verified: false };
         events.record(a, present);

@@ -300,7 +300,8 @@ mod tests {
     #[test]
     fn disk_state_follows_disk_across_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, roots) = (dir.path().join("data"), ["a b", "c"].map(|name| dir.path().join(name)));
+        let data = dir.path().join("data");
+        let roots = ["a b", "c"].map(|name| dir.path().join(name));
         let (disk_set, states) = take(&data, &roots).unwrap();
         assert_eq!(states, [DiskState::ReadWrite; 2]);
         disk_set.save_state(&roots[0], DiskState::ReadOnly).unwrap();
@@ -319,7 +320,8 @@ mod tests {
     #[test]
     fn removed_disk_directory_is_untouched_until_claimed_or_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let (data, root) = (dir.path().join("data"), dir.path().join("disk"));
+        let data = dir.path().join("data");
+        let root = dir.path().join("disk");
         let roots = std::slice::from_ref(&root);
         let (disk_set, _) = take(&data, roots).unwrap();
         disk_set.save_state(&root, DiskState::Removed).unwrap();

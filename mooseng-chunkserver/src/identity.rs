@@ -254,11 +254,9 @@ mod tests {
     #[test]
     fn disk_belongs_to_one_server_and_cluster() {
         let dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
-        let (mine, other, foreign) = (
-            load(dirs[0].path(), Some(1)).unwrap(),
-            load(dirs[1].path(), Some(1)).unwrap(),
-            load(dirs[2].path(), Some(2)).unwrap(),
-        );
+        let mine = load(dirs[0].path(), Some(1)).unwrap();
+        let other = load(dirs[1].path(), Some(1)).unwrap();
+        let foreign = load(dirs[2].path(), Some(2)).unwrap();
         let disk = dirs[3].path();
         let claim = |identity: &Identity| identity.claim_disk(&FsDisk, &SystemEntropy, disk);
         drop(claim(&mine).unwrap());
@@ -283,8 +281,10 @@ mod tests {
     #[test]
     fn legacy_disk_is_converted_by_owner_and_newer_format_is_refused() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let (mine, other) = (load(dirs[0].path(), Some(1)).unwrap(), load(dirs[1].path(), Some(1)).unwrap());
-        let (disk, path) = (dirs[2].path(), dirs[2].path().join(IDENTITY_FILE));
+        let mine = load(dirs[0].path(), Some(1)).unwrap();
+        let other = load(dirs[1].path(), Some(1)).unwrap();
+        let disk = dirs[2].path();
+        let path = dirs[2].path().join(IDENTITY_FILE);
         let claim = |identity: &Identity| identity.claim_disk(&FsDisk, &SystemEntropy, disk).map(drop);
         let legacy = format!("mooseng chunks, format 1\ncluster {}\nserver {}\n", mine.cluster, mine.uuid);
         std::fs::write(&path, &legacy).unwrap();

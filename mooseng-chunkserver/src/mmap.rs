@@ -70,7 +70,8 @@ impl Mapping {
         if !*IS_GUARDED || LENGTH.with(|it| it.load(SeqCst)) > 0 {
             return None;
         }
-        let (flags, offset) = (libc::MAP_SHARED | libc::MAP_POPULATE, offset.try_into().ok()?);
+        let flags = libc::MAP_SHARED | libc::MAP_POPULATE;
+        let offset = offset.try_into().ok()?;
         // SAFETY: a new mapping at an address chosen by the kernel affects no existing memory.
         let start = unsafe {
             libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, flags, file.as_raw_fd(), offset)
@@ -104,7 +105,8 @@ fn install_handler() -> bool {
 
 /// Records a fault in this thread's mapping. Any other fault terminates the process, as it would without a handler.
 extern "C" fn on_bus_error(signal: c_int, info: &libc::siginfo_t, _context: *mut c_void) {
-    let (start, length) = (START.with(|it| it.load(SeqCst)), LENGTH.with(|it| it.load(SeqCst)));
+    let start = START.with(|it| it.load(SeqCst));
+    let length = LENGTH.with(|it| it.load(SeqCst));
     // SAFETY: the kernel fills in the address for `SIGBUS` (`sigaction(2)`).
     let at = unsafe { info.si_addr() };
     if at.addr().wrapping_sub(start) < length {

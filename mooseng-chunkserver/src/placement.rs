@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn balancing_skips_same_device_and_full_disks() {
-        let (full, empty) = (space(0, 90 << 30, 100 << 30), space(1, 0, 100 << 30));
+        let full = space(0, 90 << 30, 100 << 30);
+        let empty = space(1, 0, 100 << 30);
         assert_eq!(surplus(&[full, empty], 5), Some(Surplus { disk: 0, copies: MOVES_MAX }));
         assert_eq!(surplus(&[full, Space { device: 0, ..empty }], 5), None);
         assert_eq!(surplus(&[full, Space { free_space: CHUNK_SIZE - 1, ..empty }], 5), None);
@@ -161,7 +162,8 @@ mod tests {
             let imbalance = |disks: &[Space]| -> f64 { disks.iter().map(|it| (it.used_bytes as f64).powi(2) / it.total_bytes as f64).sum() };
             let mut rounds = 0;
             while let Some(Surplus { disk, copies }) = surplus(&disks, percent) {
-                let (to, before) = (choose_target(disk, &disks).unwrap(), imbalance(&disks));
+                let to = choose_target(disk, &disks).unwrap();
+                let before = imbalance(&disks);
                 let moved = bytes * copies;
                 (disks[disk].used_bytes, disks[disk].free_space) = (disks[disk].used_bytes - moved, disks[disk].free_space + moved);
                 (disks[to].used_bytes, disks[to].free_space) = (disks[to].used_bytes + moved, disks[to].free_space - moved);
@@ -170,7 +172,8 @@ mod tests {
                 prop_assert!(rounds < 10_000, "it does not end");
             }
             let shares = disks.iter().filter(|disk| disk.total_bytes >= 200 * CHUNK_SIZE).map(Space::share);
-            let (least, most) = (shares.clone().min().unwrap_or(0), shares.max().unwrap_or(0));
+            let least = shares.clone().min().unwrap_or(0);
+            let most = shares.max().unwrap_or(0);
             prop_assert!(most <= least + percent * 100 + 200, "{disks:?}");
         }
     }

@@ -360,7 +360,8 @@ impl Store {
                 continue;
             }
             if self.events.has_room_for(disk.copies()) {
-                let (number, index) = (self.number(disk), self.lock());
+                let number = self.number(disk);
+                let index = self.lock();
                 // Under the lock, so that no event follows that of a replacement on another disk.
                 for replica in index.ids_after(number, None, usize::MAX) {
                     self.events.record(replica, CopyEvent::Lost);

@@ -28,7 +28,8 @@ pub(crate) fn send_file(
 ) -> Result<(), Failed> {
     let mut sent = 0;
     while sent < length {
-        let (at, rest) = (offset + sent as u64, length - sent);
+        let at = offset + sent as u64;
+        let rest = length - sent;
         match file.fd().map_or(Ok(None), |fd| socket.send_file(fd, at, rest)) {
             Ok(Some(0)) => return Err(Failed::File(io::ErrorKind::UnexpectedEof.into())),
             Ok(Some(more)) => sent += more,

@@ -106,7 +106,8 @@ impl Layout {
         let Some(mut layout) = Self::load(data)? else {
             return Self::create(data, options);
         };
-        let (masters, chunkservers) = (layout.masters.len() as u64, layout.chunkservers.len() as u64);
+        let masters = layout.masters.len() as u64;
+        let chunkservers = layout.chunkservers.len() as u64;
         let dir = data.display();
         ensure!(
             options.masters.is_none_or(|n| n == masters)
@@ -151,8 +152,8 @@ impl Layout {
         let base = options.port_base.unwrap_or(PORT_BASE);
         ensure!(base <= u16::MAX - 200, "--port-base must leave 200 ports above it");
         let regions = Regions::new(options.regions, base + PROXY_PORT)?;
-        let (sites, data_sites) =
-            (regions.as_ref().map(Regions::count), regions.as_ref().map(Regions::data_count));
+        let sites = regions.as_ref().map(Regions::count);
+        let data_sites = regions.as_ref().map(Regions::data_count);
         let masters = options.masters.unwrap_or(sites.map_or(3, |count| u64::from(count | 1)));
         let chunkservers = options.chunkservers.unwrap_or(data_sites.map_or(6, |count| 2 * u64::from(count)));
         let copies = options.copies.unwrap_or(2);
@@ -222,7 +223,8 @@ impl Layout {
     pub(crate) fn write_keys(&self, data: &Path) -> anyhow::Result<()> {
         let keys = self.keys(data)?;
         for (role, name) in [(Role::Client, CLIENT_KEY), (Role::Admin, ADMIN_KEY)] {
-            let (key, path) = (Secret::take(&mut keys.of(role).bytes().clone()), data.join(name));
+            let key = Secret::take(&mut keys.of(role).bytes().clone());
+            let path = data.join(name);
             if key.would_overwrite(&path).with_context(|| format!("read {}", path.display()))? {
                 let mut backups = (1..=u32::MAX).map(|number| data.join(format!("{name}.{number}")));
                 let backup = backups.find(|backup| !backup.exists()).context("no free name for a key")?;

@@ -80,8 +80,8 @@ impl Tool {
     pub(crate) fn run(&self, args: Vec<OsString>) -> ExitCode {
         let act = || (self.act)(&Call::parse(&target()?, self.options, args)?);
         act().unwrap_or_else(|error| {
-            let (name, error) =
-                (self.name, output::printable(&mooseng_env::excerpt::message(&format!("{error:#}"))));
+            let name = self.name;
+            let error = output::printable(&mooseng_env::excerpt::message(&format!("{error:#}")));
             writeln!(std::io::stderr(), "{name}: {error}\nusage: {name} {}", self.usage).ok();
             ExitCode::FAILURE
         })

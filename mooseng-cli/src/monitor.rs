@@ -73,7 +73,9 @@ struct State {
 
 impl Monitor {
     pub(crate) fn start(given: Masters, interval: Duration, schedule: Schedule) -> std::io::Result<Self> {
-        let (clock, state, changed) = (SystemClock::default(), Mutex::default(), Condvar::new());
+        let clock = SystemClock::default();
+        let state = Mutex::default();
+        let changed = Condvar::new();
         let shared = Arc::new(Shared { interval, schedule, clock, state, changed });
         let threads = Threads::default();
         let [masters, servers, files] = [(); 3].map(|()| Arc::clone(&shared));

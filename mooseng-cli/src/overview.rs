@@ -106,7 +106,8 @@ impl Overview {
 /// Asks the masters. Fails only if none of them answers, and waits only seconds for one that is frozen.
 pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let mut cluster = admin::quick_status(masters)?;
-    let (masters, status) = (admin::with_discovered(masters.clone(), &cluster), cluster.clone());
+    let masters = admin::with_discovered(masters.clone(), &cluster);
+    let status = cluster.clone();
     let is_led = cluster.leader().is_some();
     let has_details = is_led && !cluster.is_confined();
     let has_regions = has_details && cluster.level >= u32::from(FormatVersion::REGIONS.raw());
@@ -116,7 +117,8 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let ask_chunks = |masters: &Masters| admin::call_leader(masters, &schema::ChunkHealthRequest {});
     let chunks = has_details.then(|| start(&masters, ask_chunks)).transpose()?;
     let regions = has_regions.then(|| start(&masters, admin::region_status)).transpose()?;
-    let (deadline, mut incomplete) = (Instant::now() + DETAILS_TIMEOUT, None);
+    let deadline = Instant::now() + DETAILS_TIMEOUT;
+    let mut incomplete = None;
     let findings = wait(&findings, deadline, &mut incomplete).unwrap_or_default();
     let map = wait(&map, deadline, &mut incomplete);
     // Without the map, the root cell's chunks may be only a part.
@@ -130,7 +132,8 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         let pb::ClusterStatusReply { inodes, chunks, used_bytes, .. } = cluster.reply;
         [cluster.inodes, cluster.chunks, cluster.used_bytes] = [inodes, chunks, used_bytes].map(Some);
     }
-    let (chunks, cells) = (chunks.map(ChunkHealth::from), cells::table(&map));
+    let chunks = chunks.map(ChunkHealth::from);
+    let cells = cells::table(&map);
     let regions = regions.and_then(|pending| wait(&pending, deadline, &mut incomplete));
     let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
     let verdict = verdict(&cluster, chunks.as_ref(), regions.as_ref());
@@ -193,7 +196,8 @@ fn start<T: Send + 'static>(
     masters: &Masters,
     query: impl FnOnce(&Masters) -> anyhow::Result<T> + Send + 'static,
 ) -> std::io::Result<Receiver<anyhow::Result<T>>> {
-    let (masters, (sender, result)) = (masters.clone(), sync_channel(1));
+    let masters = masters.clone();
+    let (sender, result) = sync_channel(1);
     thread::Builder::new().name("status".into()).spawn(move || drop(sender.send(query(&masters))))?;
     Ok(result)
 }
@@ -213,8 +217,10 @@ fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option
     let with_goal = |is_meant: fn(u32) -> bool| -> u64 {
         chunks.matrix.iter().filter(|it| is_meant(it.wanted)).map(|it| it.chunks).sum()
     };
-    let (counted, single) = (with_goal(|_| true), with_goal(|wanted| wanted == 1));
-    let (all, misplaced) = (total.max(counted), chunks.count("misplaced"));
+    let counted = with_goal(|_| true);
+    let single = with_goal(|wanted| wanted == 1);
+    let all = total.max(counted);
+    let misplaced = chunks.count("misplaced");
     let conditions = [
         ("missing", Safety::Unavailable, "cannot be read"),
         ("endangered", Safety::AtRisk, "would not survive another failure"),

@@ -84,13 +84,15 @@ where
 /// Parses a period. A month has 30 days, and a year 365.
 pub(crate) fn period(text: &str) -> Result<Duration> {
     let text = find(&PERIODS, text.trim()).unwrap_or(text);
-    let (mut total, mut rest) = (Duration::ZERO, text);
+    let mut total = Duration::ZERO;
+    let mut rest = text;
     for (names, days) in LONG_UNITS {
         let (number, after) = split_number(rest);
         let (unit, after) = after.split_at(after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len()));
         if find(&[(names, ())], unit).is_some() {
             let part = time::parse(&format!("{number}d")).map_err(|_| period_error(text))?;
-            (total, rest) = (total.saturating_add(part.saturating_mul(days)), after.trim());
+            total = total.saturating_add(part.saturating_mul(days));
+            rest = after.trim();
         }
     }
     if !rest.is_empty() || text.is_empty() {

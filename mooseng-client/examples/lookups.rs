@@ -63,13 +63,15 @@ fn main() -> anyhow::Result<()> {
     };
     let [key, masters, callers, first, count, seconds] = arguments.as_slice() else { anyhow::bail!(USAGE) };
     let [callers, first, count, seconds] = [callers, first, count, seconds].map(|it| it.parse::<u64>());
-    let (first, count) = (first.context(USAGE)?, count.context(USAGE)?.max(1));
+    let first = first.context(USAGE)?;
+    let count = count.context(USAGE)?.max(1);
     let mut hello = pb::Hello::new(pb::Role::Client, "lookups", None, SUPPORTED);
     let mut client_id = vec![0; 16];
     SystemEntropy.fill(&mut client_id);
     hello.client_id = client_id.into();
     let caller = Caller::new(hello, PrincipalKey::new(Secret::load(Path::new(key), USAGE)?.bytes()), nonce);
-    let (limit, begun) = (Duration::from_secs(seconds.context(USAGE)?), Instant::now());
+    let limit = Duration::from_secs(seconds.context(USAGE)?);
+    let begun = Instant::now();
     let times = std::thread::scope(|scope| {
         let ask = || ask(masters, &caller, query, first, count, limit);
         let threads: Vec<_> = (0..callers.context(USAGE)?.clamp(1, 256)).map(|_| scope.spawn(ask)).collect();
@@ -79,10 +81,12 @@ fn main() -> anyhow::Result<()> {
         }
         anyhow::Ok(times)
     });
-    let (mut times, seconds) = (times?, begun.elapsed().as_secs_f64());
+    let mut times = times?;
+    let seconds = begun.elapsed().as_secs_f64();
     times.sort_unstable();
     let at = |part: usize| times.get(times.len() * part / 100).copied().unwrap_or_default().as_micros();
-    let (p50, p99) = (at(50), at(99));
+    let p50 = at(50);
+    let p99 = at(99);
     writeln!(std::io::stdout(), "operations={} seconds={seconds:.3} p50_us={p50} p99_us={p99}", times.len())?;
     Ok(())
 }
@@ -97,7 +101,8 @@ fn ask(
     limit: Duration,
 ) -> anyhow::Result<Vec<Duration>> {
     let mut stream = leader(masters, caller)?;
-    let (begun, mut times) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut times = Vec::new();
     while begun.elapsed() < limit {
         let inode = first + SystemEntropy.next_u64() % count;
         let start = Instant::now();

@@ -36,7 +36,8 @@ fn main() -> anyhow::Result<()> {
     let key = Secret::load(Path::new(key), USAGE)?;
     let caller = Caller::new(hello, PrincipalKey::new(key.bytes()), nonce);
     let deadline = Instant::now() + Duration::from_secs(seconds.parse().context(USAGE)?);
-    let (masters, caller): (Vec<&str>, _) = (masters.split(',').collect(), &caller);
+    let masters: Vec<&str> = masters.split(',').collect();
+    let caller = &caller;
     say("probing")?;
     std::thread::scope(|scope| {
         let greeted: Vec<_> = masters

@@ -57,8 +57,8 @@ fn main() -> anyhow::Result<()> {
         anyhow::bail!(USAGE)
     };
     let count = callers.parse::<usize>().context(USAGE)?.clamp(1, CALLERS_MAX);
-    let (limit, most) =
-        (Duration::from_secs(seconds.parse().context(USAGE)?), operations.parse().context(USAGE)?);
+    let limit = Duration::from_secs(seconds.parse().context(USAGE)?);
+    let most = operations.parse().context(USAGE)?;
     let cells: u16 = layout.strip_prefix("cells:").map_or(Ok(1), str::parse).context(USAGE)?;
     let cell =
         |number: usize| CellId::from_raw(u16::try_from(number % usize::from(cells.max(1))).unwrap_or(0));
@@ -69,14 +69,16 @@ fn main() -> anyhow::Result<()> {
     make_directories(&mut callers, layout == "shared")?;
     let first =
         callers.first().map(|caller| (caller.directory.raw(), caller.next_name())).unwrap_or_default();
-    let (barrier, created) = (Barrier::new(count + 1), AtomicU64::new(0));
+    let barrier = Barrier::new(count + 1);
+    let created = AtomicU64::new(0);
     let (begun, since_1970, ended) = std::thread::scope(|scope| {
         let threads: Vec<_> = callers
             .into_iter()
             .map(|caller| scope.spawn(|| caller.work(&barrier, &created, limit, most)))
             .collect();
         barrier.wait();
-        let (begun, since_1970) = (Instant::now(), SystemTime::now().duration_since(SystemTime::UNIX_EPOCH));
+        let begun = Instant::now();
+        let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let ended: Vec<_> = threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect();
         (begun, since_1970, ended)
     });

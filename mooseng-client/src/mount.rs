@@ -207,7 +207,8 @@ mod tests {
     #[test]
     fn check_config_does_not_mount() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, key) = (dir.path().join("mount.toml"), dir.path().join("client.key"));
+        let path = dir.path().join("mount.toml");
+        let key = dir.path().join("client.key");
         std::fs::write(&path, format!("client_key_file = {key:?}")).unwrap();
         let check = ["mooseng-mount", "--config", path.to_str().unwrap(), "--check-config"];
         assert_eq!(code(&check), ExitCode::from(2), "there is no key");

@@ -63,7 +63,8 @@ mod tests {
         let unique = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos();
         let root = std::env::temp_dir().join(format!("mooseng-commit-{unique}"));
         fs::create_dir(&root).unwrap();
-        let (package, unpacked) = (root.join("a"), root.join("unpacked/a"));
+        let package = root.join("a");
+        let unpacked = root.join("unpacked/a");
         let run =
             |line: &str| git(&package, &line.split(' ').collect::<Vec<_>>()).expect("this test needs git");
         assert_eq!(commit(&package), None);

@@ -75,7 +75,8 @@ impl wire::controller_server::Controller for Controller {
         };
         self.run(format!("volume {label}"), move |store| {
             let (id, bytes) = store.create_volume(label, &new)?;
-            let (volume_id, content_source) = (id.to_string(), it.volume_content_source);
+            let volume_id = id.to_string();
+            let content_source = it.volume_content_source;
             let volume = wire::Volume { capacity_bytes: signed(bytes), volume_id, content_source };
             Ok(wire::CreateVolumeReply { volume: Some(volume) })
         })

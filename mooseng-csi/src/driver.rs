@@ -100,7 +100,8 @@ impl Driver {
 
     /// A full disk or a failed upgrade does not keep the node from serving.
     fn start_node(&mut self, config: &Arc<Config>) -> Node {
-        let (own, mut is_offered) = (Arc::clone(config), false);
+        let own = Arc::clone(config);
+        let mut is_offered = false;
         self.repeat(move || {
             is_offered = is_offered || shared_mount::offer_program(&own)?;
             shared_mount::upgrade(&own)

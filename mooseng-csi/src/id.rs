@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn every_name_gets_its_own_id_within_the_limit() {
-        let (hashed, long) = (Label::of("a/b").unwrap().to_string(), "x".repeat(NAME_MAX));
+        let hashed = Label::of("a/b").unwrap().to_string();
+        let long = "x".repeat(NAME_MAX);
         let names =
             ["pvc-1", "PVC-1", "a/b", "..", ".", "a.b", "a@b", "é\n", &hashed, &long, &long[..LABEL_MAX]];
         let ids = names.map(|name| Id { label: Label::of(name).unwrap(), tag: 7 });

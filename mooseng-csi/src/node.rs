@@ -45,12 +45,14 @@ impl wire::node_server::Node for Node {
 
     async fn node_publish_volume(&self, it: Request<wire::PublishRequest>) -> Reply<Empty> {
         let wire::PublishRequest { volume_id, target_path, volume_capability, readonly } = it.into_inner();
-        let (volume, target) = (Volume::parse(&volume_id)?, target(target_path)?);
+        let volume = Volume::parse(&volume_id)?;
+        let target = target(target_path)?;
         let capability = volume_capability
             .ok_or_else(|| Status::invalid_argument("the volume's capability is missing"))?;
         let mut restrictions = Restrictions::of(&capability)?;
         restrictions.read_only |= readonly;
-        let (path, shared) = (volume.data()?, self.config.mount_point());
+        let path = volume.data()?;
+        let shared = self.config.mount_point();
         let object = format!("{target:?}");
         self.changes
             .run(object, move || bind::publish(&shared, &path, &target, restrictions).map(|()| Empty {}))
@@ -71,7 +73,8 @@ impl wire::node_server::Node for Node {
         if volume_path.is_empty() {
             return Err(Status::invalid_argument("the volume's path is missing"));
         }
-        let (path, shared) = (Volume::parse(&volume_id)?.data()?, self.config.mount_point());
+        let path = Volume::parse(&volume_id)?.data()?;
+        let shared = self.config.mount_point();
         let query = format!("the usage of {volume_path:?}");
         let measure = move || {
             let volume = bind::published(&shared, &path, volume_path.as_ref())?;

@@ -57,7 +57,8 @@ pub(crate) fn masters(config: &Config) -> Result<Vec<String>> {
 
 /// Writes a configuration of the client into the state directory, and returns its path.
 pub(crate) fn write_client_config(config: &Config, name: &str) -> Result<PathBuf> {
-    let (path, mut keys) = (config.state.join(name), toml::Table::new());
+    let path = config.state.join(name);
+    let mut keys = toml::Table::new();
     keys.insert("masters".into(), masters(config)?.into());
     keys.insert("certificate_file".into(), toml::Value::try_from(Certificate::Client.working_copy(config))?);
     // A mirror is read-only.
@@ -96,7 +97,8 @@ impl Certificate {
 
     /// Copies the Secret's certificate if it is a replacement, or newer than the working copy.
     pub(crate) fn adopt(self, config: &Config, scope: Scope) -> Result<()> {
-        let (path, copy) = (config.secret.join(self.file()), self.working_copy(config));
+        let path = config.secret.join(self.file());
+        let copy = self.working_copy(config);
         let (file, new) = load(&path).with_context(|| format!("read the Secret ({REMEDY})"))?;
         let role = if self == Self::Admin { Role::Admin } else { Role::Client };
         ensure!(
@@ -122,8 +124,8 @@ impl Certificate {
     /// Returns the JSON Patch that puts a renewed working copy into the Secret. It fails if the Secret has changed.
     fn renewal(self, config: &Config) -> Result<Option<String>> {
         let text = tls::read_pem(&config.secret.join(self.file()))?;
-        let (old, (file, new)) =
-            (Identity::of(&IdentityFile::parse(&text)?.chain)?, load(&self.working_copy(config))?);
+        let old = Identity::of(&IdentityFile::parse(&text)?.chain)?;
+        let (file, new) = load(&self.working_copy(config))?;
         let path = format!("/data/{}", self.file());
         let patch = json!([
             { "op": "test", "path": path, "value": encode(&text) },

@@ -37,7 +37,8 @@ fn outdated_mark(config: &Config) -> PathBuf {
 pub fn run_mount(config: &Config, options: &[String]) -> Result<Infallible> {
     secret::create_state(config)?;
     Certificate::Client.adopt(config, Scope::Any)?;
-    let (file, program) = (secret::write_client_config(config, "mount.toml")?, installed(config));
+    let file = secret::write_client_config(config, "mount.toml")?;
+    let program = installed(config);
     // A dead mount makes even this fail. The mount detaches it.
     fs::create_dir(config.mount_point()).ok();
     allow_programs(&config.state)?;
@@ -88,7 +89,8 @@ pub(crate) fn offer_program(config: &Config) -> Result<bool> {
 
 /// Moves a running mount to the installed program, if that has changed.
 pub(crate) fn upgrade(config: &Config) -> Result<()> {
-    let (mark, point) = (outdated_mark(config), config.mount_point());
+    let mark = outdated_mark(config);
+    let point = config.mount_point();
     if mark.exists() && mount_table::at(&point).is_some() {
         let version = mooseng_client::upgrade_mount(&point).context("upgrade the shared mount")?;
         tracing::info!(version, "upgraded the shared mount");
@@ -99,7 +101,8 @@ pub(crate) fn upgrade(config: &Config) -> Result<()> {
 
 /// Both pods of a node may do this at once, so each `writer` has a temporary file of its own.
 fn install(config: &Config, writer: &str) -> Result<()> {
-    let (program, temporary) = (installed(config), installed(config).with_extension(writer));
+    let program = installed(config);
+    let temporary = installed(config).with_extension(writer);
     let copy = || {
         fs::copy(OWN_PROGRAM, &temporary)?;
         File::open(&temporary)?.sync_all()?;

@@ -51,7 +51,8 @@ impl Connection {
     }
 
     pub(crate) fn store(&self) -> Result<Store, Status> {
-        let (fs, masters) = (self.file_system()?, self.masters().map_err(unavailable)?);
+        let fs = self.file_system()?;
+        let masters = self.masters().map_err(unavailable)?;
         let masters = match fs.metadata("/").map_err(unavailable)?.inode.cell() {
             CellId::ROOT => masters,
             cell => Cluster::fetch(&masters).map_err(unavailable)?.masters(cell),

@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn two_pieces_share_a_huge_page_within_budget() {
         let pool = BufferPool::new(4 * PIECE);
-        let (first, second) = (pool.take(PIECE), pool.take(PIECE));
+        let first = pool.take(PIECE);
+        let second = pool.take(PIECE);
         assert_eq!(first.as_ptr_range().end, second.as_ptr());
 
         let small = BufferPool::new(LENGTH_MAX);

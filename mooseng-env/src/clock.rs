@@ -41,7 +41,8 @@ impl Clock for SystemClock {
 
     fn unsuspended(&self) -> Duration {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        let (seconds, nanos) = (u64::try_from(now.tv_sec), u32::try_from(now.tv_nsec));
+        let seconds = u64::try_from(now.tv_sec);
+        let nanos = u32::try_from(now.tv_nsec);
         Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0))
     }
 

@@ -32,8 +32,8 @@ fn elide(text: &str, max_bytes: usize, kept_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
     }
-    let (start, end) =
-        (text.floor_char_boundary(kept_bytes), text.ceil_char_boundary(text.len() - kept_bytes));
+    let start = text.floor_char_boundary(kept_bytes);
+    let end = text.ceil_char_boundary(text.len() - kept_bytes);
     format!("{}[...]{}", &text[..start], &text[end..])
 }
 

@@ -89,7 +89,8 @@ pub fn send(file: BorrowedFd<'_>, to: &[u8]) -> io::Result<[u8; NAME_SIZE]> {
     if to.len() != NAME_SIZE {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    let (socket, receipt) = (UnixDatagram::unbound()?, nonce());
+    let socket = UnixDatagram::unbound()?;
+    let receipt = nonce();
     socket.set_nonblocking(true)?;
     socket.connect_addr(&SocketAddr::from_abstract_name(to)?)?;
     let files = [file];

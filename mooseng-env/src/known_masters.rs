@@ -37,7 +37,8 @@ impl KnownMasters {
 
     /// Stores the `current` masters if they have changed. No file is created while all of them are `configured`.
     pub fn update(&self, disk: &dyn Disk, configured: &[String], current: &[String]) -> io::Result<()> {
-        let (stored, current) = (self.read(disk), usable(current.iter().map(String::as_str)));
+        let stored = self.read(disk);
+        let current = usable(current.iter().map(String::as_str));
         let is_needless = stored.is_empty() && current.iter().all(|it| configured.contains(it));
         if is_needless || current.is_empty() || current == stored {
             return Ok(());
@@ -88,8 +89,8 @@ mod tests {
     #[test]
     fn file_begins_with_an_unconfigured_master_and_then_follows() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, [a, b]) =
-            (KnownMasters::in_data(dir.path()), ["a:1", "b:1"].map(|it| vec![it.to_owned()]));
+        let file = KnownMasters::in_data(dir.path());
+        let [a, b] = ["a:1", "b:1"].map(|it| vec![it.to_owned()]);
         for (current, stored) in [(&a, &vec![]), (&b, &b), (&vec![], &b), (&a, &a)] {
             file.update(&FsDisk, &a, current).unwrap();
             assert_eq!(file.read(&FsDisk), *stored);

@@ -240,8 +240,8 @@ mod tests {
 
     #[test]
     fn probes_answer_during_a_scrape() {
-        let (endpoint, slow) =
-            (Endpoint::start(Daemon::Master, "m", "127.0.0.1:0"), Arc::new(Slow(Barrier::new(2))));
+        let endpoint = Endpoint::start(Daemon::Master, "m", "127.0.0.1:0");
+        let slow = Arc::new(Slow(Barrier::new(2)));
         endpoint.attach(Arc::clone(&slow) as _);
         std::thread::scope(|scope| {
             let scrape = scope.spawn(|| fetch(&endpoint, "/metrics"));

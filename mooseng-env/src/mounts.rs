@@ -47,7 +47,8 @@ impl Mounts {
     /// `before`.
     #[must_use]
     pub fn missing(&self, path: &Path, before: Option<&Path>) -> Option<PathBuf> {
-        let (now, path) = (self.point_of(path), resolve(path));
+        let now = self.point_of(path);
+        let path = resolve(path);
         let mut expected = self.planned.iter().map(PathBuf::as_path).chain(before);
         expected.find(|point| path.starts_with(point) && !now.starts_with(point)).map(Path::to_owned)
     }

@@ -44,7 +44,8 @@ impl Drop for AsOwner {
 #[expect(unsafe_code, reason = "rustix lacks these two calls")]
 fn switch((uid, gid): Ids) -> io::Result<Ids> {
     // The kernel resets both when the ids change.
-    let (rights, dumpable) = (capabilities(None)?, dumpable_behavior()?);
+    let rights = capabilities(None)?;
+    let dumpable = dumpable_behavior()?;
     // SAFETY: the call takes an integer and accesses no memory.
     let user = unsafe { libc::setfsuid(uid) };
     // SAFETY: the same holds for this one.
@@ -68,7 +69,8 @@ mod tests {
 
     #[test]
     fn new_files_belong_to_the_owner_of_the_directory_needs_root() {
-        let (dir, private) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let private = tempfile::NamedTempFile::new().unwrap();
         std::os::unix::fs::chown(&dir, Some(65_534), Some(65_533)).expect("this test needs root");
         let data = dir.path().join("data");
         let acting = AsOwner::of(&data).unwrap();

@@ -34,8 +34,8 @@ mod tests {
 
     #[test]
     fn calls_overlap_and_results_keep_their_order() {
-        let (servers, all_waiting): (Vec<usize>, _) =
-            ((0..3 * PARALLEL_MAX).collect(), Barrier::new(PARALLEL_MAX));
+        let servers: Vec<usize> = (0..3 * PARALLEL_MAX).collect();
+        let all_waiting = Barrier::new(PARALLEL_MAX);
         let call = |server: &usize| {
             all_waiting.wait();
             *server

@@ -96,7 +96,8 @@ impl Secret {
 /// shared with a daemon.
 fn exposure(path: &Path) -> Option<String> {
     let found = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
-    let (mode, path) = (found.permissions().mode() & 0o777, path.display());
+    let mode = found.permissions().mode() & 0o777;
+    let path = path.display();
     (mode & 0o004 != 0).then(|| {
         format!("other users can read the key file {path} (mode {mode:04o}): run `chmod 600 {path}`")
     })

@@ -96,7 +96,8 @@ impl<T> Drop for Standby<T> {
 }
 
 fn run_standby<T>(shared: &Shared<T>, takeover_delay: Duration, mut serve: impl FnMut(&mut T)) {
-    let (mut seen, mut idle) = (0, 0);
+    let mut seen = 0;
+    let mut idle = 0;
     let mut slot = shared.slot.lock();
     while !slot.ended {
         idle = if slot.park_count == seen { idle + 1 } else { 0 };
@@ -137,7 +138,8 @@ mod tests {
             let _full = sender.try_send(*polls);
         };
         let standby = Standby::start(&threads, "standby", Duration::from_millis(200), count).unwrap();
-        let (mut polls, mut quick) = (0, 0);
+        let mut polls = 0;
+        let mut quick = 0;
         for _ in 0..1000 {
             let (value, done) = standby.during(polls, || 7, || {});
             assert_eq!(done, 7);

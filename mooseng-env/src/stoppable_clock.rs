@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn stopped_clock_moves_only_when_advanced() {
-        let (clock, step) = (StoppableClock::default(), Duration::from_millis(1));
+        let clock = StoppableClock::default();
+        let step = Duration::from_millis(1);
         let passed = || {
             let before = clock.monotonic();
             clock.sleep(step);

@@ -60,7 +60,8 @@ mod tests {
         ) {
             let mut bucket = TokenBucket::new(rate);
             let begun = Duration::from_secs(10);
-            let (mut now, mut moved) = (begun, 0u64);
+            let mut now = begun;
+            let mut moved = 0u64;
             for (bytes, pause_ms) in moves {
                 now += bucket.spend(now, bytes) + Duration::from_millis(pause_ms);
                 moved += bytes;

@@ -45,7 +45,8 @@ mod tests {
     #[test]
     fn condvar_runs_the_hook_only_if_it_blocks() {
         before_each(|_| CALLED.set(CALLED.get() + 1));
-        let (condvar, mutex) = (crate::Condvar::default(), parking_lot::Mutex::new(()));
+        let condvar = crate::Condvar::default();
+        let mutex = parking_lot::Mutex::new(());
         condvar.wait_while(&mut mutex.lock(), |()| false);
         condvar.wait_while_for(&mut mutex.lock(), |()| false, Duration::ZERO);
         assert_eq!(CALLED.get(), 0);
@@ -58,7 +59,8 @@ mod tests {
     fn hook_runs_before_each_wait() {
         begin();
         before_each(|_| CALLED.set(CALLED.get() + 1));
-        let (signal, mutex) = (Signal::default(), Mutex::new(()));
+        let signal = Signal::default();
+        let mutex = Mutex::new(());
         drop(signal.wait_while(mutex.lock().unwrap(), |()| false));
         drop(signal.wait_timeout_while(mutex.lock().unwrap(), Duration::ZERO, |()| false));
         assert_eq!(CALLED.get(), 0, "the call did not block");

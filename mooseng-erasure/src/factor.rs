@@ -20,10 +20,13 @@ impl Factor {
     pub(crate) const ONE: Self = Self::new(1);
 
     pub(crate) const fn new(value: u8) -> Self {
-        let (mut low, mut high, mut rows) = ([0; 16], [0; 16], [0; 8]);
+        let mut low = [0; 16];
+        let mut high = [0; 16];
+        let mut rows = [0; 8];
         let mut at = 0;
         while at < 16 {
-            (low[at], high[at]) = (multiply(value, at as u8), multiply(value, (at as u8) << 4));
+            low[at] = multiply(value, at as u8);
+            high[at] = multiply(value, (at as u8) << 4);
             at += 1;
         }
         let mut bit = 0;

@@ -5,7 +5,9 @@ const REDUCTION: u8 = 0x1d;
 
 /// Returns the product of two elements.
 pub(crate) const fn multiply(a: u8, b: u8) -> u8 {
-    let (mut power, mut rest, mut product) = (a, b, 0);
+    let mut power = a;
+    let mut rest = b;
+    let mut product = 0;
     while rest != 0 {
         if rest & 1 != 0 {
             product ^= power;
@@ -23,7 +25,9 @@ pub(crate) const fn multiply(a: u8, b: u8) -> u8 {
 /// Returns the multiplicative inverse of `a`, or 0 for 0.
 pub(crate) const fn invert(a: u8) -> u8 {
     // a²⁵⁵ is 1 for all but 0, so a²⁵⁴ is the inverse: the product of a², a⁴, … a¹²⁸.
-    let (mut square, mut product, mut exponent) = (a, 1, 1);
+    let mut square = a;
+    let mut product = 1;
+    let mut exponent = 1;
     while exponent < 8 {
         square = multiply(square, square);
         product = multiply(product, square);

@@ -51,12 +51,14 @@ impl Matrix {
     /// Returns the inverse of a square matrix, or `None` if it is singular.
     pub(crate) fn inverted(&self) -> Option<Self> {
         let size = self.columns;
-        let (mut left, mut right) = (self.clone(), Self::generator(size, 0));
+        let mut left = self.clone();
+        let mut right = Self::generator(size, 0);
         for column in 0..size {
             let pivot = (column..size).find(|row| left.row(*row)[column] != 0)?;
             let scale = invert(left.row(pivot)[column]);
             for matrix in [&mut left, &mut right] {
-                let (one, other) = (matrix.row(pivot).to_vec(), matrix.row(column).to_vec());
+                let one = matrix.row(pivot).to_vec();
+                let other = matrix.row(column).to_vec();
                 matrix.row_mut(pivot).copy_from_slice(&other);
                 let scaled = one.iter().map(|value| multiply(*value, scale));
                 matrix.row_mut(column).iter_mut().zip(scaled).for_each(|(place, value)| *place = value);

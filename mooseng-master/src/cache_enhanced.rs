@@ -120,9 +120,10 @@ impl RowCache {
     #[must_use]
     pub fn new(config: CacheConfig) -> Self {
         let table = |table: Table| {
-            let (weight, evictions) =
-                (RowWeight { overhead: config.row_overhead_bytes }, Evictions::default());
-            let (rows, bytes) = (config.expected_rows(table), table.share(config.capacity_bytes));
+            let weight = RowWeight { overhead: config.row_overhead_bytes };
+            let evictions = Evictions::default();
+            let rows = config.expected_rows(table);
+            let bytes = table.share(config.capacity_bytes);
             TableCache {
                 rows: Cache::with(rows, bytes, weight, DefaultHashBuilder::default(), evictions.clone()),
                 hits: AtomicU64::new(0),

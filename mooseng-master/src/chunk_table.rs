@@ -53,7 +53,8 @@ impl<T: Copy> ChunkTable<T> {
 
     /// Lets `change` edit a chunk's values.
     pub(crate) fn update<R>(&mut self, chunk: ChunkId, change: impl FnOnce(&mut Vec<T>) -> R) -> R {
-        let ((base, low), values) = (split(chunk), &mut self.scratch);
+        let (base, low) = split(chunk);
+        let values = &mut self.scratch;
         values.clear();
         let found = self.pages.range_mut(..=chunk.raw()).next_back().filter(|(first, _)| **first >= base);
         let Some((&first, page)) = found else {
@@ -176,7 +177,8 @@ mod tests {
     proptest! {
         #[test]
         fn table_matches_a_map(changes in prop::collection::vec((id(), prop_oneof![4 => 0..3usize, 1 => 9..12usize]), 0..300), from in id()) {
-            let (mut table, mut model) = (ChunkTable::<Value>::default(), BTreeMap::new());
+            let mut table = ChunkTable::<Value>::default();
+            let mut model = BTreeMap::new();
             for (step, (raw, count)) in (0..).zip(changes) {
                 let new: Vec<Value> = (0..count as u64).map(|at| [step * 100 + at; 40]).collect();
                 let old = table.update(ChunkId::from_raw(raw), |values| std::mem::replace(values, new.clone()));
@@ -192,7 +194,8 @@ mod tests {
 
     #[test]
     fn set_takes_under_three_bytes_per_chunk_and_shrinks() {
-        let (mut set, all) = (ChunkSet::default(), || (0..100_000).map(|at| ChunkId::from_raw(at * 3)));
+        let mut set = ChunkSet::default();
+        let all = || (0..100_000).map(|at| ChunkId::from_raw(at * 3));
         all().chain(all()).for_each(|chunk| set.insert(chunk));
         assert!(set.len() == 100_000 && set.0.heap_bytes() < 300_000, "{}", set.0.heap_bytes());
         assert_eq!(set.iter_after(Some(ChunkId::from_raw(3))).next(), Some(ChunkId::from_raw(6)));

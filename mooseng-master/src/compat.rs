@@ -214,8 +214,11 @@ mod tests {
 
     #[test]
     fn released_map_of_copies_follows_reports() {
-        let (server, place) = (ServerId::from_raw(1), mooseng_meta::ServerPlace::default());
-        let (name, address, mode) = (String::new(), String::new(), mooseng_meta::ServerMode::Normal);
+        let server = ServerId::from_raw(1);
+        let place = mooseng_meta::ServerPlace::default();
+        let name = String::new();
+        let address = String::new();
+        let mode = mooseng_meta::ServerMode::Normal;
         let mut registry = Registry::of(&[ServerRow { server, uuid: [1; 16], name, address, place, mode }]);
         let version = mooseng_types::ChunkVersion::from_raw(1);
         let copy = Copy { version, in_doubt: false, verified: false, leaving: false, sketch: None };

@@ -128,7 +128,8 @@ impl MasterCore {
             self.service.send_reports(&mut self.groups, now);
         }
         self.service.cell_messages.claim_address(self.groups.root_mut(), now.mono);
-        let (rtt, agreed) = (self.groups.root().rtt_max(), self.groups.root().agreed(now));
+        let rtt = self.groups.root().rtt_max();
+        let agreed = self.groups.root().agreed(now);
         let reports = self.groups.reports().clone();
         self.groups.each_with_root(|group, root| {
             if root.is_some() && awaits_move {

@@ -144,7 +144,8 @@ fn start_grpc(
     let listener =
         grpc::bind(address).with_context(|| format!("listen on {address} for gRPC: is the port in use?"))?;
     let (stop, stopped) = oneshot::channel();
-    let (inbox, relay) = (server.inbox(), server.relay());
+    let inbox = server.inbox();
+    let relay = server.relay();
     threads.spawn("grpc-facade", move || {
         if let Err(error) = grpc::serve(listener, inbox, relay, stopped) {
             tracing::error!(%error, "gRPC has stopped");

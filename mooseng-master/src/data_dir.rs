@@ -211,7 +211,8 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
         store => store,
     };
     let (mut segments, mut recovered) = Segments::open(Arc::new(FsDisk), options)?;
-    let (mut others, mut damaged) = (Vec::new(), Vec::new());
+    let mut others = Vec::new();
+    let mut damaged = Vec::new();
     let root = open_replica(config, store, &mut segments, &mut recovered, &mut damaged)?;
     let mut found = cells::Found::default();
     if damaged.is_empty() {

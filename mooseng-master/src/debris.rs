@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn large_table_is_freed_over_several_ticks() {
-        let (mut debris, piece) = (Debris::default(), Arc::new(()));
+        let mut debris = Debris::default();
+        let piece = Arc::new(());
         debris.add(vec![Arc::clone(&piece); 4 * PIECES_PER_TICK].into_iter().map(drop));
         debris.tick();
         assert!(Arc::strong_count(&piece) > PIECES_PER_TICK);

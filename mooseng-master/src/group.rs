@@ -173,8 +173,8 @@ impl Group {
         } else {
             membership::change::group_of(&config, &state, &recovered)
         };
-        let (clocks, regional) =
-            (Clocks::new(&state, now), Regional::new(&config, &state, &recovered.entries));
+        let clocks = Clocks::new(&state, now);
+        let regional = Regional::new(&config, &state, &recovered.entries);
         let mut node = membership::change::node(
             &config,
             &members,
@@ -363,7 +363,8 @@ impl Group {
         }
         let all_have = if self.node.role() == Role::Leader { self.node.all_have() } else { 0 };
         for (to, messages) in by_peer {
-            let (digest, epoch) = (self.digests.latest(), self.peer_epoch());
+            let digest = self.digests.latest();
+            let epoch = self.peer_epoch();
             let promise = Some(self.node.timers().promise());
             let batch = PeerMessages { messages, all_have, digest, epoch, promise, ..self.empty_batch() };
             self.effects.push(Effect::Send(MasterId::from_raw(to), batch));

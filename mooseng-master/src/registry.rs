@@ -232,7 +232,8 @@ impl Registry {
             server.conn = Some(conn);
             server.has_placed = false;
             server.coverage = cells::Coverage::default();
-            (server.reported, server.reporting_at) = (false, None);
+            server.reported = false;
+            server.reporting_at = None;
             server.deleting.clear();
             server.confirmed.clear();
         }

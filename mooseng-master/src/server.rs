@@ -211,13 +211,15 @@ impl Server {
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
         let snapshots = Snapshots::start(threads, &inbox, &clock, to_peer.clone(), incoming)?;
         let hot = Arc::new(hot);
-        let (key, now) = (TokenKey::new(config.secret.bytes()), clock.monotonic());
+        let key = TokenKey::new(config.secret.bytes());
+        let now = clock.monotonic();
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
         let mut core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         core.enable_authority(config.secret.bytes());
         core.service.cluster.daemons.host = mooseng_env::host::name();
         closed.into_iter().for_each(|cell| core.store_closed(Now { mono: now, wall: clock.wall() }, cell));
-        let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
+        let metrics = core.service.metrics();
+        let node = Arc::clone(security.node());
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
         let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
         let backups = Backups::new(config, &to_peer, now);

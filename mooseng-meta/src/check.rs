@@ -165,9 +165,12 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
 
 /// Scans the objects twice: to learn what the other tables must hold, and to check each object against them.
 fn check_objects(findings: &mut Findings<'_>) {
-    let (state, mut names, mut used) = (findings.state, Names::new(findings), 0_u64);
+    let state = findings.state;
+    let mut names = Names::new(findings);
+    let mut used = 0_u64;
     each(state, b"i", |key, value| {
-        let (inode, row) = (inode_of(key), decode::<InodeRow>(key, value));
+        let inode = inode_of(key);
+        let row = decode::<InodeRow>(key, value);
         findings.inodes.insert(inode.raw());
         if row.is_file() {
             findings.files.insert(inode.raw());
@@ -176,10 +179,12 @@ fn check_objects(findings: &mut Findings<'_>) {
         names.expect(findings, inode, &row);
     });
     names.check_entries(findings);
-    let (mut contents, mut classes) = (Contents::check_rows(findings), Classes::check_rows(findings));
+    let mut contents = Contents::check_rows(findings);
+    let mut classes = Classes::check_rows(findings);
     let pinned = state.cell_map().pinned();
     each(state, b"i", |key, value| {
-        let (inode, row) = (inode_of(key), decode::<InodeRow>(key, value));
+        let inode = inode_of(key);
+        let row = decode::<InodeRow>(key, value);
         names.check_object(findings, inode, &row);
         contents.check_object(findings, inode, &row);
         classes.iter_mut().for_each(|classes| classes.check_object(findings, inode, row.class));
@@ -208,7 +213,8 @@ fn each(state: &MetaState, table: &[u8], mut show: impl FnMut(&[u8], &[u8])) {
 
 /// Checks that exactly the objects in the trash have an expiry row.
 fn check_trash(findings: &mut Findings<'_>) {
-    let (state, mut balance) = (findings.state, Balance::new(findings.state.totals().inodes));
+    let state = findings.state;
+    let mut balance = Balance::new(findings.state.totals().inodes);
     let end = |key: &[u8], value: &[u8]| key::trash_end(decode::<TrashRow>(key, value).due(), inode_of(key));
     let fact = |end: &[u8]| [key::number_at(end, 1), end.len() as u64];
     each(state, b"w", |key, value| {
@@ -220,9 +226,11 @@ fn check_trash(findings: &mut Findings<'_>) {
         return;
     }
     // The first expiry row that is missing or stray.
-    let (rows, mut first) = (&state.tables.rows, None);
+    let rows = &state.tables.rows;
+    let mut first = None;
     let mut inspect = |end: &[u8], is_matched: &dyn Fn(InodeId) -> bool| {
-        let (due, inode) = (key::number_at(end, 1), InodeId::from_raw(key::number_at(end, 9)));
+        let due = key::number_at(end, 1);
+        let inode = InodeId::from_raw(key::number_at(end, 9));
         if balance.is_suspect(inode.raw()) && !is_matched(inode) {
             first = first.into_iter().chain([(due, inode)]).min();
         }
@@ -239,7 +247,8 @@ fn check_trash(findings: &mut Findings<'_>) {
 
 /// `used` is the sum of the files' lengths.
 fn check_totals(findings: &mut Findings<'_>, used: u64) {
-    let (counters, inodes) = (findings.state.tables.counters, findings.inodes.count());
+    let counters = findings.state.tables.counters;
+    let inodes = findings.inodes.count();
     let totals = counters.totals;
     findings.require(totals.inodes == inodes, || {
         format!("found {inodes} objects, but the counter is {}", totals.inodes)

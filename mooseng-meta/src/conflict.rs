@@ -50,7 +50,8 @@ impl Resolution {
 
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         let version = |r: &mut Reader<'_>| Ok((r.dot()?, r.inode()?));
-        let (parent, name) = (r.inode()?, r.name()?);
+        let parent = r.inode()?;
+        let name = r.name()?;
         let keep = if r.bool()? { Some(version(r)?) } else { None };
         Ok(Self { parent, name, keep, discard: r.list(version)? })
     }

@@ -67,11 +67,14 @@ impl Locks {
     }
 
     fn load_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), CodecError> {
-        let (first, second) = (key::number_at(key, 2), key::number_at(key, 10));
+        let first = key::number_at(key, 2);
+        let second = key::number_at(key, 10);
         match (key.get(1), key.len()) {
             (Some(b'h'), 18) => {
-                let (inode, session) = (InodeId::from_raw(first), SessionId::from_raw(second));
-                let (held, file) = (decode_holding(session, value)?, self.files.entry(inode).or_default());
+                let inode = InodeId::from_raw(first);
+                let session = SessionId::from_raw(second);
+                let held = decode_holding(session, value)?;
+                let file = self.files.entry(inode).or_default();
                 file.delegate = file.delegate.or(held.is_empty().then_some(session));
                 held.iter().for_each(|lock| file.table.set(*lock));
                 self.count(session, inode, Some(held.len()));

@@ -145,7 +145,8 @@ fn name_in(key: &[u8]) -> Vec<u8> {
 /// Returns an entry's full path. An unknown or truncated prefix is shown as dots.
 pub(crate) fn path(above: &BTreeMap<InodeId, Entry>, root: InodeId, entry: &Entry) -> Vec<u8> {
     let &(mut directory, ref name) = entry;
-    let (mut names, mut length) = (vec![&name[..]], name.len());
+    let mut names = vec![&name[..]];
+    let mut length = name.len();
     while directory != root {
         let Some((parent, name)) = above.get(&directory).filter(|_| length < PATH_MAX) else {
             names.push(b"...");

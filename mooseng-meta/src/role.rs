@@ -53,7 +53,8 @@ pub struct RoleState {
 
 impl Default for RoleState {
     fn default() -> Self {
-        let (role, stage) = (Role::NONE, RoleStage::Steady);
+        let role = Role::NONE;
+        let stage = RoleStage::Steady;
         Self { role, stage, successor: None, attempt: 0, is_complete: true, is_planned: false }
     }
 }

@@ -95,7 +95,8 @@ impl Stack {
         if self.has_too_many_ranges() {
             return self.patches.len();
         }
-        let (mut above, mut best) = (0, (0, 1));
+        let mut above = 0;
+        let mut best = (0, 1);
         for (count, ranges) in (1..).zip(&self.patches) {
             let size = bytes(ranges) + PAGE_BYTES * (ranges.len() as u64 + 1);
             best = best.max(((above * STEPS / size).min(JOIN_RATIO * STEPS), count));

@@ -261,7 +261,8 @@ impl Tables {
         let replicas = |layout: Option<&Layout>| -> BTreeSet<(ServerId, ReplicaId)> {
             layout.into_iter().flat_map(|layout| layout.replicas(chunk)).collect()
         };
-        let (old, new) = (replicas(old.as_ref()), replicas(new));
+        let old = replicas(old.as_ref());
+        let new = replicas(new);
         for &(server, replica) in old.difference(&new) {
             self.rows.delete(&key::server_replica(server, replica));
         }

@@ -106,7 +106,8 @@ impl World {
 
     /// Asserts that the command is refused and changes no row.
     pub(crate) fn refused(&mut self, error: FsError, command: impl Into<Command>) {
-        let (before, command) = (self.rows(), command.into());
+        let before = self.rows();
+        let command = command.into();
         assert_eq!(self.run(command.clone()), Reply::Refused(error), "{command:?}");
         assert_eq!(self.rows(), before, "{command:?}");
     }

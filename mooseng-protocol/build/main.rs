@@ -53,7 +53,8 @@ fn main() -> Result<()> {
 
     // The tests of `schema` use a small schema that has grown in every way.
     let sample = |file: &str| protox::compile([file], ["build/sample"]);
-    let (released, current) = (sample("released.proto")?, sample("current.proto")?);
+    let released = sample("released.proto")?;
+    let current = sample("current.proto")?;
     let replies = replies("0x0001 ListRequest [Client] => ListReply,");
     generate(released, current, &replies, "crate::schema::tests::pb", &out.join("sample"))?;
     for input in ["proto", "build", REQUEST_TABLE] {
@@ -66,7 +67,8 @@ fn methods(schema: &FileDescriptorSet) -> String {
     let mut methods = String::new();
     for service in schema.file.iter().flat_map(|file| &file.service) {
         for method in &service.method {
-            let (service, name) = (service.name(), method.name());
+            let service = service.name();
+            let name = method.name();
             let [request, reply] =
                 [method.input_type(), method.output_type()].map(|name| name.replace(PACKAGE, "schema::"));
             methods += &format!("Method::new::<{request}, {reply}>(\"mooseng.v1.{service}\", \"{name}\"),\n");

@@ -150,7 +150,8 @@ mod tests {
         for number in 0..QUEUE_MAX + 5 {
             queue.push(pb::AdminAction { message: number.to_string(), ..Default::default() });
         }
-        let (mut messages, mut id) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut id = 0;
         while !queue.is_empty() {
             id += 1;
             let batch = queue.batch(|| id).unwrap();

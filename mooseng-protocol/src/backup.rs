@@ -119,7 +119,8 @@ pub fn read_record<M: Message + Default>(
     }
     let mut body = vec![0; length];
     input.read_exact(&mut body)?;
-    let ((stored, signature), body_hash) = (prefix[4..].split_at(32), hash(&body));
+    let (stored, signature) = prefix[4..].split_at(32);
+    let body_hash = hash(&body);
     if checksum(signature, &body_hash) != stored {
         return Err(ArchiveError::Damaged("a checksum is wrong"));
     }

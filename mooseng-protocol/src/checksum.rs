@@ -64,8 +64,8 @@ mod tests {
     #[test]
     fn checksum_depends_on_location() {
         let data = vec![7; 100_000];
-        let (chunk, other) =
-            (ReplicaId::full_copy(ChunkId::from_raw(9)), ReplicaId::full_copy(ChunkId::from_raw(10)));
+        let chunk = ReplicaId::full_copy(ChunkId::from_raw(9));
+        let other = ReplicaId::full_copy(ChunkId::from_raw(10));
         let [first, second] = [1, 2].map(|index| ReplicaId::new(chunk.chunk(), index).unwrap());
         let sums = of_range(chunk, 1000, &data);
         assert_eq!(sums.len(), 2);

@@ -69,7 +69,8 @@ pub fn code(data_parts: u32, parity_parts: u32) -> Result<Code, BadMessage> {
 
 /// Decodes byte ranges of a chunk.
 pub fn ranges(list: &[pb::ByteRange]) -> Result<ByteRanges, BadMessage> {
-    let (mut ranges, mut end) = (ByteRanges::new(), 0);
+    let mut ranges = ByteRanges::new();
+    let mut end = 0;
     for (at, range) in list.iter().enumerate() {
         let is_after_previous = at == 0 || range.from > end;
         if !is_after_previous || range.from >= range.to || u64::from(range.to) > CHUNK_SIZE {

@@ -150,7 +150,9 @@ pub fn decode_up_to(input: &mut BytesMut, body_max: usize) -> Result<Option<Fram
         return Ok(None);
     };
     let header = read_header(head);
-    let (kind, body_length, payload_length) = (header.kind, word(head, 8), word(head, 12));
+    let kind = header.kind;
+    let body_length = word(head, 8);
+    let payload_length = word(head, 12);
     if word(head, 0) != MAGIC {
         return Err(FrameError::Magic(word(head, 0)));
     }

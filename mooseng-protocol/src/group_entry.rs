@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn change_and_note_match_golden_bytes() {
-        let (name, address) = ("m".to_owned(), "a".to_owned());
+        let name = "m".to_owned();
+        let address = "a".to_owned();
         let note = MemberNote { id: 3, name, address, wants_vote: true };
         assert_eq!(note.clone().encode(), b"\x08\x03\x12\x01m\x1a\x01a\x20\x01");
         assert_eq!(MemberNote::decode(note.clone().encode().into()), Some(note.clone()));

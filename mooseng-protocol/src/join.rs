@@ -229,7 +229,8 @@ impl<'a> Issuer<'a> {
         application: &Application,
         grant: schema::JoinGrant,
     ) -> Result<pb::JoinReply, CallError> {
-        let (wanted, is_certified) = (application.wanted, grant.policy.is_some());
+        let wanted = application.wanted;
+        let is_certified = grant.policy.is_some();
         let gets_cluster_key = !application.renews
             && if is_certified { wanted.has(Role::Master) } else { wanted.needs_cluster_key() };
         let is_chunkserver = grant.certificates.iter().any(|it| it.role() == pb::Role::Chunkserver);

@@ -58,7 +58,8 @@ impl pb::QuotaStatus {
 
     /// Returns the name, the usage and the lower limit of each resource that has a limit.
     pub fn resources(&self) -> impl Iterator<Item = (&'static str, u64, u64)> {
-        let (used, limit) = (amount(self.used), amount(self.soft).zip(amount(self.hard), u64::min));
+        let used = amount(self.used);
+        let limit = amount(self.soft).zip(amount(self.hard), u64::min);
         [("bytes", used.bytes, limit.bytes), ("inodes", used.inodes, limit.inodes)]
             .into_iter()
             .filter(|it| it.2 != UNLIMITED)

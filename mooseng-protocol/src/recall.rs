@@ -53,7 +53,8 @@ impl TryFrom<pb::Recall> for Recall {
     /// An unknown kind is treated as missing.
     fn try_from(recall: pb::Recall) -> Result<Self, BadMessage> {
         let Wire::Chunk(chunk) = recall.recalled.ok_or(BadMessage { field: "recalled" })?;
-        let (inode, index) = (InodeId::from_raw(chunk.inode), ChunkIndex::from_raw(chunk.index));
+        let inode = InodeId::from_raw(chunk.inode);
+        let index = ChunkIndex::from_raw(chunk.index);
         let what = Recalled::Chunk { inode, index };
         Ok(Self { session: SessionId::from_raw(recall.session), number: recall.number, what })
     }

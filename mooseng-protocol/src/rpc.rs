@@ -279,8 +279,11 @@ mod tests {
         let forget =
             pb::Forget { session: 3, number: 300, inodes: vec![7, 200], read_epoch: 2, ..Default::default() };
         assert_eq!(forget.encode_to_vec(), [0x08, 3, 0x10, 0xac, 2, 0x1a, 3, 7, 0xc8, 1, 0x20, 2]);
-        let (session, number, read_epoch) = (3, 300, 2);
-        let (open_inodes, open_number) = (vec![7], 9);
+        let session = 3;
+        let number = 300;
+        let read_epoch = 2;
+        let open_inodes = vec![7];
+        let open_number = 9;
         let answer = pb::AcknowledgeForgetRequest {
             still_delegated: vec![],
             watched: vec![],

@@ -213,7 +213,8 @@ fn bucket_of(us: u64) -> usize {
 }
 
 const fn kind_end() -> usize {
-    let (mut end, mut i) = (0, 0);
+    let mut end = 0;
+    let mut i = 0;
     while i < KINDS.len() {
         if KINDS[i] as usize >= end {
             end = KINDS[i] as usize + 1;
@@ -225,7 +226,8 @@ const fn kind_end() -> usize {
 
 const fn row_of() -> [u8; KIND_END] {
     const { assert!(ROWS <= 256 && KIND_END <= 1 << 12, "kinds are few and dense: the table is small") };
-    let (mut rows, mut i) = ([0; KIND_END], 0);
+    let mut rows = [0; KIND_END];
+    let mut i = 0;
     while i < KINDS.len() {
         rows[KINDS[i] as usize] = (i + 1) as u8;
         i += 1;
@@ -280,7 +282,8 @@ mod tests {
     #[test]
     fn in_flight_is_counted_and_clock_regression_is_zero() {
         let metrics = RpcMetrics::default();
-        let (first, _second) = (metrics.enter(0x0107, us(100)), metrics.enter(0x0107, us(100)));
+        let first = metrics.enter(0x0107, us(100));
+        let _second = metrics.enter(0x0107, us(100));
         metrics.leave(first, Outcome::Lost, us(40));
         let row = &metrics.snapshot().requests[0];
         assert_eq!((row.requests, row.in_flight(), row.errors()), (2, 1, 1));
@@ -335,7 +338,8 @@ mod tests {
     #[ignore = "a measurement"]
     fn request_costs_less_than_100_ns() {
         const PASSES: u32 = 20_000_000;
-        let (metrics, started) = (RpcMetrics::default(), std::time::Instant::now());
+        let metrics = RpcMetrics::default();
+        let started = std::time::Instant::now();
         for i in 0..PASSES {
             let in_flight = metrics.enter(std::hint::black_box(0x0107), us(u64::from(i)));
             metrics.leave(in_flight, Outcome::Done, std::hint::black_box(us(u64::from(i) + 300)));
@@ -362,10 +366,12 @@ mod tests {
         fn counts_and_percentiles_match_model(
             passed in prop::collection::vec((0usize..4, 0usize..4, 0u64..u64::MAX / 1000, 0u32..64), 1..200),
         ) {
-            let (metrics, mut models) = (RpcMetrics::default(), BTreeMap::<u16, Model>::new());
+            let metrics = RpcMetrics::default();
+            let mut models = BTreeMap::<u16, Model>::new();
             let outcomes = [Outcome::Done, Outcome::Refused, Outcome::Failed, Outcome::Lost];
             for (kind, outcome, time, shift) in passed {
-                let (kind, time) = ([0, 0x0104, 0x0107, 0x0506][kind], time >> shift >> 14);
+                let kind = [0, 0x0104, 0x0107, 0x0506][kind];
+                let time = time >> shift >> 14;
                 metrics.leave(metrics.enter(kind, us(7)), outcomes[outcome], us(7 + time));
                 let model = models.entry(kind).or_default();
                 model.times.push(time);
@@ -383,7 +389,8 @@ mod tests {
                 prop_assert_eq!(Some(&row.max_us), model.times.last());
                 for percent in [0u8, 1, 50, 90, 99, 100] {
                     let rank = (model.times.len() * usize::from(percent)).div_ceil(100).max(1);
-                    let (exact, reported) = (model.times[rank - 1], row.percentile_us(percent));
+                    let exact = model.times[rank - 1];
+                    let reported = row.percentile_us(percent);
                     // The estimate is never too low, and within a factor of two where buckets are narrow.
                     prop_assert!(reported >= exact && reported <= row.max_us, "{percent}: {exact}, {reported}");
                     prop_assert!(exact >= 1 << (BUCKETS - 2) || reported <= (2 * exact).max(1));

@@ -403,7 +403,8 @@ mod tests {
         master.sign_with_derived();
         let later = master.sign(&token());
         assert_eq!((earlier[3], later[3]), (0, 1));
-        let (with_cluster_key, without) = (TokenKey::new(&[1; 32]), TokenKey::from_derived(master.derived()));
+        let with_cluster_key = TokenKey::new(&[1; 32]);
+        let without = TokenKey::from_derived(master.derived());
         assert_eq!([earlier, later].map(|it| with_cluster_key.verify(&it, 0)), [Ok(token()); 2]);
         assert_eq!(
             [earlier, later].map(|it| without.verify(&it, 0)),
@@ -423,7 +424,8 @@ mod tests {
 
     #[test]
     fn shard_token_matches_golden_bytes() {
-        let (key, whole) = (TokenKey::new(&[1; 32]), token());
+        let key = TokenKey::new(&[1; 32]);
+        let whole = token();
         let part = Token { part: ReplicaId::new(whole.part.chunk(), 5).unwrap(), ..whole };
         let bytes = key.sign(&part);
         assert_eq!(bytes[..4], [2, 3, 5, 0]);
@@ -434,7 +436,8 @@ mod tests {
 
     #[test]
     fn signed_token_with_bad_shard_index_is_malformed() {
-        let (key, token) = (TokenKey::new(&[1; 32]), token());
+        let key = TokenKey::new(&[1; 32]);
+        let token = token();
         let verify = |start| key.verify(&resigned(&key, &token, start), 0).map(|token| token.part.index());
         assert_eq!(verify([1, 3, 0, 0]), Ok(0));
         assert_eq!(verify([2, 3, ReplicaId::INDEX_MAX, 0]), Ok(ReplicaId::INDEX_MAX));

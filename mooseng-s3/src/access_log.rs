@@ -41,7 +41,8 @@ fn open(path: &Path) -> io::Result<File> {
 impl AccessLog {
     pub(crate) fn start(path: &Path) -> anyhow::Result<(Self, JoinHandle<()>)> {
         let file = open(path).with_context(|| format!("cannot open the access_log {}", path.display()))?;
-        let ((sender, entries), path) = (sync_channel(QUEUE_MAX), path.to_owned());
+        let (sender, entries) = sync_channel(QUEUE_MAX);
+        let path = path.to_owned();
         let writer = move || Writer { path, file }.run(&entries);
         Ok((Self(sender), std::thread::Builder::new().name("s3-log".into()).spawn(writer)?))
     }

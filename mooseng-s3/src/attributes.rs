@@ -14,8 +14,9 @@ fn parts(
     object: &Object,
     input: &dto::GetObjectAttributesInput,
 ) -> Result<Option<dto::GetObjectAttributesParts>> {
-    let (all, count, marker) =
-        (object.parts(), page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0));
+    let all = object.parts();
+    let count = page_size(input.max_parts)?;
+    let marker = input.part_number_marker.unwrap_or(0);
     let mut rest = (1..).zip(&all).filter(|(number, _)| *number > marker);
     let show = |(number, range): (i32, &std::ops::Range<u64>)| dto::ObjectPart {
         part_number: Some(number),

@@ -155,7 +155,9 @@ impl Decoder {
             (Payload::Chunked(chain), Stage::Trailers) => chain,
             (Payload::Chunked(_), Stage::Header | Stage::Data(..)) => return Err(malformed()),
         };
-        let (mut trailers, mut signed, mut signature) = (HeaderMap::new(), String::new(), "");
+        let mut trailers = HeaderMap::new();
+        let mut signed = String::new();
+        let mut signature = "";
         for line in str::from_utf8(&self.lines)
             .map_err(|_| malformed())?
             .lines()
@@ -184,7 +186,8 @@ mod tests {
     use crate::signature::tests::{chunked_payload, sha256};
 
     fn decode(payload: Payload, body: &str, step: usize) -> S3Result<(Vec<u8>, HeaderMap)> {
-        let (mut decoder, mut content) = (Decoder::new(payload), Vec::new());
+        let mut decoder = Decoder::new(payload);
+        let mut content = Vec::new();
         for piece in body.as_bytes().chunks(step) {
             content.extend(decoder.feed(Bytes::copy_from_slice(piece))?.concat());
         }

@@ -18,12 +18,11 @@ const PAGE_MAX: i32 = 10_000;
 const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn list(call: &mut Call, input: dto::ListBucketsInput) -> Result<dto::ListBucketsOutput> {
-    let (prefix, count) = (
-        input.prefix.as_deref().unwrap_or_default(),
-        input.max_buckets.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX),
-    );
+    let prefix = input.prefix.as_deref().unwrap_or_default();
+    let count = input.max_buckets.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
     let from = input.continuation_token.as_deref().unwrap_or_default().max(prefix);
-    let (mut buckets, mut continuation_token) = (Vec::new(), None);
+    let mut buckets = Vec::new();
+    let mut continuation_token = None;
     for entry in call.shared.directories.names(&call.fs, from.as_bytes())? {
         let entry = entry?;
         let Some(name) = entry

@@ -185,12 +185,16 @@ impl Shared {
         );
         require!(method.is_safe() || !key.export.read_only, AccessDenied, "The key's export is read-only.");
         let turn = Arc::clone(&self.turns).try_acquire_owned().map_err(|_| s3_error!(SlowDown))?.into();
-        let (shared, waiting, begun) = (Arc::clone(self), Arc::new(Waiting::default()), Instant::now());
-        let (client, cancellation) = (Arc::downgrade(&waiting), waiting.0.clone());
+        let shared = Arc::clone(self);
+        let waiting = Arc::new(Waiting::default());
+        let begun = Instant::now();
+        let client = Arc::downgrade(&waiting);
+        let cancellation = waiting.0.clone();
         let work = move || -> Result<_> {
             let fs = key.fs.with_export(&key.export, key.uid, key.gid)?.paced_for(key.export.id);
             let uid = key.export.squash_uid(key.uid);
-            let (body, reply) = (Some(body), HeaderMap::new());
+            let body = Some(body);
+            let reply = HeaderMap::new();
             let mut call = Call { shared, fs, uid, uri, headers, body, trailers, reply, turn, client };
             call.check_host()?;
             Ok((operation(&mut call)?, call.reply))

@@ -99,7 +99,8 @@ impl Connections {
 
     /// Waits for room for a new connection.
     pub(crate) async fn admit(&self) -> Arc<Connection> {
-        let (mut slot, arrived) = (Arc::clone(&self.slots).try_acquire_owned().ok(), Instant::now());
+        let mut slot = Arc::clone(&self.slots).try_acquire_owned().ok();
+        let arrived = Instant::now();
         let slot = loop {
             if let Some(slot) = slot {
                 break slot;
@@ -112,7 +113,8 @@ impl Connections {
                 .and_then(Result::ok);
         };
         *self.admission.lock() = Admission::Open;
-        let (activity, may_close) = (Mutex::new(Activity::New(Instant::now())), Mutex::new(Some(())));
+        let activity = Mutex::new(Activity::New(Instant::now()));
+        let may_close = Mutex::new(Some(()));
         let connection = Arc::new(Connection { activity, may_close, closing: Notify::new(), _slot: slot });
         let mut all = self.all.lock();
         if all.len() >= 2 * self.limit {

@@ -31,7 +31,8 @@ pub(crate) fn digest(
     to: &mut impl Write,
     label: &mut Label,
 ) -> Result<u64> {
-    let (mut md5, mut length) = (Md5::new(), 0);
+    let mut md5 = Md5::new();
+    let mut length = 0;
     let mut hasher = label.checksum.as_ref().map(Checksum::hasher).unwrap_or_default();
     for piece in pieces {
         let piece = call.check_awaited().and(piece)?;
@@ -120,7 +121,9 @@ pub(crate) fn receive(
         .header("content-md5")
         .map(|text| decode(text).ok_or_else(|| s3_error!(InvalidDigest)))
         .transpose()?;
-    let (mut body, runtime, mut received) = (call.body.take(), tokio::runtime::Handle::current(), 0);
+    let mut body = call.body.take();
+    let runtime = tokio::runtime::Handle::current();
+    let mut received = 0;
     let pieces = std::iter::from_fn(|| runtime.block_on(body.as_mut()?.next())).map(|piece| {
         let piece = piece?;
         received += piece.len() as u64;
@@ -156,7 +159,8 @@ pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, 
             copied => copied?,
         };
         require!(count > 0, SlowDown, "A program has shortened the file: try again.");
-        (rest.start, at) = (rest.start + count, at + count);
+        rest.start = rest.start + count;
+        at = at + count;
     }
     Ok(())
 }

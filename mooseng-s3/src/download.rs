@@ -90,7 +90,8 @@ fn describe(call: &mut Call, object: &Object, part: Option<i32>) -> Result<Range
     if let Some(checksum) = object.label.checksum.as_ref().filter(|_| part.is_some()) {
         call.reply("x-amz-checksum-type", checksum.kind().as_bytes());
     }
-    let (range, mut headers) = (range.unwrap_or(0..object.length()), object.label.headers.clone());
+    let range = range.unwrap_or(0..object.length());
+    let mut headers = object.label.headers.clone();
     headers.entry("content-type".into()).or_insert_with(|| "application/octet-stream".into());
     let asked = screen::query(&call.uri).filter_map(|(name, value)| {
         Some((name.strip_prefix("response-")?.to_owned(), value.as_bytes().into()))

@@ -63,7 +63,8 @@ fn paced(body: Pieces, allowance: Arc<AtomicUsize>) -> Pieces {
 
 /// Returns the fields before the file, and the file.
 async fn read_fields(form: &mut Multipart<'static>) -> S3Result<(Fields, Field<'static>)> {
-    let (mut fields, mut bytes) = (Fields::new(), 0);
+    let mut fields = Fields::new();
+    let mut bytes = 0;
     while let Some(field) = form.next_field().await.map_err(malformed)? {
         let name = field.name().unwrap_or_default().to_ascii_lowercase();
         if name == "file" {
@@ -135,10 +136,12 @@ pub(crate) async fn upload(
     let lengths = policy::check(&policy, &fields, &target.bucket, SystemTime::now())?;
     allowance.store(usize::MAX, Ordering::Relaxed);
     // The policy covers neither the headers nor the query.
-    (request.headers, request.uri) = (as_headers(&fields)?, Default::default());
+    request.headers = as_headers(&fields)?;
+    request.uri = Default::default();
     request.headers.extend(head.headers.get("host").map(|host| (hyper::header::HOST, host.clone())));
     request.body = file.map_err(malformed).boxed();
-    let (bucket, object) = (target.bucket.clone(), name.clone());
+    let bucket = target.bucket.clone();
+    let object = name.clone();
     let (etag, _) = shared
         .run("post_object", request, move |call| {
             write::store(call, &bucket, &object, &Length::Within(lengths))

@@ -38,7 +38,8 @@ impl Front {
         serving: Serving,
     ) -> Result<Response<Recorded>, StdError> {
         let (head, body) = request.into_parts();
-        let (target, has_body) = (self.shared.domains.target(&head), !body.is_end_stream());
+        let target = self.shared.domains.target(&head);
+        let has_body = !body.is_end_stream();
         let record = Record::begin(&self.shared, &head, &target, peer, serving);
         let progress = Arc::clone(&record.progress);
         let mut response =

@@ -74,7 +74,8 @@ impl Gateway {
             listener.abort();
             runtime.block_on(listener).ok();
         }
-        let (connections, began) = (&self.shared.connections, Instant::now());
+        let connections = &self.shared.connections;
+        let began = Instant::now();
         connections.close_all();
         while connections.count() > 0 && began.elapsed() < limit && !is_cut() {
             SystemClock::default().sleep(STOP_POLL);

@@ -58,7 +58,8 @@ impl Table {
     }
 
     fn fetch(fs: &FileSystem, config: &Config, url: String) -> anyhow::Result<Self> {
-        let (asked, gateway_key) = (Some(Instant::now()), config.gateway_key()?);
+        let asked = Some(Instant::now());
+        let gateway_key = config.gateway_key()?;
         let reply = fs.ask_leader(schema::ServeS3Request { url, gateway_key }).context(
             "cannot read the S3 keys, which needs a gateway's credentials for the whole file system",
         )?;
@@ -72,7 +73,8 @@ impl Table {
         exports.push(Arc::new(whole));
         let key = |key: pb::S3Key| {
             let export = Arc::clone(exports.iter().find(|export| export.name == key.export)?);
-            let (name, secret) = (s3::access_key(key.id), key.secret.into());
+            let name = s3::access_key(key.id);
+            let secret = key.secret.into();
             Some((
                 name.clone(),
                 Arc::new(Key { name, secret, fs: fs.clone(), export, uid: key.uid, gid: key.gid }),
@@ -104,7 +106,8 @@ pub(crate) struct Keys {
 impl Keys {
     /// Starts a thread that connects at the first [`Self::refresh`], and ends after the last clone.
     pub(crate) fn start(config: Config) -> std::io::Result<Self> {
-        let ((wake, woken), (sender, table)) = (sync_channel(1), watch::channel(Table::default()));
+        let (wake, woken) = sync_channel(1);
+        let (sender, table) = watch::channel(Table::default());
         std::thread::Builder::new().name("s3-keys".into()).spawn(move || poll(&config, &woken, &sender))?;
         Ok(Self { table, wake, overdue: Arc::default() })
     }
@@ -115,7 +118,8 @@ impl Keys {
 }
 
 fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
-    let (mut connected, is_wanted) = (None, woken.recv().is_ok());
+    let mut connected = None;
+    let is_wanted = woken.recv().is_ok();
     while is_wanted && !table.is_closed() {
         let fs =
             connected.take().map_or_else(|| config.connect().context("cannot connect to the cluster"), Ok);
@@ -148,7 +152,8 @@ impl Keys {
     }
 
     pub(crate) async fn find(&self, access_key: &str) -> S3Result<Arc<Key>> {
-        let (arrived, is_known) = (Some(Instant::now()), self.table.borrow().keys.contains_key(access_key));
+        let arrived = Some(Instant::now());
+        let is_known = self.table.borrow().keys.contains_key(access_key);
         let asked = self.table.borrow().asked;
         // During an outage, only the first requests wait. Later ones use the old keys.
         let is_usable = self.table.borrow().is_fresh() || *self.overdue.lock() == asked;

@@ -165,7 +165,8 @@ impl Object {
     /// Anyone who may write a file may also set the attribute, so its value is untrusted.
     pub(crate) fn new((stat, value): (Metadata, Bytes)) -> Self {
         let mut label = Label::decode(value).unwrap_or_default();
-        let (inode, has_time) = (InodeId::from_raw(label.inode), label.mtime == stat.mtime.raw());
+        let inode = InodeId::from_raw(label.inode);
+        let has_time = label.mtime == stat.mtime.raw();
         // A snapshot has another inode, and another cell may count versions by itself.
         let is_same = (label.btime, label.version, label.size)
             == (stat.btime.raw(), stat.content_version, stat.size)

@@ -67,7 +67,8 @@ fn store_part(
     require!((1..=PARTS_MAX).contains(&number), InvalidArgument, "Parts have the numbers 1 to {PARTS_MAX}.");
     let bucket = call.bucket(bucket)?;
     let upload = Upload::find(&bucket, key, id)?;
-    let (planned, stated) = (upload.plan.label.checksum.clone(), Checksum::requested(call)?);
+    let planned = upload.plan.label.checksum.clone();
+    let stated = Checksum::requested(call)?;
     let agrees = planned.iter().zip(&stated).all(|(a, b)| a.algorithm == b.algorithm);
     require!(agrees, InvalidRequest, "The upload was created with another checksum algorithm.");
     let label = Label { checksum: planned.or(stated), ..Label::default() };
@@ -124,10 +125,8 @@ pub(crate) fn abort(
 }
 
 pub(crate) fn list_parts(call: &mut Call, input: dto::ListPartsInput) -> Result<dto::ListPartsOutput> {
-    let (upload, count) = (
-        Upload::find(&call.bucket(&input.bucket)?, &input.key, &input.upload_id)?,
-        page_size(input.max_parts)?,
-    );
+    let upload = Upload::find(&call.bucket(&input.bucket)?, &input.key, &input.upload_id)?;
+    let count = page_size(input.max_parts)?;
     let first = parts::name_of(input.part_number_marker.unwrap_or(0).clamp(0, PARTS_MAX) + 1);
     let mut rest = call.shared.directories.names(&upload.directory, first.as_bytes())?;
     let names = rest.by_ref().take(count).collect::<std::io::Result<Vec<_>>>()?;

@@ -133,7 +133,8 @@ pub(crate) fn store(
     let place = Place::new(upload.directory.clone(), &name)?;
     let mut own = content::begin(call, &place)?;
     if let Some((mut shared, offset)) = take_slot(upload, &name, number.unsigned_abs().into(), length)? {
-        let (filled, synced) = (fill(call, &mut shared, &mut label), shared.sync_all());
+        let filled = fill(call, &mut shared, &mut label);
+        let synced = shared.sync_all();
         if filled.is_err() && synced.is_ok() {
             claim(upload, &format!("{VACANT}{name}"), length).ok();
         }

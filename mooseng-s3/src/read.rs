@@ -44,7 +44,8 @@ impl Opened {
         };
         let file =
             parent.open(place.name).map_err(|error| if is_other(&error) { missing() } else { error })?;
-        let (stat, labels) = (file.metadata()?, &call.shared.labels);
+        let stat = file.metadata()?;
+        let labels = &call.shared.labels;
         let key = (stat.inode, stat.ctime.raw(), stat.content_version);
         let value = labels.get(&key).map_or_else(
             || parent.xattr(&file, XATTR).map(|value| Bytes::from(value.unwrap_or_default())),
@@ -90,8 +91,8 @@ impl Opened {
 
     /// Fails if the bytes that the object had have changed.
     pub(crate) fn check_unchanged(&self) -> Result<()> {
-        let (now, version) =
-            (self.file.as_ref().map(File::metadata).transpose()?, self.object.stat.content_version);
+        let now = self.file.as_ref().map(File::metadata).transpose()?;
+        let version = self.object.stat.content_version;
         let is_same =
             now.is_none_or(|stat| stat.content_version == version) || self.has_only_grown(version)?;
         require!(is_same, SlowDown, "A program is changing the file: try again, or read it from a snapshot.");

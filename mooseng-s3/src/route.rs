@@ -64,7 +64,8 @@ impl Router {
         let (xml, lease) =
             if has_content { (Bytes::new(), None) } else { self.read_xml(&mut request).await? };
         let mut shown = Request::new(Body::from(xml.clone()));
-        (*shown.method_mut(), *shown.uri_mut()) = (request.method.clone(), shown_uri(&request.uri)?);
+        *shown.method_mut() = request.method.clone();
+        *shown.uri_mut() = shown_uri(&request.uri)?;
         *shown.headers_mut() = shown_headers(&request.headers);
         shown.headers_mut().insert(CONTENT_LENGTH, xml.len().into());
         let service = self.service.clone();
@@ -82,7 +83,8 @@ impl Router {
     }
 
     async fn read_xml(&self, request: &mut Authenticated) -> S3Result<(Bytes, Option<Lease>)> {
-        let (mut xml, mut lease) = (Vec::new(), None);
+        let mut xml = Vec::new();
+        let mut lease = None;
         while let Some(piece) = request.body.try_next().await? {
             let length = xml.len() + piece.len();
             require!(

@@ -41,8 +41,9 @@ pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certifi
             continue;
         };
         let connection = front.shared.connections.admit().await;
-        let (tls, front, peer) =
-            (certificate.as_ref().map(|it| it.acceptor()), front.clone(), peer.ip().to_canonical());
+        let tls = certificate.as_ref().map(|it| it.acceptor());
+        let front = front.clone();
+        let peer = peer.ip().to_canonical();
         #[expect(
             clippy::disallowed_methods,
             reason = "it outlives the listener in a stop; `Connections` bounds it"

@@ -71,7 +71,8 @@ impl Known {
                     }
                 }
             }
-            (self.cursor, has_more) = (Some(cursor), more);
+            self.cursor = Some(cursor);
+            has_more = more;
         }
         self.stat = stat;
         Ok(true)
@@ -153,7 +154,8 @@ impl Directories {
         let is_huge = former.is_some_and(|(_, (known, _))| !known.lock().window.is_whole());
         let whole = (!is_huge).then(|| read(&[])).transpose()?;
         let known = whole.filter(|known| known.window.covers(from)).map_or_else(|| read(from), Ok)?;
-        let (weight, known) = (known.window.weight(), Arc::new(Mutex::new(known)));
+        let weight = known.window.weight();
+        let known = Arc::new(Mutex::new(known));
         self.known.lock().insert(stat.inode, (Arc::clone(&known), weight));
         Ok(known)
     }
@@ -180,7 +182,8 @@ impl Names<'_> {
         }
         let mut batch: Vec<String> = known.window.names(&from).take(NAMES_MAX + 1).map(Into::into).collect();
         let next = if batch.len() > NAMES_MAX { batch.pop() } else { known.window.until().map(Into::into) };
-        (self.batch, self.from) = (batch.into_iter(), next.map(Into::into));
+        self.batch = batch.into_iter();
+        self.from = next.map(Into::into);
         Ok(())
     }
 }

@@ -56,7 +56,8 @@ fn provide(parent: &FileSystem, name: &str) -> io::Result<FileSystem> {
 
 /// Returns a hash of a directory's owners, mode, class, ACLs and other extended attributes.
 pub(crate) fn settings(directory: &FileSystem) -> io::Result<u64> {
-    let (stat, mut names) = (directory.metadata("/")?, directory.xattr_names("/")?);
+    let stat = directory.metadata("/")?;
+    let mut names = directory.xattr_names("/")?;
     let mut all = [stat.uid, stat.gid, stat.mode.into()].map(u32::to_le_bytes).concat();
     all.extend(directory.class("/")?.bytes());
     names.sort();
@@ -105,9 +106,11 @@ struct Vacant {
 
 /// Returns the directories of a tree from the top down, unless it may have a key.
 fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
-    let (mut found, mut next) = (vec![top], 0);
+    let mut found = vec![top];
+    let mut next = 0;
     while let Some(Vacant { parent, name, object }) = found.get(next) {
-        let (stat, subdirectories) = (object.stat, u64::from(object.stat.nlink).saturating_sub(2));
+        let stat = object.stat;
+        let subdirectories = u64::from(object.stat.nlink).saturating_sub(2);
         let is_plain = stat.is_dir() && !object.suits(true) && !stat.flags().has(InodeFlags::JUNCTION);
         if !is_plain
             || stat.size > subdirectories
@@ -119,7 +122,8 @@ fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
         if stat.size == 0 {
             continue;
         }
-        let (directory, mut names) = (parent.with_root(name)?, Vec::new());
+        let directory = parent.with_root(name)?;
+        let mut names = Vec::new();
         for entry in directory.read_dir("/")? {
             let entry = entry?;
             match entry.file_name().to_str().filter(|_| entry.kind() == FileKind::Directory) {

@@ -49,7 +49,8 @@ pub(crate) fn store(call: &mut Call, bucket: &str, key: &str, length: &Length) -
 
 fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object> {
     retrying(|| {
-        let (expected, parent) = (content::expectation(call, place)?, place.provide_parent()?);
+        let expected = content::expectation(call, place)?;
+        let parent = place.provide_parent()?;
         // The creation of the directory decides between racing writers.
         let is_exclusive = call.header("if-none-match") == Some("*");
         require!(!is_exclusive || expected.flatten().is_none(), PreconditionFailed, "The directory exists.");
@@ -67,8 +68,8 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
 }
 
 pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::CopyObjectOutput> {
-    let (source, place) =
-        (Opened::source(call, &input.copy_source)?, Place::of(call, &input.bucket, &input.key)?);
+    let source = Opened::source(call, &input.copy_source)?;
+    let place = Place::of(call, &input.bucket, &input.key)?;
     let replaces = input
         .metadata_directive
         .is_some_and(|directive| directive.as_str() == dto::MetadataDirective::REPLACE);
@@ -182,7 +183,9 @@ pub(crate) fn delete_many(
         MalformedXML,
         "A request deletes at most {DELETIONS_MAX} keys."
     );
-    let (bucket, mut deleted, mut errors) = (call.bucket(&input.bucket)?, Vec::new(), Vec::new());
+    let bucket = call.bucket(&input.bucket)?;
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     let remove = |object: &dto::ObjectIdentifier| {
         let is_plain = object.version_id.as_deref().is_none_or(|version| version == "null")
             && object.size.is_none()
@@ -191,8 +194,9 @@ pub(crate) fn delete_many(
         remove(call, &bucket, &object.key, object.e_tag.as_ref().map(dto::ETag::value))
     };
     for object in input.delete.objects {
-        let (result, key, version_id) =
-            (remove(&object).map_err(S3Error::from), Some(object.key), object.version_id);
+        let result = remove(&object).map_err(S3Error::from);
+        let key = Some(object.key);
+        let version_id = object.version_id;
         match result {
             Ok(()) => deleted.push(dto::DeletedObject { key, version_id, ..Default::default() }),
             Err(error) => errors.push(dto::Error {

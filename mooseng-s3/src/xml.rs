@@ -10,7 +10,8 @@ use s3s::{S3Result, s3_error};
 pub(crate) fn plain(xml: &[u8]) -> S3Result<Vec<u8>> {
     let malformed = || s3_error!(MalformedXML, "The body is not well-formed XML in UTF-8.");
     let xml = str::from_utf8(xml).map_err(|_| malformed())?.trim_start_matches('\u{feff}');
-    let (mut reader, mut output) = (Reader::from_str(xml), String::new());
+    let mut reader = Reader::from_str(xml);
+    let mut output = String::new();
     loop {
         let start = reader.buffer_position() as usize;
         match reader.read_event().map_err(|_| malformed())? {

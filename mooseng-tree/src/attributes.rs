@@ -151,9 +151,11 @@ mod tests {
 
     #[test]
     fn permissions_come_last_and_a_file_with_another_owner_loses_set_id() {
-        let (file, directory) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (path, mode) in [(file.path(), "555"), (directory.path(), "6555")] {
-            let (source, calls) = (path.metadata().unwrap(), RefCell::new(Vec::new()));
+            let source = path.metadata().unwrap();
+            let calls = RefCell::new(Vec::new());
             let xattrs = ["system.posix_acl_access", "user.a"].map(|name| (name.into(), Vec::new()));
             let mut attributes = Attributes::new(&source, 0o6555, xattrs.into());
             assert!(!attributes.set_owners(&calls).unwrap());

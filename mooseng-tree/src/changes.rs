@@ -64,7 +64,9 @@ pub enum Change {
 
 impl Changes {
     pub(crate) fn fetch(old: &Directory, new: &Directory) -> Result<Self> {
-        let (other, mut cursor, mut found) = (new.stat(".".as_ref())?.ino(), Vec::new(), HashSet::new());
+        let other = new.stat(".".as_ref())?.ino();
+        let mut cursor = Vec::new();
+        let mut found = HashSet::new();
         loop {
             let page: pb::ListChangesReply = FileRequest::Changes { other, cursor }
                 .ask(&old.entry("."))
@@ -79,7 +81,8 @@ impl Changes {
 
     /// Returns the entries of two directories that differ, or have a difference below them.
     pub(crate) fn between(&self, old: &Directory, new: &Directory) -> Result<Vec<Difference>> {
-        let (mut others, mut found) = (new.list()?, Vec::new());
+        let mut others = new.list()?;
+        let mut found = Vec::new();
         for (name, stat) in old.list()? {
             let other = others.remove(&name);
             let is_junction = |other: &Metadata| {

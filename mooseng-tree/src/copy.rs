@@ -64,7 +64,8 @@ impl<'a> Copier<'a> {
         new_name: &OsStr,
         flags: RenameFlags,
     ) -> Result<()> {
-        let (copy, stat) = (stage.directory.entry("copy"), from.stat(name)?);
+        let copy = stage.directory.entry("copy");
+        let stat = from.stat(name)?;
         self.copy((from, name), &stat, (&stage.directory, "copy".as_ref()), "")?;
         if stat.is_dir() || stat.is_file() {
             // This reports any failed write-back.
@@ -95,7 +96,8 @@ impl<'a> Copier<'a> {
         class: &str,
     ) -> Result<()> {
         self.check_interrupt()?;
-        let (path, copy) = (from.entry(name), to.entry(new_name));
+        let path = from.entry(name);
+        let copy = to.entry(new_name);
         let context = || format!("copy {}", from.show(name));
         let original = Original::read(&path, stat).with_context(context)?;
         let original = Original { style: self.style, fidelity: self.fidelity, ..original };
@@ -158,7 +160,8 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
         let made = target.metadata()?;
         original.set_class(copy, class)?;
         if stat.len() > 0 {
-            let (source, mut left) = (File::open(original.path)?, stat.len());
+            let source = File::open(original.path)?;
+            let mut left = stat.len();
             while left > 0 {
                 let copied = copy_range(&source, &target, CALL_BYTES.min(left as usize))?;
                 ensure!(copied > 0, "the file has shrunk");

@@ -137,7 +137,8 @@ impl<'a> Stage<'a> {
         fs::create_dir(directory.entry("probe"))
             .inspect_err(|_| drop(fs::remove_dir(parent.entry(&name))))
             .with_context(|| escape::path(&parent.shown))?;
-        let (own, probe) = (directory.stat(".".as_ref())?, directory.stat("probe".as_ref())?);
+        let own = directory.stat(".".as_ref())?;
+        let probe = directory.stat("probe".as_ref())?;
         fs::remove_dir(directory.entry("probe"))?;
         ensure!(
             own.uid() == probe.uid() && own.mode() & 0o077 == 0 && directory.list()?.is_empty(),

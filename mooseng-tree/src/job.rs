@@ -49,7 +49,8 @@ impl<'a> Job<'a> {
 
     /// Sends one request. If the same job is running already, later ones refer to that.
     pub(crate) fn ask(&self, action: TreeJobAction) -> Result<schema::TreeJobReply> {
-        let (token, task) = (self.token.get(), Some(self.task.clone()));
+        let token = self.token.get();
+        let task = Some(self.task.clone());
         let request = schema::TreeJobRequest { token, action: action.into(), task, ..Default::default() };
         let reply = match self.route {
             Route::Masters { masters, directory } => {
@@ -73,7 +74,8 @@ impl<'a> Job<'a> {
     /// Runs the job, and returns its last status if it has visited the whole tree.
     pub(crate) fn run(&self, observer: &dyn Observer) -> Result<schema::TreeJobReply> {
         let mut status = self.start(observer)?;
-        let (clock, mut action) = (SystemClock::default(), TreeJobAction::Poll);
+        let clock = SystemClock::default();
+        let mut action = TreeJobAction::Poll;
         while status.state() == TreeJobState::Running {
             observer.progress(status.objects, Some(status.total).filter(|total| *total > 0));
             if action == TreeJobAction::Poll && observer.should_stop() {
@@ -91,14 +93,15 @@ impl<'a> Job<'a> {
 
     /// A clone of a live tree first needs a snapshot.
     fn start(&self, observer: &dyn Observer) -> Result<schema::TreeJobReply> {
-        let (last, is_first) = (Cell::new(schema::TreeJobReply::default()), Cell::new(true));
+        let last = Cell::new(schema::TreeJobReply::default());
+        let is_first = Cell::new(true);
         let ask = || {
             // A snapshot that is about to be taken would stay without its job.
             let may_stop = is_first.replace(false) || last.take().blocking_session != 0;
             ensure!(!(observer.should_stop() && may_stop), Interrupted);
             let status = self.ask(TreeJobAction::Start)?;
-            let (is_taken, blocking_session) =
-                (status.state() != TreeJobState::Waiting, status.blocking_session);
+            let is_taken = status.state() != TreeJobState::Waiting;
+            let blocking_session = status.blocking_session;
             last.set(status);
             anyhow::Ok(pb::CreateSnapshotReply { is_taken, blocking_session, junctions: Vec::new() })
         };
@@ -112,7 +115,8 @@ fn through_mount(
     directory: &Directory,
     request: &schema::TreeJobRequest,
 ) -> Result<schema::TreeJobReply, FileRequestError> {
-    let (job, path) = (FileRequest::Job(request.token), directory.entry("."));
+    let job = FileRequest::Job(request.token);
+    let path = directory.entry(".");
     for _ in 0..OFFERS_MAX {
         if request.action() == TreeJobAction::Start {
             FileRequest::JobSource(request.token).ask::<pb::Empty>(&source.entry("."))?;

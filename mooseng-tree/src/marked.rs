@@ -98,7 +98,8 @@ fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dy
     let before = to.symlink_metadata().ok().filter(Metadata::is_dir);
     let (parent, name) = if before.is_some() { (Directory::open(to)?, ".".as_ref()) } else { split(to)? };
     with_frozen(source, &parent, observer, |from, old_name| {
-        let (from, to) = ((from, old_name), (&parent, name));
+        let from = (from, old_name);
+        let to = (&parent, name);
         check_merge(from, to, overwrites)?;
         keeping_mark(&parent, before.is_some(), || {
             let links = Stage::new(&parent, observer)?;
@@ -115,7 +116,8 @@ fn check_merge(from: Entry<'_>, to: Entry<'_>, overwrites: bool) -> Result<()> {
     if !present.is_dir() {
         return require(overwrites, Errno::EXIST);
     }
-    let (from, to) = (from.0.enter(from.1)?, to.0.enter(to.1)?);
+    let from = from.0.enter(from.1)?;
+    let to = to.0.enter(to.1)?;
     from.list()?.keys().try_for_each(|name| check_merge((&from, name), (&to, name), overwrites))
 }
 
@@ -128,7 +130,8 @@ fn merge(
     if !stage.parent.stat(name).is_ok_and(|stat| stat.is_dir()) {
         return copier.place(from, stage, name, flags);
     }
-    let (from, to) = (from.0.enter(from.1)?, stage.parent.enter(name)?);
+    let from = from.0.enter(from.1)?;
+    let to = stage.parent.enter(name)?;
     keeping_mark(&to, true, || {
         let stage = Stage::new(&to, copier.observer)?;
         from.list()?.keys().try_for_each(|name| merge(copier, (&from, name), (&stage, name), flags))
@@ -137,7 +140,8 @@ fn merge(
 
 /// Changes a directory. If `applies`, it stays marked.
 fn keeping_mark(directory: &Directory, applies: bool, change: impl FnOnce() -> Result<()>) -> Result<()> {
-    let (path, before) = (directory.entry("."), directory.stat(".".as_ref())?);
+    let path = directory.entry(".");
+    let before = directory.stat(".".as_ref())?;
     let is_marked = applies && mark::is_set(&path, &before);
     let changed = change();
     if is_marked {

@@ -26,7 +26,8 @@ fn vacate(directory: &Directory, name: &OsStr) -> Result<()> {
 
 /// Returns the directory and the name of a path below `root`, and `creates` the directories that are missing.
 fn resolve<'a>(root: &Directory, path: &'a Path, creates: bool) -> Result<(Directory, &'a OsStr)> {
-    let (mut names, mut at) = (path.iter(), root.enter(".".as_ref())?);
+    let mut names = path.iter();
+    let mut at = root.enter(".".as_ref())?;
     let last = names.next_back().context("the root has no name")?;
     for name in names {
         if creates && !at.stat(name).is_ok_and(|stat| stat.is_dir()) {

@@ -72,8 +72,9 @@ impl Sides {
     }
 
     fn restore_attributes(&self) -> Result<()> {
-        let (path, stat, live) =
-            (self.wanted.entry("."), self.wanted.stat(".".as_ref())?, self.live.entry("."));
+        let path = self.wanted.entry(".");
+        let stat = self.wanted.stat(".".as_ref())?;
+        let live = self.live.entry(".");
         let original = Original::read(&path, &stat)?;
         original
             .remove_other_xattrs(&live)

@@ -134,7 +134,8 @@ impl Trees {
             let status =
                 job.run(observer).with_context(|| format!("snapshot {safety} has the previous state"))?;
             if status.left > 0 {
-                let (left, first) = (status.left, job::problem(&status));
+                let left = status.left;
+                let first = job::problem(&status);
                 observer.notice(&format!(
                     "{left} objects stay, because they have snapshots or a cell, or are newer: {first:#}"
                 ));

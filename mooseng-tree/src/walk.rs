@@ -97,7 +97,8 @@ mod tests {
             let open = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
             open.filter(|entry| entry.path().read_link().is_ok_and(|target| target == path)).count()
         };
-        let (directory, mut during) = (Directory::open(&path).unwrap(), None);
+        let directory = Directory::open(&path).unwrap();
+        let mut during = None;
         let count = |_: &[OsString]| {
             during = Some(descriptors());
             Ok(())

@@ -260,7 +260,8 @@ mod tests {
     }
 
     fn shared() -> Acl {
-        let (users, groups) = ([(User, 7, 10), (User, 0, 11)], [(Group, 2, 20), (Group, 0, 21)]);
+        let users = [(User, 7, 10), (User, 0, 11)];
+        let groups = [(Group, 2, 20), (Group, 0, 21)];
         let parts: [&[_]; 5] =
             [&[(Owner, 7, 0)], &users, &[(OwningGroup, 4, 0)], &groups, &[(Mask, 6, 0), (Other, 1, 0)]];
         acl(&parts.concat())
@@ -273,7 +274,10 @@ mod tests {
 
     #[test]
     fn malformed_values_are_refused() {
-        let (owner, group, mask, other) = ((Owner, 6, 0), (OwningGroup, 4, 0), (Mask, 4, 0), (Other, 0, 0));
+        let owner = (Owner, 6, 0);
+        let group = (OwningGroup, 4, 0);
+        let mask = (Mask, 4, 0);
+        let other = (Other, 0, 0);
         let valid = value(&[owner, group, other]);
         for wrong in [
             value(&[owner, group]),
@@ -351,7 +355,8 @@ mod tests {
         /// The masters repeat the inheritance of a delegated create, starting from the client's result.
         #[test]
         fn inheritance_is_idempotent(mode in 0..0o10000_u16, default in 0..0o1000_u16) {
-            let (acl, new) = (shared().with_mode(default), object(FileKind::Directory, mode));
+            let acl = shared().with_mode(default);
+            let new = object(FileKind::Directory, mode);
             prop_assert_eq!(acl.inherited_by(acl.inherited_by(new)), acl.inherited_by(new));
         }
     }

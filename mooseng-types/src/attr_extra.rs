@@ -194,7 +194,8 @@ mod tests {
 
         #[test]
         fn class_is_known_unless_the_file_is_sparse(id: u16, raw: u8, bytes: u64) {
-            let (class, flags) = (ClassId::from_raw(id), InodeFlags::from_raw(raw));
+            let class = ClassId::from_raw(id);
+            let flags = InodeFlags::from_raw(raw);
             let attr = file(9).with_class(class).with_flags(flags).with_allocated(None);
             prop_assert_eq!((attr.class(), attr.flags(), attr.blocks()), (Some(class), flags, 1));
             prop_assert_eq!(attr.without_extra(), file(9));
@@ -204,7 +205,8 @@ mod tests {
 
         #[test]
         fn extra_attributes_are_independent(raw: u8, bytes in proptest::option::of(0..=FILE_SIZE_MAX)) {
-            let (plain, flags) = (file(9), InodeFlags::from_raw(raw));
+            let plain = file(9);
+            let flags = InodeFlags::from_raw(raw);
             let attr = plain.with_allocated(Some(7)).with_flags(flags).with_allocated(bytes);
             prop_assert_eq!(attr.flags(), flags);
             prop_assert_eq!(attr.allocated(), bytes.map(|bytes| bytes.next_multiple_of(512)));

@@ -49,7 +49,8 @@ impl Code {
     /// chunk is block `b / data` of shard `b % data + 1`, and a parity block is as long as the first block of its row.
     #[must_use]
     pub fn shard_length(self, index: u8, length: u64) -> u64 {
-        let (rows, rest) = (length / self.row_bytes(), length % self.row_bytes());
+        let rows = length / self.row_bytes();
+        let rest = length % self.row_bytes();
         let before = if index > self.data { 0 } else { u64::from(index.saturating_sub(1)) * BLOCK_SIZE };
         rows * BLOCK_SIZE + rest.saturating_sub(before).min(BLOCK_SIZE)
     }

@@ -69,7 +69,8 @@ impl Addresses {
             return Ok(Self::All);
         }
         if let Some((first, last)) = word.split_once('-') {
-            let (first, last) = (address(first)?, address(last)?);
+            let first = address(first)?;
+            let last = address(last)?;
             if first.is_ipv4() != last.is_ipv4() || first > last {
                 return Err(format!(
                     "{word}: the first address must precede the last, and both must be of one family"

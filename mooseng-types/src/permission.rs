@@ -64,7 +64,8 @@ impl Actor<'_> {
     pub fn permits(self, object: &impl AsAttributes, acl: Option<&Acl>, wanted: u16) -> bool {
         let object = &object.attributes();
         let grants = |shift: u16| object.mode >> shift & wanted == wanted;
-        let (is_owner, is_member) = (self.has_uid(object.uid), self.has_gid(object.gid));
+        let is_owner = self.has_uid(object.uid);
+        let is_member = self.has_gid(object.gid);
         match (self, acl) {
             (Self::AnyUser, Some(acl)) => acl.permits_unprivileged(object, wanted),
             (Self::AnyUser, None) => (is_owner && grants(6)) || (is_member && grants(3)) || grants(0),
@@ -135,7 +136,8 @@ impl Actor<'_> {
         change: &SetAttr,
     ) -> Result<SetAttr, FsError> {
         let object = &object.attributes();
-        let (is_owner, is_file) = (self.has_uid(object.uid), object.kind == FileKind::File);
+        let is_owner = self.has_uid(object.uid);
+        let is_file = object.kind == FileKind::File;
         let is_writer = if is_file {
             self.may_write_data(object, acl)
         } else {

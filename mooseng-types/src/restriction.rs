@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn append_only_permits_growth_and_touch() {
-        let (none, now) = (SetAttr::default(), Some(SetTime::Now));
+        let none = SetAttr::default();
+        let now = Some(SetTime::Now);
         for (change, is_permitted) in [
             (SetAttr { size: Some(11), ..none }, true),
             (SetAttr { atime: now, mtime: now, ..none }, true),

@@ -77,7 +77,9 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     if text.trim() == "0" {
         return Ok(Duration::ZERO);
     }
-    let (mut rest, mut total_ns, mut last_ns) = (text, 0_u128, u64::MAX);
+    let mut rest = text;
+    let mut total_ns = 0_u128;
+    let mut last_ns = u64::MAX;
     loop {
         let (number, unit, after) = Decimal::with_unit(rest).ok_or(ParseDurationError)?;
         let is_unit = |name: &&str| name.eq_ignore_ascii_case(unit) && unit != "M";

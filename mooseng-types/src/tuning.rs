@@ -470,7 +470,8 @@ mod tests {
             ("balance_percent", &["7", "7 %"], "7%"),
         ] {
             for value in values {
-                let (setting, mut tuning) = (Setting::named(name).unwrap(), Tuning::DEFAULT);
+                let setting = Setting::named(name).unwrap();
+                let mut tuning = Tuning::DEFAULT;
                 setting.set(&mut tuning, value).unwrap();
                 assert_eq!(setting.get(tuning), canonical, "{value}");
             }

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn excluded_master_is_ignored_for_that_cell_only() {
-        let (disk, data) = (MemoryDisk::new(1 << 20), Path::new("/data"));
+        let disk = MemoryDisk::new(1 << 20);
+        let data = Path::new("/data");
         disk.create_dir_all(data).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         let load = || CellEpochs::load(Arc::new(disk.clone()), data);

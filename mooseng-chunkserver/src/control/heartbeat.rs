@@ -159,7 +159,8 @@ impl HeartbeatState {
                 PendingReport::Full => self.begin_full_report(reporter),
                 PendingReport::Incremental(events) => {
                     let failed = subscription.take_failed(REPORT_MAX);
-                    let (described, tails) = (subscription.take_described(), subscription.take_measured());
+                    let described = subscription.take_described();
+                    let tails = subscription.take_measured();
                     self.comparisons = subscription.take_comparisons();
                     self.holes = subscription.take_holes();
                     let has_answers = !(described.is_empty()
@@ -245,7 +246,8 @@ impl HeartbeatState {
 
     /// Handles a heartbeat reply.
     pub fn on_heartbeat_reply(&mut self, reporter: &Reporter, reply: &pb::HeartbeatReply) {
-        (self.beats, self.reports) = (self.beats.wrapping_add(1), 0);
+        self.beats = self.beats.wrapping_add(1);
+        self.reports = 0;
         self.registered &= !reply.register_again;
         reporter.store.set_packing(reply.packing);
         // Marks exist from the same format version as bundles.

@@ -40,7 +40,8 @@ impl Marks {
         for chunk in highest {
             let cell = chunk.cell().raw().into();
             let mark = marks.entry(cell).or_default();
-            (mark.cell, mark.highest_chunk) = (cell, chunk.raw());
+            mark.cell = cell;
+            mark.highest_chunk = chunk.raw();
         }
         marks.into_values().collect()
     }
@@ -82,8 +83,9 @@ impl MarkFile {
         let body = reply.encode_to_vec();
         match self.disk.write_whole(&self.path, &[&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat()) {
             Ok(()) => {
-                (self.stored, self.next_write, self.has_failed) =
-                    (reply.marks, now.saturating_add(STORE_EVERY), false)
+                self.stored = reply.marks;
+                self.next_write = now.saturating_add(STORE_EVERY);
+                self.has_failed = false;
             }
             Err(error) if !std::mem::replace(&mut self.has_failed, true) => {
                 tracing::warn!(path = %self.path.display(), %error, "failed to store the masters' marks; retrying");
@@ -107,7 +109,8 @@ mod tests {
 
     #[test]
     fn marks_of_the_latest_epoch_survive_a_power_cut() {
-        let (disk, data) = (MemoryDisk::new(1 << 20), Path::new("/data"));
+        let disk = MemoryDisk::new(1 << 20);
+        let data = Path::new("/data");
         disk.create_dir_all(data).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         let load = || {

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn newest_list_wins_and_survives_restart() {
-        let (disk, data) = (MemoryDisk::new(1 << 20), Path::new("/data"));
+        let disk = MemoryDisk::new(1 << 20);
+        let data = Path::new("/data");
         disk.create_dir_all(data).unwrap();
         let load = || MasterList::load(Arc::new(disk.clone()), data, &["m0:1".into()]);
         let reply = |masters: u32, root_index, follows_root| pb::HeartbeatReply {

@@ -69,7 +69,8 @@ mod tests {
             length: 10,
             table_crc: crc32c::crc32c(&table),
         };
-        let (torn, interrupted) = (Header { table_crc: 7, ..clean }, Header { interrupted: true, ..clean });
+        let torn = Header { table_crc: 7, ..clean };
+        let interrupted = Header { interrupted: true, ..clean };
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("01/0000000000000001.meta");
         std::fs::create_dir(root.path().join("01")).unwrap();

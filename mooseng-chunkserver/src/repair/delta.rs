@@ -96,8 +96,10 @@ impl Delta {
         }
         let first_of_base = replicas.len();
         let base = command.base.as_ref().and_then(|base| Layout::of(base, &mut replicas));
-        let (mut sections, mut offset) = (Vec::new(), 0);
-        let (only, compares) = (convert::ranges(&command.only).ok()?, command.compares && base.is_some());
+        let mut sections = Vec::new();
+        let mut offset = 0;
+        let only = convert::ranges(&command.only).ok()?;
+        let compares = command.compares && base.is_some();
         while offset < command.length {
             let (source, end) = source.locate(offset);
             let (base, base_end) = base.as_ref().map_or((None, end), |base| base.locate(offset));
@@ -107,8 +109,8 @@ impl Delta {
                 None => (only.is_empty(), end),
             };
             let length = end.min(base_end).min(wanted_end).min(command.length) - offset;
-            let (source, base_digest) =
-                (source.filter(|_| is_wanted), base.is_none().then_some(digest::ZEROS));
+            let source = source.filter(|_| is_wanted);
+            let base_digest = base.is_none().then_some(digest::ZEROS);
             sections.push(Section { length, source, base, digest: digest::ZEROS, base_digest });
             offset += length;
         }
@@ -145,7 +147,8 @@ impl Delta {
         if self.phase != Phase::Data || !std::mem::take(&mut self.compares) {
             return None;
         }
-        let (mut changed, mut offset) = (ByteRanges::new(), 0);
+        let mut changed = ByteRanges::new();
+        let mut offset = 0;
         for section in &self.sections {
             if section.base_digest != Some(section.digest) {
                 changed.insert(blocks_touching(offset..offset + section.length));

@@ -118,13 +118,15 @@ impl Fetch {
             let placed = old.and_then(|old| Ok((old, store.place_on_other_disk(&chunk)?)));
             let (old, target) =
                 placed.map_err(|error| report_failure(events, replica, &command.source, error.into()))?;
-            (relocation, chunk) = (Some(old), target);
+            relocation = Some(old);
+            chunk = target;
         } else if let Some((stale, _)) = chunk.published().filter(|(have, _)| is_cramped && *have < version)
             && let Ok(old) = Relocation::new(&chunk, stale, unix_s.saturating_add(RETENTION_S))
             && let Ok(target) = store.place_on_other_disk(&chunk)
         {
             // The copy left its chain because this disk was full.
-            (relocation, chunk) = (Some(old), target);
+            relocation = Some(old);
+            chunk = target;
         }
         let gathered = match command.parts[..] {
             [] => None,
@@ -135,7 +137,8 @@ impl Fetch {
         };
         let patch = if replica.is_full_copy() { Patches::of(&command) } else { Ok(None) };
         let patch = patch.map_err(|_| report_failure(events, replica, &command.source, FetchError::Code))?;
-        let (store, events) = (Arc::clone(store), Arc::clone(events));
+        let store = Arc::clone(store);
+        let events = Arc::clone(events);
         Ok(Some(Self {
             store,
             events,
@@ -311,7 +314,8 @@ impl Fetch {
             }
             appended => appended?,
         }
-        (self.verify_at_source, self.failures) = (false, 0);
+        self.verify_at_source = false;
+        self.failures = 0;
         self.length = incoming.length();
         if incoming.length() < u64::from(reply.copy_length) {
             return Ok(false);
@@ -331,7 +335,8 @@ impl Fetch {
     fn gather(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let requested = self.shard_source().map(|shard| shard.index);
         let source = requested.and_then(|index| convert::replica(self.source_chunk(), index).ok());
-        let (source, Some((from, length))) = (source.ok_or(FetchError::Code)?, self.shard_range()) else {
+        let source = source.ok_or(FetchError::Code)?;
+        let Some((from, length)) = self.shard_range() else {
             return Ok(true);
         };
         if !checksum::matches(source, reply.offset.into(), piece, &reply.checksums) {
@@ -348,7 +353,8 @@ impl Fetch {
         {
             return Err(FetchError::Short);
         }
-        let (index, replica) = (source.index(), self.replica());
+        let index = source.index();
+        let replica = self.replica();
         let Some(gathered) = self.gathered.as_mut() else { return Ok(true) };
         gathered.add(index, &piece[..piece.len().min(length as usize)]);
         if !gathered.is_complete() {
@@ -371,7 +377,8 @@ impl Fetch {
     /// Appends locally decoded data. Returns `true` if the copy is complete.
     fn append_decoded(&mut self, mut decoded: &[u8]) -> Result<bool, FetchError> {
         if let Some(remainder) = self.clone_remainder().filter(|rest| *rest <= decoded.len() as u64) {
-            (decoded, self.is_last) = (&decoded[..remainder as usize], true);
+            decoded = &decoded[..remainder as usize];
+            self.is_last = true;
         }
         let replica = self.replica();
         let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };

@@ -86,7 +86,8 @@ impl Patches {
 
     /// Starts the next span of up to `max_length` bytes, given those of the chunk underneath.
     pub(crate) fn begin(&mut self, from: u64, base: &[u8], max_length: u64) {
-        let (from, limit) = (from as u32, (from + max_length) as u32);
+        let limit = (from + max_length) as u32;
+        let from = from as u32;
         let from_base = within(&self.from_base, from..from + base.len() as u32);
         let end = self.end.clamp(from, limit).max(from_base.last().map_or(0, |range| range.end));
         let mut bytes = vec![0; (end - from) as usize];
@@ -210,14 +211,16 @@ mod tests {
                 below_length: cut,
                 ..Default::default()
             });
-            let (patch, only) = (sources.next(), convert::ranges_to_wire(&only));
+            let patch = sources.next();
+            let only = convert::ranges_to_wire(&only);
             let command = schema::CopyChunk { patch, upper_patches: sources.collect(), only, ..Default::default() };
             let mut patches = Patches::of(&command).unwrap().unwrap();
             let mut output = Vec::new();
             let mut is_last = false;
             while !is_last {
                 let span = output.len() as u64..(output.len() + max_length) as u64;
-                let (from, skips) = (output.len().min(below.len()), patches.skips_base(span.clone()));
+                let from = output.len().min(below.len());
+                let skips = patches.skips_base(span.clone());
                 is_last = patches.is_last(span.end, !skips && from + max_length >= below.len());
                 let base = if skips { &[] } else { &below[from..(from + max_length).min(below.len())] };
                 patches.begin(span.start, base, max_length as u64);

@@ -51,7 +51,8 @@ impl<O> FetchQueue<O> {
     /// Creates a queue with one lane per disk.
     pub(crate) fn new(disks: usize) -> Self {
         let lanes = std::iter::repeat_with(Lane::default).take(disks).collect();
-        let (waiting, running) = (BTreeMap::new(), BTreeSet::new());
+        let waiting = BTreeMap::new();
+        let running = BTreeSet::new();
         Self { lanes, waiting, next_disk: 0, running }
     }
 
@@ -115,7 +116,8 @@ impl<O> FetchQueue<O> {
     pub(crate) fn claim_batch(&mut self, limit: usize) -> Option<(usize, usize)> {
         let is_ready = |lane: &Lane| !lane.is_claimed && lane.running < limit && !lane.waiting.is_empty();
         let (disk, lane) = self.lanes.iter_mut().enumerate().find(|(_, lane)| is_ready(lane))?;
-        (lane.is_claimed, lane.running) = (true, lane.running + 1);
+        lane.is_claimed = true;
+        lane.running = lane.running + 1;
         Some((disk, lane.waiting.len()))
     }
 
@@ -125,7 +127,8 @@ impl<O> FetchQueue<O> {
         disk: usize,
         mut joins: impl FnMut(&[(ReplicaId, O)], &O) -> bool,
     ) -> Vec<(ReplicaId, O)> {
-        let (mut batch, mut considered) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut considered = 0;
         let Some(lane) = self.lanes.get_mut(disk) else { return batch };
         lane.is_claimed = false;
         lane.waiting.retain(|replica| {

@@ -46,7 +46,8 @@ impl BackupService {
     ) -> Result<Reply, CallError> {
         let busy = || CallError::Unavailable { message: "the disk with the backups does not respond".into() };
         let _turn = self.turn.try_lock_for(TURN_TIMEOUT).ok_or_else(busy)?;
-        let (backups, body) = (Backups::of(&service.store), &frame.body);
+        let backups = Backups::of(&service.store);
+        let body = &frame.body;
         let done = match frame.header.kind {
             pb::ListBackupsRequest::KIND => {
                 let replied_us = service.counters.leader_replied_us.load(Ordering::Relaxed);

@@ -56,7 +56,8 @@ impl ClusterClock {
             self.skew_ms.store(0, Ordering::Relaxed);
             return self.offset_ms.store(UNSTATED, Ordering::Relaxed);
         };
-        let (ahead_ms, now) = (wall_ms(clock) - leader_ms, clock.monotonic());
+        let ahead_ms = wall_ms(clock) - leader_ms;
+        let now = clock.monotonic();
         self.offset_ms.store(leader_ms.saturating_sub(millis(now)), Ordering::Relaxed);
         // The leader read its clock at some moment of the round trip, so only what lies outside it is skew.
         let skew_ms = ahead_ms - ahead_ms.clamp(0, millis(now.saturating_sub(sent)));

@@ -77,7 +77,8 @@ pub(crate) fn serve(
     };
     let order = service.incoming_links.join(&principal, number);
     let (mut reader, writer) = stream.split();
-    let (rpc_metrics, clock) = (Arc::clone(&service.rpc_metrics), Arc::clone(&service.clock));
+    let rpc_metrics = Arc::clone(&service.rpc_metrics);
+    let clock = Arc::clone(&service.clock);
     let outbox = Arc::new(Outbox::new(writer, rpc_metrics, clock));
     on_welcomed(&principal, &outbox);
     let sender = Threads::default();
@@ -118,7 +119,8 @@ fn is_hung_up(socket: &Socket) -> bool {
 }
 
 fn is_local(socket: &Socket) -> bool {
-    let (Ok(peer), Ok(own)) = (socket.peer_address(), socket.local_address()) else { return false };
+    let Ok(peer) = socket.peer_address() else { return false };
+    let Ok(own) = socket.local_address() else { return false };
     peer.ip() == own.ip() || peer.ip().to_canonical().is_loopback()
 }
 
@@ -260,7 +262,8 @@ impl Connection {
             return Ok(admin.and_then(|admin| self.administer_disk(in_flight, &admin)));
         }
         let now = self.service.now().unix_s;
-        let (store, tokens) = (&self.service.store, &mut self.tokens);
+        let store = &self.service.store;
+        let tokens = &mut self.tokens;
         if let Some(short_circuit) =
             ShortCircuitRequest::admit(frame.header.kind, &frame.body, store, tokens, now)
         {
@@ -309,8 +312,10 @@ impl Connection {
             return Err(TransportError::Closed { peer: reader.peer().to_owned() });
         }
         let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, request, next.is_some());
-        let (service, number) = (Arc::clone(&self.service), self.service.replies[disk].add(&completion));
-        let (bytes, wait) = (payload.clone(), self.trace.wait());
+        let service = Arc::clone(&self.service);
+        let number = self.service.replies[disk].add(&completion);
+        let bytes = payload.clone();
+        let wait = self.trace.wait();
         let queued = change.announce();
         let job = move || {
             let awaited = Awaited::Disk(service.store.disks()[disk].root());
@@ -327,7 +332,8 @@ impl Connection {
         if let Some(next) = next {
             let slices = payload.as_deref().map(|bytes| [IoSlice::new(bytes)]);
             let slices = slices.as_ref().map_or(&[][..], |slices| slices);
-            let (wait, awaited) = (self.trace.wait(), Awaited::NextServer(next.server));
+            let wait = self.trace.wait();
+            let awaited = Awaited::NextServer(next.server);
             let reporting = Arc::clone(&completion);
             let report = Arc::new(move || reporting.report_progress());
             self.service.chain.forward(&next, self.routing, request, slices, report, move |done| {
@@ -346,7 +352,8 @@ impl Connection {
     }
 
     fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
-        let (request, wait) = (admin::decode(&frame.body)?, self.trace.wait());
+        let request = admin::decode(&frame.body)?;
+        let wait = self.trace.wait();
         let report = || self.outbox.report_progress(in_flight);
         let reply = wait.run(Awaited::Copy, || {
             copier::copy(&self.service, &mut self.tokens, self.routing, request, &report)
@@ -356,7 +363,8 @@ impl Connection {
     }
 
     fn administer(&self, in_flight: InFlight, admin: Admin) -> Result<(), CallError> {
-        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let service = Arc::clone(&self.service);
+        let outbox = Arc::clone(&self.outbox);
         let disk = admin.disk(&service.store)?;
         let action =
             admin.describe().map(|what| audit::action(&service.greeting.name, &self.principal, &what));
@@ -400,7 +408,8 @@ impl Connection {
             None => job(),
             Some(disk) => {
                 let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
-                let (disk, wait) = (Arc::clone(&self.service.store.disks()[disk]), self.trace.wait());
+                let disk = Arc::clone(&self.service.store.disks()[disk]);
+                let wait = self.trace.wait();
                 pool.submit(Ticket::transfer(owner), move || wait.run(Awaited::Disk(disk.root()), job))
                     .map_err(|_| stopping())?;
             }
@@ -418,7 +427,8 @@ impl Connection {
             self.outbox.reply(in_flight, Reply::ShortCircuit(pb::LendCopyReply::default()));
             return Ok(());
         }
-        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let service = Arc::clone(&self.service);
+        let outbox = Arc::clone(&self.outbox);
         check_responsive(short_circuit.chunk.disk())?;
         let disk = self.service.store.disk_index(&short_circuit.chunk);
         let owner = short_circuit.owner;
@@ -430,10 +440,12 @@ impl Connection {
     }
 
     fn read(&self, in_flight: InFlight, read: Read) -> Result<(), CallError> {
-        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let service = Arc::clone(&self.service);
+        let outbox = Arc::clone(&self.outbox);
         check_responsive(read.chunk.disk())?;
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
-        let (buffers, wait) = (Arc::clone(&pool.read_buffers), self.trace.wait());
+        let buffers = Arc::clone(&pool.read_buffers);
+        let wait = self.trace.wait();
         let ticket = read.ticket();
         let socket = Arc::clone(&self.socket);
         let queued_at = service.clock.monotonic();

@@ -152,7 +152,8 @@ fn unauthenticated_max(connections_max: usize) -> usize {
 impl Connections {
     /// An empty table for up to `max` connections.
     pub(crate) fn new(max: usize) -> Self {
-        let (next, stopping) = (AtomicU64::new(0), AtomicBool::new(false));
+        let next = AtomicU64::new(0);
+        let stopping = AtomicBool::new(false);
         // One source may have half of the unauthenticated connections.
         let limiter = Limiter::new(max, unauthenticated_max(max).div_ceil(2));
         let (sockets, unauthenticated, principals, clients) = Default::default();
@@ -178,7 +179,8 @@ impl Connections {
         if has_evicted {
             service.rpc_metrics.rejections().denied(PENDING_LIMIT, &source, &"too many pending handshakes");
         }
-        let (this, service) = (Arc::clone(self), Arc::clone(service));
+        let this = Arc::clone(self);
+        let service = Arc::clone(service);
         let spawned = self.threads.spawn("connection", move || {
             let admit = |principal: &Principal| this.admit(&service, id, principal);
             serve(&service, socket, id, admit, |principal, outbox| this.track(id, principal.role, outbox));
@@ -210,7 +212,8 @@ impl Connections {
     }
 
     fn admit_at(&self, id: u64, principal: &Principal, limit: u32, now: Duration) -> Result<(), CallError> {
-        let (mut open, max) = (self.open.lock(), self.max - self.max / RESERVED);
+        let mut open = self.open.lock();
+        let max = self.max - self.max / RESERVED;
         if principal.role == Role::Client && !open.make_room_for_client(max, now) {
             let message = format!("the server has {max} connections, its limit for clients");
             return Err(CallError::Unavailable { message });
@@ -268,7 +271,8 @@ mod tests {
     #[test]
     fn idle_connection_expires_but_busy_one_stays() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (connections, clock) = (Connections::new(8), Arc::new(SystemClock::default()));
+        let connections = Connections::new(8);
+        let clock = Arc::new(SystemClock::default());
         let [(idle, _), (_busy, outbox)] = [0, 1].map(|id| {
             let client = Socket::connect(listener.local_addr().unwrap(), Duration::from_secs(20)).unwrap();
             let socket = Arc::new(Socket::accepted(listener.accept().unwrap().0));

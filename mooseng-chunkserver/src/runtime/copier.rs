@@ -148,7 +148,8 @@ impl Transfer<'_> {
             unreachable!("a read request is admitted as a read")
         };
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
-        let (service, buffers) = (Arc::clone(self.service), Arc::clone(&pool.read_buffers));
+        let service = Arc::clone(self.service);
+        let buffers = Arc::clone(&pool.read_buffers);
         let ticket = read.ticket();
         let (done, result) = sync_channel(1);
         let job = move || drop(done.send(read.execute(&service.store, service.clock.monotonic(), &buffers)));
@@ -208,7 +209,8 @@ impl Transfer<'_> {
         let mut until = self.service.clock.monotonic() + WRITE_TIMEOUT;
         // A write has up to two results: this server's, and that of the rest of its chain.
         let (done, results) = sync_channel(2 * writes.len());
-        let (mut outcome, mut started) = (Ok(()), 0);
+        let mut outcome = Ok(());
+        let mut started = 0;
         for write in writes {
             outcome = outcome.and_then(|()| self.start(write, data, &done).map(|count| started += count));
         }
@@ -246,7 +248,8 @@ impl Transfer<'_> {
         let token = self.tokens.check(&write.request.token, replica, now_unix_s)?;
         self.tokens.check_voiding(&self.service.store, &token, now_unix_s)?;
         let payload = write.shard.map_or_else(|| Arc::clone(data), Arc::new);
-        let (is_local, mut request) = (write.server.server == self.local, Request::Write(write.request));
+        let is_local = write.server.server == self.local;
+        let mut request = Request::Write(write.request);
         let next = if is_local { request.take_next()? } else { Some(write.server) };
         if is_local {
             let Work::Change(change) = self.admit(&request, payload.len())? else {
@@ -254,7 +257,9 @@ impl Transfer<'_> {
             };
             let (disk, ticket) = change.queue(&self.service.store);
             let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
-            let (service, bytes, done) = (Arc::clone(self.service), Arc::clone(&payload), done.clone());
+            let service = Arc::clone(self.service);
+            let bytes = Arc::clone(&payload);
+            let done = done.clone();
             let queued = change.announce();
             let job = move || {
                 let result = change.execute(&service.store, service.clock.monotonic(), &bytes);

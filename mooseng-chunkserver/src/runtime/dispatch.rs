@@ -145,7 +145,8 @@ impl Dispatcher {
         }
         for (pool, of_this) in pools.iter().zip(of_disk) {
             for batch in of_this.chunks(batch_max) {
-                let (batch, service) = (batch.to_vec(), Arc::clone(&self.service));
+                let batch = batch.to_vec();
+                let service = Arc::clone(&self.service);
                 let queued = pool.submit_background(move || act(&service.store, &service.events, &batch));
                 if queued.is_err() {
                     tracing::warn!("a disk's queue is full; dropped a command that the leader will resend");

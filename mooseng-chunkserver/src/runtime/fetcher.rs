@@ -154,7 +154,8 @@ impl Fetcher {
     pub(crate) fn enqueue(self: &Arc<Self>, replica: ReplicaId, command: schema::CopyChunk) {
         let disk =
             self.service.store.disk_for_fetch(replica, placed_like(replica, &command)).unwrap_or_default();
-        let (kind, awaited) = (Kind::of(&command), command.awaited && !is_small(&command));
+        let kind = Kind::of(&command);
+        let awaited = command.awaited && !is_small(&command);
         let queued = self.lock().queue_of(kind).push(kind.lane(disk), replica, command, awaited);
         if let Err(error) = queued {
             return tracing::warn!(copy = %replica, %error, "dropped a fetch command; the leader will resend it");
@@ -274,7 +275,8 @@ impl Fetcher {
 
     /// Takes an idle connection to a server, or opens one.
     fn connect(&self, address: &str) -> Result<Pipeline, CallError> {
-        let (clock, rtt) = (&self.service.clock, self.service.round_trip.get());
+        let clock = &self.service.clock;
+        let rtt = self.service.round_trip.get();
         let begun = clock.monotonic();
         let mut state = self.lock();
         state.idle.retain(|(_, since, _)| begun.saturating_sub(*since) < IDLE_MAX);

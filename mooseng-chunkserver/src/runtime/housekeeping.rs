@@ -70,14 +70,18 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
 
 /// Probes a disk and purges its expired files, or tends it if it is out of service.
 fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks) {
-    let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
+    let Some(disk) = service.store.disks().get(number) else {
+        return;
+    };
+    let Some(pool) = service.pools.get(number) else {
         return;
     };
     if !disk.failed() {
         disk.tick(service.clock.monotonic(), pool.requests());
     }
     if !disk.failed() && !running.probing.swap(true, Ordering::AcqRel) {
-        let (disk, done) = (Arc::clone(disk), Arc::clone(&running.probing));
+        let disk = Arc::clone(disk);
+        let done = Arc::clone(&running.probing);
         let clock = Arc::clone(&service.clock);
         let probe = move || {
             disk.probe();
@@ -89,8 +93,10 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
         }
     }
     if !running.purging.swap(true, Ordering::AcqRel) {
-        let (disk, done) = (Arc::clone(disk), Arc::clone(&running.purging));
-        let (for_job, now) = (Arc::clone(service), service.now());
+        let disk = Arc::clone(disk);
+        let done = Arc::clone(&running.purging);
+        let for_job = Arc::clone(service);
+        let now = service.now();
         let deletion_time = service.cluster_clock.deletion_time(&*service.clock);
         let purge = move || {
             for_job.store.expire_deliveries(now.mono, &disk);
@@ -113,7 +119,8 @@ fn start_compaction(service: &Arc<Service>, number: usize, running: &Arc<AtomicB
     if running.swap(true, Ordering::AcqRel) {
         return;
     }
-    let (for_job, done) = (Arc::clone(service), Arc::clone(running));
+    let for_job = Arc::clone(service);
+    let done = Arc::clone(running);
     if pool.submit_background(move || compaction_step(&for_job, number, &done)).is_err() {
         running.store(false, Ordering::Release);
     }
@@ -121,11 +128,15 @@ fn start_compaction(service: &Arc<Service>, number: usize, running: &Arc<AtomicB
 
 /// Does one step of compaction and queues the next behind other waiting work.
 fn compaction_step(service: &Arc<Service>, number: usize, running: &Arc<AtomicBool>) {
-    let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
+    let Some(disk) = service.store.disks().get(number) else {
+        return;
+    };
+    let Some(pool) = service.pools.get(number) else {
         return;
     };
     let more = service.store.compact(disk, service.clock.monotonic());
-    let (for_job, done) = (Arc::clone(service), Arc::clone(running));
+    let for_job = Arc::clone(service);
+    let done = Arc::clone(running);
     if !more || pool.continue_background(move || compaction_step(&for_job, number, &done)).is_err() {
         running.store(false, Ordering::Release);
     }
@@ -133,10 +144,14 @@ fn compaction_step(service: &Arc<Service>, number: usize, running: &Arc<AtomicBo
 
 /// Queues a rewrite of a disk's catalogue if enough has changed.
 fn queue_catalogue_rewrite(service: &Arc<Service>, number: usize) {
-    let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
+    let Some(disk) = service.store.disks().get(number) else {
         return;
     };
-    let (for_job, disk) = (Arc::clone(service), Arc::clone(disk));
+    let Some(pool) = service.pools.get(number) else {
+        return;
+    };
+    let for_job = Arc::clone(service);
+    let disk = Arc::clone(disk);
     let list = move || for_job.store.renew_catalogue(&disk, RANGES_CHANGED_MIN);
     if pool.submit_background(list).is_err() {
         tracing::debug!("disk is busy; postponed the catalogue rewrite");
@@ -145,7 +160,10 @@ fn queue_catalogue_rewrite(service: &Arc<Service>, number: usize) {
 
 /// Starts verification and scrubbing on a disk's threads unless already running.
 pub(crate) fn start_scrubber(service: &Arc<Service>, number: usize) {
-    let (Some(scrubber), Some(pool)) = (service.scrubbers.get(number), service.pools.get(number)) else {
+    let Some(scrubber) = service.scrubbers.get(number) else {
+        return;
+    };
+    let Some(pool) = service.pools.get(number) else {
         return;
     };
     if !scrubber.try_claim() {
@@ -159,7 +177,10 @@ pub(crate) fn start_scrubber(service: &Arc<Service>, number: usize) {
 
 /// Verifies one piece and queues the next behind other waiting work.
 fn scrub_step(service: &Arc<Service>, number: usize) {
-    let (Some(scrubber), Some(pool)) = (service.scrubbers.get(number), service.pools.get(number)) else {
+    let Some(scrubber) = service.scrubbers.get(number) else {
+        return;
+    };
+    let Some(pool) = service.pools.get(number) else {
         return;
     };
     let more = scrubber.step(&service.store, &service.events, service.now());
@@ -173,7 +194,8 @@ fn clean_idle(service: &Arc<Service>) {
     let idle = if service.store.trim_open_copies() { IDLE } else { IDLE_UNDER_PRESSURE };
     for chunk in service.store.idle_chunks(service.clock.monotonic(), idle) {
         let Some(pool) = service.pool(&chunk) else { continue };
-        let (id, clock) = (chunk.id(), Arc::clone(&service.clock));
+        let id = chunk.id();
+        let clock = Arc::clone(&service.clock);
         let clean = move || {
             if let Err(error) = chunk.clean_if_idle(clock.monotonic(), idle) {
                 tracing::warn!(%error, "failed to mark a copy clean; it stays dirty");

@@ -56,13 +56,15 @@ impl LocalAdmin {
                 |error| tracing::warn!(%error, "failed to create {SOCKET}; adding a disk needs a restart"),
             )
             .ok()?;
-        let (context, config) = (Arc::clone(context), config.clone());
+        let context = Arc::clone(context);
+        let config = config.clone();
         Some(Arc::new(Self { listener, context, config, requests: 0.into(), growing: Mutex::default() }))
     }
 
     /// Serves requests until the server stops.
     pub(crate) fn run(self: &Arc<Self>) {
-        let (threads, events) = (Threads::default(), &self.service().events);
+        let threads = Threads::default();
+        let events = &self.service().events;
         while !events.stopping() {
             let Ok((stream, _)) = self.listener.accept() else {
                 events.wait_for_stop(ACCEPT_PAUSE);
@@ -104,7 +106,8 @@ impl LocalAdmin {
         }
         stream.set_read_timeout(Some(TRANSFER_TIMEOUT))?;
         stream.set_write_timeout(Some(TRANSFER_TIMEOUT))?;
-        let (request, reporter): (Request, _) = (local::receive(stream)?, &self.context.reporter);
+        let request: Request = local::receive(stream)?;
+        let reporter = &self.context.reporter;
         let refusal = match self.execute(&request) {
             Ok(done) => {
                 let how = if request.force { " by force" } else { "" };
@@ -133,7 +136,8 @@ impl LocalAdmin {
 
     /// Returns what has happened to the disk, if anything.
     fn execute(&self, request: &Request) -> Result<Option<&'static str>, CallError> {
-        let (root, changes) = (Path::new(&request.disk), self.service().disk_changes());
+        let root = Path::new(&request.disk);
+        let changes = self.service().disk_changes();
         let known =
             || self.find(root).ok_or_else(|| rejection(format!("this server has no disk {}", request.disk)));
         let unknown = |_| rejection("the chunkserver runs an earlier release: restart it");
@@ -166,7 +170,8 @@ impl LocalAdmin {
     }
 
     fn check(&self, request: &Request) -> Result<(), CallError> {
-        let (root, shown) = (Path::new(&request.disk), &request.disk);
+        let root = Path::new(&request.disk);
+        let shown = &request.disk;
         if !root.is_absolute() || shown.contains(char::is_control) {
             return Err(rejection("give an absolute path without control characters"));
         }
@@ -201,7 +206,8 @@ impl LocalAdmin {
     /// Returns the disk with this directory. A new one begins as retired.
     fn find_or_append(&self, root: &Path) -> Result<&Arc<ChunkDisk>, CallError> {
         let _growing = self.growing.lock();
-        let (Service { store, pools, replies, scrubbers, .. }, config) = (self.service(), &self.config);
+        let Service { store, pools, replies, scrubbers, .. } = self.service();
+        let config = &self.config;
         let number = store.disks().len();
         match self.find(root) {
             Some(disk) => return Ok(disk),

@@ -118,7 +118,8 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
 
 /// Maintains the link to `master` until shutdown or until it leaves the group.
 fn run(context: &Arc<LinkContext>, master: &str) {
-    let (mut reconnect, clock) = (Reconnect::default(), &context.dispatcher.service().clock);
+    let mut reconnect = Reconnect::default();
+    let clock = &context.dispatcher.service().clock;
     let mut logged = None;
     while !context.reporter.events.stopping() && context.wanted().contains(master) {
         let stated = Arc::default();
@@ -170,7 +171,8 @@ fn connect(
     master: &str,
     stated: &Arc<Mutex<StatedEpochs>>,
 ) -> Result<(Arc<Mux>, Option<PathExchange>), CallError> {
-    let (for_push, stated) = (Arc::clone(context), Arc::clone(stated));
+    let for_push = Arc::clone(context);
+    let stated = Arc::clone(stated);
     let on_push = move |kind: u16, body: Bytes| {
         let stated = stated.lock();
         for_push.dispatcher.dispatch(kind, &body, |cell| for_push.cell_epochs.obeys(&stated, cell));
@@ -225,7 +227,8 @@ fn exchange(
     paths: Option<&PathExchange>,
     stated: &Mutex<StatedEpochs>,
 ) -> Result<(), CallError> {
-    let (mut heartbeat_state, reporter) = (HeartbeatState::default(), &context.reporter);
+    let mut heartbeat_state = HeartbeatState::default();
+    let reporter = &context.reporter;
     let Service { clock, cluster_clock, credentials, audit, .. } = context.dispatcher.service();
     let mut sent = Duration::ZERO;
     while !reporter.events.stopping() && !heartbeat_state.must_reconnect() {

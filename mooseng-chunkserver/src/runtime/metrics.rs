@@ -62,7 +62,8 @@ pub(crate) struct Monitor {
 
 impl Source for Monitor {
     fn collect(&self, samples: &mut Samples) {
-        let (rpc, counters) = (self.service.rpc_metrics.snapshot(), &self.service.counters);
+        let rpc = self.service.rpc_metrics.snapshot();
+        let counters = &self.service.counters;
         rpc.export(Daemon::Chunkserver.name(), samples);
         samples.set(&RECEIVED, &[], rpc.moved.received);
         samples.set(&SENT, &[], rpc.moved.sent);

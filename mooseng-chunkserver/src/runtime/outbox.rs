@@ -103,7 +103,9 @@ impl Outbox {
         let state = Mutex::new(State { last_active: clock.monotonic(), ..State::default() });
         let encrypted = writer.socket().is_encrypted();
         let writer = Mutex::new(writer);
-        let (ended, to_send, retired) = (Condvar::default(), Condvar::default(), AtomicBool::new(false));
+        let ended = Condvar::default();
+        let to_send = Condvar::default();
+        let retired = AtomicBool::new(false);
         Self { state, ended, to_send, retired, writer, encrypted, rpc_metrics, clock }
     }
 
@@ -379,7 +381,8 @@ impl Outbox {
         reply: &pb::ReadChunkReply,
         bytes: FileBytes,
     ) -> Result<(), TransportError> {
-        let (mut writer, length) = (self.lock_writer(), bytes.length);
+        let mut writer = self.lock_writer();
+        let length = bytes.length;
         writer.send_before_payload(header, reply, length)?;
         let sent = file_payload::send_briefly(writer.socket(), &bytes);
         let socket = Arc::clone(writer.socket());

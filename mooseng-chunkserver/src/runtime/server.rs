@@ -118,7 +118,8 @@ impl ChunkServer {
         let credentials = open_credentials(&config, share.node)?;
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let identity = first_start::open(&*disk, &SystemEntropy, &mut config)?;
-        let (uuid, cluster) = (identity.uuid, identity.cluster);
+        let uuid = identity.uuid;
+        let cluster = identity.cluster;
         let (disk_set, states) =
             DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
         let (listener, address) = listen(&config.listen)?;
@@ -133,7 +134,8 @@ impl ChunkServer {
         credentials.endpoint.node().set_cluster(cluster);
         let caller = credentials.caller(hello.clone(), Role::Chunkserver);
         caller.announce(config.advertised(address), further.storage_address, further.other_addresses);
-        let (rpc_metrics, round_trip) = (Arc::<RpcMetrics>::default(), Arc::<RoundTrip>::default());
+        let rpc_metrics = Arc::<RpcMetrics>::default();
+        let round_trip = Arc::<RoundTrip>::default();
         let limits = BulkLimits::new(machine.bulk_connections_per_link(), descriptors.connections);
         let service = Arc::new(Service {
             gateway: gateway(&config, &credentials, &rpc_metrics)?,
@@ -161,8 +163,8 @@ impl ChunkServer {
             balance_percent: AtomicU64::new(0),
         });
         let fetcher = Fetcher::new(Arc::clone(&service), caller, config.fetches, config.fetch_bytes_per_s);
-        let (reporter, masters) =
-            (reporter(&service, &config, uuid, address), service.credentials.caller(hello, Role::Master));
+        let reporter = reporter(&service, &config, uuid, address);
+        let masters = service.credentials.caller(hello, Role::Master);
         let masters = masters.enrolling(&host_of(&config, address));
         let context = Arc::new(link_context(&service, &fetcher, &config, address, reporter, masters));
         let server = Self {
@@ -196,7 +198,8 @@ impl ChunkServer {
 
     /// Returns the source of the server's metrics and readiness.
     pub(crate) fn monitor(&self) -> Arc<Monitor> {
-        let (service, fetcher) = (Arc::clone(&self.service), Arc::clone(&self.fetcher));
+        let service = Arc::clone(&self.service);
+        let fetcher = Arc::clone(&self.fetcher);
         Arc::new(Monitor { service, fetcher, heartbeat: self.heartbeat })
     }
 
@@ -241,13 +244,16 @@ impl ChunkServer {
     }
 
     fn spawn_all(&self, context: &Arc<LinkContext>) -> std::io::Result<()> {
-        let (service, connections) = (Arc::clone(&self.service), Arc::clone(&self.connections));
+        let service = Arc::clone(&self.service);
+        let connections = Arc::clone(&self.connections);
         let listener = Arc::clone(&self.listener);
         self.threads.spawn("accept", move || accept(&service, &connections, &listener))?;
-        let (service, events) = (Arc::clone(&self.service), Arc::clone(&self.events));
+        let service = Arc::clone(&self.service);
+        let events = Arc::clone(&self.events);
         let connections = Arc::clone(&self.connections);
         self.threads.spawn("housekeeping", move || run_housekeeping(&service, &connections, &events))?;
-        let (service, events) = (Arc::clone(&self.service), Arc::clone(&self.events));
+        let service = Arc::clone(&self.service);
+        let events = Arc::clone(&self.events);
         self.threads.spawn("chain", move || {
             while !events.stopping() {
                 service.chain.check_health();
@@ -273,10 +279,12 @@ impl Drop for ChunkServer {
 
 /// Returns how this server describes itself as a caller and as a callee.
 fn introductions(config: &Config, cluster: ClusterId) -> Result<(pb::Hello, pb::HelloReply), StartError> {
-    let (levels, region) = (config.levels()?, || config.region.clone());
+    let levels = config.levels()?;
+    let region = || config.region.clone();
     let hello = pb::Hello::new(pb::Role::Chunkserver, &config.name, Some(cluster), levels);
     let greeting = pb::HelloReply::new(&config.name, cluster, levels);
-    let (version, host) = (mooseng_env::version::text().into(), mooseng_env::host::name());
+    let version = mooseng_env::version::text().into();
+    let host = mooseng_env::host::name();
     Ok((
         pb::Hello { region: region(), version, host, ..hello },
         pb::HelloReply { region: region(), ..greeting },
@@ -293,7 +301,8 @@ fn open_credentials(config: &Config, shared: Option<Arc<NodeTls>>) -> Result<Cre
 }
 
 fn gateway(config: &Config, own: &Credentials, metrics: &Arc<RpcMetrics>) -> Result<Gateway, StartError> {
-    let (keys, node) = (own.keys.as_ref(), Arc::clone(own.endpoint.node()));
+    let keys = own.keys.as_ref();
+    let node = Arc::clone(own.endpoint.node());
     Ok(Gateway::new(Relay::new(CHUNKSERVER_ADMIN, keys, node, config.levels()?, Arc::clone(metrics), nonce)))
 }
 

@@ -99,7 +99,9 @@ impl Wait {
         let due = if waited >= SLOW { source.limit.lock().admit(now) } else { None };
         if let Some(suppressed) = due {
             // The span is usually disabled, so the warning repeats its fields.
-            let (id, kind, waited_ms) = (header.request, rpc::name(header.kind), waited.as_millis() as u64);
+            let id = header.request;
+            let kind = rpc::name(header.kind);
+            let waited_ms = waited.as_millis() as u64;
             tracing::warn!(id, kind, peer = source.peer, waited_for = %awaited, waited_ms, suppressed, "slow request");
         }
     }
@@ -133,7 +135,8 @@ mod tests {
 
     /// Returns the log of requests, numbered from 1, that each wait this long.
     fn log_of(level: Level, waits: &[(Awaited<'_>, Duration)]) -> Vec<String> {
-        let (file, clock) = (tempfile::NamedTempFile::new().unwrap(), Arc::new(ManualClock::default()));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let clock = Arc::new(ManualClock::default());
         let log = tracing_subscriber::fmt().with_max_level(level).with_ansi(false);
         let _guard = tracing::subscriber::set_default(log.with_writer(file.reopen().unwrap()).finish());
         let mut trace = Trace::new("mount:1".into(), clock.clone(), Arc::default());
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn slow_waits_are_named_at_a_limited_rate() {
-        let (disk, next) = (Awaited::Disk(Path::new("/d")), Awaited::NextServer(7));
+        let disk = Awaited::Disk(Path::new("/d"));
+        let next = Awaited::NextServer(7);
         let log = log_of(
             Level::INFO,
             &[(disk, SLOW / 2), (disk, SLOW), (disk, SLOW), (next, WarningLimit::INTERVAL)],

@@ -45,7 +45,8 @@ impl<W> Watchdog<W> {
     /// Records a completed change. Returns its caller, unless that has been turned away.
     pub(super) fn end(&mut self, number: u64) -> Option<W> {
         if self.is_stalled() {
-            (self.patience, self.probation) = (PATIENCE_MAX.min(2 * self.patience), PROBATION);
+            self.patience = PATIENCE_MAX.min(2 * self.patience);
+            self.probation = PROBATION;
         }
         self.stuck_rounds = 0;
         self.waiting.remove(&number)

@@ -149,7 +149,9 @@ impl ScrubSchedule {
             ..Progress::default()
         };
         self.batch.clear();
-        (self.next_read_at, self.ahead, self.saved) = (Duration::ZERO, Duration::ZERO, None);
+        self.next_read_at = Duration::ZERO;
+        self.ahead = Duration::ZERO;
+        self.saved = None;
     }
 
     /// Pauses scrubbing until [`Self::resume`].
@@ -169,7 +171,8 @@ impl ScrubSchedule {
         self.progress.remaining = remaining;
         self.batch = next.into();
         if self.batch.is_empty() && self.progress.in_progress {
-            (self.progress.in_progress, self.progress.remaining) = (false, 0);
+            self.progress.in_progress = false;
+            self.progress.remaining = 0;
             self.progress.last_complete_unix_s = now.unix_s;
             self.saved = None;
         }

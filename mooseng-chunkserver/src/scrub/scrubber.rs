@@ -113,7 +113,8 @@ impl Scrubber {
     /// Drops the verifications in progress, which hold files open.
     pub(crate) fn close_files(&self) {
         let mut state = self.state.lock();
-        (state.verifying, state.scrubbed) = (None, None);
+        state.verifying = None;
+        state.scrubbed = None;
     }
 
     /// Reloads the checkpoint, because the disk may have been replaced.

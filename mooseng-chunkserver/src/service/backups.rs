@@ -112,7 +112,8 @@ impl<'a> Backups<'a> {
     fn make_room(&self, dir: BackupDir<'_>, request: &pb::WriteBackupRequest) -> io::Result<()> {
         let capacity: u64 = self.0.iter().map(|dir| dir.0.space().0).sum();
         let limit = (capacity / 100).saturating_mul(request.space_percent.into());
-        let (mut archives, length) = (self.archives(), request.data.len() as u64);
+        let mut archives = self.archives();
+        let length = request.data.len() as u64;
         loop {
             let is_over = archives.iter().map(|it| it.length).sum::<u64>() + request.offset + length > limit;
             if !is_over && dir.0.free_space() >= length {

@@ -116,7 +116,8 @@ impl CopyChange {
     }
 
     fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
-        let (chunk, token) = (&self.chunk, &self.token);
+        let chunk = &self.chunk;
+        let token = &self.token;
         if self.origin != 0 {
             chunk.claim(token, self.origin)?;
         }

@@ -113,7 +113,8 @@ impl RangeCopy {
                     0 => read_copy(from, source, offset, range)?,
                     _ => read_shards(from, source, offset, range)?,
                 }
-                (rest, offset) = (tail, offset + length as u64);
+                rest = tail;
+                offset = offset + length as u64;
             }
         }
         Ok(())
@@ -189,9 +190,11 @@ fn read_shards(
 ) -> Result<(), CallError> {
     let parity = (source.servers.len() as u32).saturating_sub(source.data_parts);
     let code = convert::code(source.data_parts, parity)?;
-    let (first, end) = (offset / code.row_bytes(), (offset + range.len() as u64).div_ceil(code.row_bytes()));
+    let first = offset / code.row_bytes();
+    let end = (offset + range.len() as u64).div_ceil(code.row_bytes());
     let mut piece = vec![0; (end - first) as usize * BLOCK];
-    let (mut pieces, mut failure) = (ShardPieces::new(code), no_source());
+    let mut pieces = ShardPieces::new(code);
+    let mut failure = no_source();
     for (index, server) in candidates(from, source) {
         match read_replica(from, source, server, index, first * BLOCK_SIZE, &mut piece) {
             Ok(()) => pieces.add(index, &piece),
@@ -273,7 +276,8 @@ mod tests {
             assert!(end - start <= MIB, "the reply fits into a frame");
             let mut payload = bytes[start..end].to_vec();
             let checksums = checksum::of_range(convert::replica(1, request.part)?, start as u64, &payload);
-            let (offset, copy_length) = (start as u32, bytes.len() as u32);
+            let offset = start as u32;
+            let copy_length = bytes.len() as u32;
             let mut reply = pb::ReadChunkReply { version: 2, copy_length, offset, checksums };
             match defect {
                 1 => return Err(fault(ChunkCause::Unreachable, "")),
@@ -372,11 +376,14 @@ mod tests {
 
     #[test]
     fn written_shards_have_their_checksums_and_decode() {
-        let (targets, data) = ((3..=6).map(|index| target(index, true)).collect(), pattern(MIB));
+        let targets = (3..=6).map(|index| target(index, true)).collect();
+        let data = pattern(MIB);
         let copy = admit(pb::CopyRangeRequest { targets, data_parts: 4, parity_parts: 2, ..request() });
-        let (memory, mut pieces) = (BufferPool::new(MIB), ShardPieces::new(Code::new(4, 2).unwrap()));
+        let memory = BufferPool::new(MIB);
+        let mut pieces = ShardPieces::new(Code::new(4, 2).unwrap());
         for write in copy.unwrap().writes(&data, |length| memory.take_unbounded(length)).unwrap() {
-            let (replica, shard) = (convert::replica(9, write.request.part).unwrap(), write.shard.unwrap());
+            let replica = convert::replica(9, write.request.part).unwrap();
+            let shard = write.shard.unwrap();
             assert!(checksum::matches(replica, 0, &shard, &write.request.checksums));
             pieces.add(replica.index(), &shard);
         }

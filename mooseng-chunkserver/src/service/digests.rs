@@ -15,7 +15,8 @@ use crate::store::{ReadBytes, ReadResult};
 pub(super) fn sections(ranges: &[pb::ByteRange]) -> Result<Vec<Range<u64>>, CallError> {
     let mut sections = Vec::new();
     for range in ranges {
-        let (mut from, to) = (u64::from(range.from), u64::from(range.to));
+        let mut from = u64::from(range.from);
+        let to = u64::from(range.to);
         while from != to {
             if from > to || to > CHUNK_SIZE || sections.len() == SECTIONS_MAX {
                 let message =
@@ -37,7 +38,8 @@ pub(super) fn read(
     buffers: &Arc<BufferPool>,
     read: impl Fn(&Range<u64>) -> Result<ReadResult, CallError>,
 ) -> Result<ReadResult, CallError> {
-    let (mut digests, mut bytes) = (Vec::new(), Vec::new());
+    let mut digests = Vec::new();
+    let mut bytes = Vec::new();
     for section in sections {
         let result = read(section)?;
         bytes.clear();

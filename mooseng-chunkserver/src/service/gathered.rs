@@ -104,7 +104,8 @@ fn check_pieces(
     }
     let mut total = 0;
     for (offset, length, checksums) in pieces {
-        let (offset, length) = (u64::from(offset), u64::from(length));
+        let offset = u64::from(offset);
+        let length = u64::from(length);
         if length == 0 || checksums as u64 != (offset % BLOCK_SIZE + length).div_ceil(BLOCK_SIZE) {
             return Err(rejected(format!("the {noun} of a write need data, and one checksum per block")));
         }

@@ -210,7 +210,8 @@ fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> R
         0 => store.find_or_place_for_fetch(replica)?,
         _ => store.find(replica).ok_or(StoreError::NotFound { part: replica })?,
     };
-    let (offset, checksums) = (it.offset.into(), it.checksums.clone());
+    let offset = it.offset.into();
+    let checksums = it.checksums.clone();
     let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
     let owner = Owner::of_token(token.session, &it.token);
     Ok(Change::Copy(CopyChange { chunk, token, owner, origin: 0, kind: ChangeKind::Deliver(piece) }))
@@ -320,7 +321,8 @@ impl Read {
             return Ok(read(&self.range)?);
         }
         digests::read(self.chunk.id(), &self.digested, buffers, |section| {
-            let (offset, length) = (section.start, section.end - section.start);
+            let offset = section.start;
+            let length = section.end - section.start;
             Ok(read(&ReadRequest { offset, length, verify: true, ..self.range })?)
         })
     }
@@ -363,7 +365,8 @@ mod tests {
     #[test]
     fn invalid_shard_index_is_rejected_before_token_check() {
         let store = Store::open(Vec::new(), mooseng_types::ClusterId::from_bytes([1; 16]), 0, Arc::default());
-        let (store, mut tokens) = (store.unwrap(), Tokens::new(TokenKey::new(&[1; 32])));
+        let store = store.unwrap();
+        let mut tokens = Tokens::new(TokenKey::new(&[1; 32]));
         for replica in [49, 256, u32::MAX] {
             let requests = [
                 Request::Write(pb::WriteChunkRequest { chunk: 1, part: replica, ..Default::default() }),

@@ -189,7 +189,8 @@ mod tests {
     fn full_copy_read_token_covers_its_shards_only() {
         let key = TokenKey::new(&[1; 32]);
         let reads = Token { write: false, create: false, ..token(1, 100) };
-        let (signed, mut tokens) = (key.sign(&reads), Tokens::new(key));
+        let signed = key.sign(&reads);
+        let mut tokens = Tokens::new(key);
         let replica = ReplicaId::new(full(1).chunk(), 3).unwrap();
         assert_eq!(tokens.check(&signed, replica, 1).unwrap(), Token { part: replica, ..reads });
         assert!(tokens.check(&signed, ReplicaId::new(full(2).chunk(), 3).unwrap(), 1).is_err());

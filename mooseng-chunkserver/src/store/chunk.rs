@@ -242,7 +242,8 @@ impl Chunk {
     pub(super) fn adopt(&self, state: &mut State, found: &ScannedCopy, lost: bool) -> Result<(), StoreError> {
         let lost = lost && found.dirty;
         state.phase = Phase::Present;
-        (state.packed, state.untouched) = (found.packed, !found.packed);
+        state.packed = found.packed;
+        state.untouched = !found.packed;
         state.interrupted = lost || found.flags.interrupted;
         state.in_doubt = lost || found.flags.in_doubt;
         state.version = found.flags.version;
@@ -257,7 +258,8 @@ impl Chunk {
             Err(error @ (StoreError::Broken { .. } | StoreError::Disk { .. })) => Err(error),
             // The error is transient, so the copy is recovered on first use. Unchecked, it is in doubt.
             Err(error) => {
-                (state.interrupted, state.in_doubt) = (true, true);
+                state.interrupted = true;
+                state.in_doubt = true;
                 self.publish(state);
                 self.disk.flag_unrecorded_loss();
                 tracing::warn!(%error, "failed to recover a copy; it is in doubt and is recovered on first use");
@@ -441,7 +443,8 @@ impl Chunk {
         token: &Token,
         dependency: WriteDependency,
     ) -> Result<(), StoreError> {
-        let (replica, have) = (self.id, state.version);
+        let replica = self.id;
+        let have = state.version;
         if have < token.base_version {
             return Err(StoreError::Stale { part: replica, have, need: token.base_version });
         }

@@ -204,7 +204,8 @@ mod tests {
         ) {
             let open_copies = Arc::new(OpenCopies::with_max(MAX));
             let make = |name| {
-                let (used, needed) = (AtomicU64::new(0), AtomicBool::new(false));
+                let used = AtomicU64::new(0);
+                let needed = AtomicBool::new(false);
                 Arc::new(Copy { name, used, needed, copies: Arc::clone(&open_copies) })
             };
             let mut copies: Vec<_> = (0..MAX * 2).map(make).collect();

@@ -128,7 +128,8 @@ impl Quarantine {
         length: u64,
     ) -> Result<(), MoveError> {
         self.reserve(&mut entry, length);
-        let (meta, data) = (self.path(&entry, META), self.path(&entry, DATA));
+        let meta = self.path(&entry, META);
+        let data = self.path(&entry, DATA);
         let directories = (&*self.directory, &*paths.directory);
         let moved = self.move_files(directories, [(&paths.meta, &meta), (&paths.data, &data)]);
         self.end_claim(&entry, moved.is_err());
@@ -156,7 +157,8 @@ impl Quarantine {
         if !self.claim(entry) {
             return Err(unmoved(io::ErrorKind::NotFound.into()));
         }
-        let (meta, data) = (self.path(entry, META), self.path(entry, DATA));
+        let meta = self.path(entry, META);
+        let data = self.path(entry, DATA);
         let directories = (&*paths.directory, &*self.directory);
         let taken = self.exists(&paths.data).and_then(|exists| Ok(exists || self.exists(&paths.meta)?));
         let moved = match taken {

@@ -89,18 +89,23 @@ fn read_blocks(
     request: &ReadRequest,
     buffers: &Arc<BufferPool>,
 ) -> io::Result<Result<ReadResult, u32>> {
-    let (version, copy_length) = (damaged_copy.version, damaged_copy.length);
+    let version = damaged_copy.version;
+    let copy_length = damaged_copy.length;
     let result = |offset, checksums, bytes| ReadResult { version, copy_length, offset, checksums, bytes };
-    let (from, to) = (request.offset.min(copy_length), (request.offset + request.length).min(copy_length));
+    let from = request.offset.min(copy_length);
+    let to = (request.offset + request.length).min(copy_length);
     if from >= to {
         return Ok(Ok(result(from, Vec::new(), ReadBytes::Nothing)));
     }
     let open =
         |extension| disk.disk.open(&disk.damaged().path_of(replica, damaged_copy, extension), OpenMode::Read);
-    let (data, meta) = (open(DATA)?, open(META)?);
-    let (start, end) = (from / BLOCK_SIZE * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
+    let data = open(DATA)?;
+    let meta = open(META)?;
+    let start = from / BLOCK_SIZE * BLOCK_SIZE;
+    let end = to.next_multiple_of(BLOCK_SIZE).min(copy_length);
     let mut buffer = buffers.take((end - start) as usize);
-    let (mut checksums, file_length) = (Vec::new(), data.len()?);
+    let mut checksums = Vec::new();
+    let file_length = data.len()?;
     for (block, bytes) in ((start / BLOCK_SIZE) as u32..).zip(buffer.chunks_mut(BLOCK_SIZE as usize)) {
         let mut stored = [0; 4];
         let offset = u64::from(block) * BLOCK_SIZE;

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn set_matches_a_btree_while_it_grows_and_empties() {
-        let (mut set, mut model) = (SortedSet::default(), BTreeMap::new());
+        let mut set = SortedSet::default();
+        let mut model = BTreeMap::new();
         for step in 0..40_000 {
             let key = random(step) % 2000;
             if step < 10_000 || step % 10_000 < 100 {

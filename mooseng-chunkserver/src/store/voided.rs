@@ -59,10 +59,14 @@ mod tests {
 
     #[test]
     fn only_earlier_tokens_of_the_cell_are_void() {
-        let (voided, version) = (VoidedTokens::default(), ChunkVersion::from_raw(1));
+        let voided = VoidedTokens::default();
+        let version = ChunkVersion::from_raw(1);
         let is_void = |cell, expiry_unix_s, now_unix_s| {
             let part = ReplicaId::full_copy(ChunkId::of_cell(CellId::from_raw(cell), 7).unwrap());
-            let (read, write, create, session) = (true, true, false, SessionId::from_raw(1));
+            let read = true;
+            let write = true;
+            let create = false;
+            let session = SessionId::from_raw(1);
             let token =
                 Token { part, base_version: version, version, read, write, create, session, expiry_unix_s };
             voided.contains(&token, now_unix_s)

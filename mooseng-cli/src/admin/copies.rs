@@ -113,12 +113,14 @@ pub(crate) fn chunks(
 ) -> anyhow::Result<()> {
     let servers = cluster_status(masters)?.servers.into_iter().map(|server| (server.id, server.name));
     let servers: BTreeMap<u32, String> = servers.collect();
-    let (mut batch, mut listed) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut listed = 0;
     let mut progress = output::Progress::new("listing", "chunks");
     loop {
         let reply = call_leader(masters, &request)?;
         if let Some(last) = reply.chunks.last() {
-            (request.after, request.from_index) = (last.chunk, last.index.saturating_add(1));
+            request.after = last.chunk;
+            request.from_index = last.index.saturating_add(1);
         }
         listed += reply.chunks.len() as u64;
         progress.update(listed, None);

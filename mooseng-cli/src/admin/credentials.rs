@@ -79,7 +79,8 @@ pub(super) fn of(target: &Target) -> anyhow::Result<Credentials> {
     if target.key_file.is_none() && target.data.is_none() {
         let machine = Machine::this();
         for role in [Role::Admin, Role::Client] {
-            let (key, certificate) = (machine.key(role), machine.certificate(role));
+            let key = machine.key(role);
+            let certificate = machine.certificate(role);
             let load = || {
                 Secret::load(&key, "run this command as root").map(|secret| PrincipalKey::new(secret.bytes()))
             };

@@ -45,7 +45,8 @@ impl From<health::Finding> for Finding {
             health::Severity::Warning => Severity::Warning,
             health::Severity::Error => Severity::Error,
         };
-        let (message, action) = (output::name(&it.message), output::name(&it.action));
+        let message = output::name(&it.message);
+        let action = output::name(&it.action);
         Self { id: output::name(&it.id), severity, message, action, command: it.command }
     }
 }
@@ -57,7 +58,9 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         "a client of an export sees no health: ask on a master"
     );
     let has = |version: FormatVersion| status.level >= u32::from(version.raw());
-    let (mut totals, mut classes, mut regions) = (None, None, None);
+    let mut totals = None;
+    let mut classes = None;
+    let mut regions = None;
     if status.leader().is_some() {
         let masters = &super::with_discovered(masters.clone(), status);
         totals = Some(call_leader(masters, &schema::ChunkHealthRequest {})?);

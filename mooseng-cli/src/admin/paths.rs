@@ -37,7 +37,8 @@ impl Namesake {
         if typed.is_absolute() && typed.symlink_metadata().is_err() {
             return Ok(());
         }
-        let (shown, meant) = (output::path(typed), output::path(&normalize(&whole)));
+        let shown = output::path(typed);
+        let meant = output::path(&normalize(&whole));
         let problem = format!("{shown} is a local path that is not on a mounted MooseNG");
         match self {
             Self::Note => output::note(&format!("{problem}; using {meant} in the cluster")),

@@ -50,7 +50,8 @@ impl SecurityArgs {
     /// Reads the CA, so that a bad one is refused before anything is created.
     pub(crate) fn read(&self) -> anyhow::Result<Choices> {
         let import = |(certificate, key): (&PathBuf, &PathBuf)| {
-            let (certificate, key) = (tls::read_pem(certificate)?, tls::read_pem(key)?);
+            let certificate = tls::read_pem(certificate)?;
+            let key = tls::read_pem(key)?;
             let authority = Authority::import(&certificate, &key, tls::now())?;
             Ok((
                 authority,

@@ -136,7 +136,8 @@ pub(crate) fn change(
 
 /// Waits until every server has confirmed the policy.
 pub(crate) fn await_servers(masters: &Masters, limit: Duration) -> anyhow::Result<Security> {
-    let (clock, _waiting) = (SystemClock::default(), Progress::new("waiting for the servers", ""));
+    let clock = SystemClock::default();
+    let _waiting = Progress::new("waiting for the servers", "");
     loop {
         let security = status(masters).context("the change is made, but the servers cannot be checked")?;
         if security.outdated_peers.is_empty() {
@@ -154,7 +155,8 @@ pub(crate) fn await_servers(masters: &Masters, limit: Duration) -> anyhow::Resul
 
 /// Returns all certificates, sorted by name.
 pub(crate) fn certificates(masters: &Masters) -> anyhow::Result<Vec<Certificate>> {
-    let (mut all, mut request) = (Vec::new(), pb::ListCertificatesRequest::default());
+    let mut all = Vec::new();
+    let mut request = pb::ListCertificatesRequest::default();
     loop {
         let page = call_leader(masters, &request)?;
         all.extend(page.certificates.into_iter().map(Certificate::from));

@@ -97,7 +97,8 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
         let reply = admin::call_leader(masters, &pb::BalanceStatusRequest { percent })?;
         match &mut sum {
             Some(sum) => {
-                (sum.under_way, sum.waits) = (sum.under_way + reply.under_way, sum.waits || reply.waits)
+                sum.under_way = sum.under_way + reply.under_way;
+                sum.waits = sum.waits || reply.waits;
             }
             None => sum = Some(reply),
         }
@@ -152,7 +153,8 @@ impl Status {
         output::line("");
         let row = |it: &ServerUsage| {
             let full = |used: u64| format!("{:.1}%", used as f64 * 100.0 / it.total_bytes.max(1) as f64);
-            let (used, total) = (output::bytes(it.used_bytes), output::bytes(it.total_bytes));
+            let used = output::bytes(it.used_bytes);
+            let total = output::bytes(it.total_bytes);
             vec![output::name(&it.name), used, total, full(it.used_bytes), full(it.used_after_bytes)]
         };
         let rows: Vec<_> = self.chunkservers.iter().map(row).collect();

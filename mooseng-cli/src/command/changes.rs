@@ -81,11 +81,14 @@ impl<'a> Filter<'a> {
 }
 
 pub(crate) fn run(target: &Target, args: &ChangesArgs) -> anyhow::Result<ExitCode> {
-    let (filter, mut printer) = (Filter::new(args)?, Printer::new(args.json));
+    let filter = Filter::new(args)?;
+    let mut printer = Printer::new(args.json);
     let age_ns = args.since.map_or(i64::MAX, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX));
     let since_ns = SystemClock::default().wall().raw().saturating_sub(age_ns).max(0);
     let scope = Scope::new(target, args.path.as_deref())?;
-    let (mut feeds, mut listing, mut failure) = (scope.feeds(since_ns)?, Listing::default(), None);
+    let mut feeds = scope.feeds(since_ns)?;
+    let mut listing = Listing::default();
+    let mut failure = None;
     for feed in &mut feeds {
         match listing.read(feed, &filter, &printer) {
             Err(error) if args.follow && Exit::of(&error) == Exit::NoLeader => {}
@@ -122,7 +125,9 @@ impl Listing {
         if feed.is_unreachable {
             return printer.gap(&feed.gap(SystemClock::default().wall().raw()));
         }
-        let (end, limit, mut newest) = (feed.end_index()?, filter.args.limit, VecDeque::new());
+        let end = feed.end_index()?;
+        let limit = filter.args.limit;
+        let mut newest = VecDeque::new();
         let result = loop {
             let page = match feed.next_page() {
                 Ok(page) => page,
@@ -161,9 +166,11 @@ fn follow(
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
     let clock = SystemClock::default();
-    let (mut refreshed, mut was_waiting) = (clock.monotonic(), false);
+    let mut refreshed = clock.monotonic();
+    let mut was_waiting = false;
     while !output::is_closed() {
-        let (mut has_more, mut is_waiting) = (false, false);
+        let mut has_more = false;
+        let mut is_waiting = false;
         for feed in feeds.iter_mut().filter(|feed| !feed.is_unreachable) {
             match print_new(feed, filter, printer) {
                 Ok(more) => has_more |= more,

@@ -29,8 +29,8 @@ fn without_mount(target: &Target, args: &CloneArgs, terminal: &Terminal) -> Resu
     paths::require_anchored(&args.destination)?;
     paths::refuse_upward(&args.destination)?;
     let cells = Cells::open(target)?;
-    let ((masters, source), (other, destination)) =
-        (cells.place(&paths::resolved(&args.source)?)?, cells.place(&paths::resolved(&args.destination)?)?);
+    let (masters, source) = cells.place(&paths::resolved(&args.source)?)?;
+    let (other, destination) = cells.place(&paths::resolved(&args.destination)?)?;
     ensure!(masters.cell() == other.cell(), "a clone must be in the cell of its source: use cp");
     Ok(Trees::new(masters).clone_tree(&source, &destination, terminal)?)
 }

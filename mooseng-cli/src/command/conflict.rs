@@ -141,7 +141,8 @@ fn member<'a>(
     };
     let found = found.with_context(|| {
         let regions: Vec<&str> = members().map(|it| it.region.as_str()).collect();
-        let (path, region) = (shown(&junction.path), region.unwrap_or_default());
+        let path = shown(&junction.path);
+        let region = region.unwrap_or_default();
         format!("{path} has no member in region {region:?}; its regions are {}", regions.join(", "))
     })?;
     Ok((CellId::from_raw(found.cell.try_into()?), &found.region))

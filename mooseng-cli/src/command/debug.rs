@@ -77,7 +77,8 @@ pub(crate) fn run(target: &Target, DebugCommand::Bundle(args): &DebugCommand) ->
     let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
     let file =
         file.with_context(|| format!("create {} (choose a new file with --output)", output::path(&path)))?;
-    let (mut bundle, machine) = (Bundle::default(), Machine::this());
+    let mut bundle = Bundle::default();
+    let machine = Machine::this();
     local::collect(&mut bundle, target.data.as_deref(), &machine);
     probes::collect(&mut bundle, target, &machine, args.timeout);
     let manifest = Manifest {

@@ -62,7 +62,8 @@ impl EventsArgs {
 pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let (mut masters, stale) = (admin::with_discovered(masters, &status), status.leader().is_none());
+    let mut masters = admin::with_discovered(masters, &status);
+    let stale = status.leader().is_none();
     if stale {
         // Ask the master with the longest log first.
         let applied = |address: &String| {
@@ -119,7 +120,8 @@ fn read(masters: &Masters, mut after: u64, allow_stale: bool) -> anyhow::Result<
 
 /// Prints new events until the reader goes away. It waits through elections and outages.
 fn follow(masters: &Masters, args: &EventsArgs, mut last: u64) -> anyhow::Result<ExitCode> {
-    let (clock, mut is_waiting) = (SystemClock::default(), false);
+    let clock = SystemClock::default();
+    let mut is_waiting = false;
     while !output::is_closed() {
         clock.sleep(FOLLOW_EVERY);
         match read(masters, last, false) {
@@ -127,7 +129,8 @@ fn follow(masters: &Masters, args: &EventsArgs, mut last: u64) -> anyhow::Result
                 // A new event is never too old.
                 events.retain(|event| args.selects(event, 0));
                 print(masters, &events, args, admin::LOOKUP_TIMEOUT)?;
-                (last, is_waiting) = (end, false);
+                last = end;
+                is_waiting = false;
             }
             Err(error) if Exit::of(&error) == Exit::NoLeader => {
                 if !std::mem::replace(&mut is_waiting, true) {
@@ -153,7 +156,8 @@ fn print(masters: &Masters, events: &[Event], args: &EventsArgs, timeout: Durati
 }
 
 fn print_line(event: &Event, paths: &EventPaths) {
-    let (time, kind) = (output::time(TimeNs::from_raw(event.time_ns)), output::name(&event.kind));
+    let time = output::time(TimeNs::from_raw(event.time_ns));
+    let kind = output::name(&event.kind);
     let actor =
         if event.actor.is_empty() { String::new() } else { format!("  [by {}]", output::name(&event.actor)) };
     let message = output::printable(&paths.describe(event, output::name));

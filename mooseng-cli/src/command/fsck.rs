@@ -29,7 +29,8 @@ struct Report {
 
 /// Exits with 0 if every cell was checked and is consistent.
 pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> {
-    let (cells, mut report) = (Cells::open(target)?, Report::default());
+    let cells = Cells::open(target)?;
+    let mut report = Report::default();
     let unanswered = cells.each(|masters| {
         let cell = if cells.are_several() { format!("{}: ", masters.cell_name()) } else { String::new() };
         let reply = admin::call_scan(masters, &pb::CheckRequest {}, &format!("{cell}checking the metadata"))?;
@@ -49,7 +50,8 @@ pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> 
             () if !unanswered.is_empty() => "INCOMPLETE",
             () => "clean",
         };
-        let (checked, all) = (report.checked_cells.len(), cells.map.cells.len());
+        let checked = report.checked_cells.len();
+        let all = cells.map.cells.len();
         let scope = if cells.are_several() { format!(" in {checked} of {all} cells") } else { String::new() };
         output::line(&format!(
             "{verdict}: {} objects and {} chunks checked{scope}",

@@ -38,7 +38,8 @@ pub(crate) fn run(target: &Target, command: &HostCommand) -> anyhow::Result<Exit
 
 /// Repeats `attempt` until it succeeds, and returns its last error after `limit`.
 fn poll<T>(limit: Duration, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let (clock, progress) = (SystemClock::default(), Progress::new("waiting", ""));
+    let clock = SystemClock::default();
+    let progress = Progress::new("waiting", "");
     loop {
         match attempt() {
             Err(why) if clock.monotonic() < limit => progress.set_label(&format!("waiting: {why:#}")),

@@ -117,7 +117,8 @@ fn options(target: &Target, args: &ImportArgs) -> Result<Options> {
     options.clock_skew = args.clock_skew;
     options.state.clone_from(&args.state);
     let client = ClientSetup::of(target, args.config.clone())?;
-    (options.client_config, options.client_settings) = (client.config, client.settings);
+    options.client_config = client.config;
+    options.client_settings = client.settings;
     Ok(options)
 }
 
@@ -180,7 +181,8 @@ fn print(totals: &Totals, args: &ImportArgs) {
         output::line(&format!(
             "up to {needed} of data is needed{disk}; the destination has room for {available}"
         ));
-        let (store, memory) = (totals.needed_store_bytes, totals.needed_memory_bytes);
+        let store = totals.needed_store_bytes;
+        let memory = totals.needed_memory_bytes;
         output::line(&format!(
             "each master needs about {} more on its disk, for a store of {}, and {} more memory",
             bytes(2 * store),

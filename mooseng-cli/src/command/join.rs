@@ -99,7 +99,8 @@ fn check_allowed(token: &JoinToken, roles: Roles) -> anyhow::Result<()> {
 
 /// `announced` has the masters that the token named, which `--master` may have replaced.
 fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArgs) -> anyhow::Result<()> {
-    let (machine, roles) = (Machine::this(), node::roles(&args.role)?);
+    let machine = Machine::this();
+    let roles = node::roles(&args.role)?;
     check_allowed(token, roles)?;
     let detect = || address::in_cluster(announced, &token.masters);
     let node = args.node.node(&machine, roles, detect)?;
@@ -184,7 +185,8 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
     let roles = if args.role.is_empty() { servers() } else { node::roles(&args.role)? };
     ensure!(own.includes(roles), "this machine has only the roles {own}: correct --role");
     check_allowed(token, roles)?;
-    let (mut hosts, setup) = (Vec::new(), Setup::open(machine.clone(), "renew")?);
+    let mut hosts = Vec::new();
+    let setup = Setup::open(machine.clone(), "renew")?;
     for role in roles.iter() {
         hosts.push((role, machine.configured(role)?.unwrap_or_default().address()));
     }
@@ -268,7 +270,8 @@ fn request_grant(
     seed: &Secret,
     certification: &Certification,
 ) -> anyhow::Result<schema::JoinGrant> {
-    let (clock, host) = (SystemClock::default(), host::name());
+    let clock = SystemClock::default();
+    let host = host::name();
     let mut addresses = token.masters.clone();
     for turn in 0.. {
         let address = addresses[turn % addresses.len()].clone();

@@ -109,7 +109,8 @@ pub(crate) fn run(target: &Target, args: &KeyArgs) -> anyhow::Result<ExitCode> {
             options.apply(&admin::masters(target)?, Change::AllowKey(key.into()), &result)?;
         }
         Some(KeyCommand::Revoke { key, yes, options }) => {
-            let ((name, key, consequence), masters) = (key.describe(), admin::masters(target)?);
+            let (name, key, consequence) = key.describe();
+            let masters = admin::masters(target)?;
             if !yes && !options.dry_run {
                 options.check(&masters, Change::RevokeKey(key.into()))?;
                 confirm(&format!("revoke the {name} key"), consequence)?;

@@ -82,7 +82,8 @@ pub(crate) fn run(target: &Target, command: &LinkCommand) -> anyhow::Result<Exit
             )
         }
         LinkCommand::Restore(RestoreArgs { region, other, one_way, format }) => {
-            let (region, other) = (region.clone(), other.clone());
+            let region = region.clone();
+            let other = other.clone();
             (Request { action: Action::Restore, region, other, one_way: *one_way }, format)
         }
     };

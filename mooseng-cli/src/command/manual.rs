@@ -54,8 +54,8 @@ pub(crate) fn man(
 
 fn write_pages(command: &Command, section: &str, directory: &Path) -> std::io::Result<()> {
     let source = concat!("MooseNG ", env!("CARGO_PKG_VERSION"));
-    let (man, mut page) =
-        (Man::new(command.clone()).section(section).source(source).manual("MooseNG Manual"), Vec::new());
+    let man = Man::new(command.clone()).section(section).source(source).manual("MooseNG Manual");
+    let mut page = Vec::new();
     man.render(&mut page)?;
     page.extend(examples_section(command).bytes());
     std::fs::write(directory.join(man.get_filename()), page)?;

@@ -77,7 +77,8 @@ struct Which {
 impl Which {
     /// Returns the junction, and its cell in the region.
     fn find<'a>(&self, cells: &'a Cells) -> anyhow::Result<(&'a pb::Junction, &'a pb::CellInfo)> {
-        let (junction, region) = (junction_at(cells, &self.path)?, self.region.trim());
+        let junction = junction_at(cells, &self.path)?;
+        let region = self.region.trim();
         let cell = cells.map.cells.iter().find(|it| it.junction == junction.id && it.region == region);
         let missing =
             || format!("{} has no mirror in region {region:?}: see `mooseng mirror status`", shown(junction));

@@ -43,7 +43,8 @@ fn check_operand(path: &Path, local: Option<&Object>) -> Result<()> {
 }
 
 pub(crate) fn run(target: &Target, args: &RemoveArgs) -> Result<ExitCode> {
-    let (local, shown) = (Object::on_mount(&args.path)?, output::path(&args.path));
+    let local = Object::on_mount(&args.path)?;
+    let shown = output::path(&args.path);
     check_operand(&args.path, local.as_ref()).with_context(|| format!("cannot remove {shown}"))?;
     Namesake::Refuse.check(&args.path).with_context(|| format!("cannot remove {shown}"))?;
     if !args.yes {

@@ -114,8 +114,8 @@ pub(crate) fn close_secrets(masters: &Masters) -> Result<()> {
 }
 
 fn create(masters: &Masters, args: &CreateArgs) -> Result<()> {
-    let (mut accounts, number) =
-        (System::default(), |text: &str| text.parse().ok().filter(|id| *id < u32::MAX));
+    let mut accounts = System::default();
+    let number = |text: &str| text.parse().ok().filter(|id| *id < u32::MAX);
     let (uid, gid) = accounts.user(&args.user).unzip();
     let uid = number(&args.user).or(uid).context("this machine has no such user: give --user a number")?;
     let gid = args.group.as_deref().map_or(gid, |it| number(it).or_else(|| accounts.group(it)));

@@ -71,7 +71,8 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     let disk = args.disk.clone().unwrap_or_default();
     let bytes_per_s = if let ScrubCommand::Start { rate, .. } = command { *rate } else { None };
     let request = pb::ScrubRequest { action: action.into(), disk, bytes_per_s };
-    let (mut did, mut failed) = (Vec::new(), Vec::new());
+    let mut did = Vec::new();
+    let mut failed = Vec::new();
     let replies = admin::in_parallel(&servers, |server| admin::call_server(&masters, server, &request));
     for (server, reply) in servers.into_iter().zip(replies) {
         match reply {

@@ -72,13 +72,16 @@ pub(crate) fn run(target: &Target, command: &SessionCommand) -> anyhow::Result<E
 }
 
 fn list(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
-    let (cells, mut sessions, mut files) = (Cells::open(target)?, Vec::new(), None);
+    let cells = Cells::open(target)?;
+    let mut sessions = Vec::new();
+    let mut files = None;
     let owner = args.session.map(|id| vec![masters_of(&cells, id).cell()]);
     let unanswered = cells.each_of(&owner.unwrap_or_else(|| cells.covered()), |masters| {
         match args.session {
             Some(id) => {
                 let (session, own) = admin::session(masters, id)?;
-                (sessions, files) = (vec![session], Some(own));
+                sessions = vec![session];
+                files = Some(own);
             }
             None => sessions.extend(admin::sessions(masters)?),
         }

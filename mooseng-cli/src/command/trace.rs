@@ -58,7 +58,9 @@ struct Gap {
 pub(crate) fn run(args: &TraceArgs) -> anyhow::Result<ExitCode> {
     let path = || output::path(&args.mount);
     let tracer = Tracer::new(&args.mount).map_err(with_remedy).with_context(path)?;
-    let (mut users, mut recording, mut next) = (UserNames::default(), None, 0);
+    let mut users = UserNames::default();
+    let mut recording = None;
+    let mut next = 0;
     let shortest_ns = args.slower_than.unwrap_or_default().as_nanos();
     while !output::is_closed() {
         let page: TracePage = match tracer.page(recording.unwrap_or(0), next) {
@@ -122,7 +124,9 @@ impl<'a> Call<'a> {
 
     fn describe(&self, user: &str) -> String {
         let (seconds, nanoseconds) = TimeNs::from_raw(self.time_ns).timespec();
-        let [hour, minute, second] = [seconds / 3600 % 24, seconds / 60 % 60, seconds % 60];
+        let hour = seconds / 3600 % 24;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         let time = format!("{hour:02}:{minute:02}:{second:02}.{:06}", nanoseconds / 1000);
         let latency = format!("{}.{:03} ms", self.latency_ns / 1_000_000, self.latency_ns / 1000 % 1000);
         let names = self.names.iter().map(|name| format!(" \"{}\"", output::printable(name)));

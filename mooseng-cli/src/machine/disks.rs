@@ -46,7 +46,8 @@ fn own_content(directory: BorrowedFd<'_>, user: Owner, depth: u32) -> Result<(),
             Ok(_) | Err(Errno::NOTDIR | Errno::LOOP) => {}
             Err(error) => return Err(error),
         }
-        let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+        let uid = Uid::from_raw(user.uid);
+        let gid = Gid::from_raw(user.gid);
         chownat(directory, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
     }
     Ok(())

@@ -135,7 +135,8 @@ pub(crate) fn with_members(
     if role != Role::Master {
         return with_masters(text, &master_addresses(members, detours));
     }
-    let (place, (key, list)) = (config::parse::<Addresses>(text)?.peers, master_list(role, members, detours));
+    let place = config::parse::<Addresses>(text)?.peers;
+    let (key, list) = master_list(role, members, detours);
     let has_tables = place.as_ref().is_some_and(|it| text[it.span().start..].starts_with("[["));
     anyhow::ensure!(!has_tables, "`peers` is written as tables");
     Ok(set_list(text, key, place.as_ref(), &list))
@@ -153,7 +154,9 @@ pub(crate) fn with_peers(text: &str, wanted: &[pb::JoinPeer]) -> anyhow::Result<
     let mut text = text.to_owned();
     for peer in wanted {
         let place = config::parse::<Addresses>(&text)?.peers;
-        let (id, name, address) = (peer.id, quoted(&peer.name), quoted(&peer.address));
+        let id = peer.id;
+        let name = quoted(&peer.name);
+        let address = quoted(&peer.address);
         let entry = format!("\n  {{ id = {id}, name = {name}, address = {address} }},");
         match (&place, place.iter().flat_map(Spanned::get_ref).find(|it| it.id == id)) {
             (_, Some(known)) => text.replace_range(known.address.span(), &address),

@@ -99,12 +99,13 @@ impl Setup {
             .into_iter()
             .chain(address.ip().is_none().then(|| format!("*.{host}")))
             .collect();
-        let (key, mut request) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(names)?);
+        let key = rcgen::KeyPair::generate()?;
+        let mut request = rcgen::CertificateParams::new(names)?;
         // A client finds each of several trusted certificates by its name.
         request.distinguished_name.push(rcgen::DnType::CommonName, address.to_string());
         let config = self.machine.daemon_config(NAME);
-        let (certificate, key_file) =
-            (config.with_extension("crt"), self.write_secret(HTTPS_KEY, &key.serialize_pem())?);
+        let certificate = config.with_extension("crt");
+        let key_file = self.write_secret(HTTPS_KEY, &key.serialize_pem())?;
         files::create(&certificate, &request.self_signed(&key)?.pem(), 0o644, None)?;
         output::note(&format!(
             "S3 clients must trust {}, or name your own certificate in {}",
@@ -116,7 +117,8 @@ impl Setup {
 
     /// Writes the configuration and a self-signed certificate, unless an interrupted run has.
     pub(crate) fn write_gateway(&self, location: &Location, gateway_key: &[u8]) -> Result<Config> {
-        let (path, mut config) = (self.machine.daemon_config(NAME), Config::default());
+        let path = self.machine.daemon_config(NAME);
+        let mut config = Config::default();
         if path.exists() {
             return Ok(Config::read(&path)?);
         }
@@ -155,11 +157,10 @@ impl Setup {
 
     /// Starts a stopped gateway at a location. Its self-signed certificate follows.
     pub(crate) fn move_gateway(&self, to: &Location) -> Result<Service> {
-        let (machine, path) = (&self.machine, self.machine.daemon_config(NAME));
-        let (config, has_moved) = (
-            Config::read(&path)?,
-            machine.gateway_location()?.is_some_and(|old| old.announced != to.announced),
-        );
+        let machine = &self.machine;
+        let path = self.machine.daemon_config(NAME);
+        let config = Config::read(&path)?;
+        let has_moved = machine.gateway_location()?.is_some_and(|old| old.announced != to.announced);
         let own = (Some(path.with_extension("crt")), Some(self.gateway_file(HTTPS_KEY)));
         if has_moved && (config.tls_certificate_file.clone(), config.tls_key_file) == own {
             fs::remove_file(path.with_extension("crt")).ok();

@@ -87,8 +87,8 @@ impl Service {
         }
         let log = format!("journalctl -u {unit}");
         run("systemctl", &["enable", "--now", &unit]).with_context(|| format!("start {unit} (see {log})"))?;
-        let (config, stop) =
-            (output::json_path(&machine.daemon_config(role)), format!("systemctl stop {unit}"));
+        let config = output::json_path(&machine.daemon_config(role));
+        let stop = format!("systemctl stop {unit}");
         Ok(Self { role, unit: Some(unit), config, log, stop, child: None })
     }
 
@@ -98,7 +98,8 @@ impl Service {
         if has_unit(machine, &unit) {
             return run("systemctl", &["stop", &unit]).map(drop);
         }
-        let (config, clock) = (machine.daemon_config(role), SystemClock::default());
+        let config = machine.daemon_config(role);
+        let clock = SystemClock::default();
         let started = started(&machine.run_dir().join(format!("{role}.pid")), &config);
         let pids = fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok());
         for pid in pids
@@ -132,7 +133,8 @@ impl Service {
     }
 
     fn spawn(machine: &Machine, role: &'static str) -> anyhow::Result<Self> {
-        let (config, log) = (machine.daemon_config(role), machine.log_dir().join(format!("{role}.log")));
+        let config = machine.daemon_config(role);
+        let log = machine.log_dir().join(format!("{role}.log"));
         let pid_file = machine.run_dir().join(format!("{role}.pid"));
         let mut service = Self {
             role,

@@ -31,8 +31,9 @@ pub(super) struct Call<'a> {
 
 impl<'a> Call<'a> {
     pub(super) fn parse(target: &'a Target, known: &str, args: Vec<OsString>) -> Result<Self> {
-        let (mut parser, mut options, mut operands) =
-            (lexopt::Parser::from_iter(args), Vec::new(), Vec::new());
+        let mut parser = lexopt::Parser::from_iter(args);
+        let mut options = Vec::new();
+        let mut operands = Vec::new();
         while let Some(arg) = parser.next()? {
             let letter = match arg {
                 Arg::Value(operand) => {

@@ -63,7 +63,9 @@ fn copies(chunk: &Chunk) -> u32 {
 pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
     call::answer(&call.operands, |file| {
         // An index with a patch has two chunks.
-        let (mut by_index, mut counts, mut text) = (BTreeMap::new(), BTreeMap::new(), String::new());
+        let mut by_index = BTreeMap::new();
+        let mut counts = BTreeMap::new();
+        let mut text = String::new();
         for chunk in chunks(call, file)? {
             by_index
                 .entry(chunk.index)
@@ -89,7 +91,8 @@ pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
         return check(call);
     }
     call::each(&call.operands, |path, file| {
-        let (chunks, line) = (chunks(call, file)?, crate::output::line);
+        let chunks = chunks(call, file)?;
+        let line = crate::output::line;
         let servers = call
             .access
             .or_as_admin(file, FileRequest::Servers.ask(&file.path), &pb::ClusterStatusRequest {})?

@@ -57,7 +57,8 @@ struct Settings {
 impl Settings {
     fn add(&mut self, option: &str) -> Result<()> {
         let (key, value) = option.split_once('=').unwrap_or((option, ""));
-        let (key, value) = (key.trim().to_ascii_lowercase(), value.trim());
+        let key = key.trim().to_ascii_lowercase();
+        let value = value.trim();
         let time = || {
             value
                 .parse()
@@ -225,7 +226,8 @@ mod tests {
 
     #[test]
     fn file_is_read_as_editors_save_it() {
-        let (file, mut settings) = (tempfile::NamedTempFile::new().unwrap(), Settings::default());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut settings = Settings::default();
         std::fs::write(&file, "\u{feff}MfsMaster = m1\r\n\r\n# note\r\nro, mfstimeout=1.5\r\n/mnt/a b \r\n")
             .unwrap();
         settings.add_file(file.path()).unwrap();

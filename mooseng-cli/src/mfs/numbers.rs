@@ -19,7 +19,8 @@ pub(super) enum Numbers {
 fn human(number: u64, is_binary: bool) -> String {
     let base: u128 = if is_binary { 1024 } else { 1000 };
     let scaled = (0..).zip(PREFIXES).find_map(|(power, (decimal, binary))| {
-        let (unit, prefix) = (base.pow(power), if is_binary { binary } else { decimal });
+        let unit = base.pow(power);
+        let prefix = if is_binary { binary } else { decimal };
         let [whole, tenths] = [1, 10].map(|factor| (u128::from(number) * factor + unit / 2) / unit);
         match tenths {
             ..100 if power > 0 => Some(format!("{}.{}{prefix}", tenths / 10, tenths % 10)),

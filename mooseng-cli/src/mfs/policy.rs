@@ -71,7 +71,8 @@ fn tally<K: Ord + Send>(
     root: &Object,
     act: impl Fn(&Object) -> Result<K> + Sync,
 ) -> Result<BTreeMap<K, u64>> {
-    let (mut counts, mut skipped) = (BTreeMap::new(), Skipped::default());
+    let mut counts = BTreeMap::new();
+    let mut skipped = Skipped::default();
     walk(&call.access, root, "walking", &mut skipped, |batch, skipped| {
         // The names of one file take turns, so that only the first counts as changed.
         let (linked, single): (Vec<_>, Vec<_>) = batch
@@ -208,10 +209,8 @@ pub(super) fn set(call: &Call<'_>, property: Property) -> Result<ExitCode> {
                 change.echo.clone()
             });
         }
-        let (counts, width) = (
-            tally(call, object, |it| change.apply(call, it))?,
-            if property == Property::TrashTime { 23 } else { 27 },
-        );
+        let counts = tally(call, object, |it| change.apply(call, it))?;
+        let width = if property == Property::TrashTime { 23 } else { 27 };
         let lines = [
             (Outcome::Changed, format!("{label} changed:")),
             (Outcome::Unchanged, format!("{label} not changed:")),

@@ -67,7 +67,8 @@ pub(super) fn get(call: &Call<'_>) -> Result<ExitCode> {
 /// The limits are those of `-i`, `-I`, `-l` and `-L`.
 fn change(call: &Call<'_>, limits: [Option<u64>; 4], grace_s: Option<u32>) -> Result<ExitCode> {
     ensure!(limits != [None; 4], "no limit is named");
-    let ([soft_inodes, hard_inodes, soft_bytes, hard_bytes], cells) = (limits, call.access.cells()?);
+    let [soft_inodes, hard_inodes, soft_bytes, hard_bytes] = limits;
+    let cells = call.access.cells()?;
     call::answer(&call.operands, |directory| {
         require(directory.stat.is_dir(), Errno::PERM)?;
         cells.set_quota(

@@ -30,7 +30,8 @@ pub(super) fn make(call: &Call<'_>) -> Result<ExitCode> {
         return Ok(FAILED.into());
     }
     let umask = call.has('c').then(|| rustix::process::umask(Mode::empty()).as_raw_mode());
-    let (style, mut code) = (Style { splits_links: !call.has('p'), marks: true, umask }, 0);
+    let style = Style { splits_links: !call.has('p'), marks: true, umask };
+    let mut code = 0;
     let terminal = Terminal::new("cloning");
     let clone = |source: &Path, to: &Path| {
         let source = Object::exactly_at(source)?;
@@ -92,8 +93,8 @@ fn place(source: &Path, destination: &Path) -> Result<PathBuf> {
 
 pub(super) fn remove(call: &Call<'_>) -> Result<ExitCode> {
     ensure!(!call.operands.is_empty(), "a path is missing");
-    let (terminal, partly) =
-        (Terminal::new("removing"), if call.has('f') { Partly::MarkedPart } else { Partly::Nothing });
+    let terminal = Terminal::new("removing");
+    let partly = if call.has('f') { Partly::MarkedPart } else { Partly::Nothing };
     let remove = |path: &Path| {
         // MooseFS would remove the target of a symbolic link.
         require(!path.symlink_metadata()?.is_symlink(), Errno::PERM)?;

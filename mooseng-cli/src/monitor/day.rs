@@ -62,7 +62,8 @@ fn add(points: &mut VecDeque<Point>, point: Point, step_ms: u64) {
         points.push_back(Point { unix_ms, ..point });
         return;
     };
-    let (bytes, other) = (&mut peak.throughput, point.throughput);
+    let bytes = &mut peak.throughput;
+    let other = point.throughput;
     bytes.read_bytes_per_s = bytes.read_bytes_per_s.max(other.read_bytes_per_s);
     bytes.written_bytes_per_s = bytes.written_bytes_per_s.max(other.written_bytes_per_s);
     peak.metadata = higher(peak.metadata, point.metadata);
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn day_is_bounded_and_keeps_a_single_slow_sample() {
-        let (mut day, spike) = (Day::default(), 2 * DAY_S + 1234);
+        let mut day = Day::default();
+        let spike = 2 * DAY_S + 1234;
         for seconds in (0..3 * DAY_S).step_by(2) {
             day.record(point(
                 seconds,

@@ -27,7 +27,8 @@ pub(crate) struct FileAtRisk {
 
 /// Queries the leaders of the cells that answer.
 pub(super) fn at_risk(cells: &Cells) -> anyhow::Result<Vec<FileAtRisk>> {
-    let (mut files, silent) = (Vec::new(), cells.silent());
+    let mut files = Vec::new();
+    let silent = cells.silent();
     for cell in cells.covered().into_iter().filter(|cell| !silent.contains(cell)) {
         files.extend(in_cell(&cells.masters(cell))?);
     }

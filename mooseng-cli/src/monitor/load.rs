@@ -74,7 +74,8 @@ impl<T> Work<T> {
 
 impl Counters {
     pub(super) fn new(snapshot: &Snapshot, repaired_bytes: u64) -> Self {
-        let (sent_bytes, received_bytes) = (snapshot.moved.sent, snapshot.moved.received);
+        let sent_bytes = snapshot.moved.sent;
+        let received_bytes = snapshot.moved.received;
         let mut counters = Self { sent_bytes, received_bytes, repaired_bytes, ..Self::default() };
         for row in &snapshot.requests {
             let Some(class) = Class::of(row.kind) else { continue };
@@ -121,7 +122,8 @@ impl Load {
 fn latency_at(histogram: &[f64; BUCKETS], mut rank: f64) -> Option<u64> {
     for (bucket, count) in histogram.iter().enumerate().filter(|(_, count)| **count > 0.0) {
         if rank <= *count {
-            let (lower, upper) = ((1_u64 << bucket) / 2, 1_u64 << bucket.min(BUCKETS - 2));
+            let lower = (1_u64 << bucket) / 2;
+            let upper = 1_u64 << bucket.min(BUCKETS - 2);
             return Some(lower + ((upper - lower) as f64 * rank / count).round() as u64);
         }
         rank -= count;

@@ -49,7 +49,8 @@ pub(super) fn status(given: &Masters, known: &Masters, clock: &impl Clock) -> an
 /// Returns one session for each mount. Each of a mount's sessions reports its whole traffic, but only its own open files
 /// and operations.
 fn mounts(cells: &Cells) -> anyhow::Result<Vec<Session>> {
-    let (mut all, silent) = (admin::sessions(&cells.chosen())?, cells.silent());
+    let mut all = admin::sessions(&cells.chosen())?;
+    let silent = cells.silent();
     for cell in cells.covered().into_iter().skip(1).filter(|cell| !silent.contains(cell)) {
         // The findings name a cell that has stopped answering.
         for session in admin::sessions(&cells.masters(cell)).unwrap_or_default() {

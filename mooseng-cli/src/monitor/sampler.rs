@@ -194,8 +194,10 @@ impl Sampler {
     }
 
     pub(super) fn repair(&self) -> Option<Repair> {
-        let ((began, first), (now, pending_chunks)) = (*self.backlog.front()?, *self.backlog.back()?);
-        let (done, elapsed) = (first.saturating_sub(pending_chunks), now.saturating_sub(began));
+        let (began, first) = *self.backlog.front()?;
+        let (now, pending_chunks) = *self.backlog.back()?;
+        let done = first.saturating_sub(pending_chunks);
+        let elapsed = now.saturating_sub(began);
         let is_shrinking = done > 0 && pending_chunks > 0 && !elapsed.is_zero();
         let chunks_per_s = is_shrinking.then(|| done as f64 / elapsed.as_secs_f64());
         Some(Repair {
@@ -209,7 +211,8 @@ impl Sampler {
     /// Appends the current rates to the history. New readings are expected every `interval`.
     pub(super) fn sample(&mut self, now: Duration, interval: Duration, unix_ms: u64) {
         let since = now.saturating_sub(interval + GRACE);
-        let (masters, servers) = (self.masters.total(since), self.servers.total(since));
+        let masters = self.masters.total(since);
+        let servers = self.servers.total(since);
         let requests =
             |load: Option<Load>, class| load.map(|load| load.requests(&[class])).unwrap_or_default();
         // The history is ordered by time, also after the clock was set back.

@@ -312,7 +312,8 @@ fn headline(state: State, findings: &[Finding], incomplete: Option<&str>, summar
 }
 
 fn cluster(overview: &Overview) -> Cluster {
-    let (status, capacity) = (&overview.cluster, &overview.capacity);
+    let status = &overview.cluster;
+    let capacity = &overview.capacity;
     Cluster {
         id: status.cluster_id.clone(),
         tls: overview.tls.exceptions().map_or(overview.tls.mode.into(), |it| {

@@ -106,7 +106,8 @@ impl Rate {
     }
 
     fn per_second(&self) -> Option<f64> {
-        let ((begin, first), (end, last)) = (self.0.front()?, self.0.back()?);
+        let (begin, first) = self.0.front()?;
+        let (end, last) = self.0.back()?;
         (end > begin).then(|| (last - first) as f64 / (*end - *begin).as_secs_f64())
     }
 }

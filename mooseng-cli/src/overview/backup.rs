@@ -25,7 +25,8 @@ pub(crate) struct Backup {
 impl Backup {
     /// Returns `None` if the leader does not know, or does not say.
     pub(crate) fn of(status: &ClusterStatus) -> Option<Self> {
-        let (summary, now) = (status.reply.backup.as_ref()?, TimeNs::from_raw(status.reply.wall_ns?));
+        let summary = status.reply.backup.as_ref()?;
+        let now = TimeNs::from_raw(status.reply.wall_ns?);
         let state = match () {
             () if summary.suspended => "suspended",
             () if summary.running => "running",

@@ -30,9 +30,10 @@ pub(crate) struct Cell {
 
 impl Cell {
     fn new(map: &pb::CellMap, it: &pb::CellInfo) -> Self {
-        let (leading, last) = (health::leading_report(it), it.report.as_ref());
-        let (voters, missing) =
-            (it.masters.iter().filter(|it| it.voter).count(), health::missing_voters(it).count());
+        let leading = health::leading_report(it);
+        let last = it.report.as_ref();
+        let voters = it.masters.iter().filter(|it| it.voter).count();
+        let missing = health::missing_voters(it).count();
         let chunks = ChunkHealth::from(health::reported_chunks(it).unwrap_or_default());
         let lacks_copies = ["missing", "endangered", "undergoal"].iter().any(|name| chunks.count(name) > 0);
         let name = |report: &pb::CellReport| {
@@ -87,7 +88,8 @@ pub(super) fn judge(cells: &[Cell], has_leader: bool, verdict: (Safety, String))
     match (&silent[..], short) {
         _ if cells.is_empty() => verdict,
         _ if !has_leader => {
-            let (led, all) = (others().filter(|it| it.leader.is_some()).count(), others().count());
+            let led = others().filter(|it| it.leader.is_some()).count();
+            let all = others().count();
             (Safety::Unavailable, format!("the root cell has no leader; {led} of {all} other cells have one"))
         }
         ([only], _) => (Safety::Unavailable, format!("no leader has reported for the cell at {}", only.path)),
@@ -111,7 +113,8 @@ mod tests {
         let mut map = test_cells(&["/east"]).map.clone();
         assert_eq!(safety(&map), Safety::Unavailable);
         map.cells[1].masters = vec![pb::CellMaster { number: 2, voter: true, ..Default::default() }];
-        (map.cells[1].report, map.cells[1].report_age_ms) = (Some(pb::CellReport::default()), Some(0));
+        map.cells[1].report = Some(pb::CellReport::default());
+        map.cells[1].report_age_ms = Some(0);
         assert_eq!(safety(&map), Safety::Safe);
         map.cells[1].report = Some(pb::CellReport { unreachable: vec![2], ..Default::default() });
         assert_eq!(safety(&map), Safety::Degraded);

@@ -35,8 +35,8 @@ impl Replication {
         if let Some(member) = Member::of(map, cell) {
             let counts =
                 member.status().map(|it| SharedCounts { conflicts: it.conflicts, tombstones: it.tombstones });
-            let (state, recovery_point_age_ms) =
-                (member.state(), member.recovery_point_age_ms().filter(|_| !data.is_lacking()));
+            let state = member.state();
+            let recovery_point_age_ms = member.recovery_point_age_ms().filter(|_| !data.is_lacking());
             return Some(Self {
                 primary: false,
                 state,

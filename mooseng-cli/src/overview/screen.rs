@@ -49,7 +49,8 @@ impl Overview {
     }
 
     fn cell_lines(&self, rows: usize) -> Vec<String> {
-        let (all, led) = (self.cells.len(), self.cells.iter().filter(|it| it.leader.is_some()).count());
+        let all = self.cells.len();
+        let led = self.cells.iter().filter(|it| it.leader.is_some()).count();
         let more = if all > rows { "; `mooseng cell list` shows all" } else { "" };
         let shown = &self.cells[..all.min(rows)];
         let width = shown.iter().map(|it| it.path.chars().count()).max().unwrap_or(0);

@@ -60,7 +60,8 @@ pub(super) fn text(view: View) -> Vec<String> {
 
 fn lines(buffer: &Buffer) -> Vec<String> {
     let line = |cells: &[ratatui::buffer::Cell]| {
-        let (mut line, mut cells) = (String::new(), cells.iter());
+        let mut line = String::new();
+        let mut cells = cells.iter();
         while let Some(cell) = cells.next() {
             line.push_str(cell.symbol());
             // A wide character covers the next cell.
@@ -226,7 +227,9 @@ fn shorten(name: &str, width: usize) -> String {
 fn title(view: &View, cluster: &Cluster) -> Line<'static> {
     let online = view.servers.iter().filter(|server| server.is_online()).count();
     let leader = cluster.leader.as_deref().map_or_else(|| "none".to_owned(), output::printable);
-    let (reachable, voters, servers) = (cluster.voters_reachable, cluster.voters, view.servers.len());
+    let reachable = cluster.voters_reachable;
+    let voters = cluster.voters;
+    let servers = view.servers.len();
     let nodes = format!("{:.8}, masters {reachable}/{voters}, chunkservers {online}/{servers}", cluster.id);
     Line::from(vec!["cluster ".bold(), format!("{nodes}, leader {leader}").into()])
 }
@@ -255,9 +258,10 @@ fn health(view: &View) -> Line<'static> {
 }
 
 fn space(cluster: &Cluster) -> Line<'static> {
-    let (free, total) =
-        (output::bytes_or_dash(cluster.free_bytes), output::bytes_or_dash(cluster.total_bytes));
-    let (files, inodes) = (output::bytes_or_dash(cluster.file_bytes), or_dash(cluster.inodes));
+    let free = output::bytes_or_dash(cluster.free_bytes);
+    let total = output::bytes_or_dash(cluster.total_bytes);
+    let files = output::bytes_or_dash(cluster.file_bytes);
+    let inodes = or_dash(cluster.inodes);
     Line::from(vec!["space   ".bold(), format!("{free} free of {total}; {files} in {inodes} inodes").into()])
 }
 
@@ -331,8 +335,8 @@ fn cells(cells: &[Cell]) -> Listing {
             "no-leader" => Color::Red,
             _ => Color::Yellow,
         };
-        let (leader, inodes) =
-            (or_dash(it.leader.clone()), or_dash(it.inodes.map(|count| count.to_string())));
+        let leader = or_dash(it.leader.clone());
+        let inodes = or_dash(it.inodes.map(|count| count.to_string()));
         let size = or_dash(it.file_bytes.map(output::bytes));
         // The size of a mirror says less than its age.
         let size = it
@@ -370,7 +374,8 @@ fn clients(clients: &[Client]) -> Listing {
 }
 
 fn percent_used(total: Option<u64>, free: Option<u64>) -> Option<u64> {
-    let (total, free) = (total?, free?);
+    let total = total?;
+    let free = free?;
     (total > 0).then(|| (total.saturating_sub(free) as f64 * 100.0 / total as f64).round() as u64)
 }
 
@@ -401,7 +406,8 @@ mod tests {
             ..Server::default()
         };
         let client = |id| Client { name: format!("client-{id}\u{1b}[2J"), ..Client::default() };
-        let (servers, clients) = ((1..=200).map(server).collect(), (1..=90).map(client).collect());
+        let servers = (1..=200).map(server).collect();
+        let clients = (1..=90).map(client).collect();
         View { cluster: Some(Cluster::default()), servers, clients, ..View::default() }
     }
 

@@ -141,7 +141,8 @@ impl Daemons {
 
     /// Starts one daemon.
     pub(crate) fn start(&mut self, name: &str) -> anyhow::Result<()> {
-        let (pid_file, log_file) = (self.pid_file(name), self.log_file(name));
+        let pid_file = self.pid_file(name);
+        let log_file = self.log_file(name);
         let log = File::options().create(true).append(true).open(&log_file);
         let log = log.with_context(|| format!("open {}", log_file.display()))?;
         let daemon = self.daemons.iter_mut().find(|daemon| daemon.name == name).context("no such daemon")?;

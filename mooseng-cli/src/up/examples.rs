@@ -56,7 +56,8 @@ fn data_regions(regions: &Regions) -> Vec<String> {
 
 /// Creates a shared directory with a member in each region that has chunkservers.
 fn create_shared(masters: &Masters, regions: &Regions, path: &str) -> anyhow::Result<()> {
-    let (path, regions) = (path.as_bytes().to_vec().into(), data_regions(regions));
+    let path = path.as_bytes().to_vec().into();
+    let regions = data_regions(regions);
     admin::call_leader(masters, &pb::CreateCellRequest { path, regions, shared: true, ..Default::default() })
         .map(drop)
 }

@@ -70,7 +70,8 @@ impl Links {
     fn apply(&self, request: &Request, daemons: &mut Daemons) -> anyhow::Result<Reply> {
         let number =
             |name: &Option<String>| name.as_deref().map(|name| self.regions.number(name)).transpose();
-        let (region, other) = (number(&request.region)?, number(&request.other)?);
+        let region = number(&request.region)?;
+        let other = number(&request.other)?;
         ensure!(region.is_none() || region != other, "a link joins two different regions");
         let mut cuts = self.proxy.cuts();
         if request.action != Action::List {
@@ -79,7 +80,8 @@ impl Links {
             }
             self.proxy.set_cuts(cuts);
         }
-        let (mut killed, mut started) = (Vec::new(), Vec::new());
+        let mut killed = Vec::new();
+        let mut started = Vec::new();
         match request.action {
             Action::Kill => killed = daemons.kill_region(region.context("name the region to kill")?)?,
             Action::Restore if other.is_none() && !request.one_way => started = daemons.start_dead(region)?,

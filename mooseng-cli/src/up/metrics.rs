@@ -44,7 +44,8 @@ pub(super) fn write_targets(data: &Path, layout: &Layout, mounts: &[Mount]) -> a
         (!address.is_empty()).then(|| serde_json::json!({ "targets": [address], "labels": labels }))
     };
     let targets: Vec<_> = addresses(layout, mounts).into_iter().filter_map(target).collect();
-    let (path, text) = (targets_path(data), serde_json::to_string_pretty(&targets)? + "\n");
+    let path = targets_path(data);
+    let text = serde_json::to_string_pretty(&targets)? + "\n";
     FsDisk.write_whole(&path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 

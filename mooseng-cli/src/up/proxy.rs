@@ -151,7 +151,8 @@ impl Relay {
 
     /// Sleeps until there is work. Returns whether a caller waits, and which ends of each connection are ready.
     fn wait(&self, turn: Turn) -> io::Result<(bool, Vec<[bool; 2]>)> {
-        let (mut polled, mut ends) = (Vec::new(), Vec::new());
+        let mut polled = Vec::new();
+        let mut ends = Vec::new();
         let mut wake = turn.now + SLEEP_MAX;
         for (index, connection) in self.connections.iter().enumerate() {
             for (end, socket, flags) in connection.interests(turn) {
@@ -235,7 +236,8 @@ mod tests {
                 { &caller }.write_all(&sent).unwrap();
                 caller.shutdown(std::net::Shutdown::Write).unwrap();
             });
-            let (mut accepted, mut got) = (server.accept().unwrap().0, vec![0]);
+            let mut accepted = server.accept().unwrap().0;
+            let mut got = vec![0];
             accepted.read_exact(&mut got).unwrap();
             assert!(started.elapsed() >= RTT * 3 / 2, "a handshake precedes the first byte");
             accepted.read_to_end(&mut got).unwrap();

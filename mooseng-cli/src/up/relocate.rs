@@ -63,7 +63,8 @@ pub(super) fn relocate(data: &Path, layout: &Layout) -> anyhow::Result<()> {
         }
     }
     for origin in origins {
-        let (data, origin) = (data.display(), origin.display());
+        let data = data.display();
+        let origin = origin.display();
         output::note(&format!(
             "{data} was copied or moved from {origin}; its configurations now point to {data}"
         ));

@@ -30,8 +30,8 @@ pub(super) fn start(data: &Path, layout: &Layout, mounts: &[Mount]) -> Option<(G
 
 /// Derives the gateway's key, so that it works whatever the setting `s3_open_secrets`.
 fn write_key(data: &Path) -> anyhow::Result<PathBuf> {
-    let (cluster_key, path) =
-        (Secret::load(&data.join(layout::CLUSTER_KEY), secret::REMEDY)?, data.join("gateway.key"));
+    let cluster_key = Secret::load(&data.join(layout::CLUSTER_KEY), secret::REMEDY)?;
+    let path = data.join("gateway.key");
     Secret::take(&mut mooseng_protocol::s3::gateway_key(cluster_key.bytes())).save(&path)?;
     Ok(path)
 }

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn viewers_share_a_fetch_and_a_slow_one_is_repeated_later() {
-        let (mut cache, current) = (Cache::default(), Lookup::Current(Arc::new(Value::Null)));
+        let mut cache = Cache::default();
+        let current = Lookup::Current(Arc::new(Value::Null));
         assert_eq!([0, 1].map(|now| cache.look_up(&Tab::Quotas, at(now))), [Lookup::Fetch, Lookup::Wait]);
         assert_eq!(cache.look_up(&Tab::Events, at(1)), Lookup::Fetch, "a slow tab delays no other");
         cache.store(Tab::Quotas, Value::Null, at(3));

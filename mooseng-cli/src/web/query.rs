@@ -21,7 +21,8 @@ impl<'a> Query<'a> {
 
     /// Decodes a value as browsers do. A missing one is empty.
     pub(super) fn bytes(self, name: &str) -> Vec<u8> {
-        let (mut rest, mut bytes) = (self.get(name).unwrap_or_default().as_bytes(), Vec::new());
+        let mut rest = self.get(name).unwrap_or_default().as_bytes();
+        let mut bytes = Vec::new();
         let digit = |letter: &u8| char::from(*letter).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
         while let Some(&first) = rest.first() {
             let (byte, length) = match (first, rest.get(1).and_then(digit), rest.get(2).and_then(digit)) {

@@ -209,7 +209,8 @@ impl Site {
             Lookup::Wait => return None,
             Lookup::Fetch => {}
         }
-        let (site, fetched) = (Arc::clone(self), tab.clone());
+        let site = Arc::clone(self);
+        let fetched = tab.clone();
         let fetch = move || {
             let content = fetched.fetch(&status, &site.clients);
             site.tabs.lock().store(fetched, content, site.clock.monotonic());

@@ -61,7 +61,8 @@ impl Tab {
 
     /// Asks the cluster. `notes` say what is missing from the content.
     pub(super) fn fetch(&self, status: &Status, clients: &[Credentials]) -> Value {
-        let (overview, mut notes) = (&status.overview, Vec::new());
+        let overview = &status.overview;
+        let mut notes = Vec::new();
         let cells = &Cells::new(&status.masters, overview.map.clone());
         notes.extend(overview.incomplete.clone());
         let content = match self {

@@ -73,7 +73,8 @@ fn locked_files(ledger: &Ledger) -> BTreeSet<InodeId> {
 
 impl Succession {
     pub(super) fn new(ledger: Ledger, is_exclusive: bool) -> Self {
-        let (mut in_doubt, mut restoring) = (BTreeSet::new(), BTreeSet::new());
+        let mut in_doubt = BTreeSet::new();
+        let mut restoring = BTreeSet::new();
         let mut opened_by = HashMap::new();
         for record in ledger.inherited(None) {
             restoring.extend(record.cell());
@@ -144,11 +145,13 @@ impl Succession {
         if self.is_restored.load(Ordering::Acquire) {
             return Ok(());
         }
-        let (clock, mut restoring) = (SystemClock::default(), self.restoring.lock());
+        let clock = SystemClock::default();
+        let mut restoring = self.restoring.lock();
         while cell.map_or(!restoring.is_empty(), |cell| restoring.contains(&cell)) {
             interrupt::check()?;
             if clock.monotonic() >= limit {
-                let (after_ms, last) = (limit.as_millis() as u64, "the cell does not answer".into());
+                let after_ms = limit.as_millis() as u64;
+                let last = "the cell does not answer".into();
                 return Err(ClientError::GaveUp { what: "restore open files", after_ms, last });
             }
             self.restored.wait_for(&mut restoring, POLL_INTERVAL);
@@ -197,7 +200,8 @@ impl Router {
         let Some(client) = clients.first() else { return };
         // The last is tried first, so that a master that is down does not prolong the pause.
         let masters = [client.masters.watch().masters(), vec![client.masters.leader().0]].concat();
-        let (mut recorded, ledger) = (self.succession.masters.lock(), &self.succession.ledger);
+        let mut recorded = self.succession.masters.lock();
+        let ledger = &self.succession.ledger;
         if recorded.as_ref().is_none_or(|(known, _)| *known != masters) {
             let mut log = ledger.log(Topic::Masters);
             (0..).zip(masters.iter().rev()).for_each(|(rank, address)| log.push(rank, address.as_bytes()));

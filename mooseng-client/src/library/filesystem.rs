@@ -110,7 +110,8 @@ impl FileSystem {
 
     /// Connects with these settings. Fails if no leader answers within about 10 s.
     pub fn connect_with(options: ClientOptions) -> io::Result<Self> {
-        let (credentials, connection) = (Credentials::of_process()?, Connection::open(options)?);
+        let credentials = Credentials::of_process()?;
+        let connection = Connection::open(options)?;
         Ok(Self {
             _owner: Some(Arc::new(Owner(Arc::clone(&connection)))),
             connection,

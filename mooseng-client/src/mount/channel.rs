@@ -93,7 +93,8 @@ impl Channel {
 
     /// Sends a message. A failure means that the peer has ended, which both sides notice otherwise.
     pub(super) fn send(&self, message: &Message, files: &[BorrowedFd<'_>]) {
-        let (bytes, mut space) = (message.encode_to_vec(), [MaybeUninit::uninit(); ANCILLARY_BYTES]);
+        let bytes = message.encode_to_vec();
+        let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         ancillary.push(SendAncillaryMessage::ScmRights(files));
         if let Err(error) =
@@ -109,7 +110,8 @@ impl Channel {
 
     /// Waits for a message. Returns `None` once the peer has ended.
     pub(super) fn receive(&self) -> Option<(Message, Vec<OwnedFd>)> {
-        let (mut bytes, mut space) = (vec![0; MESSAGE_MAX], [MaybeUninit::uninit(); ANCILLARY_BYTES]);
+        let mut bytes = vec![0; MESSAGE_MAX];
+        let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let length = loop {
             match net::recvmsg(

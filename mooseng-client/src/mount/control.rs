@@ -169,7 +169,8 @@ pub fn upgrade_mount(path: &Path) -> Result<String> {
 /// Returns one mount point of each MooseNG file system.
 #[doc(hidden)]
 pub fn mount_points() -> Result<Vec<PathBuf>> {
-    let (entries, mut devices) = (mount_table::read()?, std::collections::BTreeSet::new());
+    let entries = mount_table::read()?;
+    let mut devices = std::collections::BTreeSet::new();
     let is_on_top =
         |entry: &mount_table::Entry| entries.iter().rfind(|it| it.point == entry.point) == Some(entry);
     let ours = entries.iter().filter(|it| it.is_mooseng && is_on_top(it) && devices.insert(&it.device));

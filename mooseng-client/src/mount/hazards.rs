@@ -40,7 +40,8 @@ pub(super) fn disable_file_leases() -> anyhow::Result<()> {
 /// Watches until the result is dropped.
 pub(super) fn watch(namespace: &Arc<Namespace>, place: &Place) -> io::Result<SyncSender<()>> {
     let (watching, ended) = sync_channel(0);
-    let (reported, device) = (Arc::clone(&namespace.resources().identity.hazards), place.device.clone());
+    let reported = Arc::clone(&namespace.resources().identity.hazards);
+    let device = place.device.clone();
     let is_reexport = namespace.options().reexport;
     // The kernel reads these settings once for each connection.
     let has_timeout = REQUEST_TIMEOUTS.into_iter().any(is_set);

@@ -41,7 +41,8 @@ fn has_leader(client: &Client) -> bool {
 
 impl Source for Monitor {
     fn collect(&self, samples: &mut Samples) {
-        let (shared, clients) = (self.namespace.resources(), self.namespace.clients());
+        let shared = self.namespace.resources();
+        let clients = self.namespace.clients();
         let rpc = shared.metrics.snapshot();
         rpc.export(Daemon::Mount.name(), samples);
         for (kind, latency) in self.calls.latencies() {

@@ -40,13 +40,16 @@ impl Server {
         supervisor: Option<&Arc<Channel>>,
     ) -> Result<Self> {
         namespace.resources().failure.abort_on_panic();
-        let (threads, (events, received)) = (Threads::default(), sync_channel(stop::EVENTS_MAX));
+        let threads = Threads::default();
+        let (events, received) = sync_channel(stop::EVENTS_MAX);
         let mut watched = Signals::new([SIGTERM, SIGINT]).context("watch signals")?;
-        let (signals, sender) = (watched.handle(), events.clone());
+        let signals = watched.handle();
+        let sender = events.clone();
         // If the queue is full, enough signals are already pending.
         threads
             .spawn("signals", move || watched.forever().for_each(|_| drop(sender.try_send(Event::Signal))))?;
-        let (router, namespace) = (Router::new(Arc::clone(namespace), mounted), Arc::clone(namespace));
+        let router = Router::new(Arc::clone(namespace), mounted);
+        let namespace = Arc::clone(namespace);
         Ok(Self { namespace, router, supervisor: supervisor.cloned(), threads, events, received, signals })
     }
 
@@ -70,13 +73,15 @@ impl Server {
             self.router.restore()?;
         }
         if let Some(supervisor) = self.supervisor.clone() {
-            let (asked, router) = (Arc::clone(&supervisor), Arc::clone(&self.router));
+            let asked = Arc::clone(&supervisor);
+            let router = Arc::clone(&self.router);
             router.succession.upgrades.connect(Box::new(move || asked.tell(Kind::Upgrade, "")), outcome);
             supervisor.tell(Kind::Serving, "");
             self.threads.spawn("supervised", move || obey(&supervisor, &router))?;
         }
-        let (monitored, router, events) =
-            (Arc::clone(&self.router), Arc::clone(&self.router), self.events.clone());
+        let monitored = Arc::clone(&self.router);
+        let router = Arc::clone(&self.router);
+        let events = self.events.clone();
         self.threads.spawn("fuse-monitor", move || monitored.monitor())?;
         Ok(self.threads.spawn("fuse", move || {
             let outcome = session.run();
@@ -94,7 +99,8 @@ impl Server {
     /// Returns when the mount has ended.
     pub(super) fn wait(self, place: Place, endpoint: &Endpoint, stop_limits: stop::Limits) -> Result<()> {
         let Self { namespace, router, supervisor, .. } = self;
-        let (calls, kernel_features) = (router.calls(), router.kernel_features());
+        let calls = router.calls();
+        let kernel_features = router.kernel_features();
         log_features(&kernel_features);
         endpoint.attach(Arc::new(Monitor { namespace: Arc::clone(&namespace), calls, kernel_features }));
         let _watching = hazards::watch(&namespace, &place)

@@ -43,8 +43,8 @@ impl Source {
     /// Finds the directory to mount, from the root of the export if there is one. Symbolic links are not followed: their targets depend on the mount point.
     /// The directories that lead to a junction come from the cell map, so they need no leader.
     pub(super) fn resolve(&self, namespace: &Namespace) -> anyhow::Result<InodeId> {
-        let (mut directory, mut path) =
-            (namespace.root().context("find the cell of the export")?, String::new());
+        let mut directory = namespace.root().context("find the cell of the export")?;
+        let mut path = String::new();
         for name in &self.subdirectory {
             path = format!("{path}/{name}");
             let name = FileName::parse(name.as_bytes()).with_context(|| format!("subdirectory {path:?}"))?;

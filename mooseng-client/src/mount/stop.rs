@@ -107,8 +107,10 @@ impl Mount {
         let mount = Arc::new(self);
         let clock = mount.namespace.clock();
         let (disconnected, connection) = sync_channel(1);
-        let (mut unstarted, mut deadline) = (Some((events, connection)), Deadline::default());
-        let (mut served, mut saved) = (Ok(()), None);
+        let mut unstarted = Some((events, connection));
+        let mut deadline = Deadline::default();
+        let mut served = Ok(());
+        let mut saved = None;
         loop {
             let remaining = deadline.at.map_or(Duration::MAX, |at| at.saturating_sub(clock.monotonic()));
             let event = match pending.pop_front() {
@@ -139,7 +141,8 @@ impl Mount {
                     None => daemon::notify("STOPPING=1"),
                 }
                 mount.calls.enter(Phase::ReadOnly);
-                let (mount, is_mounted) = (Arc::clone(&mount), deadline.first_signal.is_some());
+                let mount = Arc::clone(&mount);
+                let is_mounted = deadline.first_signal.is_some();
                 threads.spawn("stop", move || {
                     // The receiver is gone if the deadline has passed.
                     drop(events.send(Event::Saved(mount.save(is_mounted, &connection))));

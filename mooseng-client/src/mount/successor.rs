@@ -36,7 +36,8 @@ pub(super) fn run(
 ) -> Result<()> {
     let setup = Setup::read(&message.setup)?;
     let [device, records, pages] = files.try_into().map_err(|_| anyhow!("the supervisor sent no ledger"))?;
-    let (shared, mut options) = (Memory::open([records, pages])?, setup.options()?);
+    let shared = Memory::open([records, pages])?;
+    let mut options = setup.options()?;
     daemon::start_logging(options.config.json_logs);
     daemon::raise_open_files();
     memory::shield();
@@ -83,13 +84,16 @@ fn reconnect(
     device: BorrowedFd<'_>,
     ledger: &Ledger,
 ) -> Result<Arc<Namespace>> {
-    let (clock, stand_in) = (SystemClock::default(), StandIn::new(device, setup.mounted().root, ledger)?);
+    let clock = SystemClock::default();
+    let stand_in = StandIn::new(device, setup.mounted().root, ledger)?;
     let attempt = || Namespace::connect_with_ledger(options.clone(), setup.key(), ledger.clone());
     let retry = || {
         clock.sleep(RECONNECT_PAUSE);
         attempt()
     };
-    let (mut outcome, mut logged, mut has_read) = (attempt(), String::new(), false);
+    let mut outcome = attempt();
+    let mut logged = String::new();
+    let mut has_read = false;
     while let Err(error) = &outcome {
         let programs_wait = match error {
             ClientError::GaveUp { .. } => clock.monotonic() < Duration::from_millis(options.config.retry_ms),
@@ -118,7 +122,8 @@ fn rehearse(setup: &Setup, options: &ClientOptions) -> Result<()> {
 }
 
 fn await_exit(process: u32) {
-    let (clock, pid) = (SystemClock::default(), Pid::from_raw(process.cast_signed()));
+    let clock = SystemClock::default();
+    let pid = Pid::from_raw(process.cast_signed());
     while pid.is_some_and(|pid| test_kill_process(pid).is_ok()) && clock.monotonic() < EXIT_MAX {
         clock.sleep(POLL_INTERVAL);
     }

@@ -79,7 +79,8 @@ struct Supervisor {
 /// Runs workers with these arguments until the mount has ended, and returns the exit code of the last.
 pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
     memory::shield();
-    let (stops, upgrades) = (watch(&[SIGTERM, SIGINT])?, watch(&[SIGUSR2])?);
+    let stops = watch(&[SIGTERM, SIGINT])?;
+    let upgrades = watch(&[SIGUSR2])?;
     // If the caller has left this signal ignored, the kernel discards the workers' exit statuses.
     signal_hook::flag::register(SIGCHLD, Arc::default())?;
     let program = Program::own().context("find this program")?;
@@ -182,7 +183,8 @@ impl Supervisor {
                 self.refuse_upgrade(&message.text)
             }
             Kind::Serving => {
-                (self.is_serving, self.upgrade) = (true, Upgrade::None);
+                self.is_serving = true;
+                self.upgrade = Upgrade::None;
                 if self.is_stopping {
                     self.worker.signal(Signal::TERM);
                 }
@@ -209,7 +211,8 @@ impl Supervisor {
             tracing::error!(%error, "failed to go to the background; unmounting");
             self.stop();
         }
-        (self.setup, self.files) = (setup, files.collect());
+        self.setup = setup;
+        self.files = files.collect();
         daemon::notify("READY=1");
     }
 
@@ -223,7 +226,9 @@ impl Supervisor {
 
     /// Sends a new worker the setup and its descriptors.
     fn brief(&self, worker: &Worker, kind: Kind, text: &str) {
-        let (setup, generation, predecessor) = (self.setup.clone(), self.generation, self.worker.id());
+        let setup = self.setup.clone();
+        let generation = self.generation;
+        let predecessor = self.worker.id();
         let message = Message { setup, generation, predecessor, ..Message::new(kind, text) };
         worker.channel.send(&message, &self.files.iter().map(AsFd::as_fd).collect::<Vec<_>>());
     }
@@ -249,7 +254,8 @@ impl Supervisor {
     }
 
     fn follow_upgrade(&mut self) {
-        let (now, installed) = (self.clock.monotonic(), self.installed.display());
+        let now = self.clock.monotonic();
+        let installed = self.installed.display();
         if let Some(since) = self.handed_over {
             return self.worker.kill_if_stopped(now.saturating_sub(since));
         }
@@ -301,8 +307,8 @@ impl Supervisor {
         let (successor, outcome) = match std::mem::replace(&mut self.upgrade, Upgrade::None) {
             Upgrade::Prepared(candidate, program) if self.handed_over.is_some() => {
                 self.previous = Some(std::mem::replace(&mut self.program, program));
-                (self.upgrade, self.crashes) =
-                    (Upgrade::TakingOver(self.clock.monotonic() + TAKE_OVER_MAX), 0);
+                self.upgrade = Upgrade::TakingOver(self.clock.monotonic() + TAKE_OVER_MAX);
+                self.crashes = 0;
                 (candidate, "")
             }
             Upgrade::TakingOver(_) => {
@@ -326,7 +332,9 @@ impl Supervisor {
         self.generation += 1;
         self.brief(&successor, Kind::TakeOver, outcome);
         self.ended.push(std::mem::replace(&mut self.worker, successor));
-        (self.started, self.is_serving, self.handed_over) = (self.clock.monotonic(), false, None);
+        self.started = self.clock.monotonic();
+        self.is_serving = false;
+        self.handed_over = None;
         Ok(())
     }
 

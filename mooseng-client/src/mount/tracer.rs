@@ -23,7 +23,8 @@ impl Tracer {
 
     /// Returns a `TracePage` from a call on. The mount records calls for as long as it is asked every few seconds.
     pub fn page<R: prost::Message + Default>(&self, recording: u64, from: u64) -> Result<R, ControlError> {
-        let (name, mut value) = (format!("{TRACE}{recording}.{from}"), vec![0; VALUE_MAX]);
+        let name = format!("{TRACE}{recording}.{from}");
+        let mut value = vec![0; VALUE_MAX];
         let length = match retry_on_intr(|| rustix::fs::getxattr(&self.point, &name, &mut value[..])) {
             Err(Errno::NODATA | Errno::OPNOTSUPP) => {
                 return Err(locate(&self.point).err().unwrap_or(ControlError::Unsupported));

@@ -221,7 +221,8 @@ impl MetaCache {
     }
 
     fn end(&mut self) {
-        (self.since, self.until) = (None, Duration::ZERO);
+        self.since = None;
+        self.until = Duration::ZERO;
         let objects = std::mem::take(&mut self.objects);
         self.entry_count = 0;
         if self.kernel_leases > 0 {

@@ -425,7 +425,8 @@ impl File {
     }
 
     fn lease_of(&mut self, index: ChunkIndex) -> &mut WriteLease {
-        let (number, timers) = (&mut self.lease_count, self.timers);
+        let number = &mut self.lease_count;
+        let timers = self.timers;
         self.leases.entry(index).or_insert_with(|| {
             *number += 1;
             let mut lease = WriteLease::new(*number);

@@ -32,7 +32,8 @@ impl AckChannel {
 
     /// Returns a function that sends an acknowledgement without waiting for the reply; `None` without a connection.
     pub(crate) fn sender<R: Rpc>(&self) -> Option<impl FnOnce(&R) + Send + use<R>> {
-        let (metrics, mux) = (Arc::clone(&self.metrics), self.mux.get()?.upgrade()?);
+        let metrics = Arc::clone(&self.metrics);
+        let mux = self.mux.get()?.upgrade()?;
         let failure = Arc::clone(&self.failure);
         Some(move |request: &R| {
             if failure.has_occurred() {

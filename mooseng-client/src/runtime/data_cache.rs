@@ -223,7 +223,8 @@ fn consume(pieces: &mut Pieces, key: PieceKey, range: Range<u64>, now: Duration)
     let inside =
         range.start.checked_sub(piece.range.start)? as usize..(range.end - piece.range.start) as usize;
     let data = data.slice_ref(data.get(inside)?);
-    (piece.unread, piece.used) = (piece.unread.saturating_sub(data.len() as u64), now);
+    piece.unread = piece.unread.saturating_sub(data.len() as u64);
+    piece.used = now;
     if piece.unread == 0 {
         pieces.remove(&key);
     }
@@ -375,7 +376,8 @@ mod tests {
             let inode = CellId::from_raw(cell).root();
             (0..9).filter_map(|number| cache.claim_one(PieceKey { inode, state: 0, number })).collect()
         };
-        let (stalled, healthy) = (claim_all(1), claim_all(2));
+        let stalled = claim_all(1);
+        let healthy = claim_all(2);
         assert_eq!((stalled.len(), healthy.len()), (4, 2));
     }
 }

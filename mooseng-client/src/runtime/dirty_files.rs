@@ -122,7 +122,8 @@ impl DirtyFileQueue {
         is_delegated: impl FnOnce() -> bool,
     ) -> bool {
         let clock = &self.shared.clock;
-        let (mut state, until) = (self.shared.state.lock(), clock.monotonic() + PLACE_WAIT);
+        let mut state = self.shared.state.lock();
+        let until = clock.monotonic() + PLACE_WAIT;
         while state.files.is_full_for(bytes) && !state.files.holds(inode) {
             queue.expedite(|_| true);
             let left = until.saturating_sub(clock.monotonic());

@@ -40,14 +40,17 @@ impl Confinement {
         if identity.credentials.node().identity().is_none_or(|it| it.subject.export == 0) {
             return Ok(None);
         }
-        let (begun, caller, mut last) = (clock.monotonic(), identity.caller_of_masters(0, 0), String::new());
+        let begun = clock.monotonic();
+        let caller = identity.caller_of_masters(0, 0);
+        let mut last = String::new();
         let ask = |address: &str| -> std::result::Result<_, CallError> {
             let (mut stream, _) = FrameStream::connect(address, &caller, ATTEMPT_TIMEOUT)?;
             stream.call(&pb::GetExportRequest {}, &[], ATTEMPT_TIMEOUT)
         };
         loop {
             // One master may refuse only because it lacks a new export, so all are asked.
-            let (mut refusals, mut is_denied) = (0, false);
+            let mut refusals = 0;
+            let mut is_denied = false;
             for address in masters {
                 interrupt::check()?;
                 match ask(address) {

@@ -122,7 +122,8 @@ impl JobQueue for Schedule {
         self.lanes[lane as usize].remove(&(due, inode));
         self.files.insert(inode, None);
         if lane == Lane::Stalled {
-            (self.retrying, self.retried) = (self.retrying + 1, now);
+            self.retrying = self.retrying + 1;
+            self.retried = now;
         }
         Some(Job::File(inode, lane))
     }
@@ -151,7 +152,8 @@ impl WriteBackQueue {
             log_at: Duration::ZERO,
             clock,
         };
-        let (pool, slack) = (ThreadPool::on(failure.threads(), "write-back", THREADS, schedule), expire / 4);
+        let pool = ThreadPool::on(failure.threads(), "write-back", THREADS, schedule);
+        let slack = expire / 4;
         Self { pool, start_age: expire.saturating_sub(slack), slack }
     }
 

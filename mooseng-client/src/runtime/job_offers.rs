@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn caller_cannot_name_a_source_or_use_the_offer_of_another() {
-        let (mut offers, [here, source]) = (Offers::default(), [5, 6].map(InodeId::from_raw));
+        let mut offers = Offers::default();
+        let [here, source] = [5, 6].map(InodeId::from_raw);
         let task = Task::Clone(schema::CloneTask { source_directory: 9, ..Default::default() });
         let request = schema::TreeJobRequest { directory: 5, task: Some(task), ..Default::default() };
         let source_of = |offers: &Offers, key, directory| match offers.request(key, directory)?.task? {

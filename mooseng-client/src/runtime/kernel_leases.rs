@@ -114,7 +114,8 @@ impl KernelLeases {
     ) {
         let RecalledInodes { inodes, open, longest_wait } = recalled;
 
-        let (pass, until) = (meta_cache.pass_needed(), meta_cache.now() + WAIT_MAX);
+        let pass = meta_cache.pass_needed();
+        let until = meta_cache.now() + WAIT_MAX;
         let waiting = self.waiting.load(Ordering::Acquire);
         if waiting == 0 && open.is_empty() && meta_cache.await_pass(pass, Duration::ZERO) {
             return ack();
@@ -123,8 +124,10 @@ impl KernelLeases {
             return;
         }
         self.waiting.fetch_add(1, Ordering::AcqRel);
-        let (kernel, pages) = (Arc::clone(&self.kernel), Arc::clone(&self.pages));
-        let (meta_cache, waiting) = (Arc::clone(meta_cache), Arc::clone(&self.waiting));
+        let kernel = Arc::clone(&self.kernel);
+        let pages = Arc::clone(&self.pages);
+        let meta_cache = Arc::clone(meta_cache);
+        let waiting = Arc::clone(&self.waiting);
         let early_ack = Arc::clone(&self.early_ack);
         // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
@@ -254,7 +257,8 @@ mod tests {
         unlock_after: &str,
     ) -> Vec<&'static str> {
         let meta_cache = Arc::new(SharedCache::new(IN_FLIGHT, Arc::clone(clock) as _));
-        let ((unlock, unlocked), (ack, events)) = (sync_channel(1), sync_channel(1000));
+        let (unlock, unlocked) = sync_channel(1);
+        let (ack, events) = sync_channel(1000);
         let kernel = Locked { unlocked: Mutex::new(unlocked), ack: ack.clone() };
         let kernel_leases = KernelLeases::start(Arc::new(kernel), Arc::default()).unwrap();
         meta_cache.kernel_lease_renamed(&[(InodeId::ROOT, b"moved")]);
@@ -262,7 +266,8 @@ mod tests {
         let longest_wait = Box::new(move || sender.send("waits").map(|()| waited).unwrap());
         let recalled = RecalledInodes { inodes: vec![InodeId::from_raw(7)], open: Vec::new(), longest_wait };
         kernel_leases.queue_ack(recalled, &meta_cache, move || ack.send("confirmed").unwrap());
-        let (mut order, mut unlock) = (Vec::new(), Some(unlock));
+        let mut order = Vec::new();
+        let mut unlock = Some(unlock);
         std::thread::scope(|scope| {
             scope.spawn(|| kernel_leases.run_invalidator(&meta_cache));
             while !(order.contains(&"name") && order.contains(&"confirmed")) {
@@ -289,14 +294,16 @@ mod tests {
 
     #[test]
     fn ack_waits_longer_for_pages() {
-        let (clock, pages, file) =
-            (Arc::<StoppableClock>::default(), Arc::<StalePages>::default(), InodeId::from_raw(7));
+        let clock = Arc::<StoppableClock>::default();
+        let pages = Arc::<StalePages>::default();
+        let file = InodeId::from_raw(7);
         let meta_cache = Arc::new(SharedCache::new(IN_FLIGHT, Arc::clone(&clock) as _));
         let (ack, events) = sync_channel(1000);
         let kernel = Locked { unlocked: Mutex::new(sync_channel(1).1), ack: ack.clone() };
         pages.listen();
         pages.note(file);
-        let (kernel_leases, sender) = (KernelLeases::start(Arc::new(kernel), pages).unwrap(), ack.clone());
+        let kernel_leases = KernelLeases::start(Arc::new(kernel), pages).unwrap();
+        let sender = ack.clone();
         let waits = Mutex::new(vec![PAGES_PATIENCE * DEADLOCKED, DEADLOCKED]);
         let longest_wait =
             Box::new(move || sender.send("waits").map(|()| waits.lock().pop().unwrap()).unwrap());

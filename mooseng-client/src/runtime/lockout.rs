@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn only_lasting_refusals_lock_out_and_a_leader_ends_it() {
-        let (lockout, at) = (Lockout::default(), Duration::from_millis);
+        let lockout = Lockout::default();
+        let at = Duration::from_millis;
         assert!(!lockout.refused(at(0), "stale") && !lockout.refused(at(999), "stale"));
         assert!(lockout.is_refused() && lockout.check().is_ok());
         lockout.admitted();

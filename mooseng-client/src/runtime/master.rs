@@ -347,7 +347,8 @@ impl MasterClient {
         };
         let sent = self.clock.unsuspended();
         let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).0?;
-        let (old, timeout) = (self.session().id, Duration::from_millis(reply.timeout_ms.max(300).into()));
+        let old = self.session().id;
+        let timeout = Duration::from_millis(reply.timeout_ms.max(300).into());
         self.set_supports_packed(reply.packed);
         self.cell().gate.set_refused(reply.cell_read_only);
         self.credits.lock().void();
@@ -439,7 +440,8 @@ impl MasterClient {
             }
         };
         let send = |session: &Session| {
-            let (start, mut left) = (self.clock.monotonic(), limit);
+            let start = self.clock.monotonic();
+            let mut left = limit;
             loop {
                 let (result, in_doubt) = send_once(session, left);
                 left = limit.after(self.clock.monotonic().saturating_sub(start));

@@ -146,7 +146,8 @@ impl SharedCache {
 
     /// Records that the kernel is receiving a negative entry.
     pub(crate) fn kernel_lease_negative(&self, directory: InodeId, name: &[u8]) -> bool {
-        let (now, wall) = (self.now(), self.clock.wall());
+        let now = self.now();
+        let wall = self.clock.wall();
         let is_leased = self.enter().kernel_lease_negative(directory, name, now, wall);
         if is_leased {
             self.kernel_log.lock().push(directory, name);
@@ -317,7 +318,8 @@ impl SharedCache {
 
     /// Whether this client has changed any of these since `requested_at`.
     pub(crate) fn is_any_changed_since(&self, inodes: &[InodeId], requested_at: RequestStamp) -> bool {
-        let (cache, now) = (self.enter(), self.now());
+        let cache = self.enter();
+        let now = self.now();
         inodes.iter().any(|inode| cache.is_changed_since(*inode, requested_at, now))
     }
 

@@ -65,7 +65,8 @@ impl RpcMetrics {
         request: &R,
         done: impl FnOnce(Result<R::Reply, CallError>) + Send + 'static,
     ) {
-        let (this, server) = (Arc::clone(self), mux.peer().to_owned());
+        let this = Arc::clone(self);
+        let server = mux.peer().to_owned();
         let trace = self.enter::<R>(Link::to(&server));
         mux.start(request, &[], move |result| {
             this.leave(trace, Link::to(&server), Outcome::of(&result));

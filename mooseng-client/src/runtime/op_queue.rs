@@ -336,7 +336,8 @@ impl SharedOpQueue {
             if state.closed || !is_alive() {
                 return None;
             }
-            let (since, now) = (fences(), self.meta_cache.stamp());
+            let since = fences();
+            let now = self.meta_cache.stamp();
             state.changes.expire_numbers(now.at);
             let due = if now.at < state.paused_until {
                 Some(state.paused_until)

@@ -10,7 +10,8 @@ const THREADS_MAX: usize = 16;
 
 /// Runs `work` for each item, up to the first error.
 pub(crate) fn try_for_each<T: Sync>(items: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
-    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let next = AtomicUsize::new(0);
+    let failure = OnceLock::new();
     let run = || {
         while failure.get().is_none()
             && let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed))

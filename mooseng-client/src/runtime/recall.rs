@@ -92,7 +92,8 @@ impl RecallHandler {
 
     /// Returns a function that starts the deferred commits of these inodes and then runs `next`.
     fn after_commits(&self, inodes: Vec<InodeId>, next: Ack) -> Ack {
-        let (commits, on_commit_due) = (Arc::clone(&self.commits), Arc::clone(&self.on_commit_due));
+        let commits = Arc::clone(&self.commits);
+        let on_commit_due = Arc::clone(&self.on_commit_due);
         Box::new(move || {
             if commits.queue_ack(&inodes, next) {
                 on_commit_due();
@@ -101,7 +102,8 @@ impl RecallHandler {
     }
 
     fn invalidate_client(&self, recall: &pb::Forget) {
-        let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.stamp());
+        let mut cache = self.meta_cache.enter();
+        let now = self.meta_cache.stamp();
         invalidations(recall).for_each(|change| cache.apply_invalidation(change, now.stamp, now.at));
     }
 
@@ -117,7 +119,8 @@ impl RecallHandler {
 
     /// Returns a function that flushes what is buffered for these inodes and then sends `ack`.
     fn after_flush(&self, recall: &pb::Forget, inodes: Vec<InodeId>, ack: Ack) -> Ack {
-        let (dirty_files, op_queue) = (Arc::clone(&self.dirty_files), Arc::clone(&self.op_queue));
+        let dirty_files = Arc::clone(&self.dirty_files);
+        let op_queue = Arc::clone(&self.op_queue);
         let id = (recall.read_epoch, recall.number);
         Box::new(move || {
             let queue = Arc::clone(&op_queue);
@@ -128,7 +131,8 @@ impl RecallHandler {
 
     /// Returns a function that completes and sends the acknowledgement.
     fn acknowledgement(&self, reply: pb::AcknowledgeForgetRequest) -> Option<Ack> {
-        let (send, dirty_files) = (self.channel.sender()?, Arc::downgrade(&self.dirty_files));
+        let send = self.channel.sender()?;
+        let dirty_files = Arc::downgrade(&self.dirty_files);
         let op_queue = Arc::downgrade(&self.op_queue);
         Some(Box::new(move || {
             let queues = dirty_files.upgrade().zip(op_queue.upgrade());

@@ -109,7 +109,8 @@ impl Trace {
         };
         let names =
             arguments.iter().take(shown).map(|it| Bytes::copy_from_slice(&it[..it.len().min(NAME_MAX)]));
-        let ((offset, length), names) = (range.unzip(), names.collect());
+        let (offset, length) = range.unzip();
+        let names = names.collect();
         let call = TracedCall {
             call: name.into(),
             thread,

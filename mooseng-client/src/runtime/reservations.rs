@@ -91,7 +91,8 @@ impl SharedReservations {
     /// Returns an id for `bytes` of data, and reserves more if there is none. `None` if the masters provide none.
     pub(crate) fn take(&self, class: ClassId, bytes: usize) -> Option<HeldSlot> {
         for _ in 0..REQUESTS_MAX {
-            let (mut pool, now) = (self.enter(), self.masters.now());
+            let mut pool = self.enter();
+            let now = self.masters.now();
             if pool.is_paused(class, now) {
                 return None;
             }

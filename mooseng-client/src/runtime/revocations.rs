@@ -133,7 +133,8 @@ impl Revocations {
             return Ok(());
         }
         let mut state = self.state.lock();
-        let (heard, mut waited) = (state.heard, Duration::ZERO);
+        let heard = state.heard;
+        let mut waited = Duration::ZERO;
         while state.handled < heard {
             interrupt::check()?;
             if waited >= limit || !state.is_served {
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn fence_hits_only_earlier_changes_of_its_subjects() {
-        let (revocations, [file, other]) = (Revocations::default(), [7, 8].map(InodeId::from_raw));
+        let revocations = Revocations::default();
+        let [file, other] = [7, 8].map(InodeId::from_raw);
         let [holder, unrelated] = [1, 2].map(|process| Program { process: Some(process), uid: None });
         let subjects = [
             Subject::Locks(file),

@@ -188,7 +188,9 @@ impl<Q: JobQueue> ThreadPool<Q> {
 
     /// Parks this thread until it must look at the queue. Returns `None` if it has left the pool instead.
     fn rest<'a>(&'a self, mut queue: QueueGuard<'a, Q>) -> Option<QueueGuard<'a, Q>> {
-        let (me, mut trim, mut idle) = (std::thread::current(), IdleTrim::default(), Duration::ZERO);
+        let me = std::thread::current();
+        let mut trim = IdleTrim::default();
+        let mut idle = Duration::ZERO;
         queue.state.idle.push(me.clone());
         while let Some(place) = queue.state.idle.iter().rposition(|thread| thread.id() == me.id()) {
             let is_watching = place + 1 == queue.state.idle.len();
@@ -248,7 +250,8 @@ impl<Q: JobQueue> QueueGuard<'_, Q> {
     }
 
     fn spawn(&mut self) -> io::Result<()> {
-        let (pool, name) = (self.pool.clone(), self.pool.0.name);
+        let pool = self.pool.clone();
+        let name = self.pool.0.name;
         let started = self.pool.0.threads.spawn(name, move || pool.work());
         match &started {
             Ok(()) => (self.state.threads, self.state.woken) = (self.state.threads + 1, self.state.woken + 1),

@@ -79,8 +79,12 @@ impl Trace {
         }
         let Some(suppressed) = limit.lock().admit(now) else { return };
         // The span is usually disabled, so the warning repeats its fields.
-        let (id, kind, server, local) = (self.id, self.kind, link.server, link.local());
-        let (waited_ms, pending) = (waited.as_millis() as u64, outcome.is_none());
+        let id = self.id;
+        let kind = self.kind;
+        let server = link.server;
+        let local = link.local();
+        let waited_ms = waited.as_millis() as u64;
+        let pending = outcome.is_none();
         tracing::warn!(id, kind, server, local, waited_ms, pending, suppressed, "slow request");
     }
 }

@@ -78,7 +78,8 @@ impl WriteGate {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.access, access) != access {
             // One attempt that follows another must also let the kernel write back.
-            (state.is_holding, state.flushed) = (false, None);
+            state.is_holding = false;
+            state.flushed = None;
             state.is_refused &= matches!(access, Access::Flushing(_));
             self.changed.notify_all();
         }

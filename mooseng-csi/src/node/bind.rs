@@ -104,7 +104,8 @@ pub(super) fn publish(shared: &Path, path: &str, target: &Path, wanted: Restrict
 
 /// A pod may have put a symbolic link on the way to a static volume, so none is followed.
 fn open_below(root: &OwnedFd, path: &str) -> Result<OwnedFd, Status> {
-    let (flags, resolve) = (DIRECTORY - OFlags::NOFOLLOW, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+    let flags = DIRECTORY - OFlags::NOFOLLOW;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     match rustix::fs::openat2(root, format!(".{path}"), flags, Mode::empty(), resolve) {
         Err(Errno::LOOP) => {
             Err(Status::invalid_argument(format!("{path:?} contains a symbolic link: give its target")))

@@ -85,7 +85,8 @@ fn send(server: &Server, authorities: &Path, request: &str) -> Result<String> {
     let socket = server.connect()?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.set_write_timeout(Some(TIMEOUT))?;
-    let (mut stream, mut start) = (StreamOwned::new(tls, &socket), [0; "HTTP/1.1 200".len()]);
+    let mut stream = StreamOwned::new(tls, &socket);
+    let mut start = [0; "HTTP/1.1 200".len()];
     stream.write_all(request.as_bytes())?;
     stream.flush()?;
     stream.read_exact(&mut start)?;

@@ -26,7 +26,8 @@ impl Pages {
     /// # Panics
     /// If the kernel is out of memory, like an allocator.
     pub(super) fn new(length: usize) -> Self {
-        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: a new anonymous mapping at an address of the kernel's choice affects no existing memory.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), length, access, flags, -1, 0) };
         match NonNull::new(start.cast::<u8>()) {

@@ -37,7 +37,8 @@ impl CacheBypass {
             .unwrap_or(0);
         let first = self.started & bit == 0;
         if first {
-            (self.started, self.last) = (self.started | bit, now);
+            self.started = self.started | bit;
+            self.last = now;
         }
         first
     }
@@ -49,7 +50,8 @@ mod tests {
 
     #[test]
     fn reread_within_a_minute_uses_the_cache() {
-        let (mut bypass, at) = (CacheBypass::default(), Duration::from_secs);
+        let mut bypass = CacheBypass::default();
+        let at = Duration::from_secs;
         // Parallel reads arrive in any order.
         for piece in [0, 2, 1, 63] {
             assert!(bypass.admit(at(100), piece * READ_MAX, READ_MAX));

@@ -12,7 +12,9 @@ use super::{Disk, DiskFile, OpenMode};
 #[doc(hidden)]
 #[expect(clippy::unwrap_used, reason = "called by tests only; a panic reports the failure")]
 pub fn check_contract(disk: &dyn Disk, dir: &Path) {
-    let (a, b, sub) = (dir.join("a"), dir.join("b"), dir.join("x/y"));
+    let a = dir.join("a");
+    let b = dir.join("b");
+    let sub = dir.join("x/y");
     assert_eq!(disk.open(&a, OpenMode::Read).unwrap_err().kind(), io::ErrorKind::NotFound);
     let file = disk.open(&a, OpenMode::CreateNew).unwrap();
     assert_eq!(disk.open(&a, OpenMode::CreateNew).unwrap_err().kind(), io::ErrorKind::AlreadyExists);

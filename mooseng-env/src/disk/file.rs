@@ -213,7 +213,8 @@ impl DiskFile for FsFile {
     }
 
     fn punch_hole(&self, offset: u64, length: usize) -> io::Result<()> {
-        let (flags, end) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset + length as u64);
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let end = offset + length as u64;
         match rustix::io::retry_on_intr(|| rustix::fs::fallocate(&self.file, flags, offset, length as u64)) {
             Ok(()) if self.len()? < end => self.set_len(end),
             Err(rustix::io::Errno::OPNOTSUPP) => self.write_all_at(&vec![0; length], offset),

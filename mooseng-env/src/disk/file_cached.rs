@@ -26,7 +26,8 @@ struct Pages {
 
 /// Returns how many bytes of a range of `file` are in the page cache, in whole pages; `None` before Linux 6.5.
 pub(super) fn cached_bytes(file: &File, offset: u64, length: u64) -> Option<u64> {
-    let (range, mut pages) = (Range { offset, length }, Pages::default());
+    let range = Range { offset, length };
+    let mut pages = Pages::default();
     // SAFETY: the descriptor is open for the duration of the borrow; the kernel reads `range` and writes `pages`, which live longer and
     // have the layout of `struct cachestat_range` and `struct cachestat` in linux/mman.h.
     let result =

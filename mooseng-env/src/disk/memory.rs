@@ -403,7 +403,8 @@ mod tests {
 
     #[test]
     fn failed_writeback_loses_data_and_is_reported_once() {
-        let (disk, path) = (MemoryDisk::new(1 << 20), Path::new("/a"));
+        let disk = MemoryDisk::new(1 << 20);
+        let path = Path::new("/a");
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         file.write_all_at(b"old", 0).unwrap();
         file.sync_data().unwrap();
@@ -423,7 +424,8 @@ mod tests {
 
     #[test]
     fn kill_keeps_earlier_writes_and_tears_the_last() {
-        let (disk, path) = (MemoryDisk::new(1 << 20), Path::new("/a"));
+        let disk = MemoryDisk::new(1 << 20);
+        let path = Path::new("/a");
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         disk.kill_after(1);
         file.write_all_at(&[1; 4096], 0).unwrap();

@@ -91,7 +91,8 @@ impl Pages {
         let mut numbers: Vec<usize> = self.pages.keys().chain(newer.pages.keys()).copied().collect();
         numbers.sort_unstable();
         numbers.dedup();
-        let (mut old, mut new) = (vec![0; size], vec![0; size]);
+        let mut old = vec![0; size];
+        let mut new = vec![0; size];
         for start in numbers.iter().flat_map(|page| (page * PAGE..(page + 1) * PAGE).step_by(size)) {
             let end = shared.min(start + size);
             if start >= end {
@@ -118,7 +119,8 @@ mod tests {
         fn pages_match_vec_model(
             steps in prop::collection::vec((0..3u8, 0..20_000usize, 1..6000usize), 1..30),
         ) {
-            let (mut pages, mut model) = (Pages::default(), Vec::new());
+            let mut pages = Pages::default();
+            let mut model = Vec::new();
             for (number, (what, at, count)) in steps.into_iter().enumerate() {
                 let byte = if what == 1 { 0 } else { number as u8 + 1 };
                 if what == 0 {

@@ -36,7 +36,8 @@ pub(super) struct LateServer {
 
 impl LateServer {
     pub(super) fn start(listen: String, router: Router) -> Self {
-        let ((stop, stopped), threads) = (sync_channel(0), Threads::default());
+        let (stop, stopped) = sync_channel(0);
+        let threads = Threads::default();
         let wait = move || {
             let mut server = None;
             while stopped.recv_timeout(RETRY_PAUSE) == Err(RecvTimeoutError::Timeout) {

@@ -9,7 +9,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 pub(super) fn encode(samples: Samples) -> Result<String, fmt::Error> {
-    let (mut registry, mut text) = (Registry::default(), String::new());
+    let mut registry = Registry::default();
+    let mut text = String::new();
     registry.register_collector(Box::new(Scrape(samples)));
     prometheus_text::encode(&mut text, &registry)?;
     Ok(text)

@@ -67,7 +67,9 @@ impl<R: Read> Archive<R> {
         let rows = self.rows(&page.rows).ok_or(Damaged("a page has malformed rows"))?;
         self.number += 1;
         if page.last {
-            (self.cells_done, self.number, self.last_key) = (self.cells_done + 1, 0, Bytes::new());
+            self.cells_done = self.cells_done + 1;
+            self.number = 0;
+            self.last_key = Bytes::new();
         }
         Ok(Some(Page { cell, rows, is_last: page.last }))
     }
@@ -75,7 +77,8 @@ impl<R: Read> Archive<R> {
     fn rows(&mut self, compressed: &[u8]) -> Option<Vec<(Bytes, Bytes)>> {
         let mut plain = Vec::new();
         let length = DeflateDecoder::new(compressed).take(BODY_MAX as u64).read_to_end(&mut plain).ok()?;
-        let (mut plain, mut rows) = (Bytes::from(plain), Vec::new());
+        let mut plain = Bytes::from(plain);
+        let mut rows = Vec::new();
         while !plain.is_empty() {
             let key = part(&mut plain, KEY_MAX).filter(|key| *key > self.last_key)?;
             self.last_key = key.clone();

@@ -55,7 +55,9 @@ fn copy_cell(
 ) -> anyhow::Result<()> {
     sink.begin_cell(masters, cell, &backup.id);
     let mut request = pb::ExportMetadataRequest { id: backup.id.clone(), ..Default::default() };
-    let (mut masters, mut objects, mut expected) = (masters.to_vec(), 0, 0);
+    let mut masters = masters.to_vec();
+    let mut objects = 0;
+    let mut expected = 0;
     loop {
         let (master, reply) =
             fetch(nodes, &masters, cell, &request).with_context(|| format!("read {cell}"))?;
@@ -67,13 +69,16 @@ fn copy_cell(
             sink.write(reply.header)?;
         }
         sink.write(reply.page)?;
-        (objects, expected) = (objects + reply.objects, reply.objects_expected.max(expected));
+        objects += reply.objects;
+        expected = reply.objects_expected.max(expected);
         sink.progress(cell, objects, expected);
         if page.last {
             return Ok(());
         }
         // Only this master has the view, and it keeps that if it loses the leadership.
-        (masters, request.number, request.from) = (vec![master], request.number + 1, reply.next);
+        masters = vec![master];
+        request.number = request.number + 1;
+        request.from = reply.next;
     }
 }
 
@@ -110,7 +115,8 @@ fn fetch<R: mooseng_protocol::rpc::Rpc>(
     cell: CellId,
     request: &R,
 ) -> anyhow::Result<(String, R::Reply)> {
-    let (clock, mut last) = (SystemClock::default(), String::new());
+    let clock = SystemClock::default();
+    let mut last = String::new();
     let ask = |master: String| (nodes.request(Node::Master(&master, cell), request), master);
     while clock.monotonic() < RETRY_MAX {
         for master in masters {

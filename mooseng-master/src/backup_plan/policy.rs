@@ -46,7 +46,8 @@ pub(crate) type Dated = (String, Option<TimeNs>);
 /// Returns the ids beyond the `keep` most useful of `backups`, which has the newest first. The newest take half of the
 /// places, and the last of each earlier day the rest. Nothing expires by age, so a wrong clock cannot remove all.
 pub(crate) fn expired(backups: &[Dated], keep: usize, now: TimeNs) -> Vec<String> {
-    let (mut days, mut dated) = (BTreeSet::new(), 0);
+    let mut days = BTreeSet::new();
+    let mut dated = 0;
     let mut rank = |backup: &Dated| {
         let Some(created) = backup.1.filter(|created| is_plausible(*created, now)) else { return 2 };
         dated += 1;

@@ -119,7 +119,8 @@ impl Schedule {
         }
         let mut is_requested = false;
         for (_, run) in self.runs.iter_mut().filter(|it| matches!(it.1, Run::Waiting) && !at.is_suspended) {
-            (*run, is_requested) = (Run::Running, true);
+            *run = Run::Running;
+            is_requested = true;
         }
         let pause = if at.servers_hash == self.servers_hash { SURVEY_INTERVAL } else { SURVEY_PAUSE };
         let task = match self.surveyed {
@@ -128,7 +129,8 @@ impl Schedule {
             Some(last) if at.now < last + pause => return None,
             _ => Task::Survey,
         };
-        (self.running, self.servers_hash) = (Some((task, at.now)), at.servers_hash);
+        self.running = Some((task, at.now));
+        self.servers_hash = at.servers_hash;
         Some(task)
     }
 
@@ -147,7 +149,9 @@ impl Schedule {
 
     /// Ends the running task. Both kinds find the newest archive.
     pub(crate) fn finish(&mut self, now: Duration, newest: Option<Newest>, created: Option<&Created>) {
-        (self.running, self.surveyed, self.newest) = (None, Some(now), newest);
+        self.running = None;
+        self.surveyed = Some(now);
+        self.newest = newest;
         let Some(created) = created else { return };
         self.error.clone_from(created.as_ref().map_or_else(|error| error, |done| &done.warning));
         let pause = self.backoff.1.saturating_mul(2).max(RETRY_PAUSE);

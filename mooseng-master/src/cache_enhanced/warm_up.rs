@@ -179,7 +179,8 @@ mod tests {
         let row = |number: u8| (vec![b'i', number], Some(Bytes::from(vec![number; 9])));
         let batch = Batch { applied_index: 1, rows: (0..200).map(row).collect::<BTreeMap<_, _>>() };
         let process = || {
-            let (store, cache) = (MemoryStore::new(), RowCache::new(CacheConfig::new(1 << 20)));
+            let store = MemoryStore::new();
+            let cache = RowCache::new(CacheConfig::new(1 << 20));
             store.write(&batch);
             let cached = Arc::new(cache.wrap(store));
             let hot = HotRows::new(Arc::downgrade(&cached), note());

@@ -44,7 +44,8 @@ pub(super) fn normalize(file: &mut ConfigFile) -> Result<(), ConfigError> {
 }
 
 fn check_distinct(peers: &[Peer]) -> Result<(), ConfigError> {
-    let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for Peer { id, address, .. } in peers {
         ensure((1..=u16::MAX.into()).contains(id), "id in peers", || "give 1 to 65535".into())?;
         ensure(ids.insert(id), "peers", || "two peers have the same id: give each a unique one".into())?;

@@ -126,7 +126,8 @@ impl MasterCore {
     }
 
     fn start_and_discard(&mut self, now: Duration) {
-        let (groups, replicas) = (&self.groups, &mut self.hosting.replicas);
+        let groups = &self.groups;
+        let replicas = &mut self.hosting.replicas;
         replicas.retain(|_, replica| !matches!(replica, Replica::Failed(retry) if *retry <= now));
         for (cell, replica) in replicas.iter_mut() {
             if matches!(replica, Replica::Closed(since) if *since <= now && policy::may_discard(groups, *cell, *since, now))
@@ -182,7 +183,8 @@ impl MasterCore {
         let replica = if group.is_flushing() {
             Replica::Stopping(group, stop)
         } else {
-            let (store, Stop { why, is_final }) = (Arc::clone(group.state().store()), stop);
+            let store = Arc::clone(group.state().store());
+            let Stop { why, is_final } = stop;
             self.effects.push(Effect::Store(cell, StoreEffect::Close { store, why, is_final }));
             Replica::Closing
         };
@@ -203,7 +205,8 @@ impl MasterCore {
     /// Starts the group of a store that [`StoreEffect::Open`] created. `recovered` has no entries, and this master's
     /// last term and vote in the cell, if any.
     pub fn store_opened(&mut self, now: Now, state: MetaState, recovered: Recovered) {
-        let (cell, root) = (state.cell(), self.groups.root());
+        let cell = state.cell();
+        let root = self.groups.root();
         if !matches!(self.hosting.replicas.get(&cell), Some(Replica::Opening)) {
             return;
         }

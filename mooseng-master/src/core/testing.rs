@@ -109,7 +109,8 @@ impl Leader {
     /// Like [`Leader::restarted`], with another configuration.
     pub(crate) fn restarted_with(self, config: GroupConfig) -> Self {
         let state = MetaState::open(Arc::clone(self.core.state().store()), CellId::ROOT).unwrap();
-        let (commit, term) = (state.applied_index(), self.core.node().term());
+        let commit = state.applied_index();
+        let term = self.core.node().term();
         let hard_state = HardState { term, vote: 0, commit };
         let recovered = Recovered { hard_state, purged: (commit, term), entries: Vec::new() };
         let core = core_of(config, (state, recovered), self.now.mono);

@@ -76,7 +76,8 @@ impl MasterCore {
     /// Takes one short step of that work. The caller decides how much of its time that work gets.
     #[doc(hidden)]
     pub fn catch_up(&mut self, now: Now) {
-        let (agreed, reports) = (self.groups.root().agreed(now), self.groups.reports().clone());
+        let agreed = self.groups.root().agreed(now);
+        let reports = self.groups.reports().clone();
         self.groups.each_with_root(|group, root| {
             if self.service.cells.has_spare_work(group, now.mono) {
                 self.service.catch_up(group, root, &reports, agreed);

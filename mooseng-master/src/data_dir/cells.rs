@@ -38,10 +38,12 @@ pub(super) fn find(
     let cells: BTreeSet<CellId> =
         map.cells.keys().chain(&map.removed).chain(recovered.keys()).copied().collect();
     for cell in cells.into_iter().filter(|cell| follows_map(root, *cell)) {
-        let (dir, is_final) = (place.of(cell).dir().to_owned(), map.was_removed(cell));
+        let dir = place.of(cell).dir().to_owned();
+        let is_final = map.was_removed(cell);
         let exists =
             |path: &PathBuf| path.try_exists().with_context(|| format!("look for {}", path.display()));
-        let (has_dir, marker) = (exists(&dir)?, dir.join(OUT_OF_SERVICE));
+        let has_dir = exists(&dir)?;
+        let marker = dir.join(OUT_OF_SERVICE);
         if has_dir && !exists(&marker)? {
             found.in_service.push(cell);
             continue;

@@ -91,7 +91,8 @@ impl Group {
             return Ok(());
         }
         self.resume_clock(now.mono);
-        let (state, mut clock) = (&self.state, self.clocks.hybrid);
+        let state = &self.state;
+        let mut clock = self.clocks.hybrid;
         let is_applied = self.node.last_index() == state.applied_index();
         let is_unused = || is_applied && !state.has_retention() && !state.has_reservations();
         match clock.prepare(now.mono, now.wall, is_unused) {

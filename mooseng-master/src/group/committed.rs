@@ -51,7 +51,8 @@ mod tests {
         let last = group.node().last_index();
         let entries =
             (1..=count).map(|n| LogEntry { term: 1, index: last + n, ..LogEntry::default() }).collect();
-        let (index, commit) = (last, last + count);
+        let index = last;
+        let commit = last + count;
         let message = Message {
             kind: 3,
             to: 1,

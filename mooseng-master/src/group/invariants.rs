@@ -13,8 +13,10 @@ impl Validate for Group {
         if self.storage.is_storeless || self.membership.bootstrapping {
             return Ok(());
         }
-        let (purged, durable) = (self.flushing.purged, self.flushing.durable);
-        let (applied, commit) = (self.state.applied_index(), self.node.commit_index());
+        let purged = self.flushing.purged;
+        let durable = self.flushing.durable;
+        let applied = self.state.applied_index();
+        let commit = self.node.commit_index();
         invariant!(purged <= durable, "the log is purged up to {purged}, but the store is at {durable}");
         invariant!(durable <= applied, "the store is at {durable}, ahead of the state at {applied}");
         invariant!(applied <= commit, "entry {applied} is applied, but only {commit} is committed");

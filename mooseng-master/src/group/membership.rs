@@ -122,7 +122,8 @@ impl Group {
 
     /// Drops the expired requests of masters that wanted to replace a member at another address, to dial that again.
     fn forget_absent_successors(&mut self, now: Duration) {
-        let (members, requests) = (&self.members, &mut self.membership.join_requests);
+        let members = &self.members;
+        let requests = &mut self.membership.join_requests;
         let before = requests.len();
         requests.retain(|number, it| {
             now.saturating_sub(it.received_at) < JOIN_EXPIRY
@@ -261,7 +262,9 @@ impl Group {
                 now,
             );
         }
-        let (name, address, lost_group) = (join.name, join.address, join.lost_group);
+        let name = join.name;
+        let address = join.address;
+        let lost_group = join.lost_group;
         let join_request = JoinRequest { id, name, address, lost_group, received_at: now };
         self.membership.join_requests.insert(id.number(), join_request);
         if fresh {
@@ -273,7 +276,8 @@ impl Group {
     }
 
     pub(super) fn send_view(&mut self, to: MasterId) {
-        let (epoch, members) = (self.members.epoch, self.members.members.clone());
+        let epoch = self.members.epoch;
+        let members = self.members.members.clone();
         let view = View { epoch, index: self.state.applied_index(), members };
         // The recipient can be this master: a forged message may claim its id, and it may be leader when it learns of
         // its removal.
@@ -324,7 +328,8 @@ impl Group {
 
     /// Returns what a master has acknowledged, if this master leads.
     pub(crate) fn acknowledged_by(&self, id: MasterId) -> Option<Acknowledged> {
-        let (index, term) = (self.node.matched(id), self.node.term());
+        let index = self.node.matched(id);
+        let term = self.node.term();
         (self.node.role() == Role::Leader).then_some(Acknowledged { index, term, epoch: self.members.epoch })
     }
 
@@ -343,7 +348,8 @@ impl Group {
     /// Whether the messages are of this epoch. A sender of an earlier epoch is sent the current view; messages of a
     /// later epoch are ignored.
     pub(super) fn is_of_this_epoch(&mut self, batch: &PeerMessages) -> bool {
-        let (own, theirs) = (self.peer_epoch(), batch.epoch);
+        let own = self.peer_epoch();
+        let theirs = batch.epoch;
         if own == 0 || theirs == 0 || own == theirs {
             return true;
         }

@@ -65,7 +65,8 @@ impl Group {
     /// Returns this master's claim, if one is due. One that hears from no leader claims too: it may have returned from
     /// an address that was recorded without its knowledge.
     pub(crate) fn take_claim(&mut self, now: Duration) -> Option<AddressClaim> {
-        let (follows, has_moved) = (self.has_leader(), self.has_moved());
+        let follows = self.has_leader();
+        let has_moved = self.has_moved();
         let reached: Vec<_> = self.routes.claims(true).map(|(_, address)| address).collect();
         if follows && !has_moved && reached.is_empty() {
             self.next_claim = now + PATIENCE;

@@ -25,7 +25,8 @@ impl GroupPulse {
 impl Group {
     /// Returns the pulses that keep the current leader in place.
     pub(crate) fn pulses(&self) -> impl Iterator<Item = GroupPulse> {
-        let (cell, epoch) = (self.cell(), self.peer_epoch());
+        let cell = self.cell();
+        let epoch = self.peer_epoch();
         let takes_part = !self.membership.removed && !self.is_superseded();
         self.node.pulses().filter(move |_| takes_part).map(move |pulse| GroupPulse { cell, epoch, pulse })
     }

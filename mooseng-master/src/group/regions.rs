@@ -135,7 +135,8 @@ impl Group {
     }
 
     fn place_leader(&mut self, now: Duration) {
-        let (regions, Regional { manager, placement, .. }) = (self.state.regions(), &mut self.regional);
+        let regions = self.state.regions();
+        let Regional { manager, placement, .. } = &mut self.regional;
         if !regions.is_enabled() {
             return placement.reset();
         }

@@ -130,7 +130,8 @@ impl Routes {
             let new = || Route { recorded: member.address.clone(), since: now, ..Route::default() };
             let route = self.members.entry(member.id).or_insert_with(new);
             if route.recorded != member.address {
-                (*route, has_changed) = (new(), true);
+                *route = new();
+                has_changed = true;
             }
             route.is_voter = member.voter;
         }
@@ -149,7 +150,8 @@ impl Routes {
         for (id, route) in self.members.iter_mut().filter(|(id, _)| **id != own.id) {
             route.claim.take_if(|(_, at)| now >= *at + CLAIM_EXPIRY);
             if self.connected.get(&id.number()) == Some(route.detour.as_ref().unwrap_or(&route.recorded)) {
-                (route.since, route.is_vacant) = (now, route.detour.is_some());
+                route.since = now;
+                route.is_vacant = route.detour.is_some();
             }
             route.is_vacant |= now >= route.since + patience;
         }
@@ -166,7 +168,9 @@ impl Routes {
             let other = claimed.or(configured.map(|peer| &peer.address));
             let detour = other.filter(|it| route.detour.is_none() && **it != route.recorded).cloned();
             if detour != route.detour {
-                (route.detour, route.since, has_changed) = (detour, now, true);
+                route.detour = detour;
+                route.since = now;
+                has_changed = true;
             }
         }
         has_changed

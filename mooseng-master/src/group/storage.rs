@@ -115,13 +115,15 @@ impl Group {
             }
         }
         if let Some(rebuild) = rebuilds.values_mut().find(|it| it.is_sending) {
-            (rebuild.index, rebuild.not_before) = (index, now + RESEND_AFTER);
+            rebuild.index = index;
+            rebuild.not_before = now + RESEND_AFTER;
             *next_rebuild = now + RESTART_TIME;
         }
     }
 
     fn judge_space(&mut self, now: Duration) {
-        let (leads, Storage { impaired, silent_since, is_full, .. }) = (self.leads(), &mut self.storage);
+        let leads = self.leads();
+        let Storage { impaired, silent_since, is_full, .. } = &mut self.storage;
         let voters = || self.members.members.iter().filter(|it| it.voter).map(|it| it.id);
         let silent = voters().filter(|id| leads && *id != self.config.id && !self.node.is_active(*id));
         *silent_since = silent.map(|id| (id, silent_since.get(&id).copied().unwrap_or(now))).collect();

@@ -68,7 +68,8 @@ mod tests {
         leader.pass(Duration::from_millis(100));
         assert!(!leader.core.state().cell_map().is_empty());
 
-        let (acknowledged, had) = (BTreeMap::new(), BTreeMap::new());
+        let acknowledged = BTreeMap::new();
+        let had = BTreeMap::new();
         leader.core.hello_received(&PeerHello {
             number: 1,
             address: "m1:1".into(),
@@ -81,7 +82,8 @@ mod tests {
         assert!(!group.leads() && !group.is_removed(), "even the only voter must not lead again");
         assert!(!group.state().cell_map().is_empty());
 
-        let (index, term) = (1 << 40, first_term(2));
+        let index = 1 << 40;
+        let term = first_term(2);
         let store: Arc<dyn MetaStore> = Arc::new(MemoryStore::new());
         let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
         let members = vec![Member { voter: false, ..voter(1) }, voter(2)];

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn overflow_pauses_all_objects() {
-        let (mut backoff, now) = (Backoff::<200>::default(), Duration::from_secs(1));
+        let mut backoff = Backoff::<200>::default();
+        let now = Duration::from_secs(1);
         (0..=PAUSES_MAX as u64).for_each(|raw| backoff.extend(InodeId::from_raw(raw), now));
         assert!(
             backoff.has(INODE, now + Duration::from_millis(199))

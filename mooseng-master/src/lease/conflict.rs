@@ -56,7 +56,8 @@ impl<'a> Access<'a> {
 
     /// Accesses the entries of a directory. Returns whether the session now has a read lease on it.
     pub(crate) fn entries(&mut self, directory: InodeId) -> bool {
-        let (state, now) = (self.state, self.now);
+        let state = self.state;
+        let now = self.now;
         let is_new = || {
             state.attributes(directory).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
         };
@@ -170,7 +171,8 @@ impl LeaseTable {
     /// Recalls the buffer rights on inodes that the leader itself will change. Returns whether it must wait. Meanwhile none
     /// of them is delegated again, so that busy clients cannot prolong the wait.
     pub(crate) fn recall_all(&mut self, inodes: &[InodeId], now: Duration) -> bool {
-        let (mut waits, is_new) = (Waits::default(), self.awaits_inherited(now));
+        let mut waits = Waits::default();
+        let is_new = self.awaits_inherited(now);
         for &inode in inodes {
             self.check_conflict(inode, is_new, None, now, &mut waits);
         }
@@ -216,12 +218,13 @@ mod tests {
 
     /// Returns the rights of a session that asks for the delegation of a new cell's root directory.
     fn rights_in(mirror_of: Option<Role>) -> Rights {
-        let (mut root, mut cell) = (state_of(CellId::ROOT), state_of(CellId::from_raw(2)));
+        let mut root = state_of(CellId::ROOT);
+        let mut cell = state_of(CellId::from_raw(2));
         apply(&mut root, ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 });
         let rows = cell.rows_to_inherit(&root);
         apply(&mut cell, InheritCommand::Rows { from: RootPosition { epoch: 1, index: 2 }, rows });
-        let (settings, directory) =
-            (root.settings().unwrap(), root.root_directory_from(InodeId::ROOT).unwrap());
+        let settings = root.settings().unwrap();
+        let directory = root.root_directory_from(InodeId::ROOT).unwrap();
         apply(
             &mut cell,
             InheritCommand::Bootstrap {
@@ -234,7 +237,8 @@ mod tests {
             },
         );
 
-        let (mut leases, session) = (LeaseTable::default(), SessionId::from_raw(1));
+        let mut leases = LeaseTable::default();
+        let session = SessionId::from_raw(1);
         let now = Now { mono: Duration::from_millis(1), wall: TimeNs::from_raw(1) };
         assert_eq!([1, 2].map(|epoch| leases.resumed(session, epoch, now.mono)), [false, true]);
         let attr = cell.attributes(cell.cell().root()).unwrap();

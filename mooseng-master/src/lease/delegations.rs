@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn full_table_sweeps_expired_delegations_once_a_second() {
-        let (mut all, [a, b]) = (Delegations::default(), [1, 2].map(SessionId::from_raw));
+        let mut all = Delegations::default();
+        let [a, b] = [1, 2].map(SessionId::from_raw);
         let put = |all: &mut Delegations, inode, session, from: u32| {
             let delegation =
                 Delegation { session, rights: Rights::BUFFER_ENTRIES, until: (from + 2) * SECOND };
@@ -137,7 +138,9 @@ mod tests {
 
     #[test]
     fn content_and_attribute_rights_end_separately() {
-        let (mut all, session, file) = (Delegations::default(), SessionId::from_raw(1), InodeId::from_raw(7));
+        let mut all = Delegations::default();
+        let session = SessionId::from_raw(1);
+        let file = InodeId::from_raw(7);
         for (rights, until) in [(Rights::BUFFER_DATA, Duration::MAX), (Rights::BUFFER_ATTRIBUTES, SECOND)] {
             assert!(all.insert(file, Delegation { session, rights, until }, 1, Duration::ZERO));
         }

@@ -100,8 +100,10 @@ impl Holder {
 
 impl InvalidationBatch {
     fn new(session: SessionId, epoch: u64, pending: &[&Invalidation]) -> Self {
-        let (mut changed, mut commits) = (BTreeMap::<InodeId, Vec<FileName>>::new(), Vec::new());
-        let (mut whole, mut parts) = (BTreeSet::new(), 0);
+        let mut changed = BTreeMap::<InodeId, Vec<FileName>>::new();
+        let mut commits = Vec::new();
+        let mut whole = BTreeSet::new();
+        let mut parts = 0;
         for it in pending {
             match &it.part {
                 Part::Names(names) if parts + names.len() <= PARTS_MAX => {
@@ -117,8 +119,8 @@ impl InvalidationBatch {
         }
         changed.retain(|directory, _| !whole.contains(directory));
         commits.retain(|it| !whole.contains(&it.attr.inode));
-        let (number, inodes) =
-            (pending.last().map_or(0, |it| it.number), pending.iter().map(|it| it.inode).collect());
+        let number = pending.last().map_or(0, |it| it.number);
+        let inodes = pending.iter().map(|it| it.inode).collect();
         Self { session, epoch, number, inodes, changed, commits }
     }
 }

@@ -61,7 +61,9 @@ mod tests {
 
     #[test]
     fn lost_invalidations_are_detected() {
-        let (session, inodes, now) = (SessionId::from_raw(1), [InodeId::from_raw(2)], Duration::ZERO);
+        let session = SessionId::from_raw(1);
+        let inodes = [InodeId::from_raw(2)];
+        let now = Duration::ZERO;
         let mut table = LeaseTable::default();
         table.opened(session, 1, now);
         assert!(table.grant(session, inodes[0], now));

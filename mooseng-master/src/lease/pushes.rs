@@ -45,17 +45,17 @@ pub(crate) struct Written {
 impl Written {
     /// Returns the changes of an applied command, if it is a commit that is worth pushing.
     pub(crate) fn by(command: &Command, reply: &Reply) -> Option<Self> {
-        let (Command::Content(ContentCommand::CommitWrite { chunks, .. }), &Reply::Attr(attr)) =
-            (command, reply)
-        else {
+        let Command::Content(ContentCommand::CommitWrite { chunks, .. }) = command else {
             return None;
         };
+        let &Reply::Attr(attr) = reply else { return None };
         if chunks.is_empty() || attr.size <= SMALL_BYTES {
             return None;
         }
         let mut ranges = Vec::new();
         for chunk in chunks {
-            let (blocks, start) = (chunk.blocks.as_ref()?, chunk.index.start());
+            let blocks = chunk.blocks.as_ref()?;
+            let start = chunk.index.start();
             let changed = blocks.written.iter().chain(blocks.punched.iter()).chain(chunk.written.iter());
             ranges.extend(changed.map(|range| start + u64::from(range.start)..start + u64::from(range.end)));
         }

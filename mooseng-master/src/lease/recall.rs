@@ -56,7 +56,8 @@ impl LeaseTable {
     ) {
         let Some(holders) = self.holders.get_mut(&inode) else { return };
         let pushed = self.pushes.part(inode, names, written(), holders.len(), now);
-        let (is_recalled, mut is_notified) = (pushed == Part::Whole, false);
+        let is_recalled = pushed == Part::Whole;
+        let mut is_notified = false;
         holders.retain(|&(session, epoch)| {
             if Some(session) == by {
                 return true;

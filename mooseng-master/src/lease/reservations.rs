@@ -108,8 +108,9 @@ mod tests {
 
     #[test]
     fn full_class_is_delegated_after_reservation_expires() {
-        let (mut all, session, class) =
-            (Reservations::default(), SessionId::from_raw(1), ClassId::from_raw(4));
+        let mut all = Reservations::default();
+        let session = SessionId::from_raw(1);
+        let class = ClassId::from_raw(4);
         let at = Duration::from_secs;
         all.renew(session, at(0));
         assert_eq!(all.needed_bytes(at(1)), 2 * RESERVATION_BYTES);

@@ -203,11 +203,13 @@ impl LeaseTable {
     fn sweep(&mut self) {
         let is_due = self.stale >= 1024 && self.stale >= self.holders.len() / 2;
         if is_due && self.sweep_from.is_none() {
-            (self.stale, self.sweep_from) = (0, Some(InodeId::from_raw(0)));
+            self.stale = 0;
+            self.sweep_from = Some(InodeId::from_raw(0));
         }
         let Some(from) = self.sweep_from else { return };
         self.sweep_from = self.holders.range(from..).nth(SWEPT_MAX).map(|(inode, _)| *inode);
-        let (clients, range) = (&self.clients, (Included(from), self.sweep_from.map_or(Unbounded, Excluded)));
+        let clients = &self.clients;
+        let range = (Included(from), self.sweep_from.map_or(Unbounded, Excluded));
         let is_unheld = |_: &InodeId, holders: &mut Vec<(SessionId, u64)>| {
             holders
                 .retain(|(session, epoch)| clients.get(session).is_some_and(|client| client.epoch == *epoch));

@@ -217,7 +217,8 @@ impl LeaseTable {
         copies_of: impl Fn(ChunkId) -> Vec<(ServerId, CopyStatus)>,
         now: Duration,
     ) -> Vec<(TailId, TailStep)> {
-        let (mut tails, mut steps) = (std::mem::take(&mut self.tails), Vec::new());
+        let mut tails = std::mem::take(&mut self.tails);
+        let mut steps = Vec::new();
         if now >= tails.next_sweep.0 {
             let (_, old) = std::mem::replace(&mut tails.next_sweep, (now + AGE_MAX, state.applied_index()));
             for (inode, _) in state.tails().iter().filter(|(_, tail)| tail.opened <= old) {
@@ -297,7 +298,8 @@ mod tests {
 
     #[test]
     fn shortest_trusted_answer_counts_and_a_silent_server_is_not_awaited_for_long() {
-        let (mut recovery, both) = (Recovery::default(), [(A, Up), (B, Up)]);
+        let mut recovery = Recovery::default();
+        let both = [(A, Up), (B, Up)];
         assert_eq!(
             recovery.poll(CHUNK, &both, Duration::ZERO),
             [A, B].map(|it| TailStep::Measure(it, CHUNK))
@@ -326,7 +328,8 @@ mod tests {
 
     #[test]
     fn unreported_copy_is_lost_only_once_its_server_denies_it() {
-        let (mut recovery, copies) = (Recovery::default(), [(A, Lost), (B, Unreported)]);
+        let mut recovery = Recovery::default();
+        let copies = [(A, Lost), (B, Unreported)];
         for step in 0..4 {
             assert_eq!(recovery.poll(CHUNK, &copies, STALLED_AFTER * step)[0], TailStep::Measure(B, CHUNK));
         }

@@ -145,7 +145,8 @@ impl Arbiter {
         ask: Ask,
         now: Duration,
     ) -> Result<Verdict, FsError> {
-        let (session, empty) = (lock.owner.session, FileLocks::default());
+        let session = lock.owner.session;
+        let empty = FileLocks::default();
         let file = state.locks().file(inode).unwrap_or(&empty);
         let place = if let Ask::Wait(ticket) = ask { Some((ticket, lock.owner)) } else { None };
         if file.delegate == Some(session) {
@@ -233,7 +234,10 @@ impl Arbiter {
     /// Gives their turn to the requests that stand by for an unlock which is about to be proposed. If the unlock is
     /// refused, so are they.
     pub(crate) fn hand_over(&mut self, state: &MetaState, inode: InodeId, unlocked: Lock, now: Duration) {
-        let (Some(contended), Some(file)) = (self.files.get_mut(&inode), state.locks().file(inode)) else {
+        let Some(contended) = self.files.get_mut(&inode) else {
+            return;
+        };
+        let Some(file) = state.locks().file(inode) else {
             return;
         };
         if !self.standbys.has_file(inode) || file.delegate.is_some() || state.has_unfenced_chunks(inode) {
@@ -299,10 +303,12 @@ impl Arbiter {
         may_propose: bool,
         now: Duration,
     ) -> Vec<(SessionId, Signal)> {
-        let (Some(contended), empty) = (self.files.get_mut(&inode), FileLocks::default()) else {
+        let Some(contended) = self.files.get_mut(&inode) else {
             return Vec::new();
         };
-        let (file, mut signals) = (state.locks().file(inode).unwrap_or(&empty), Vec::new());
+        let empty = FileLocks::default();
+        let file = state.locks().file(inode).unwrap_or(&empty);
+        let mut signals = Vec::new();
         let is_lapsed = |session| state.session_lapsed_at(session).is_some();
         for waiter in contended.queue.iter() {
             let delegate = file.delegate.filter(|it| *it != waiter.lock.owner.session);

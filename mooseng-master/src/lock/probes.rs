@@ -64,7 +64,8 @@ impl Probes {
     /// Records a holder's answer. Returns the sessions that should repeat their requests.
     pub(crate) fn answered(&mut self, held: (InodeId, SessionId), ticket: u64) -> BTreeSet<SessionId> {
         let Some(probe) = self.0.get_mut(&held) else { return BTreeSet::new() };
-        (probe.answered, probe.silent_since) = (probe.answered.max(ticket), None);
+        probe.answered = probe.answered.max(ticket);
+        probe.silent_since = None;
         std::mem::take(&mut probe.callers)
     }
 

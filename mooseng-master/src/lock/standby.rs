@@ -51,7 +51,9 @@ impl Standbys {
     pub(super) fn enter(&mut self, request: RequestId, inode: InodeId, ticket: u64, now: Duration) -> bool {
         let has_room = self.0.len() < STANDBYS_MAX && !self.0.contains_key(&request.session);
         if has_room {
-            let (seq, turn, until) = (request.seq, Turn::Awaited, now + PATIENCE);
+            let seq = request.seq;
+            let turn = Turn::Awaited;
+            let until = now + PATIENCE;
             self.0.insert(request.session, Standby { seq, inode, ticket, turn, until });
         }
         has_room

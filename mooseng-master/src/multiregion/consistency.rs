@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn wait_ends_on_time_or_without_leader() {
-        let (read, replica) = (read(Consistency::Session, 51), replica(None));
+        let read = read(Consistency::Session, 51);
+        let replica = replica(None);
         assert_eq!([699, 700].map(|ms| decide(&read, &replica, ARRIVED + ms * MS)), [Wait, Redirect]);
         assert_eq!(decide(&read, &Replica { has_leader: false, ..replica }, ARRIVED), Redirect);
     }

@@ -89,7 +89,8 @@ impl Collector {
             if !self.has_found && self.stable == *stable {
                 return Vec::new();
             }
-            (self.stable, self.has_found) = (stable.clone(), false);
+            self.stable = stable.clone();
+            self.has_found = false;
         }
         let page = scan(self.cursor.as_ref(), Self::STEP_MAX);
         self.cursor = page.last().filter(|_| page.len() >= Self::STEP_MAX).map(|last| last.key.clone());
@@ -162,7 +163,8 @@ mod tests {
     #[test]
     fn collector_takes_stable_tombstones_and_then_stops_scanning() {
         let mut rows: Vec<_> = (1..=700).map(tombstone).collect();
-        let (mut collector, mut scans) = (Collector::default(), 0);
+        let mut collector = Collector::default();
+        let mut scans = 0;
         for _ in 0..50 {
             // The first tombstone is the parent of the 600th.
             rows[0].has_entries_below = rows.iter().any(|row| row.key == tombstone(600).key);

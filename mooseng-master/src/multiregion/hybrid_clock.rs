@@ -127,7 +127,8 @@ impl HybridClock {
     /// Returns the stamp of the next entry.
     pub fn stamp(&mut self, now: Duration, wall: TimeNs) -> TimeNs {
         let stamp = self.peek(now, wall);
-        (self.steady, self.seen_at) = (self.steady(now), now);
+        self.steady = self.steady(now);
+        self.seen_at = now;
         self.log.observe(stamp);
         stamp
     }
@@ -138,9 +139,11 @@ impl HybridClock {
     }
 
     fn adjust(&mut self, now: Duration, stamp: TimeNs) -> Adjustment {
-        let (steady, era) = (self.steady(now), self.log.era);
+        let steady = self.steady(now);
+        let era = self.log.era;
         self.log.adjust(stamp, steady);
-        (self.steady, self.seen_at) = (steady, now);
+        self.steady = steady;
+        self.seen_at = now;
         self.ahead_since = self.ahead_since.filter(|_| self.log.era == era);
         Adjustment { stamp, steady }
     }
@@ -220,7 +223,9 @@ mod tests {
             events in prop::collection::vec((0..400u64, prop::option::of(-YEAR..YEAR), any::<bool>()), 1..60),
         ) {
             let (mut clock, mut log) = started();
-            let (mut real, mut error, mut leaders) = (0, 0, 1);
+            let mut real = 0;
+            let mut error = 0;
+            let mut leaders = 1;
             for (passed, step, is_replaced) in events {
                 (real, error) = (real + passed, step.unwrap_or(error));
                 if is_replaced {

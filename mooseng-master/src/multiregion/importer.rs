@@ -254,10 +254,12 @@ impl Importer {
 
     /// Advances the first [`ACTIVE_MAX`] extents that are not waiting to retry.
     pub(crate) fn turn(&mut self, now: Duration, view: &mut impl ImportView) -> Plan {
-        let (mut plan, jobs) = (Plan::default(), &mut self.jobs);
+        let mut plan = Plan::default();
+        let jobs = &mut self.jobs;
         self.link.in_flight_bytes = jobs.values().map(Job::bytes_in_flight).sum();
         self.link.fetching.retain(|tag, at| jobs.get(at).is_some_and(|job| job.wanted.tag == *tag));
-        let (mut active, mut finished) = (0, Vec::new());
+        let mut active = 0;
+        let mut finished = Vec::new();
         for job in jobs.values_mut().filter(|job| job.retry_at <= now) {
             if active >= ACTIVE_MAX {
                 break;

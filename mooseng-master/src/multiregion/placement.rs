@@ -125,7 +125,8 @@ pub struct PlacementRequest<'a> {
 #[must_use]
 pub fn choose(request: &PlacementRequest<'_>) -> Choice {
     let slots = Slots { copies: request.goal.copies().iter().collect(), taken: Use::Taken };
-    let (servers, mut rng) = (servers_of(request), Rng::new(request.seed));
+    let servers = servers_of(request);
+    let mut rng = Rng::new(request.seed);
     let topology = Topology::of(servers.iter());
     let right = problem(request, &servers, &topology, &slots, false);
     let outcome = assign(request, &right, &slots, &mut rng);
@@ -139,8 +140,8 @@ pub(crate) fn choose_shards(request: &PlacementRequest<'_>, indexes: &[u8]) -> V
     let required = |index: &u8| {
         request.goal.copies().get(usize::from(*index).wrapping_sub(1)).unwrap_or(&LabelExpression::ANY)
     };
-    let (slots, servers) =
-        (Slots { copies: indexes.iter().map(required).collect(), taken: Use::Counted }, servers_of(request));
+    let slots = Slots { copies: indexes.iter().map(required).collect(), taken: Use::Counted };
+    let servers = servers_of(request);
     let topology = Topology::of(servers.iter());
     let right = problem(request, &servers, &topology, &slots, false);
     let mut pairs = assign(request, &right, &slots, &mut Rng::new(request.seed)).pairs;

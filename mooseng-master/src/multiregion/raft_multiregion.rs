@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn preferred_voter_takes_over_after_an_unbroken_wait() {
-        let (mut it, regions) = (LeaderPlacement::default(), regions());
+        let mut it = LeaderPlacement::default();
+        let regions = regions();
         let all = [voter("b", 3), voter("a", 3), voter("c", 3)];
         assert_eq!(first_transfer(&mut it, &regions, 0..29, &all), None);
         assert_eq!(first_transfer(&mut it, &regions, 29..30, &[all[0], all[2]]), None);
@@ -198,8 +199,11 @@ mod tests {
 
     #[test]
     fn cut_link_moves_the_leader_once() {
-        let (mut it, regions) = (LeaderPlacement::default(), regions());
-        let [a, b, c] = [voter("a", 2), voter("b", 2), voter("c", 3)];
+        let mut it = LeaderPlacement::default();
+        let regions = regions();
+        let a = voter("a", 2);
+        let b = voter("b", 2);
+        let c = voter("c", 3);
         assert_eq!(first_transfer(&mut it, &regions, 0..999, &[a, c]), Some((2, 'c')));
         assert_eq!(first_transfer(&mut it, &regions, 3..999, &[c, a, b]), None);
     }
@@ -207,7 +211,8 @@ mod tests {
     #[test]
     fn degraded_region_is_not_preferred() {
         let state = RegionState::Degraded { region: "a".into(), by_operator: true };
-        let (mut it, regions) = (LeaderPlacement::default(), Regions { state, ..regions() });
+        let mut it = LeaderPlacement::default();
+        let regions = Regions { state, ..regions() };
         let voters = [voter("a", 3), voter("b", 3), voter("c", 3)];
         assert_eq!(first_transfer(&mut it, &regions, 0..999, &voters), Some((30, 'b')));
     }

@@ -117,7 +117,8 @@ impl Peer {
 
     /// Returns how far its wall clock is ahead of `wall`, and the uncertainty.
     fn skew(&self, now: Duration, wall: TimeNs) -> Option<(i64, Duration)> {
-        let (probe, one_way) = (self.fresh(now)?, self.sample? / 2);
+        let probe = self.fresh(now)?;
+        let one_way = self.sample? / 2;
         let theirs = later(probe.wall, one_way + now.saturating_sub(self.since));
         Some((theirs.raw().saturating_sub(wall.raw()), one_way))
     }
@@ -191,7 +192,8 @@ impl RegionManager {
             peer.rtts.pop_front();
         }
         peer.region.clone_from(&probe.region);
-        (peer.since, peer.last) = (now, Some(probe));
+        peer.since = now;
+        peer.last = Some(probe);
     }
 
     /// Sets the total and free bytes of this master's metadata disk, which its probes carry.
@@ -295,7 +297,8 @@ impl RegionManager {
         let middle = [skews[(skews.len() - 1) / 2], skews[skews.len() / 2]];
         let median = middle.into_iter().min_by_key(|skew| skew.ns.unsigned_abs()).unwrap_or(own);
         for skew in &mut skews {
-            (skew.ns, skew.error) = (skew.ns.saturating_sub(median.ns), skew.error + median.error);
+            skew.ns = skew.ns.saturating_sub(median.ns);
+            skew.error = skew.error + median.error;
         }
         skews.sort_by_key(|skew| skew.master);
         skews
@@ -317,7 +320,8 @@ impl RegionManager {
 
     fn own_report(&self, from: u64, now: Duration, wall: TimeNs) -> Option<LinkReport> {
         let peer = self.peers.get(&from)?;
-        let (silent, skew_ns) = (now.saturating_sub(peer.since), peer.skew(now, wall).map(|(ns, _)| ns));
+        let silent = now.saturating_sub(peer.since);
+        let skew_ns = peer.skew(now, wall).map(|(ns, _)| ns);
         let is_known = peer.last.is_some() || silent >= DOWN_AFTER;
         is_known.then(|| LinkReport { from, silent, rtt: skew_ns.and(peer.rtt()), skew_ns })
     }

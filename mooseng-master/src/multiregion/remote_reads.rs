@@ -129,14 +129,15 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn extent(index: u32, change: u64) -> WantedExtent {
-        let (inode, index) = (InodeId::from_raw(2), ChunkIndex::from_raw(index));
+        let inode = InodeId::from_raw(2);
+        let index = ChunkIndex::from_raw(index);
         let tag = ContentTag { chunk: ChunkId::from_raw(7), change };
         WantedExtent { inode, index, tag, valid_length: 10, class: ClassId::from_raw(0) }
     }
 
     fn offer(cell: u16) -> ExtentSource {
-        let (chunk, version) =
-            (ChunkId::from_raw(CellId::from_raw(cell).root().raw()), ChunkVersion::from_raw(1));
+        let chunk = ChunkId::from_raw(CellId::from_raw(cell).root().raw());
+        let version = ChunkVersion::from_raw(1);
         ExtentSource {
             chunk,
             version,
@@ -148,7 +149,8 @@ mod tests {
 
     #[test]
     fn cells_take_turns_while_they_renew_their_offers() {
-        let (mut reads, wanted) = (RemoteReads::default(), extent(0, 1));
+        let mut reads = RemoteReads::default();
+        let wanted = extent(0, 1);
         assert_eq!(reads.take_source(wanted, SECOND), None);
         for (cell, now) in [(1, SECOND), (2, SECOND), (2, 2 * SECOND)] {
             reads.note_offer(&wanted, &offer(cell), now);
@@ -159,7 +161,9 @@ mod tests {
 
     #[test]
     fn offer_serves_no_other_content() {
-        let (mut reads, old, new) = (RemoteReads::default(), extent(0, 1), extent(0, 2));
+        let mut reads = RemoteReads::default();
+        let old = extent(0, 1);
+        let new = extent(0, 2);
         reads.note_failure(old, SECOND);
         for _ in 0..2 {
             reads.note_offer(&old, &offer(1), SECOND);
@@ -170,7 +174,8 @@ mod tests {
     #[test]
     fn chunk_of_an_absent_writer_is_not_read() {
         for (change, is_read) in [(3, true), (2, false), (1 << 63 | 3, false)] {
-            let (mut reads, wanted) = (RemoteReads::default(), extent(0, change));
+            let mut reads = RemoteReads::default();
+            let wanted = extent(0, change);
             reads.note_failure(wanted, SECOND);
             reads.note_offer(&wanted, &ExtentSource { chunk: wanted.tag.chunk, ..offer(1) }, SECOND);
             assert_eq!(reads.take_source(wanted, SECOND).is_some(), is_read);
@@ -179,7 +184,8 @@ mod tests {
 
     #[test]
     fn readers_share_a_wait_until_they_pause() {
-        let (mut reads, wanted) = (RemoteReads::default(), extent(0, 1));
+        let mut reads = RemoteReads::default();
+        let wanted = extent(0, 1);
         let waits = [1, 4, 8, 20].map(|seconds| reads.note_failure(wanted, seconds * SECOND));
         assert_eq!(waits, [0, 3, 7, 0].map(|seconds| Some(seconds * SECOND)));
         reads.note_offer(&wanted, &offer(1), 21 * SECOND);

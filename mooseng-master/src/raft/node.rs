@@ -336,7 +336,8 @@ impl Node {
             message.msg_type,
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         );
-        let (from, term) = (message.from, message.term);
+        let from = message.from;
+        let term = message.term;
         self.record_contact(now, from);
         match message.msg_type {
             MessageType::MsgAppendResponse if message.reject => self.record_rejection(now, from),
@@ -420,7 +421,8 @@ impl Node {
     fn randomise(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.election_elapsed == 0 || self.election_timeout_ticks == 0 {
-            let (low, high) = (ticks(self.tick_rate.configured), 2 * ticks(self.tick_rate.configured));
+            let low = ticks(self.tick_rate.configured);
+            let high = 2 * ticks(self.tick_rate.configured);
             let spread = u64::try_from(high - low).unwrap_or(1).max(1);
             self.election_timeout_ticks =
                 low + usize::try_from(self.entropy.next_u64() % spread).unwrap_or(0);

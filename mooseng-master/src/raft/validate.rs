@@ -113,7 +113,8 @@ fn check_append(message: &eraftpb::Message) -> Result<(), BadMessage> {
     if (message.index == 0) != (message.log_term == 0) {
         return Err(BadMessage { field: "log_term" });
     }
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     for entry in message.entries.iter() {
         index += 1;
         // Members change one at a time, so no master proposes the other kind of membership entry.
@@ -177,7 +178,8 @@ mod tests {
             check_against(&to_library(message).unwrap(), 5, 100)
         };
         let of = |term| Message { term, ..Default::default() };
-        let (beat, answer) = (MessageType::MsgHeartbeat, MessageType::MsgAppendResponse);
+        let beat = MessageType::MsgHeartbeat;
+        let answer = MessageType::MsgAppendResponse;
         assert_eq!(verdict(beat, Message { commit: 100, ..of(5) }), Ok(()));
         let commit = Err(BadMessage { field: "commit" });
         assert_eq!(verdict(beat, Message { commit: 101, ..of(5) }), commit);

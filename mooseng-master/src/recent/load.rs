@@ -23,7 +23,8 @@ impl Load {
         if elapsed >= 2 * WINDOW {
             *self = Self { began: now, ..Self::default() };
         } else if elapsed >= WINDOW {
-            (self.previous, self.began) = (std::mem::take(&mut self.running), self.began + WINDOW);
+            self.previous = std::mem::take(&mut self.running);
+            self.began = self.began + WINDOW;
         }
         *self.running.entry(client).or_default() += operations;
     }
@@ -45,7 +46,9 @@ mod tests {
 
     #[test]
     fn rates_follow_each_client_and_fall_to_zero() {
-        let (mut load, [busy, quiet]) = (Load::default(), [[1; 16], [2; 16]]);
+        let mut load = Load::default();
+        let busy = [1; 16];
+        let quiet = [2; 16];
         let at = Duration::from_millis;
         for step in 1000..1730 {
             load.count(busy, 5, at(10 * step));

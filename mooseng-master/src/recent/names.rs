@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn reader_gets_every_name_or_learns_of_the_gap() {
-        let (mut logs, [busy, quiet]) = (NameLogs::default(), [1, 2].map(InodeId::from_raw));
+        let mut logs = NameLogs::default();
+        let [busy, quiet] = [1, 2].map(InodeId::from_raw);
         logs.record(&change(1, 0));
         let [of_busy, of_quiet] = [busy, quiet].map(|it| logs.watch(it, TimeNs::from_raw(5)));
         logs.record(&change(1, 1));

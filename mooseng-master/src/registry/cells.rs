@@ -146,13 +146,15 @@ impl Registry {
     pub(crate) fn fill_of_cell(&self, state: &MetaState, now: Duration) -> Option<(u64, u64)> {
         // A removed disk has no size.
         let is_unknown = |disk: &super::Disk| disk.failed || (disk.closed && disk.total_bytes > 0);
-        let (mut used, mut total) = (0u64, 0u64);
+        let mut used = 0u64;
+        let mut total = 0u64;
         for (_, server) in self.of_cell(state) {
             if !server.is_up(now) || server.disks.is_empty() || server.disks.iter().any(is_unknown) {
                 return None;
             }
             let (server_used, server_total) = server.fill();
-            (used, total) = (used.saturating_add(server_used), total.saturating_add(server_total));
+            used = used.saturating_add(server_used);
+            total = total.saturating_add(server_total);
         }
         (total > 0).then_some((used, total))
     }
@@ -182,7 +184,9 @@ mod tests {
     const CELLS: [CellId; 3] = [CellId::ROOT, CellId::from_raw(1), CellId::from_raw(2)];
 
     fn registry() -> Registry {
-        let (name, address, place) = (String::new(), String::new(), ServerPlace::default());
+        let name = String::new();
+        let address = String::new();
+        let place = ServerPlace::default();
         Registry::of(&[ServerRow {
             server: SERVER,
             uuid: [1; 16],
@@ -215,7 +219,8 @@ mod tests {
 
     #[test]
     fn winning_a_cell_keeps_the_reports_of_others() {
-        let (mut registry, map) = (registry(), CellMap::default());
+        let mut registry = registry();
+        let map = CellMap::default();
         let reported =
             |registry: &Registry| [1, 2].map(|at| registry.get(SERVER).unwrap().has_reported(CELLS[at]));
         registry.begin_leading(CELLS[1]);
@@ -237,7 +242,8 @@ mod tests {
 
     #[test]
     fn root_leader_asks_for_the_chunks_of_a_removed_cell() {
-        let (mut registry, mut map) = (registry(), CellMap::default());
+        let mut registry = registry();
+        let mut map = CellMap::default();
         registry.begin_leading(CellId::ROOT);
         page(&mut registry, &map, true);
         map.removed.insert(CELLS[2]);

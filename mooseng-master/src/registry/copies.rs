@@ -95,7 +95,8 @@ impl Copies {
     /// Records that a server has this copy of a replica, or none.
     pub(super) fn set(&mut self, server: ServerId, replica: ReplicaId, copy: Option<Copy>) {
         let report = self.latest.get(&server).copied().unwrap_or_else(|| self.begin_report(server));
-        let (owners, index) = (&self.owners, replica.index());
+        let owners = &self.owners;
+        let index = replica.index();
         let CellCopies { table, counts } = self.cells.entry(replica.chunk().cell()).or_default();
         counts.resize(owners.len(), 0);
         table.update(replica.chunk(), |entries| {
@@ -152,7 +153,9 @@ impl Copies {
     ) -> (Vec<ReplicaId>, ChunkId) {
         let cells = self.cells.range(chunks.start.cell()..);
         let entries = cells.flat_map(|(_, cell)| cell.table.iter_from(chunks.start));
-        let (mut found, mut matched, mut last) = (Vec::<ReplicaId>::new(), 0, None);
+        let mut found = Vec::<ReplicaId>::new();
+        let mut matched = 0;
+        let mut last = None;
         for (searched, (chunk, entry)) in entries.take_while(|(chunk, _)| *chunk < chunks.end).enumerate() {
             if last.replace(chunk) != Some(chunk) && (matched >= limit || searched >= SEARCHED_MAX) {
                 return (found, chunk);
@@ -190,9 +193,11 @@ mod tests {
         #[test]
         fn table_matches_a_map_per_server(steps in prop::collection::vec((0..12u8, 1..4u32, 0..5u64, 0..3u8, any::<u8>()), 0..150)) {
             // The model has each copy with whether it arrived since its server's last report began.
-            let (mut copies, mut model) = (Copies::default(), BTreeMap::<_, (Copy, bool)>::new());
+            let mut copies = Copies::default();
+            let mut model = BTreeMap::<_, (Copy, bool)>::new();
             for (action, server, chunk, index, bits) in steps {
-                let (server, chunk) = (ServerId::from_raw(server), ChunkId::from_raw(chunk));
+                let server = ServerId::from_raw(server);
+                let chunk = ChunkId::from_raw(chunk);
                 let replica = ReplicaId::new(chunk, index).unwrap();
                 match action {
                     0 => {

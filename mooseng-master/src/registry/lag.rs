@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn lag_is_the_age_of_the_first_missing_entry() {
-        let (mut history, at) = (CommitHistory::default(), Duration::from_secs);
+        let mut history = CommitHistory::default();
+        let at = Duration::from_secs;
         for (second, commit) in [(0, 5), (1, 5), (20, 9), (30, 9)] {
             history.sample(at(second), commit);
         }

@@ -66,7 +66,8 @@ mod tests {
         let ms = Duration::from_millis;
         // The leader appends an entry every millisecond for 30 s.
         let slow = |delays: [u64; 3], distance, until| {
-            let (mut probes, ids) = (LogProbes::default(), [1, 2, 3].map(MasterId::from_raw));
+            let mut probes = LogProbes::default();
+            let ids = [1, 2, 3].map(MasterId::from_raw);
             for now in (1000..until).step_by(10) {
                 let member = |at: usize| (ids[at], u64::min(now - delays[at], 30_000), ms(distance));
                 probes.sample(ms(now), now.min(30_000), &[0, 1, 2].map(member));

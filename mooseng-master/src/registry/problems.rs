@@ -134,7 +134,8 @@ impl Registry {
                 *best = ms.min(*best);
             }
         }
-        let (mut regions, mut kinds) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut regions = BTreeMap::<_, Vec<_>>::new();
+        let mut kinds = BTreeMap::<_, Vec<_>>::new();
         for (id, KnownServer { place, probes, .. }) in &mut self.servers {
             let link = (links.get(id).copied().unwrap_or(0), &mut probes.link);
             regions.entry(&place.region).or_default().push(link);

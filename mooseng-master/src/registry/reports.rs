@@ -77,7 +77,8 @@ impl Registry {
     pub(crate) fn discard_reports(&mut self) {
         self.copies.clear(&mut self.debris);
         for server in self.servers.values_mut() {
-            (server.reported, server.reporting_at) = (false, None);
+            server.reported = false;
+            server.reporting_at = None;
             server.deleting.clear();
             self.debris.add(std::mem::take(&mut server.confirmed).into_iter().map(drop));
         }
@@ -121,8 +122,8 @@ impl Registry {
     /// Returns up to `limit` of a server's replicas after `after`, in order. It may search all reported copies.
     #[must_use]
     pub fn replicas_of(&self, id: ServerId, after: Option<ReplicaId>, limit: usize) -> Vec<ReplicaId> {
-        let (mut from, end) =
-            (after.map_or(ChunkId::from_raw(0), ReplicaId::chunk), ChunkId::from_raw(u64::MAX));
+        let mut from = after.map_or(ChunkId::from_raw(0), ReplicaId::chunk);
+        let end = ChunkId::from_raw(u64::MAX);
         let mut replicas = Vec::new();
         while from < end && replicas.len() < limit {
             let (found, next) = self.search_replicas(Some(id), from..end, limit);

@@ -91,7 +91,8 @@ impl Credentials {
         if self.unrecorded.is_empty() {
             return Vec::new();
         }
-        let (security, authorities) = (state.security(), fingerprints(state.security()));
+        let security = state.security();
+        let authorities = fingerprints(state.security());
         self.unrecorded.retain(|node, seen| {
             seen.expires >= forget_before(now)
                 && authorities.contains(&seen.authority)

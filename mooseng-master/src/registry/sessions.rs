@@ -170,7 +170,9 @@ impl Sessions {
         if let Some(session) = self.sessions.get_mut(&id)
             && session.lapse.take().is_some()
         {
-            (session.confirmed, session.heard, session.replaced) = (false, now, false);
+            session.confirmed = false;
+            session.heard = now;
+            session.replaced = false;
         }
     }
 
@@ -324,7 +326,8 @@ impl Sessions {
     pub fn list_open(&mut self, id: SessionId, as_of: u64, open: impl IntoIterator<Item = InodeId>) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.files.list(as_of, open);
-            (session.confirmed, session.listed) = (true, true);
+            session.confirmed = true;
+            session.listed = true;
         }
     }
 
@@ -444,7 +447,8 @@ mod tests {
     #[test]
     fn new_leader_waits_for_open_file_lists() {
         let mut sessions = Sessions::default();
-        let (a, b) = (SessionId::from_raw(1), SessionId::from_raw(2));
+        let a = SessionId::from_raw(1);
+        let b = SessionId::from_raw(2);
         sessions.begin(SECOND, [(a, [1; 16]), (b, [2; 16])]);
         assert_eq!([a, b].map(|id| sessions.client(id)), [Some([1; 16]), Some([2; 16])]);
         sessions.resumed(a, ConnId::Framed(1), SECOND);
@@ -466,8 +470,9 @@ mod tests {
     #[test]
     fn remount_replaces_only_dead_session() {
         let mut sessions = Sessions::default();
-        let (dead, alive, connected) =
-            (SessionId::from_raw(1), SessionId::from_raw(2), SessionId::from_raw(3));
+        let dead = SessionId::from_raw(1);
+        let alive = SessionId::from_raw(2);
+        let connected = SessionId::from_raw(3);
         sessions.begin(SECOND, [dead, alive, connected].map(|id| (id, [0; 16])));
         sessions.resumed(connected, ConnId::Framed(3), SECOND);
         [dead, alive, connected].into_iter().for_each(|id| sessions.replaced(id));
@@ -490,8 +495,11 @@ mod tests {
 
     #[test]
     fn lapsed_session_keeps_files_until_reclaim_expires() {
-        let (mut sessions, id, file) = (Sessions::default(), SessionId::from_raw(1), InodeId::from_raw(9));
-        let (timeout, reclaim) = (10 * SECOND, 100 * SECOND);
+        let mut sessions = Sessions::default();
+        let id = SessionId::from_raw(1);
+        let file = InodeId::from_raw(9);
+        let timeout = 10 * SECOND;
+        let reclaim = 100 * SECOND;
         sessions.opened(id, [1; 16], Duration::ZERO);
         sessions.open(id, file, 1);
         sessions.mark_unconfirmed(id);

@@ -149,11 +149,14 @@ mod tests {
         let server = |&(label, free_bytes): &(&str, u64)| {
             let disks = vec![Disk { free_bytes, total_bytes: free_bytes, ..Disk::default() }];
             let mut server = KnownServer { disks, ..KnownServer::default() };
-            (server.place.labels, server.place.rack) = (Labels::parse(&[label]).unwrap(), label.into());
+            server.place.labels = Labels::parse(&[label]).unwrap();
+            server.place.rack = label.into();
             server
         };
-        let (servers, goal): (Vec<_>, Goal) = (servers.iter().map(server).collect(), goal.parse().unwrap());
-        let (servers, strictness) = (&Vec::from_iter(&servers), goal.strictness().unwrap_or_default());
+        let servers: Vec<_> = servers.iter().map(server).collect();
+        let goal: Goal = goal.parse().unwrap();
+        let servers = &Vec::from_iter(&servers);
+        let strictness = goal.strictness().unwrap_or_default();
         Space {
             servers,
             goal: &goal,

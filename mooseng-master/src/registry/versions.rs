@@ -123,7 +123,8 @@ impl NodeVersions {
     pub(crate) fn set_origin(&mut self, conn: ConnId, version: &str, host: &str) {
         let cut = |text: &str| text[..text.floor_char_boundary(ORIGIN_MAX)].to_owned();
         if let Some(node) = self.0.get_mut(&conn) {
-            (node.version, node.host) = (cut(version), cut(host));
+            node.version = cut(version);
+            node.host = cut(host);
         }
     }
 
@@ -178,7 +179,8 @@ impl NodeVersions {
 
     /// Surveys the format versions supported by the masters of a group.
     fn survey_masters(&self, group: &Group) -> Survey {
-        let (own, id) = (group.config().levels, group.config().id);
+        let own = group.config().levels;
+        let id = group.config().id;
         let mut survey = Survey {
             level: group.state().format_version(),
             highest: own.highest(),
@@ -218,7 +220,8 @@ impl NodeVersions {
 
     /// Surveys the format versions supported by this master and a group's sessions.
     pub(crate) fn survey_sessions(&self, group: &Group, sessions: &Sessions) -> Survey {
-        let (level, highest) = (group.state().format_version(), group.config().levels.highest());
+        let level = group.state().format_version();
+        let highest = group.config().levels.highest();
         let mut survey = Survey { level, highest, missing: Vec::new(), behind: Vec::new() };
         self.note_sessions(&mut survey, group, Some(sessions));
         survey

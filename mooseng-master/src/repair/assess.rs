@@ -343,7 +343,8 @@ fn add_unlisted(view: &ChunkView, is_accepted: impl Fn(ServerId) -> bool) -> Opt
 
 /// Returns the next step for a chunk whose row has a good copy.
 fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
-    let (wanted, live) = (view.wanted, sources.len());
+    let wanted = view.wanted;
+    let live = sources.len();
     let find = |test: fn(&CopyState) -> bool| {
         view.listed.iter().find(|(_, state)| test(state)).map(|(server, _)| *server)
     };

@@ -66,7 +66,8 @@ impl Attempts {
 
     pub(super) fn succeeded(&mut self, chunk: ChunkId) {
         if let Some(known) = self.chunks.get_mut(&chunk) {
-            (known.failures_in_a_row, known.other_target_at) = (0, None);
+            known.failures_in_a_row = 0;
+            known.other_target_at = None;
             self.changed.insert(chunk);
         }
     }

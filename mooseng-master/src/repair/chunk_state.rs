@@ -83,7 +83,8 @@ impl<'a> Inspector<'a> {
         let replicas = registry.replicas(chunk);
         let Some(row) = row else { return self.without_row(chunk, replicas) };
         let goals = goals.map_or_else(|| Cow::Owned(self.demand(chunk, &row).goals), Cow::Borrowed);
-        let (goal, code) = (&goals[0], row.layout.code());
+        let goal = &goals[0];
+        let code = row.layout.code();
         let has_shards =
             code.is_some() || goal.code().is_some() || replicas.iter().any(|(_, index, _)| *index > 0);
         let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
@@ -125,7 +126,8 @@ impl<'a> Inspector<'a> {
             .map(|(server, _, copy)| (*server, *copy))
             .collect();
         let full: Vec<Goal> = goals.iter().map(Goal::while_written).collect();
-        let (wanted, reserved) = (full[0].copies().len(), ledger.reserved(chunk));
+        let wanted = full[0].copies().len();
+        let reserved = ledger.reserved(chunk);
         let mut view =
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
         self.allow_for_reports(chunk, &mut view);
@@ -157,8 +159,9 @@ impl<'a> Inspector<'a> {
         transfer: Option<&Transfer>,
         view: &mut ChunkView,
     ) {
-        let (registry, home, rule) =
-            (self.registry, self.state.home_region(), self.state.regions().protection());
+        let registry = self.registry;
+        let home = self.state.home_region();
+        let rule = self.state.regions().protection();
         let drained: Vec<_> =
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
         if goals.len() > 1 {
@@ -185,7 +188,8 @@ impl<'a> Inspector<'a> {
 
     /// Returns the state of a chunk that has these reported replicas, but no row.
     fn without_row(self, chunk: ChunkId, replicas: Vec<(ServerId, u8, Copy)>) -> ChunkState {
-        let (state, availabilities) = (self.state, &self.ledger.availabilities);
+        let state = self.state;
+        let availabilities = &self.ledger.availabilities;
         // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
         // the masters may have been rolled back, and its file may still exist somewhere.
         // A chunk of another cell is never touched, unless the cell map records that cell's removal.
@@ -209,14 +213,16 @@ pub(crate) fn holes_to_confirm(state: &MetaState, row: &ChunkRow) -> ByteRanges 
 /// Has a chunk reconciled if a history that a restore has lost may have written to its copies. That lifts its version
 /// to the floor, which makes all other copies stale.
 fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView) {
-    let (committed, floor) = (view.committed, state.next_version(chunk, view.committed));
+    let committed = view.committed;
+    let floor = state.next_version(chunk, view.committed);
     if floor.raw() - committed.raw() <= 1 {
         return;
     }
     let versions = |copies: &[(ServerId, CopyState)]| -> Vec<ChunkVersion> {
         copies.iter().filter_map(|(_, copy)| copy.version()).filter(|it| *it >= committed).collect()
     };
-    let (listed, unlisted) = (versions(&view.listed), versions(&view.unlisted));
+    let listed = versions(&view.listed);
+    let unlisted = versions(&view.unlisted);
     let is_lost = |version: &ChunkVersion| committed < *version && *version < floor;
     if listed.iter().any(is_lost) {
         // The first copy wins, and the highest version has the newest bytes.

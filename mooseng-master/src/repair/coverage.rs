@@ -71,7 +71,8 @@ pub(super) fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) 
     }
     let served =
         |servers: &[ServerId]| goals.iter().map(|it| kept(it, servers, registry).len()).sum::<usize>();
-    let (best, mut needed) = (served(servers), servers.to_vec());
+    let best = served(servers);
+    let mut needed = servers.to_vec();
     for spare in servers.iter().rev() {
         let rest: Vec<ServerId> = needed.iter().copied().filter(|server| server != spare).collect();
         if served(&rest) == best {

@@ -422,7 +422,8 @@ impl Ledger {
 
 impl Validate for Ledger {
     fn validate(&self) -> Result<(), Violation> {
-        let (counted, assessed) = (self.matrix.values().sum::<u64>(), self.tallies.len());
+        let counted = self.matrix.values().sum::<u64>();
+        let assessed = self.tallies.len();
         invariant!(counted == assessed as u64, "the matrix counts {counted} of {assessed} chunks");
         invariant!(self.due.len() == self.by_time.len(), "marked chunks are not scheduled exactly once");
         for (at, chunk) in sample(&self.by_time) {

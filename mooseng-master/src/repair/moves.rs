@@ -295,8 +295,10 @@ mod tests {
             place: known.place.clone(),
             mode: NORMAL,
         }));
-        (rows[3].place.labels, rows[3].address) = (rows[0].place.labels.clone(), "h2:2".into());
-        let (all, goal) = (Registry::of(&rows), ["2A,*/[IP]".parse().unwrap()]);
+        rows[3].place.labels = rows[0].place.labels.clone();
+        rows[3].address = "h2:2".into();
+        let all = Registry::of(&rows);
+        let goal = ["2A,*/[IP]".parse().unwrap()];
         for listed in [[1, 2, 3], [1, 3, 2], [3, 2, 1], [2, 1, 3]] {
             assert_eq!(Moves::of(&goal, &servers(&listed), &[], &[], &all, "").leaving, servers(&[2]));
         }

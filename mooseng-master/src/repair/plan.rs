@@ -267,7 +267,8 @@ impl Jobs {
         self.limits = *limits;
         self.expire(now, limits, cluster);
         self.proposed.clear();
-        (self.open, self.passes_left) = (Urgency::ALL.to_vec(), PASSES_MAX);
+        self.open = Urgency::ALL.to_vec();
+        self.passes_left = PASSES_MAX;
         let mut plan = Plan::default();
         let most = usize::MAX;
         let unlimited =
@@ -299,7 +300,8 @@ impl Jobs {
         cluster: &mut dyn ClusterView,
     ) -> Plan {
         self.passes_left = self.passes_left.saturating_sub(1);
-        let (mut plan, mut changes) = (Plan::default(), 0);
+        let mut plan = Plan::default();
+        let mut changes = 0;
         let continued: Vec<ChunkId> =
             std::iter::from_fn(|| self.continued.pop_first()).take(EXAMINED_MAX).collect();
         let open = std::mem::take(&mut self.open);
@@ -309,7 +311,8 @@ impl Jobs {
             let waiting =
                 if open.contains(&urgency) { self.next_waiting(ledger, urgency) } else { Vec::new() };
             list.extend(&waiting);
-            let (jobs_before, placements_before) = (plan.jobs.len(), cluster.placements());
+            let jobs_before = plan.jobs.len();
+            let placements_before = cluster.placements();
             for chunk in list {
                 if self.running.contains_key(&chunk) || self.proposed.contains(&chunk) {
                     continue;

@@ -101,7 +101,8 @@ impl Quiescer {
         for _ in self.held().count()..HELD_AT_ONCE {
             let waiting = self.0.iter_mut().filter(|(_, need)| need.held.is_none() && need.due <= now);
             let Some((chunk, next)) = waiting.min_by_key(|(_, need)| need.due) else { break };
-            (next.due, next.held) = (now, Some(now + HELD_MAX));
+            next.due = now;
+            next.held = Some(now + HELD_MAX);
             begun.push(*chunk);
         }
         begun
@@ -122,7 +123,9 @@ mod tests {
 
     #[test]
     fn chunk_is_held_after_wait_and_released() {
-        let (mut quiescer, chunk, other) = (Quiescer::default(), ChunkId::from_raw(1), ChunkId::from_raw(2));
+        let mut quiescer = Quiescer::default();
+        let chunk = ChunkId::from_raw(1);
+        let other = ChunkId::from_raw(2);
         quiescer.need(chunk, Urgency::TooFew, at(0));
         quiescer.need(other, Urgency::TooMany, at(0));
         quiescer.need(chunk, Urgency::TooFew, at(4));
@@ -140,7 +143,8 @@ mod tests {
 
     #[test]
     fn unrepairable_chunk_backs_off() {
-        let (mut quiescer, chunk) = (Quiescer::default(), ChunkId::from_raw(1));
+        let mut quiescer = Quiescer::default();
+        let chunk = ChunkId::from_raw(1);
         quiescer.need(chunk, Urgency::LastCopy, at(0));
         let mut times = Vec::new();
         for second in 0..4000 {
@@ -156,7 +160,8 @@ mod tests {
 
     #[test]
     fn repeated_hold_outlasts_a_slow_fetch_but_not_an_endless_one() {
-        let (mut quiescer, chunk) = (Quiescer::default(), ChunkId::from_raw(1));
+        let mut quiescer = Quiescer::default();
+        let chunk = ChunkId::from_raw(1);
         quiescer.need(chunk, Urgency::LastCopy, at(0));
         let is_held = |second: &u64| {
             quiescer.turn(at(*second));

@@ -94,7 +94,8 @@ impl Mover<'_> {
 
     /// Moves a leaving shard that no server suits, if the goal is then met as well as now.
     fn drain_misplaced(&self) -> Option<(ServerId, ServerId)> {
-        let (ShardPlaces { goal, registry, .. }, listed) = (&self.places, &self.view.listed);
+        let ShardPlaces { goal, registry, .. } = &self.places;
+        let listed = &self.view.listed;
         let servers: Vec<ServerId> =
             listed.iter().map(|(id, state)| is_good(state).then_some(*id)).collect::<Option<_>>()?;
         let misplaced = |servers: &[ServerId]| ShardPlaces::of(goal, servers, registry).misplaced().count();
@@ -136,7 +137,8 @@ impl Mover<'_> {
 
     /// Whether a server may take a shard when it is up and has space. Surviving the loss of a region outranks labels.
     fn is_eligible(&self, shard: usize, id: ServerId, server: &KnownServer) -> bool {
-        let (Inspector { state, registry, .. }, places) = (self.inspector, &self.places);
+        let Inspector { state, registry, .. } = self.inspector;
+        let places = &self.places;
         // Its region may have room for this shard only, so an arrived one makes its server seem unwelcome.
         let is_leaving = self.view.leaving.contains(&id) && !self.has_arrived(shard, id);
         let has_room = |(rule, code)| {

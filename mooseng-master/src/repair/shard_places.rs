@@ -74,7 +74,8 @@ impl<'a> ShardPlaces<'a> {
         };
         let mut found = misplaced.iter().copied().find_map(into_place);
         // Each pass looks at the shards that block those of the last.
-        let (mut blocked, mut unseen) = (misplaced.clone(), Vec::from_iter(0..self.servers.len()));
+        let mut blocked = misplaced.clone();
+        let mut unseen = Vec::from_iter(0..self.servers.len());
         while found.is_none() && !blocked.is_empty() {
             blocked = unseen
                 .extract_if(.., |other| blocked.iter().any(|shard| is_in_the_way(*other, *shard)))
@@ -125,7 +126,8 @@ mod tests {
             mode: ServerMode::Normal,
         };
         let registry = Registry::of(&Vec::from_iter((1..).zip(site).map(row)));
-        let (goal, mut servers) = (goal.parse().unwrap(), start.map(ServerId::from_raw));
+        let goal = goal.parse().unwrap();
+        let mut servers = start.map(ServerId::from_raw);
         for _ in 0..=2 * servers.len() {
             let places = ShardPlaces::of(&goal, &servers, &registry);
             match places.next_move(|_, _| true) {

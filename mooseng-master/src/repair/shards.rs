@@ -202,7 +202,9 @@ impl ShardView {
 /// Returns the tally and next step of an erasure-coded chunk.
 pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urgency, Step)>) {
     let good: Vec<(ServerId, u8)> = view.good().collect();
-    let (live, needed, all) = (good.len(), usize::from(code.data()), usize::from(code.shards()));
+    let live = good.len();
+    let needed = usize::from(code.data());
+    let all = usize::from(code.shards());
     let servers: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
     let agreement = if live == all { view.agreement(code, &servers, view.committed) } else { None };
     let agreement = agreement.unwrap_or(Agreement::All);

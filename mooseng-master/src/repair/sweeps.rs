@@ -105,7 +105,9 @@ impl Sweeps {
             Some(_) if matches!(scope, Scope::Ageing | Scope::Files) => {}
             Some(sweep) => {
                 let start = if sweep.chunks.start < end { sweep.chunks.start } else { FIRST };
-                (sweep.chunks, sweep.again_below, sweep.standing) = (start..end, start, standing);
+                sweep.chunks = start..end;
+                sweep.again_below = start;
+                sweep.standing = standing;
             }
             None => self.queue.push_back(Sweep { scope, chunks: FIRST..end, again_below: FIRST, standing }),
         }
@@ -192,7 +194,8 @@ mod tests {
     /// Takes a step up to `next`, or to the sweep's end. Returns the scope and the chunks that were left.
     fn step(sweeps: &mut Sweeps, next: Option<u64>) -> Option<(Scope, Range<u64>)> {
         let sweep = sweeps.take(SPARE)?;
-        let (scope, Range { start, end }) = (sweep.scope, sweep.chunks.clone());
+        let scope = sweep.scope;
+        let Range { start, end } = sweep.chunks.clone();
         sweeps.advance(sweep, next.map_or(end, ChunkId::from_raw));
         Some((scope, start.raw()..end.raw()))
     }

@@ -61,7 +61,9 @@ impl Server {
 
     /// Admits an authenticated peer. Returns the body of the handshake's last frame.
     fn welcome(&mut self, token: Token, proven: &Proven) -> Result<Vec<u8>, CallError> {
-        let (hello, conn, node) = (proven.hello(), conn_of(token), Arc::clone(self.security.node()));
+        let hello = proven.hello();
+        let conn = conn_of(token);
+        let node = Arc::clone(self.security.node());
         self.core.admit_after_restore(self.clock.monotonic(), hello)?;
         // A policy that has just been reinstated must apply to this caller.
         self.security.load(&mut self.core);

@@ -44,7 +44,8 @@ impl Backlogs {
     pub(super) fn start(threads: &Threads, inbox: &Arc<Inbox>, data: PathBuf) -> io::Result<Self> {
         let (jobs, queue) = sync_channel::<Job>(QUEUE_MAX);
         let queued_blocks = Arc::<AtomicUsize>::default();
-        let (inbox, queued) = (Arc::clone(inbox), Arc::clone(&queued_blocks));
+        let inbox = Arc::clone(inbox);
+        let queued = Arc::clone(&queued_blocks);
         threads.spawn("backlog", move || {
             for (cell, file, work) in queue {
                 let mut file = file.lock();
@@ -111,7 +112,8 @@ struct Place {
 
 impl BacklogFile {
     fn append(&mut self, dir: &Path, block: Block) -> io::Result<()> {
-        let (last, Block { after: (after, log_term), entries }) = (block.last().0, block);
+        let last = block.last().0;
+        let Block { after: (after, log_term), entries } = block;
         let message = Message { index: after, log_term, entries, ..Message::default() };
         let bytes = wire::message_to_wire(message).encode_to_vec();
         let file = match &self.file {
@@ -133,7 +135,10 @@ impl BacklogFile {
     /// Returns the block that holds the entry at `index`.
     fn read(&self, index: u64) -> io::Result<Block> {
         let place = self.places.get(self.places.partition_point(|place| place.last < index));
-        let (Some(file), Some(place)) = (&self.file, place.filter(|place| place.after < index)) else {
+        let Some(file) = &self.file else {
+            return Err(io::Error::other(format!("entry {index} is missing")));
+        };
+        let Some(place) = place.filter(|place| place.after < index) else {
             return Err(io::Error::other(format!("entry {index} is missing")));
         };
         let mut bytes = vec![0; place.length];
@@ -165,7 +170,8 @@ mod tests {
 
     #[test]
     fn file_returns_only_intact_blocks_and_has_no_name() {
-        let (dir, mut file) = (tempfile::tempdir().unwrap(), BacklogFile::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = BacklogFile::default();
         for after in [10, 20, 40] {
             file.append(dir.path(), block(after)).unwrap();
         }

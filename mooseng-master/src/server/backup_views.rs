@@ -84,7 +84,8 @@ impl Server {
     /// Opens the views whose stores have caught up, and ends those that must.
     pub(super) fn tend_backup_views(&mut self, now: Now) {
         for (request, awaited) in std::mem::take(&mut self.backup_views.waiting) {
-            let (token, header) = (request.token, request.header);
+            let token = request.token;
+            let header = request.header;
             if let Err(error) = self.open_view(now, request, awaited) {
                 self.send(token, &reply_frame(header, Err(&error)));
             }
@@ -144,7 +145,8 @@ impl Server {
         if Arc::strong_count(&self.backup_views.views) > REQUESTS_MAX {
             return Err(busy());
         }
-        let (views, inbox) = (Arc::clone(&self.backup_views.views), Arc::clone(&self.inbox));
+        let views = Arc::clone(&self.backup_views.views);
+        let inbox = Arc::clone(&self.inbox);
         let key = (body.id.clone(), cell);
         let pages = views.lock().get_mut(&key).map(|(pages, used)| {
             *used = now.mono;

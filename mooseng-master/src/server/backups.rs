@@ -72,7 +72,8 @@ impl Backups {
             None => {}
         }
         self.schedule.finish(now, outcome.newest, outcome.created.as_ref());
-        (self.running, self.failed) = (None, outcome.failed);
+        self.running = None;
+        self.failed = outcome.failed;
     }
 }
 
@@ -121,7 +122,8 @@ impl Server {
     /// Ends and begins tasks, and publishes the state of the backups.
     pub(super) fn schedule_backups(&mut self, now: Now) {
         if !self.core.groups.root().leads() {
-            (self.backups.running, self.backups.schedule) = (None, Schedule::default());
+            self.backups.running = None;
+            self.backups.schedule = Schedule::default();
             self.core.service.cluster.backup = None;
         }
         let Ok(at) = self.backup_situation(now) else { return };
@@ -140,9 +142,11 @@ impl Server {
     }
 
     fn backup_situation(&self, now: Now) -> Result<Situation, CallError> {
-        let (service, groups) = (&self.core.service, &self.core.groups);
+        let service = &self.core.service;
+        let groups = &self.core.groups;
         let state = service.backup_source(groups, CellId::ROOT, now.mono)?;
-        let (mut hasher, mut servers) = (DefaultHasher::new(), 0);
+        let mut hasher = DefaultHasher::new();
+        let mut servers = 0;
         for (_, server) in service.cluster.registry.iter().filter(|(_, it)| it.is_up(now.mono)) {
             (&server.address, server.disks.iter().filter(|disk| !disk.failed).count()).hash(&mut hasher);
             servers += usize::from(takes_copies(server, now.mono));

@@ -86,7 +86,8 @@ impl Server {
         batch: Persist,
         standby: &Standby<Box<Self>>,
     ) -> io::Result<Box<Self>> {
-        let (log, inbox) = (self.log.log(), self.inbox());
+        let log = self.log.log();
+        let inbox = self.inbox();
         let Some(direct_writer) = log.direct_writer() else {
             self.log.submit(cell, Work::Append(batch));
             return Ok(self);

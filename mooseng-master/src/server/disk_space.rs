@@ -71,7 +71,8 @@ impl DiskSpace {
     pub(super) fn start(threads: &Threads, data: PathBuf) -> io::Result<(Arc<Self>, SyncSender<()>)> {
         let (stop, stopped) = sync_channel::<()>(0);
         let this = Arc::new(Self::default());
-        let (mut pause, shared) = (this.measure(&data), Arc::clone(&this));
+        let mut pause = this.measure(&data);
+        let shared = Arc::clone(&this);
         threads.spawn("disk-space", move || {
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 pause = shared.measure(&data);

@@ -24,7 +24,9 @@ pub(super) fn start(
 ) -> io::Result<(SyncSender<Flush>, Arc<Histogram>)> {
     let (flusher, batches) = sync_channel::<Flush>(groups);
     let latency = Arc::<Histogram>::default();
-    let (done, clock, writes) = (Arc::clone(inbox), Arc::clone(clock), Arc::clone(&latency));
+    let done = Arc::clone(inbox);
+    let clock = Arc::clone(clock);
+    let writes = Arc::clone(&latency);
     threads.spawn("flusher", move || {
         for (cell, store, batch) in batches {
             let begun = clock.monotonic();

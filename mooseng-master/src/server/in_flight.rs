@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn request_ends_once_on_reply_or_disconnect() {
-        let (metrics, mut in_flight) = (RpcMetrics::default(), InFlight::default());
+        let metrics = RpcMetrics::default();
+        let mut in_flight = InFlight::default();
         let second = Header { request: 2, ..CREATE };
         in_flight.enter(&metrics, CREATE, at(0));
         in_flight.enter(&metrics, second, at(0));
@@ -100,7 +101,8 @@ mod tests {
 
     #[test]
     fn duplicate_and_excess_requests_count_as_lost() {
-        let (metrics, mut in_flight) = (RpcMetrics::default(), InFlight::default());
+        let metrics = RpcMetrics::default();
+        let mut in_flight = InFlight::default();
         let requests = WAITING_MAX as u64 + 10;
         for request in 0..requests {
             in_flight.enter(&metrics, Header { request, ..CREATE }, at(0));

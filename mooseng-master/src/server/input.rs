@@ -49,7 +49,8 @@ impl Server {
     }
 
     fn begin_handshake(&mut self, (socket, peer): (Socket, SocketAddr), now: Duration) {
-        let (token, opening) = (self.connections.next_token(), Acceptor::new(now, nonce()));
+        let token = self.connections.next_token();
+        let opening = Acceptor::new(now, nonce());
         let secured = socket.accept_tls(&self.security.node().server_config());
         match secured.and_then(|()| self.connections.add((socket, peer), self.poll.registry(), opening)) {
             Ok(displaced) => displaced.into_iter().for_each(|token| self.displace(token)),

@@ -297,7 +297,8 @@ impl Connection {
             let LocalState { epoch, last } = own();
             let asking = self.dial.hello(self.stream.socket(), epoch)?;
             self.send_step(asking.hello());
-            (self.stage, self.had) = (Stage::AwaitingChallenge(Box::new(asking)), last);
+            self.stage = Stage::AwaitingChallenge(Box::new(asking));
+            self.had = last;
             self.stream.flush(registry).map_err(failed)?;
         }
         Ok(())
@@ -352,7 +353,8 @@ impl Connection {
                 CallerStep::Welcomed(reply) => *reply,
                 CallerStep::Prove(proving) => {
                     self.send_step(&proving.proof());
-                    (self.stage, self.had) = (Stage::AwaitingWelcome(proving), own().last);
+                    self.stage = Stage::AwaitingWelcome(proving);
+                    self.had = own().last;
                     return Ok(None);
                 }
             },

@@ -66,7 +66,8 @@ impl Listener {
                     return Some((Socket::accepted(stream), peer));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    (self.has_waiting, self.failed) = (false, false);
+                    self.has_waiting = false;
+                    self.failed = false;
                 }
                 // The peer has already disconnected.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}

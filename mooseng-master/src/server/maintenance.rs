@@ -41,7 +41,8 @@ pub(super) struct Maintenance {
 impl Maintenance {
     pub(super) fn start(threads: &Threads, data: PathBuf) -> io::Result<Self> {
         let (space, measuring) = DiskSpace::start(threads, data.clone())?;
-        let ((scrub, requests), damaged) = (sync_channel(1), Damaged::default());
+        let (scrub, requests) = sync_channel(1);
+        let damaged = Damaged::default();
         let worker =
             Worker { data, space: Arc::clone(&space), damaged: damaged.clone(), passes: BTreeMap::new() };
         threads.spawn("maintenance", move || worker.run(&requests))?;
@@ -77,14 +78,17 @@ struct Worker {
 impl Worker {
     fn run(mut self, requests: &Receiver<f64>) {
         let start = Instant::now();
-        let (mut next_pass, mut next_step, mut next_compaction) = (start + FIRST_PASS_AFTER, start, start);
+        let mut next_pass = start + FIRST_PASS_AFTER;
+        let mut next_step = start;
+        let mut next_compaction = start;
         loop {
             let pause = next_step.saturating_duration_since(Instant::now()).min(POLL_EVERY);
             let request = requests.recv_timeout(pause);
             if request == Err(RecvTimeoutError::Disconnected) {
                 return;
             }
-            let (now, mut stores) = (Instant::now(), FjallStore::open_below(&self.data));
+            let now = Instant::now();
+            let mut stores = FjallStore::open_below(&self.data);
             stores.retain(FjallStore::is_current);
             stores.iter().for_each(FjallStore::clean_up_failure);
             self.revoke_views(&stores);
@@ -94,7 +98,8 @@ impl Worker {
                 let rate = request.unwrap_or(SCHEDULED_RATE);
                 self.passes =
                     stores.iter().map(|it| (it.dir().to_owned(), (ScrubCursor::START, rate))).collect();
-                (next_pass, next_step) = (now + PASS_EVERY, now);
+                next_pass = now + PASS_EVERY;
+                next_step = now;
             }
             if now >= next_step {
                 next_step = now + self.scrub(&stores);

@@ -94,7 +94,8 @@ impl Monitor {
             wanted: None,
             next_report: Duration::ZERO,
         };
-        let (leader_changes, led_term) = (Counter::default(), AtomicU64::new(0));
+        let leader_changes = Counter::default();
+        let led_term = AtomicU64::new(0);
         let turns = Histogram::default();
         Self { clock, rpc, log_writes, flushes, turns, leader_changes, led_term, state: Mutex::new(state) }
     }
@@ -111,7 +112,8 @@ impl Monitor {
         }
         let readiness = readiness(core);
         let mut state = self.state.lock();
-        (state.ticked, state.readiness) = (now.mono, readiness);
+        state.ticked = now.mono;
+        state.readiness = readiness;
         if now.mono >= state.next_report
             && let Some(scrape) = state.wanted.take()
         {
@@ -129,7 +131,8 @@ impl Monitor {
 }
 
 fn readiness(core: &MasterCore) -> Result<(), &'static str> {
-    let (group, node) = (core.groups().root(), core.node());
+    let group = core.groups().root();
+    let node = core.node();
     match () {
         () if group.is_removed() || !node.is_member() => Err("not a member of the master group"),
         () if node.leader().is_none() => Err("no leader"),
@@ -182,7 +185,8 @@ fn export_raft(report: &Report, samples: &mut Samples) {
 }
 
 fn export_leases(report: &Report, samples: &mut Samples) {
-    let (leases, (write_recalls_pending, write_recalls)) = (report.leases, report.write_recalls);
+    let leases = report.leases;
+    let (write_recalls_pending, write_recalls) = report.write_recalls;
     samples.set(&RECALLS, &["inode"], leases.invalidations);
     samples.set(&RECALLS, &["chunk"], write_recalls);
     if report.leads {

@@ -42,7 +42,8 @@ impl Security {
         let node = node
             .context("read certificate_file; if it is damaged, remove it and the master issues a new one")?;
         if let Some(own) = node.identity().filter(|own| own.subject.cluster != config.cluster) {
-            let (path, cluster) = (config.identity_file(), own.subject.cluster);
+            let path = config.identity_file();
+            let cluster = own.subject.cluster;
             anyhow::bail!(
                 "{} belongs to the cluster {cluster}: remove it, or correct cluster_id",
                 path.display()

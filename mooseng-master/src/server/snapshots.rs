@@ -80,7 +80,9 @@ impl Snapshots {
         let (pieces, taken) = sync_channel(QUEUE_MAX);
         let answers = Arc::clone(inbox);
         threads.spawn("snapshot-receiver", move || incoming.receive(&taken, &answers))?;
-        let (threads, inbox, clock) = (Arc::clone(threads), Arc::clone(inbox), Arc::clone(clock));
+        let threads = Arc::clone(threads);
+        let inbox = Arc::clone(inbox);
+        let clock = Arc::clone(clock);
         Ok(Self { threads, inbox, clock, caller, pieces, outgoing: Outgoing::default() })
     }
 
@@ -151,7 +153,9 @@ impl Snapshots {
         message: Message,
         rtt: Duration,
     ) -> bool {
-        let (inbox, clock, caller) = (Arc::clone(&self.inbox), Arc::clone(&self.clock), self.caller.clone());
+        let inbox = Arc::clone(&self.inbox);
+        let clock = Arc::clone(&self.clock);
+        let caller = self.caller.clone();
         let started = self.threads.spawn("snapshot-sender", move || {
             let index = message.snapshot_index();
             tracing::info!(%to, %cell, index, "sending a snapshot");
@@ -247,7 +251,8 @@ impl Incoming {
                 let it = before.ok_or_else(none)?;
                 let received = it.receiving.end(end).map_err(|error| failed(&error))?;
                 let store = Arc::new(self.cache.wrap(received.store));
-                let (cell, message) = (it.cell, received.message);
+                let cell = it.cell;
+                let message = received.message;
                 return Ok(Some(Arrived { cell, message, store, dir: it.dir }));
             }
         }

@@ -12,8 +12,9 @@ use crate::core::{Group, Now};
 
 impl Server {
     pub(super) fn report_storage(&mut self) {
-        let (space, found, groups) =
-            (self.maintenance.space(), self.maintenance.damaged(), &self.core.groups);
+        let space = self.maintenance.space();
+        let found = self.maintenance.damaged();
+        let groups = &self.core.groups;
         self.storeless.retain(|cell| groups.get(*cell).is_some());
         let is_damaged = |cell: &CellId| {
             self.storeless.contains(cell) || found.iter().any(|dir| dir == self.place.of(*cell).dir())

@@ -65,7 +65,8 @@ impl Stream {
     fn new(socket: Socket, registry: &Registry, token: Token, may_write: bool) -> io::Result<Self> {
         let waits_to_write = !may_write;
         registry.register(&mut SourceFd(&fd(&socket)), token, interest(waits_to_write))?;
-        let (input, output) = (BytesMut::new(), BytesMut::new());
+        let input = BytesMut::new();
+        let output = BytesMut::new();
         Ok(Self {
             socket,
             token,
@@ -336,7 +337,8 @@ mod tests {
 
     /// Moves data between two streams, reading only after an edge or [`ReadState::More`], until `done` returns `true`.
     fn run(poll: &mut Poll, streams: &mut [Stream; 2], mut done: impl FnMut(&mut [Stream; 2]) -> bool) {
-        let (mut events, mut unread) = (Events::with_capacity(8), [false; 2]);
+        let mut events = Events::with_capacity(8);
+        let mut unread = [false; 2];
         while !done(streams) || unread != [false; 2] {
             streams.iter_mut().for_each(|stream| stream.flush(poll.registry()).unwrap());
             let is_idle = unread == [false; 2];
@@ -359,8 +361,8 @@ mod tests {
         let mut poll = Poll::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let (caller, acceptor) =
-            (Socket::dial(address).unwrap(), Socket::accepted(listener.accept().unwrap().0));
+        let caller = Socket::dial(address).unwrap();
+        let acceptor = Socket::accepted(listener.accept().unwrap().0);
         acceptor.set_nonblocking(true).unwrap();
         caller.start_tls(&unverified_client_config(), address, ALPN_FRAMES).unwrap();
         acceptor.accept_tls(&NodeTls::in_memory().server_config()).unwrap();

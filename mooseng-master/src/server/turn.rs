@@ -45,7 +45,8 @@ impl Server {
         });
         self.end_turn()?;
         let ended = self.clock.monotonic();
-        let (took, heartbeat) = (ended.saturating_sub(begun), self.core.node().timers().heartbeat);
+        let took = ended.saturating_sub(begun);
+        let heartbeat = self.core.node().timers().heartbeat;
         self.monitor.record_turn(took);
         if took > heartbeat {
             self.renewing_until = ended + 2 * heartbeat;
@@ -163,7 +164,8 @@ impl Server {
             return;
         }
         self.last_tick = now.mono;
-        let (overdue, idle) = (self.connections.take_overdue(now.mono), self.connections.take_idle(now.mono));
+        let overdue = self.connections.take_overdue(now.mono);
+        let idle = self.connections.take_idle(now.mono);
         overdue.into_iter().chain(idle).for_each(|token| self.close(token));
         self.listener.retry();
         self.report_storage();

@@ -249,7 +249,8 @@ pub(super) fn upgrade(
     if it.dry_run {
         respond(&reply)
     } else {
-        let (command, context) = (Box::new(command.into()), Context::Upgraded(reply));
+        let command = Box::new(command.into());
+        let context = Context::Upgraded(reply);
         Ok(Action::Propose { cell: group.cell(), request: None, command, context })
     }
 }

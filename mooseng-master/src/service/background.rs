@@ -36,7 +36,8 @@ impl Service {
         let awaits_timeline = self.timelines.awaits_timeline(group, now.mono);
         let holds_deletions = awaits_timeline || self.timelines.holds_deletions(group, now.mono);
         let cell = self.cell(group.cell());
-        (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
+        cell.leases.rtt = group.rtt_max();
+        cell.recalls.rtt = group.rtt_max();
         if cell.leads {
             cell.leases.tick(now.mono);
             cell.ledger.holds_deletions = holds_deletions;
@@ -64,7 +65,8 @@ impl Service {
             self.propose(group, now.mono, proposer, None, command);
         }
         roles::prompt_successor(&mut self.cell_messages, group);
-        let (cell, out) = (self.cells.state(group.cell()), &mut self.out);
+        let cell = self.cells.state(group.cell());
+        let out = &mut self.out;
         if cell.leads && !awaits_timeline && group.must_serve_reads(now.mono).is_ok() {
             super::leases::tails::poll(&mut cell.leases, &self.cluster.registry, out, group, now.mono);
         }
@@ -164,7 +166,8 @@ fn probe_logs(probes: &mut LogProbes, root: &Group, now: Duration) {
     if !root.leads() {
         return;
     }
-    let (links, node) = (root.region_manager(), root.node());
+    let links = root.region_manager();
+    let node = root.node();
     let member = |it: &mooseng_meta::Member| {
         let rtt =
             links.stated_region(it.id.number(), now).and_then(|to| links.rtt(&root.config().region, to));

@@ -30,7 +30,8 @@ pub(super) fn welcome(
     let own = pb::HelloReply::new(&root.config().name, cluster.config.cluster, root.config().levels);
     let own = pb::HelloReply { level: root.state().format_version().raw().into(), ..own };
     greet(hello, &own)?;
-    let (cell, is_master) = (read_cell(hello.cell)?, hello.role() == pb::Role::Master);
+    let cell = read_cell(hello.cell)?;
+    let is_master = hello.role() == pb::Role::Master;
     must_exist(groups, cell, now)?;
     if let Some(group) = groups.get_mut(cell)
         && group.is_of_an_earlier_epoch(hello.epoch)
@@ -81,7 +82,8 @@ pub(super) fn must_host(
         return Ok(());
     }
     let any_member = || {
-        let (root, own) = (groups.root().members(), groups.root().config().id.number());
+        let root = groups.root().members();
+        let own = groups.root().config().id.number();
         let numbers = members_of(groups, cell).into_iter().filter(|number| *number != own);
         let members: Vec<_> = numbers.filter_map(|number| root.by_number(number)).collect();
         // A fixed choice could send every retry to a master that is down.

@@ -43,7 +43,8 @@ impl CellMessages {
     pub(super) fn record_report(&mut self, groups: &mut Groups, now: Duration, mut wire: pb::CellReport) {
         let root = wire.root.take();
         let Some(report) = from_wire(wire) else { return };
-        let (cell, roots) = (report.cell, &mut self.roots);
+        let cell = report.cell;
+        let roots = &mut self.roots;
         if groups.reports_mut().record(report, now) {
             roots.retain(|other, _| *other != cell && groups.reports().latest(*other).is_some());
             roots.extend(root.map(|root| (cell, root)));
@@ -53,7 +54,8 @@ impl CellMessages {
 
 /// Builds the report of a group that this master leads.
 pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now) -> CellReport {
-    let (state, regions) = (group.state(), groups.root().state().regions());
+    let state = group.state();
+    let regions = groups.root().state().regions();
     let totals = state.totals();
     let master = |member: &Member| CellMaster {
         number: member.id.number(),
@@ -89,7 +91,8 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
 
 /// Describes a cell's root directory, which mounts show at its junction while the cell is lost.
 fn root_directory(group: &Group) -> Option<pb::PinnedDirectory> {
-    let (state, root) = (group.state(), (group.cell() != CellId::ROOT).then(|| group.cell().root())?);
+    let state = group.state();
+    let root = (group.cell() != CellId::ROOT).then(|| group.cell().root())?;
     let attr = Some(state.attributes(root).ok()?.into());
     let access_acl = state.getxattr(root, AclKind::Access.attribute()).unwrap_or_default();
     (access_acl.len() <= ACL_BYTES_MAX).then(|| pb::PinnedDirectory {

@@ -40,9 +40,11 @@ pub(super) fn heartbeat(
     let recorded = it.actions.filter(|batch| {
         is_known && audit.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
     });
-    let (groups, registry) = (&*groups, &mut cluster.registry);
+    let groups = &*groups;
+    let registry = &mut cluster.registry;
     let tuning = groups.root().state().tuning(cluster.config.repair.tuning);
-    let (leader, root) = (groups.lead_any(), groups.root());
+    let leader = groups.lead_any();
+    let root = groups.root();
     registry.follow_cells(root.state().cell_map(), |cell| groups.get(cell).is_some());
     let Some(server) = registry.heartbeat(id, conn, now, disks(&it.disks)) else {
         return Err(CallError::Unavailable {
@@ -202,7 +204,9 @@ pub(super) fn report(
     };
     let mut failed = it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map));
     if let Some(first) = failed.next() {
-        let (reason, source, more) = (first.reason().as_str_name(), &first.source, failed.count());
+        let reason = first.reason().as_str_name();
+        let source = &first.source;
+        let more = failed.count();
         tracing::warn!(
             server = it.server,
             chunk = first.chunk,

@@ -72,7 +72,8 @@ impl Cluster {
 
     /// Returns the topological location of a connection's peer, or `None` if it is unknown.
     pub(super) fn location_of(&self, conn: ConnId) -> Option<Place<'_>> {
-        let (region, address) = (self.versions.region(conn), self.versions.address(conn));
+        let region = self.versions.region(conn);
+        let address = self.versions.address(conn);
         if region.is_empty() || self.registry.links.is_empty() {
             return self.registry.location_of(address?);
         }

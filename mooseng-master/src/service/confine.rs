@@ -138,7 +138,8 @@ pub(super) fn dispatch(
     let export = ExportId::from_raw(export);
     let result = confinement(groups, export, cell, now).and_then(|confinement| {
         let client = from.client.map(|client| stored_client(export, client));
-        let (from, guest) = (Principal { client, ..from.clone() }, Guest { confinement, client });
+        let from = Principal { client, ..from.clone() };
+        let guest = Guest { confinement, client };
         let envelope = Envelope { from: &from, ..envelope };
         screen(&mut GuestCall { service, groups, envelope, guest }, body.clone())
     });
@@ -160,7 +161,8 @@ pub(super) fn dispatch(
 
 /// Returns an export's confinement in a cell, from this master's copy of the root cell.
 fn confinement(groups: &Groups, export: ExportId, cell: CellId, now: Now) -> Result<Confinement, CallError> {
-    let (root, id) = (groups.root(), export.raw());
+    let root = groups.root();
+    let id = export.raw();
     if cell != CellId::ROOT && root.state().cell_map().cell(cell).is_none() {
         super::binding::must_exist(groups, cell, now.mono)?;
         let message = format!("{cell} is not in this master's copy of the cell map, which may lag");

@@ -121,7 +121,8 @@ impl Service {
             }
             // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
             Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Reply::Done => {
-                let (state, cell) = (group.state(), self.cells.state(group.cell()));
+                let state = group.state();
+                let cell = self.cells.state(group.cell());
                 if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
                     let inspector =
                         Inspector::new(state, &self.cluster.registry, &cell.ledger, now.wall, now.mono);

@@ -201,7 +201,8 @@ fn readdir(
         cookie: entry.cookie,
         leased: false,
     });
-    let (end, parent) = (listing.end, listing.parent.raw());
+    let end = listing.end;
+    let parent = listing.parent.raw();
     Ok(pb::ReaddirReply { entries: entries.collect(), end, parent, ..Default::default() })
 }
 
@@ -218,7 +219,8 @@ mod tests {
         name: &'static str,
     ) -> pb::FollowerReadRequest {
         let query = Query::Lookup(pb::LookupRequest { parent: 1, name: name.into(), ..Default::default() });
-        let (consistency, seen) = (consistency.into(), Some(seen));
+        let consistency = consistency.into();
+        let seen = Some(seen);
         pb::FollowerReadRequest { consistency, seen, max_staleness_ms: 100, query: Some(query) }
     }
 

@@ -68,8 +68,8 @@ pub(super) fn dispatch(
         kind => return rejected(format!("a master does not serve {kind:#x}")),
     };
     let with_secret = kind == pb::CreateJoinTokenRequest::KIND && from.is_encrypted();
-    let (command, context) =
-        (Box::new(command.into()), Context::JoinToken(TokenReply::Status { id, with_secret }));
+    let command = Box::new(command.into());
+    let context = Context::JoinToken(TokenReply::Status { id, with_secret });
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 

@@ -40,7 +40,8 @@ impl Locator<'_> {
         conn: ConnId,
         it: &schema::LocateRequest,
     ) -> Result<pb::LocateReply, CallError> {
-        let (state, target) = (self.state, inode(it.inode));
+        let state = self.state;
+        let target = inode(it.inode);
         let attr = state.attributes(target)?;
         let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
         let inspector = self.inspector();
@@ -122,7 +123,8 @@ impl Locator<'_> {
             }
             Layout::Striped(_) => (servers, nearest),
         };
-        let (servers, code) = (addresses(cluster, state, servers), row.layout.code());
+        let servers = addresses(cluster, state, servers);
+        let code = row.layout.code();
         Ok(pb::ChunkLocation {
             index: index.raw(),
             chunk: chunk.raw(),

@@ -84,8 +84,11 @@ impl Operation for pb::SetLockRequest {
     const SINCE: FormatVersion = FormatVersion::POSIX;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let (id, inode, now) = (request(self.meta.as_ref())?.id, inode(self.inode), call.now.mono);
-        let (session, state) = (id.session, state_for(call, id.session)?);
+        let id = request(self.meta.as_ref())?.id;
+        let inode = inode(self.inode);
+        let now = call.now.mono;
+        let session = id.session;
+        let state = state_for(call, id.session)?;
         let lock = lock_of(self.lock.as_ref(), session)?;
         let mut locks = call.cells.state(state.cell()).locks(call.out);
         let arbiter = &mut *locks.arbiter;
@@ -127,7 +130,8 @@ impl Operation for pb::SetLockRequest {
             && matches!(verdict, Ok(Verdict::Conflict(_)))
             && let Some(ticket) = locks.probe_holder(state, inode, lock, self.ticket, call.now)
         {
-            (attempt.ticket, attempt.verdict) = (ticket, Ok(Verdict::Pending));
+            attempt.ticket = ticket;
+            attempt.verdict = Ok(Verdict::Pending);
         }
         propose_change(call, ChangeRequest::new(self.meta, command, Context::Lock(attempt)))
     }
@@ -137,7 +141,8 @@ impl Operation for pb::QueryLockRequest {
     const SINCE: FormatVersion = FormatVersion::POSIX;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let (session, inode) = (session(self.session), inode(self.inode));
+        let session = session(self.session);
+        let inode = inode(self.inode);
         let state = state_for(call, session)?;
         let lock = lock_of(self.lock.as_ref(), session)?;
         let action = pb::LockQuery::try_from(self.action).map_err(|_| BadMessage { field: "action" })?;
@@ -220,8 +225,8 @@ impl Change for pb::AcknowledgeRevocationRequest {
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         at_most(self.inodes.len(), REVOKED_MAX, "inodes")?;
-        let (id, inodes) =
-            (request(self.meta.as_ref())?.id, self.inodes.iter().copied().map(inode).collect());
+        let id = request(self.meta.as_ref())?.id;
+        let inodes = self.inodes.iter().copied().map(inode).collect();
         let command = LockCommand::Acknowledge { session: id.session, seq: id.seq, inodes };
         Ok(ChangeRequest::new(self.meta, command, Context::Revocations(id.session)))
     }

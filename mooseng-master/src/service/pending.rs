@@ -168,10 +168,12 @@ mod tests {
     #[test]
     fn object_is_changed_by_other_until_the_proposal_leaves() {
         let mut pending = PendingProposals::default();
-        let ([file, other], [one, two]) = ([5, 6].map(InodeId::from_raw), [1, 2].map(SessionId::from_raw));
+        let [file, other] = [5, 6].map(InodeId::from_raw);
+        let [one, two] = [1, 2].map(SessionId::from_raw);
         let command = AttrCommand::SetAttr { inode: file, change: SetAttr::default(), session: None }.into();
         let tickets = [one, two, one].map(|by| {
-            let (conn, header) = (ConnId::Framed(1), Header::default());
+            let conn = ConnId::Framed(1);
+            let header = Header::default();
             let ticket = pending.enter(Proposer::Client { conn, header, context: Context::Empty });
             pending.track(ticket, Some(by), &command);
             ticket

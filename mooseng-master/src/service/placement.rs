@@ -52,7 +52,9 @@ impl Placer<'_> {
     ) -> Result<ChangeRequest, CallError> {
         at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
         at_most(it.full_servers.len(), FAILED_MAX, "full_servers")?;
-        let (session, inode, index) = (session_of(it.meta), inode(it.inode), ChunkIndex::from_raw(it.index));
+        let session = session_of(it.meta);
+        let inode = inode(it.inode);
+        let index = ChunkIndex::from_raw(it.index);
         if !(it.failed_servers.is_empty() && it.full_servers.is_empty())
             && let Some((_, chunk, row)) = state.locate(inode, index, 1).unwrap_or_default().pop()
             && row.lease == Some(session)
@@ -62,7 +64,8 @@ impl Placer<'_> {
                 Remedy::DropFull => it.failed_servers.append(&mut it.full_servers),
                 Remedy::Renew => it.renew = true,
                 Remedy::Join(server, replica) => {
-                    let (granted, shard) = (row.granted, replica.index());
+                    let granted = row.granted;
+                    let shard = replica.index();
                     let command = ContentCommand::JoinChain { session, inode, chunk, granted, server, shard };
                     return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
                 }
@@ -83,7 +86,9 @@ impl Placer<'_> {
             place(self.cluster, state, now, inode(it.inode), self.cluster.location_of(conn), &failed);
         let is_as_asked = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
         let candidates = choice.servers();
-        let (session, inode, index) = (session_of(it.meta), inode(it.inode), ChunkIndex::from_raw(it.index));
+        let session = session_of(it.meta);
+        let inode = inode(it.inode);
+        let index = ChunkIndex::from_raw(it.index);
         let found = state.locate(inode, index, 1);
         let is_new = found.as_ref().is_ok_and(Vec::is_empty);
         let layout = if is_new {
@@ -132,13 +137,16 @@ impl Placer<'_> {
         if index.start() >= mooseng_types::FILE_SIZE_MAX {
             return Err(FsError::FileTooLarge.into());
         }
-        let (nothing_written, mut renew) = (it.nothing_written, it.renew);
+        let nothing_written = it.nothing_written;
+        let mut renew = it.renew;
         // Only the chunk's servers have the uncommitted data. The writer waits for them instead of starting a new chunk.
         let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
         let candidates = if has_written { Vec::new() } else { candidates };
         if found.is_ok() && !(is_new && candidates.is_empty() && failed.is_empty()) {
             let existing = found_one.filter(|_| !is_new).map(|(_, chunk, row)| (*chunk, row));
-            let (at, failed, renew) = ((inode, index), &mut failed, &mut renew);
+            let at = (inode, index);
+            let failed = &mut failed;
+            let renew = &mut renew;
             self.protect(state, now, Chain { at, existing, conn, candidates: &candidates, failed, renew })?;
         }
         let command = ContentCommand::GrantWrite {
@@ -344,7 +352,8 @@ fn choose_for(
         seed: cluster.entropy.next_u64(),
     };
     let Some(rule) = state.regions().protection() else { return choose(&request) };
-    let (registry, from) = (&cluster.registry, writer.map_or("", |writer| writer.region));
+    let registry = &cluster.registry;
+    let from = writer.map_or("", |writer| writer.region);
     let has_failed = |region: &str| leave_out.iter().any(|server| registry.region_of(*server) == region);
     choose_across(&request, rule, &|region| {
         region != from && (registry.links.is_down(from, region) || has_failed(region))

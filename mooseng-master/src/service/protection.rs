@@ -36,8 +36,8 @@ impl Placer<'_> {
         let Some(rule) = state.regions().protection() else { return Ok(()) };
         let Some((chunk, row)) = chain.existing else { return self.protect_new(state, rule, now, &chain) };
         let Ok(current) = row.layout.copies() else { return Ok(()) };
-        let (registry, writer) =
-            (&self.cluster.registry, self.cluster.location_of(chain.conn).map_or("", |place| place.region));
+        let registry = &self.cluster.registry;
+        let writer = self.cluster.location_of(chain.conn).map_or("", |place| place.region);
         if let Some(lost) = rule.state.degraded() {
             // This spares the writer a timeout for each chunk. A writer in that region may still reach its servers.
             let is_lost = |server: &&ServerId| {

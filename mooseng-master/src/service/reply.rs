@@ -161,7 +161,9 @@ impl Replier<'_> {
         client: ClientId,
         read_epoch: u64,
     ) -> pb::OpenSessionReply {
-        let (group, now, conn) = (self.group, self.now.mono, self.conn);
+        let group = self.group;
+        let now = self.now.mono;
+        let conn = self.conn;
         self.cell.sessions.opened(session, client, now);
         self.cell.sessions.resumed(session, conn, now);
         let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
@@ -174,7 +176,8 @@ impl Replier<'_> {
 
     /// Applies the side effects of a response to the cell.
     fn apply_side_effects(&mut self, context: &Context, response: &Reply) {
-        let (group, now) = (self.group, self.now.mono);
+        let group = self.group;
+        let now = self.now.mono;
         match (context, response) {
             // A cut has overtaken the grant, which is no reason to take anybody's lease.
             (Context::Grant(_, inode, index), Reply::Refused(FsError::LeaseHeld))
@@ -210,7 +213,9 @@ impl Replier<'_> {
         session: SessionId,
         grant: WriteGrant,
     ) -> Result<pb::GrantWriteReply, CallError> {
-        let (state, now, conn) = (self.group.state(), self.now, self.conn);
+        let state = self.group.state();
+        let now = self.now;
+        let conn = self.conn;
         if grant.fresh {
             grant.servers.iter().for_each(|server| self.cluster.registry.record_assignment(*server));
         }
@@ -218,7 +223,8 @@ impl Replier<'_> {
         let code = row.as_ref().filter(|row| row.lease == Some(session)).and_then(|row| row.layout.code());
         let locator = Locator { cluster: self.cluster, ledger: &self.cell.ledger, state, now, session };
         let below = row.as_ref().map(|row| locator.below(None, row)).transpose()?.flatten();
-        let (registry, tokens) = (&self.cluster.registry, &self.cluster.tokens);
+        let registry = &self.cluster.registry;
+        let tokens = &self.cluster.tokens;
         let writer = self.cluster.location_of(conn).map_or("", |place| place.region);
         let date = self.cell.snapshots.voider.date(super::tokens::unix_seconds(now));
         let (token, servers, part_tokens) = match code {
@@ -258,7 +264,8 @@ impl Replier<'_> {
 
     /// Builds the reply to a batch.
     fn batch_reply(&mut self, contexts: &[Context], responses: Vec<Reply>) -> Result<Vec<u8>, CallError> {
-        let (group, now) = (self.group, self.now.mono);
+        let group = self.group;
+        let now = self.now.mono;
         let mut answers = Vec::with_capacity(responses.len());
         for (context, response) in contexts.iter().zip(responses) {
             self.apply_side_effects(context, &response);

@@ -79,10 +79,13 @@ impl Service {
                 _ => None,
             }
         };
-        let (status, chunks) = (ask(pb::ClusterStatusRequest::KIND), ask(pb::ChunkHealthRequest::KIND));
-        let (classes, regions) = (ask(pb::ListClassesRequest::KIND), ask(pb::ListRegionsRequest::KIND));
+        let status = ask(pb::ClusterStatusRequest::KIND);
+        let chunks = ask(pb::ChunkHealthRequest::KIND);
+        let classes = ask(pb::ListClassesRequest::KIND);
+        let regions = ask(pb::ListRegionsRequest::KIND);
         let cells = ask(pb::ListCellsRequest::KIND);
-        let (group, node) = (groups.root(), groups.root().node());
+        let group = groups.root();
+        let node = groups.root().node();
         let cell = self.cell(group.cell());
         Report {
             now_unix_s: u64::try_from(now.wall.timespec().0).unwrap_or(0),

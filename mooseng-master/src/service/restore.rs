@@ -166,7 +166,8 @@ impl Timelines {
         if let Some(witnesses) = self.witnesses.get_mut(&group.cell()) {
             witnesses.retain(|_, (mark, chunk)| state.rollback_shown_by(*mark, *chunk).is_some());
         }
-        let (is_held, start) = (self.holds_deletions(group, now), self.due_start(cluster, group, now));
+        let is_held = self.holds_deletions(group, now);
+        let start = self.due_start(cluster, group, now);
         let check = self.starts.entry(group.cell()).or_default();
         if !std::mem::replace(&mut check.has_warned, is_held) && is_held {
             tracing::error!(
@@ -182,7 +183,8 @@ impl Timelines {
         check.next_proposal = now + PROPOSE_EVERY;
         let is_ended = |session: &SessionId| start.is_rollback() && *session <= last_old;
         let ended = sessions().filter(is_ended).take(ENDED_MAX).collect();
-        let (number, id) = (state.timeline().number + 1, cluster.entropy.next_u64());
+        let number = state.timeline().number + 1;
+        let id = cluster.entropy.next_u64();
         let command = TimelineCommand::Begin { number, id, start, ended }.into();
         group.enqueue(Proposal::own(command, Ticket::UNAWAITED));
     }

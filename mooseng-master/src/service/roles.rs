@@ -31,7 +31,8 @@ pub(super) fn promote(
     it: &pb::PromoteRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    let (map, own) = (groups.root().state().cell_map(), group.state().role());
+    let map = groups.root().state().cell_map();
+    let own = group.state().role();
     let junction = map.junction_of(group.cell());
     let target = junction
         .and_then(|junction| map.cells_of(junction.id).find(|cell| u32::from(cell.id.raw()) == it.cell));
@@ -71,7 +72,8 @@ pub(super) fn promote(
     if it.dry_run {
         return respond(&reply);
     }
-    let (command, context) = (Box::new(command.into()), Context::Recorded(reply.encode_to_vec()));
+    let command = Box::new(command.into());
+    let context = Context::Recorded(reply.encode_to_vec());
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 
@@ -97,7 +99,8 @@ fn check_planned(groups: &Groups, group: &Group, now: Duration, target: CellId) 
 }
 
 fn check_forced(group: &Group, target: CellId) -> Result<(), CallError> {
-    let (state, own) = (group.state(), group.state().role());
+    let state = group.state();
+    let own = group.state().role();
     let is_published = state.sources().iter().any(|(_, source)| source.published().is_some());
     rejected(match () {
         () if target != group.cell() => "a forced promotion must be sent to the mirror's own leader".into(),
@@ -146,10 +149,12 @@ pub(super) fn must_know_role(
     if !cluster.is_young(now) {
         return Ok(());
     }
-    let (map, own) = (groups.root().state().cell_map(), groups.get(cell).map(|it| it.state().role().role));
-    let (Some(own), Some(junction)) =
-        (own.filter(|it| *it != Role::NONE && it.primary == cell), map.junction_of(cell))
-    else {
+    let map = groups.root().state().cell_map();
+    let own = groups.get(cell).map(|it| it.state().role().role);
+    let Some(own) = own.filter(|it| *it != Role::NONE && it.primary == cell) else {
+        return Ok(());
+    };
+    let Some(junction) = map.junction_of(cell) else {
         return Ok(());
     };
     let has_heard_all =

@@ -155,7 +155,8 @@ impl RoundHandler<'_> {
 
     /// Advances the rounds of a cell that this master leads.
     pub(super) fn tick(&mut self, group: &mut Group, root: &Group, reports: &CellReports, now: Now) {
-        let (cell, map) = (group.cell(), root.state().cell_map());
+        let cell = group.cell();
+        let map = root.state().cell_map();
         if !self.cell.leads || !group.node().may_serve_reads(now.mono) {
             return;
         }
@@ -166,7 +167,8 @@ impl RoundHandler<'_> {
         }
         let role = group.state().role();
         rounds.is_retired &= rounds.peers == peers && rounds.role == role;
-        (rounds.peers, rounds.role) = (peers, role);
+        rounds.peers = peers;
+        rounds.role = role;
         self.source().tick_outbound(&mut rounds, group, map, now);
         self.subscriber().tick_inbound(&mut rounds, group, root.state(), reports, now);
         self.refetcher().ask_for_readers(&mut rounds, group, map, now.mono);
@@ -183,10 +185,12 @@ impl RoundHandler<'_> {
         now: Now,
         message: schema::RoundMessage,
     ) {
-        let (Ok(from), Some(body)) = (crate::wire::read_cell(message.cell), message.body) else { return };
+        let Ok(from) = crate::wire::read_cell(message.cell) else { return };
+        let Some(body) = message.body else { return };
         let is_replaced = groups.reports().latest(from).is_some_and(|report| report.epoch > message.epoch);
         let map = groups.root().state().cell_map();
-        let (is_sibling, siblings) = (map.siblings(cell).any(|it| it.id == from), map.siblings(cell).count());
+        let is_sibling = map.siblings(cell).any(|it| it.id == from);
+        let siblings = map.siblings(cell).count();
         let Some(group) = groups.get_mut(cell).filter(|_| !is_replaced) else { return };
         if self.cell.rounds.term != group.node().term() {
             return;
@@ -233,7 +237,8 @@ fn send_round_message(
     (to, peer_epoch): (CellId, u64),
     body: Body,
 ) {
-    let (cell, epoch) = (group.cell().raw().into(), group.members().epoch);
+    let cell = group.cell().raw().into();
+    let epoch = group.members().epoch;
     let message = schema::RoundMessage { cell, epoch, peer_epoch, body: Some(body) };
     messages.send(Recipient::Leader(to), schema::cell_message::Body::Round(message));
 }

@@ -203,7 +203,8 @@ impl Scans {
             Scan::Names(_) => Some(("names", totals.inodes)),
             Scan::Trash(_) => None,
         };
-        (self.cell, self.rows) = (Some(cell), Arc::default());
+        self.cell = Some(cell);
+        self.rows = Arc::default();
         out.scan(Arc::clone(group.state().store()), scan, Arc::clone(&self.rows), cell);
     }
 

@@ -192,7 +192,8 @@ impl SnapshotHandler<'_> {
         if let Some(subscribers) = cutter.take_proposal(now) {
             let with_base = |cell| (cell, state.snapshots().subscriber(cell).and_then(|it| it.base));
             let subscribers = subscribers.into_iter().map(with_base).collect();
-            let (key_limit, stalled) = (KEY_LIMIT_DEFAULT, Vec::from_iter(stalled));
+            let key_limit = KEY_LIMIT_DEFAULT;
+            let stalled = Vec::from_iter(stalled);
             let cut = match stalled.is_empty() {
                 true => SnapshotCommand::Cut { subscribers, key_limit },
                 false => SnapshotCommand::CutDespite { subscribers, key_limit, stalled },
@@ -218,7 +219,8 @@ impl SnapshotHandler<'_> {
             return;
         }
         let state = group.state();
-        let (open, must_sweep): (Vec<_>, _) = (state.snapshots().open().collect(), state.has_pins_to_sweep());
+        let open: Vec<_> = state.snapshots().open().collect();
+        let must_sweep = state.has_pins_to_sweep();
         let pending = state.pending_clones(COPIES_MAX);
         work.is_clean = open.is_empty() && pending.is_empty() && !must_sweep;
         work.review_at = now + REVIEW_EVERY;
@@ -231,7 +233,8 @@ impl SnapshotHandler<'_> {
         }
         let (total, free) = self.cluster.registry.last_known_capacity_in(group.state().home_region(), now);
         for snapshot in open {
-            let (bytes, limit) = (group.state().preserved_bytes(snapshot), budget(total, free));
+            let bytes = group.state().preserved_bytes(snapshot);
+            let limit = budget(total, free);
             if bytes > limit {
                 let [bytes, limit] = [bytes, limit].map(|it| it.div_ceil(1 << 20));
                 let reason = format!(

@@ -50,7 +50,8 @@ pub(super) fn place_idle(
         ..KnownServer::candidate(server, id)
     };
     let candidates: Vec<Candidate<'_>> = usable.map(idle).collect();
-    let (goal, strictness) = (&goal_of(class), class.map(|class| class.strictness).unwrap_or_default());
+    let goal = &goal_of(class);
+    let strictness = class.map(|class| class.strictness).unwrap_or_default();
     choose(&PlacementRequest { goal, strictness, candidates: &candidates, taken: &[], writer: None, seed: 0 })
         .placed
 }
@@ -222,7 +223,8 @@ impl Space<'_> {
         row: &ChunkRow,
         now: Duration,
     ) -> bool {
-        let (class, length) = (state.class_for(row.inode), state.copy_length(row));
+        let class = state.class_for(row.inode);
+        let length = state.copy_length(row);
         let counts = |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(id);
         let fitting = self.placeable(state, class.as_ref(), |id, server| {
             let has_copy = self.cluster.registry.copy(id, ReplicaId::full_copy(chunk)).is_some();

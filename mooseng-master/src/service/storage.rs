@@ -43,7 +43,8 @@ impl StorageReports {
             self.received.remove(&from);
         } else if self.received.len() < REPORTS_MAX {
             let received = self.received.entry(from).or_default();
-            (received.report, received.at) = (report, now);
+            received.report = report;
+            received.at = now;
         }
     }
 
@@ -62,7 +63,8 @@ impl StorageReports {
     fn impairments(&self, cell: CellId) -> BTreeMap<MasterId, Impairment> {
         let impairment = |(id, Received { report, .. }): (&MasterId, &Received)| {
             let has = |cell: CellId| report.damaged_cells.contains(&cell.raw().into());
-            let (is_damaged, is_full) = (has(cell), report.is_full);
+            let is_damaged = has(cell);
+            let is_full = report.is_full;
             // No cell is served without the root cell's rows.
             (is_damaged || is_full || has(CellId::ROOT)).then_some((*id, Impairment { is_damaged, is_full }))
         };
@@ -101,7 +103,8 @@ impl StorageReports {
             return rejected("a master's scrub can only be started".into());
         }
         self.scrub = Some(it.clone());
-        let (subject, actor) = (root.config().name.clone(), mooseng_protocol::audit::actor(from));
+        let subject = root.config().name.clone();
+        let actor = mooseng_protocol::audit::actor(from);
         let message = format!("a scrub of {subject} was started");
         audit.relay(root, pb::AdminAction { subject, message, actor });
         respond(&pb::Empty {})
@@ -115,7 +118,8 @@ impl StorageReports {
         groups: &mut Groups,
         now: Duration,
     ) {
-        let (id, own) = (groups.root().config().id, self.own.clone());
+        let id = groups.root().config().id;
+        let own = self.own.clone();
         let is_due = match self.received.get(&id) {
             Some(sent) => sent.report != own || now >= sent.at + REPORT_EVERY,
             None => own != pb::StorageReport::default(),

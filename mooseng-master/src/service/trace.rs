@@ -143,7 +143,8 @@ impl SlowRequest {
         pending: &PendingProposals,
         now: Duration,
     ) -> String {
-        let (conn, request) = (self.conn, self.header.request);
+        let conn = self.conn;
+        let request = self.header.request;
         if let Some(waits) = cell.waiters.requests.waits_of(conn, request) {
             return format!("write-back by {}", name_sessions(group, cell.leases.blockers(waits, now)));
         }

@@ -73,7 +73,8 @@ pub fn frames(
 /// Detects, before the first row is sent, defects that the receiver would reject only at the end.
 fn check(view: &dyn StoreView, message: &Message) -> Result<(), Flaw> {
     let said = message.snapshot.as_ref().map(|snapshot| snapshot.index).ok_or(Flaw::NoSnapshot)?;
-    let (mut found, mut group) = (None, false);
+    let mut found = None;
+    let mut group = false;
     // The few rows that describe the store have the key prefix `m`.
     let mut outcome: Result<(), Flaw> = Ok(());
     view.scan(&BASE[..1], &mut |key, value| {

@@ -50,7 +50,8 @@ impl FjallStore {
         let Some(watermark) = self.delete_replaced_tables()? else { return Ok(()) };
         let engine = self.engine();
         let tree = &engine.rows.tree;
-        let (items, tombstones) = (tree.approximate_len().max(1) as u64, tree.tombstone_count());
+        let items = tree.approximate_len().max(1) as u64;
+        let tombstones = tree.tombstone_count();
         let live_bytes = tree.disk_space() / items * items.saturating_sub(2 * tombstones);
         if tombstones * ITEMS_PER_TOMBSTONE < items || live_bytes >= free_bytes {
             return Ok(());

@@ -57,7 +57,9 @@ impl FjallStore {
     }
 
     fn scrub_rows(&self, from: &[u8]) -> Result<(ScrubCursor, u64), fjall::Error> {
-        let (mut next, mut bytes, mut decoded) = (ScrubCursor::Done, 0, Ok(()));
+        let mut next = ScrubCursor::Done;
+        let mut bytes = 0;
+        let mut decoded = Ok(());
         self.try_scan((Bound::Included(from.to_vec()), Bound::Unbounded), &mut |key, value| {
             if bytes >= STEP_BYTES {
                 next = ScrubCursor::Rows(key.to_vec());
@@ -95,7 +97,8 @@ fn verify_file(path: &Path, checksum: u128) -> io::Result<()> {
     let file = File::open(path)?;
     // Cached pages would hide what is on the disk.
     fadvise(&file, 0, None, Advice::DontNeed).ok();
-    let (mut reader, mut hash) = (BufReader::with_capacity(READ_BYTES, file), Xxh3Default::new());
+    let mut reader = BufReader::with_capacity(READ_BYTES, file);
+    let mut hash = Xxh3Default::new();
     while !reader.fill_buf()?.is_empty() {
         hash.update(reader.buffer());
         reader.consume(reader.buffer().len());

@@ -107,14 +107,16 @@ impl FjallView {
 
 impl StoreView for FjallView {
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        let (mut start, mut limit) = (Bound::Included(from.to_vec()), BATCH_ROWS.0);
+        let mut start = Bound::Included(from.to_vec());
+        let mut limit = BATCH_ROWS.0;
         loop {
             let rows = self.read(&(start, Bound::Unbounded), limit);
             if !rows.iter().all(|row| visit(&row.key.user_key, &row.value)) {
                 return;
             }
             let Some(last) = rows.get(limit - 1) else { return };
-            (start, limit) = (Bound::Excluded(last.key.user_key.to_vec()), BATCH_ROWS.1.min(4 * limit));
+            start = Bound::Excluded(last.key.user_key.to_vec());
+            limit = BATCH_ROWS.1.min(4 * limit);
         }
     }
 

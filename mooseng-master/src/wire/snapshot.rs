@@ -33,11 +33,14 @@ pub(crate) fn send(
     is_distant: bool,
     throttle: &dyn Fn(usize) -> bool,
 ) -> Result<Sent, SnapshotError> {
-    let (mut rows, mut unsent, mut frame_bytes) = (0, pb::SnapshotRows::default(), 0);
+    let mut rows = 0;
+    let mut unsent = pb::SnapshotRows::default();
+    let mut frame_bytes = 0;
     frames(cell, view, message, &mut |frame| {
         let end = match frame {
             SnapshotFrame::Begin(cell, message) => {
-                let (message, cell) = (Some(message_to_wire(message)), cell.raw().into());
+                let message = Some(message_to_wire(message));
+                let cell = cell.raw().into();
                 let sent = stream.call(&pb::SnapshotBegin { message, cell }, &[], REPLY_TIMEOUT);
                 return sent.map(drop).map_err(|source| SnapshotError::Call { rows, source });
             }
@@ -52,7 +55,8 @@ pub(crate) fn send(
         if is_due && !unsent.rows.is_empty() {
             let part = std::mem::take(&mut unsent);
             stream.call(&part, &[], REPLY_TIMEOUT).map_err(|source| SnapshotError::Call { rows, source })?;
-            (rows, frame_bytes) = (rows + part.rows.len() as u64, 0);
+            rows = rows + part.rows.len() as u64;
+            frame_bytes = 0;
             if !throttle(part.rows.iter().map(|row| row.key.len() + row.value.len()).sum()) {
                 return Err(SnapshotError::Stopped);
             }

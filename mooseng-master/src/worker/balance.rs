@@ -75,7 +75,8 @@ impl Window {
 
     fn add(&mut self, bytes: u64) {
         if is_small(bytes) && self.small < SMALL_TRANSFERS_MAX && self.small_bytes < self.small_bytes_max {
-            (self.small, self.small_bytes) = (self.small + 1, self.small_bytes + bytes);
+            self.small += 1;
+            self.small_bytes += bytes;
         } else {
             self.count += 1;
         }
@@ -98,7 +99,8 @@ impl Balance {
         let (place, start) = from_here.unwrap_or((0, ids.start));
         let Some(&from) = overfull.get(place) else { return Scan::Ended };
         let (replicas, next) = round.registry.search_replicas(Some(from), start..ids.end, EXAMINED_MAX);
-        let (mut window, mut failing) = (Window::of(round, from, percent), FailingRoutes::of(round.ledger));
+        let mut window = Window::of(round, from, percent);
+        let mut failing = FailingRoutes::of(round.ledger);
         for replica in &replicas {
             self.at = Some((from, replica.chunk()));
             if !window.has_space() {
@@ -137,7 +139,8 @@ impl Worker for Balance {
         if round.now < self.next && (tuning, round.ledger.places) == (self.tuning, self.places) {
             return;
         }
-        (self.tuning, self.places) = (tuning, round.ledger.places);
+        self.tuning = tuning;
+        self.places = round.ledger.places;
         self.next = round.now + INTERVAL;
         // Transfers in progress complete even if balancing is disabled.
         if round.now >= self.next_ending {

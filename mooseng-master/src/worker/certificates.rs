@@ -30,7 +30,8 @@ impl Worker for ManageCertificates {
 
     fn work(&mut self, round: &mut Round<'_>) {
         let state = round.group.state();
-        let (Some(_), Some(settings)) = (state.policy_version(), state.settings()) else { return };
+        let Some(_) = state.policy_version() else { return };
+        let Some(settings) = state.settings() else { return };
         let seen = round.registry.credentials.unrecorded(state, round.wall, NODE_BATCH_MAX);
         if !seen.is_empty() {
             // A full table may refuse them, and would do so again.

@@ -49,7 +49,8 @@ impl Worker for DeleteDeadChunks {
         }
         let dead = round.state().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
-        let (mut deleted, mut deleted_replicas) = (Vec::new(), Vec::new());
+        let mut deleted = Vec::new();
+        let mut deleted_replicas = Vec::new();
         let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
         round.state().spared_chunk().into_iter().for_each(|chunk| self.report(chunk));
         for (chunk, mut replicas) in dead {

@@ -71,7 +71,8 @@ fn links(layout: &RegionLayout, manager: &RegionManager, now: Duration) -> Links
     let mut links = Links::default();
     for (at, one) in layout.regions.iter().enumerate() {
         for other in layout.regions.iter().skip(at + 1) {
-            let (one, other) = (one.name.as_str(), other.name.as_str());
+            let one = one.name.as_str();
+            let other = other.name.as_str();
             if [manager.link(one, other, now), manager.link(other, one, now)].contains(&LinkHealth::Down) {
                 links.set_down(one, other);
             } else {

@@ -63,7 +63,9 @@ pub(super) struct Heal {
 impl Heal {
     fn follow_servers(&mut self, round: &mut Round<'_>) {
         let led_since = *self.led_since.get_or_insert(round.now);
-        let (now, limits, cell) = (round.now, round.limits, round.group.cell());
+        let now = round.now;
+        let limits = round.limits;
+        let cell = round.group.cell();
         let with_patience = regions::with_patience(round, led_since);
         let until = round.registry.congestion.silence_until(now);
         let availability = move |(id, server): (ServerId, &KnownServer)| {
@@ -132,7 +134,8 @@ impl Heal {
         let targets: Vec<_> = targets.collect();
         if round.now >= self.stuck_due || targets != self.targets {
             round.ledger.sweeps.request(Scope::Stuck);
-            (self.stuck_due, self.targets) = (round.now + STUCK_PAUSE.0 + STUCK_PAUSE.1 * stuck, targets);
+            self.stuck_due = round.now + STUCK_PAUSE.0 + STUCK_PAUSE.1 * stuck;
+            self.targets = targets;
         }
     }
 

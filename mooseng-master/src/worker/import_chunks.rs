@@ -92,7 +92,8 @@ fn readability(round: &Round<'_>, chunk: ChunkId) -> Readability {
 
 /// Whether a file still lacks this content.
 fn is_lost(round: &Round<'_>, wanted: &WantedExtent) -> bool {
-    let (state, at) = (round.state(), wanted.position());
+    let state = round.state();
+    let at = wanted.position();
     state.extent_to_refetch(at) == Some(*wanted)
         && state.placed_chunk(at).is_some_and(|(chunk, _)| readability(round, chunk).needs_replacement())
 }
@@ -129,8 +130,8 @@ fn send(round: &mut Round<'_>, transfer: Transfer) {
         ),
         Transfer::Copy { server, chunk, from, length } => {
             let Some(from) = round.registry.get(from) else { return };
-            let (replica, source) =
-                (ReplicaId::full_copy(chunk), Source::Staged { address: from.address.clone(), length });
+            let replica = ReplicaId::full_copy(chunk);
+            let source = Source::Staged { address: from.address.clone(), length };
             ServerCommand::Fetch(
                 server,
                 Fetch {
@@ -256,12 +257,14 @@ impl ImportView for View<'_, '_> {
     }
 
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
-        let (state, round) = (self.round.state(), &*self.round);
+        let state = self.round.state();
+        let round = &*self.round;
         let class = state.class_or_default(wanted.class).ok_or(ImportProblem::NoServer)?;
         let mut candidates = round.registry.candidates_for(state, round.now, avoid);
         candidates.retain(|it| round.ledger.availabilities.of(it.server) == Availability::Serving);
         let seed = wanted.tag.chunk.raw() ^ wanted.inode.raw().rotate_left(32) ^ round.now.as_millis() as u64;
-        let (goal, strictness) = (&class.keep.while_written(), class.strictness);
+        let goal = &class.keep.while_written();
+        let strictness = class.strictness;
         let beside_base = self.base(wanted).and_then(|base| {
             candidates.iter().find(|it| position_in(&base, round.registry, it.server).is_some())
         });

@@ -48,7 +48,9 @@ impl Worker for Inherit {
 
     fn work(&mut self, round: &mut Round<'_>) {
         let Some(root) = round.root else { return };
-        let (own, theirs, from) = (round.group.state(), root.group.state(), root.position());
+        let own = round.group.state();
+        let theirs = root.group.state();
+        let from = root.position();
         let is_started = own.settings().is_some() || round.group.is_complete();
         // An earlier leader may have had a newer copy of the root cell.
         let is_behind = own.inherited().is_some_and(|inherited| inherited > from);

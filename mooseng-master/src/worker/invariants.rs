@@ -61,9 +61,12 @@ mod tests {
     #[test]
     fn removal_of_a_needed_copy_is_detected() {
         let (leader, _, grant) = held();
-        let (state, sessions, mut ledger) = (leader.core.state(), Sessions::default(), Ledger::default());
+        let state = leader.core.state();
+        let sessions = Sessions::default();
+        let mut ledger = Ledger::default();
         let deleting = |chunk| {
-            let (server, copy) = (ServerId::from_raw(1), ReplicaId::full_copy(ChunkId::from_raw(chunk)));
+            let server = ServerId::from_raw(1);
+            let copy = ReplicaId::full_copy(ChunkId::from_raw(chunk));
             Jobs { server_commands: vec![ServerCommand::Delete(server, vec![copy])], ..Jobs::default() }
         };
         assert_violates(deleting(grant.chunk).validate(state, &sessions, &ledger), "its row lists");
@@ -75,7 +78,8 @@ mod tests {
     #[test]
     fn reaping_of_a_file_that_may_be_open_is_detected() {
         let (leader, inode, _) = held();
-        let (inode, session) = (InodeId::from_raw(inode), SessionId::from_raw(1));
+        let inode = InodeId::from_raw(inode);
+        let session = SessionId::from_raw(1);
         let jobs = Jobs {
             commands: vec![RepairCommand::ReapOrphans { inodes: vec![inode] }.into()],
             ..Jobs::default()

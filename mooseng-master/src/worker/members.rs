@@ -18,13 +18,16 @@ impl Worker for FollowMembers {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let (cell, state) = (round.group.cell(), round.group.state());
-        let (Some(members), Some(map)) =
-            (state.members(), round.root.map(|root| root.group.state().cell_map()))
-        else {
+        let cell = round.group.cell();
+        let state = round.group.state();
+        let Some(members) = state.members() else {
             return;
         };
-        let (Some(junction), Some(listed)) = (map.junction_of(cell), map.cell(cell)) else { return };
+        let Some(map) = round.root.map(|root| root.group.state().cell_map()) else {
+            return;
+        };
+        let Some(junction) = map.junction_of(cell) else { return };
+        let Some(listed) = map.cell(cell) else { return };
         if let Some(step) = next_change(cell, members, map) {
             if let MemberCommand::Evict(peer) = step {
                 let path = String::from_utf8_lossy(&junction.path()).into_owned();
@@ -37,7 +40,8 @@ impl Worker for FollowMembers {
             }
             return round.propose(step);
         }
-        let (own, seal) = (state.role(), state.cell_state());
+        let own = state.role();
+        let seal = state.cell_state();
         // The last member is removed like any other cell: only if it is empty.
         let is_last = own.stage == RoleStage::Steady && map.siblings(cell).next().is_none();
         if seal.is_sealed || is_last {
@@ -90,7 +94,9 @@ mod tests {
     fn outdated_map_neither_evicts_nor_readmits() {
         let [own, old, new] = [1, 2, 3].map(CellId::from_raw);
         let cell = |id| {
-            let (region, voters, settings) = (String::new(), vec![1], MirrorSettings::default());
+            let region = String::new();
+            let voters = vec![1];
+            let settings = MirrorSettings::default();
             (id, Cell { id, junction: own, slot: 0, region, voters, phase: CellPhase::Active, settings })
         };
         let earlier = CellMap { cells: [own, old].map(cell).into(), ..CellMap::default() };

@@ -51,7 +51,8 @@ impl Worker for ReapOrphans {
             round.sessions.inherit_orphans(&orphans);
             orphans.into_iter().collect()
         });
-        let (unconfirmed, unlisted) = (round.sessions.unconfirmed(), round.sessions.unlisted());
+        let unconfirmed = round.sessions.unconfirmed();
+        let unlisted = round.sessions.unlisted();
         let is_incomplete = inherited.len() == INHERITED_MAX;
         if unconfirmed.is_unconfined || (is_incomplete && unlisted.is_unconfined) {
             return;

@@ -41,7 +41,8 @@ impl Worker for RecordEvents {
     }
 
     fn begin(&mut self) {
-        (self.recorded, self.next) = (None, Duration::ZERO);
+        self.recorded = None;
+        self.next = Duration::ZERO;
         self.changes.restart();
     }
 
@@ -69,8 +70,9 @@ impl Worker for RecordEvents {
 }
 
 fn leader(round: &Round<'_>) -> Observation {
-    let (name, term, epoch) =
-        (&round.group.config().name, round.group.node().term(), round.group.members().epoch);
+    let name = &round.group.config().name;
+    let term = round.group.node().term();
+    let epoch = round.group.members().epoch;
     let recovery = if epoch > 1 { format!(" of epoch {epoch}") } else { String::new() };
     let event = Event::new("leader", name, &format!("{name} leads in term {term}{recovery}"));
     Observation::new("leader".into(), &format!("{epoch} {term}"), event)
@@ -96,7 +98,8 @@ fn masters(round: &Round<'_>) -> Vec<Observation> {
     members.sort_by_key(|member| (member.id.number(), !replies(member)));
     members.dedup_by_key(|member| member.id.number());
     let observe = |member: &Member| {
-        let (Member { id, name, address, .. }, key) = (member, format!("master/{}", member.id.number()));
+        let Member { id, name, address, .. } = member;
+        let key = format!("master/{}", member.id.number());
         let event = |text: &str| Event::new("master", name, &format!("{name} at {address} {text}"));
         let link = match replies(member) {
             true => Observation::new(format!("{key}/link"), "", event("is up")),
@@ -112,7 +115,8 @@ fn servers(round: &Round<'_>) -> Vec<Observation> {
     let mut seen = Vec::new();
     let delay = round.now - round.registry.congestion.silence_until(round.now);
     for (id, server) in round.registry.iter() {
-        let (key, name) = (format!("server/{}", id.raw()), &server.name);
+        let key = format!("server/{}", id.raw());
+        let name = &server.name;
         let event = |state| Event::new("server", name, &format!("{name} at {} is {state}", server.address));
         if !server.is_up(round.now) {
             let settle = if server.heard.is_some() { SERVER_SETTLE } else { UNHEARD_SETTLE };

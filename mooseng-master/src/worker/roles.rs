@@ -18,7 +18,8 @@ impl Worker for FollowRoles {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let (cell, state) = (round.group.cell(), round.group.state());
+        let cell = round.group.cell();
+        let state = round.group.state();
         let Some(map) = round.root.map(|root| root.group.state().cell_map()) else { return };
         let Some(junction) = map.junction_of(cell) else { return };
         let Some(heard) = round.reports.greatest_role(map, junction) else { return };
@@ -64,7 +65,8 @@ impl Worker for FollowRoles {
 
 /// After a handover, records that this cell holds the base that its successor has taken, so that nothing is sent back.
 fn adopt_base(round: &mut Round<'_>) {
-    let (cell, role) = (round.group.cell(), round.state().role().role);
+    let cell = round.group.cell();
+    let role = round.state().role().role;
     let Some(report) = round.reports.fresh(role.primary, round.now) else { return };
     if report.role.state.role != role || report.role.state.stage == RoleStage::TakingOver {
         return;
@@ -78,7 +80,8 @@ fn adopt_base(round: &mut Round<'_>) {
 
 /// Words the event of a step.
 fn describe(state: &MetaState, Step { command, problem }: &Step) -> Option<String> {
-    let (own, cell) = (state.role(), state.cell().raw());
+    let own = state.role();
+    let cell = state.cell().raw();
     Some(match (command, problem) {
         (RoleCommand::Abort(_), Some(why)) => {
             format!("the promotion was aborted, and cell {cell} accepts writes again: {why}")

@@ -122,7 +122,9 @@ impl Supervisor {
 
     /// Resets the workers when this master becomes leader.
     pub(crate) fn begin(&mut self) {
-        (self.last, self.idle_at, self.is_running) = (Duration::ZERO, None, false);
+        self.last = Duration::ZERO;
+        self.idle_at = None;
+        self.is_running = false;
         self.workers.iter_mut().for_each(|slot| slot.worker.begin());
     }
 
@@ -134,7 +136,9 @@ impl Supervisor {
         if now.mono.saturating_sub(self.last) < interval {
             return Work::default();
         }
-        (self.last, self.idle_at, self.is_running) = (now.mono, None, false);
+        self.last = now.mono;
+        self.idle_at = None;
+        self.is_running = false;
         #[cfg(test)]
         {
             self.turns += 1;
@@ -184,7 +188,8 @@ impl Supervisor {
         call: impl Fn(&mut WorkerSlot, &mut Round<'_>),
     ) -> Work {
         let limits = Limits { tuning: group.state().tuning(self.limits.tuning), ..self.limits };
-        let (jobs, mut work) = (Jobs::default(), Work::default());
+        let jobs = Jobs::default();
+        let mut work = Work::default();
         let mut round = Round {
             root,
             reports,

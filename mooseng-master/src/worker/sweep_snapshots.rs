@@ -34,8 +34,8 @@ impl Worker for SweepSnapshots {
         self.batch.retain(|number| removed.contains(number));
         match self.batch.front() {
             None => {
-                (self.batch, self.due) =
-                    (removed.iter().take(BATCH_MAX).copied().collect(), round.now + DELAY)
+                self.batch = removed.iter().take(BATCH_MAX).copied().collect();
+                self.due = round.now + DELAY;
             }
             Some(number) if self.due <= round.now => round.propose(TreeCommand::Sweep(*number)),
             Some(_) => {}

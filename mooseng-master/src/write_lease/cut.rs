@@ -204,7 +204,8 @@ mod tests {
     const LAN: Duration = Duration::ZERO;
 
     fn lease(holder: u64, version: u32) -> CutBlocker {
-        let (inode, index) = (InodeId::from_raw(holder), ChunkIndex::from_raw(0));
+        let inode = InodeId::from_raw(holder);
+        let index = ChunkIndex::from_raw(0);
         CutBlocker {
             lease: LeaseConflict { inode, index, holder: SessionId::from_raw(holder) },
             chunk: ChunkId::from_raw(holder),
@@ -253,7 +254,8 @@ mod tests {
 
     #[test]
     fn stalled_holder_gets_its_grants_for_one_turn() {
-        let (mut cutter, blockers) = (Cutter::default(), [lease(1, 1)]);
+        let mut cutter = Cutter::default();
+        let blockers = [lease(1, 1)];
         let holds = |cutter: &Cutter| [1, 2].map(|session| cutter.holds(SessionId::from_raw(session)));
         cutter.request(MIRROR, Duration::ZERO);
         for (now, expected) in [(Duration::ZERO, [true; 2]), (STALL, [false, true]), (STALL, [true; 2])] {

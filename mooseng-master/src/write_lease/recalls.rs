@@ -117,7 +117,8 @@ impl Recalls {
             let Some(conn) = conn(out.holder).filter(|conn| out.is_due(*conn, now, self.rtt)) else {
                 continue;
             };
-            (out.sent, out.acknowledged) = (Some((conn, now)), false);
+            out.sent = Some((conn, now));
+            out.acknowledged = false;
             due.push((conn, Recall { session: out.holder, number: out.number, what: *what }));
         }
         due.sort_unstable_by_key(|(_, recall)| recall.number);

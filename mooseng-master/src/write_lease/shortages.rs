@@ -62,7 +62,8 @@ impl Shortages {
             content_version,
         });
         if wait.content_version != content_version || now >= wait.asked + IDLE {
-            (wait.since, wait.content_version) = (now, content_version);
+            wait.since = now;
+            wait.content_version = content_version;
             wait.claiming_since = None;
         }
         wait.asked = now;

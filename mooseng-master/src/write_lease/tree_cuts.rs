@@ -75,8 +75,8 @@ impl Cut {
             }
             let Some(delegated) = leases.known(now) else { return false };
             let mut is_within = state.within(self.wanted.root);
-            (self.delegated, self.passes) =
-                (delegated.filter(|it| is_within(*it)).collect(), self.passes + 1);
+            self.delegated = delegated.filter(|it| is_within(*it)).collect();
+            self.passes = self.passes + 1;
         }
     }
 
@@ -85,14 +85,15 @@ impl Cut {
         let missing = state.missing_stand_ins(self.wanted.root, COPIES_MAX);
         let Some(first) = missing.first() else { return false };
         work.releases |= std::mem::take(&mut self.cutter).is_holding();
-        (self.blocker, self.turn_at) = (Some(first.holder), now + PAUSED_TURN);
+        self.blocker = Some(first.holder);
+        self.turn_at = now + PAUSED_TURN;
         work.stand_ins.extend(missing.iter().map(|lease| (lease.inode, lease.index)));
         true
     }
 
     fn turn(&mut self, state: &MetaState, now: Duration, rtt: Duration, work: &mut CutWork) {
-        let (blockers, was_holding) =
-            (state.snapshot_blockers(self.wanted.root, RECALLS_MAX), self.cutter.is_holding());
+        let blockers = state.snapshot_blockers(self.wanted.root, RECALLS_MAX);
+        let was_holding = self.cutter.is_holding();
         let recalls = self.cutter.turn(now, rtt, &blockers);
         self.blocker = recalls.first().map(|it| it.holder);
         work.recalls.extend(recalls);

@@ -71,8 +71,10 @@ impl Voider {
             self.sharing = if has_shared() { Sharing::New } else { Sharing::Covered };
         }
         if self.sharing == Sharing::New && now >= self.void_at {
-            (self.sharing, self.issued_before_unix_s) = (Sharing::Covered, self.date(now_unix_s) + 1);
-            (self.void_at, self.repeat_at) = (now + INTERVAL, now);
+            self.sharing = Sharing::Covered;
+            self.issued_before_unix_s = self.date(now_unix_s) + 1;
+            self.void_at = now + INTERVAL;
+            self.repeat_at = now;
         }
         let matters = self.issued_before_unix_s > 0 && now_unix_s < self.issued_before_unix_s + TOKEN_SECONDS;
         (matters && now >= self.repeat_at).then(|| {

@@ -30,7 +30,8 @@ impl Balance {
     pub(super) fn add(&mut self, subject: u64, fact: [u64; 2], times: u64) {
         let words = [subject, fact[0], fact[1]].map(u64::to_le_bytes);
         // Only an odd hash has no multiple that is zero.
-        let (at, hash) = (self.bucket(subject), xxh3_64(words.as_flattened()) | 1);
+        let at = self.bucket(subject);
+        let hash = xxh3_64(words.as_flattened()) | 1;
         self.0[at] = self.0[at].wrapping_add(hash.wrapping_mul(times));
     }
 

@@ -37,7 +37,8 @@ pub(super) fn check_object(findings: &mut Findings<'_>, inode: InodeId, flags: I
 }
 
 fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {
-    let (t, id) = (&findings.state.tables, junction.id.raw());
+    let t = &findings.state.tables;
+    let id = junction.id.raw();
     let leads_there = junction.pinned().zip(&junction.components).all(|(parent, component)| {
         t.dentry(parent, &component.name).is_some_and(|dentry| dentry.inode == component.inode)
     });

@@ -24,10 +24,13 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     });
     let leases: BTreeSet<(SessionId, ChunkId)> = leases.into_iter().collect();
     let [mut places, mut index] = [(); 2].map(|()| Balance::new(state.totals().chunks));
-    let (mut live, mut detached, indexed) = (IdSet::default(), IdSet::default(), indexed(state));
+    let mut live = IdSet::default();
+    let mut detached = IdSet::default();
+    let indexed = indexed(state);
     let mut shared = IdSet::default();
     each(state, b"c", |key, value| {
-        let (chunk, row) = (chunk_of(key), decode::<ChunkRow>(key, value));
+        let chunk = chunk_of(key);
+        let row = decode::<ChunkRow>(key, value);
         live.insert(chunk.raw());
         if row.is_shared() {
             shared.insert(chunk.raw());
@@ -68,7 +71,8 @@ fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
         findings.require(!live.contains(chunk.raw()), || format!("{chunk} is both dead and live"));
         newest = newest.max(Some(chunk));
     });
-    let (counted, counters) = (live.count(), findings.state.tables.counters);
+    let counted = live.count();
+    let counters = findings.state.tables.counters;
     let total = counters.totals.chunks;
     findings.require(total == counted, || format!("found {counted} chunks, but the counter is {total}"));
     let cell = findings.state.cell();
@@ -81,7 +85,8 @@ fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
 
 /// Checks that files and chunks refer to each other. `places` holds what the chunks state.
 fn check_places(findings: &mut Findings<'_>, mut places: Balance, shared: &IdSet) {
-    let (state, t) = (findings.state, &findings.state.tables);
+    let state = findings.state;
+    let t = &findings.state.tables;
     let parse = |key: &[u8], value: &[u8]| {
         (
             inode_of(key),
@@ -131,7 +136,9 @@ fn each_suspect(state: &MetaState, balance: &Balance, mut visit: impl FnMut(Chun
 /// began as fully allocated.
 pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file: &InodeRow) {
     let Some(allocated) = file.allocated else { return };
-    let (t, first, mut data) = (&findings.state.tables, ChunkIndex::from_raw(0), 0);
+    let t = &findings.state.tables;
+    let first = ChunkIndex::from_raw(0);
+    let mut data = 0;
     each(findings.state, &key::file_chunks(inode), |key, value| {
         let row = t.chunk_in(decode::<Number>(key, value).chunk(), key::pin::extent(key));
         data += row.map_or(0, |row| bytes(&allocation::data_of(t, &row, file.size)));
@@ -146,7 +153,8 @@ pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file
 
 /// Returns a test of whether the server-to-chunk index must list a chunk yet.
 fn indexed(state: &MetaState) -> impl Fn(ChunkId) -> bool + use<> {
-    let (kept, next) = (state.format_version() >= FormatVersion::IDENTITY, state.tables.indexed_to());
+    let kept = state.format_version() >= FormatVersion::IDENTITY;
+    let next = state.tables.indexed_to();
     move |chunk| kept && next.is_none_or(|next| chunk < next)
 }
 
@@ -156,7 +164,8 @@ fn replica_fact(server: ServerId, replica: ReplicaId) -> [u64; 2] {
 
 /// Checks that the server-to-chunk index, as far as it is built, matches the chunk rows. `index` holds what they state.
 fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
-    let (state, t) = (findings.state, &findings.state.tables);
+    let state = findings.state;
+    let t = &findings.state.tables;
     let stray = |entry| format!("the server index lists {entry:?}, but no chunk has it");
     each(state, b"h", |key, _| match key::parse_replica(key) {
         Some((server, replica)) => index.subtract(replica.chunk().raw(), replica_fact(server, replica), 1),
@@ -165,7 +174,8 @@ fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
     if !index.has_suspects() {
         return;
     }
-    let (kept, indexed) = (t.format_version >= FormatVersion::IDENTITY, indexed(state));
+    let kept = t.format_version >= FormatVersion::IDENTITY;
+    let indexed = indexed(state);
     each(state, b"h", |key, _| {
         let Some(entry) = key::parse_replica(key) else { return };
         let chunk = entry.1.chunk();

@@ -23,7 +23,8 @@ impl Classes {
         if tables.format_version < FormatVersion::CLASSES || tables.settings.is_none() {
             return None;
         }
-        let (classes, mut names) = (tables.classes(), BTreeSet::new());
+        let classes = tables.classes();
+        let mut names = BTreeSet::new();
         for (id, class) in &classes {
             findings.require(names.insert(&class.name), || {
                 format!("{id} duplicates the class name {}", class.name)

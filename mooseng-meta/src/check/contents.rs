@@ -19,7 +19,8 @@ impl Contents {
     pub(super) fn check_rows(findings: &mut Findings<'_>) -> Self {
         let state = findings.state;
         each(state, b"n", |key, value| {
-            let (inode, length) = (inode_of(key), value.len() as u64);
+            let inode = inode_of(key);
+            let length = value.len() as u64;
             let fits = findings.is_file(inode) && (1..=INLINE_MAX).contains(&length);
             findings.require(fits, || {
                 format!("{inode} has {length} bytes of inline content but is not a small file")
@@ -47,7 +48,8 @@ impl Contents {
             self.do_targets_match &= length == Some(row.size);
             self.targets -= u64::from(length.is_some()).min(self.targets);
         }
-        let (mut existing, recorded) = (0, u64::from(row.xattr_names));
+        let mut existing = 0;
+        let recorded = u64::from(row.xattr_names);
         if self.with_xattrs.contains(inode.raw()) {
             each(state, &key::xattrs(inode), |key, _| existing += key.len() as u64 - 8);
         }

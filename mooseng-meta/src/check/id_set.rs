@@ -37,7 +37,8 @@ impl IdSet {
     /// Returns the ids in ascending order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = u64> {
         let ids = |(at, word): (&u64, &u64)| {
-            let (first, word) = (at * 64, *word);
+            let first = at * 64;
+            let word = *word;
             (first..=first + 63).filter(move |id| word & bit(*id) != 0)
         };
         self.words.iter().flat_map(ids)
@@ -58,7 +59,8 @@ mod tests {
 
         #[test]
         fn set_matches_model(steps in vec((any::<bool>(), -100_i64..100), 0..200)) {
-            let (mut set, mut model) = (IdSet::default(), BTreeSet::new());
+            let mut set = IdSet::default();
+            let mut model = BTreeSet::new();
             for (inserts, id) in steps.into_iter().map(|(inserts, id)| (inserts, id.cast_unsigned())) {
                 prop_assert_eq!(set.contains(id), model.contains(&id));
                 if inserts {

@@ -59,7 +59,8 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new(findings: &Findings<'_>) -> Self {
-        let (balance, mut reached) = (Balance::new(findings.state.totals().inodes), IdSet::default());
+        let balance = Balance::new(findings.state.totals().inodes);
+        let mut reached = IdSet::default();
         reached.insert(findings.root().raw());
         Self {
             balance,
@@ -72,7 +73,8 @@ impl Names {
 
     /// Records the entries that an object's row implies.
     pub(super) fn expect(&mut self, findings: &Findings<'_>, inode: InodeId, row: &InodeRow) {
-        let (id, links) = (inode.raw(), Links::implied(findings, inode, row));
+        let id = inode.raw();
+        let links = Links::implied(findings, inode, row);
         self.balance.add(id, [row.kind.raw().into(), row.parent.raw()], links.names.into());
         if row.is_dir() {
             self.balance.add(id, ENTRY, links.entries);
@@ -85,9 +87,11 @@ impl Names {
     }
 
     pub(super) fn check_entries(&mut self, findings: &mut Findings<'_>) {
-        let (state, mut directory) = (findings.state, None);
+        let state = findings.state;
+        let mut directory = None;
         each(state, b"d", |key, value| {
-            let (parent, dentry) = (key::number_at(key, 1), decode::<Dentry>(key, value));
+            let parent = key::number_at(key, 1);
+            let dentry = decode::<Dentry>(key, value);
             let name = FileName::parse(key::dentry_name(key));
             let placed = name.is_ok_and(|name| key::cookie(&name) == key::number_at(key, 9));
             findings.require(placed, || format!("{} is stored under the wrong cookie", describe(key)));
@@ -116,11 +120,12 @@ impl Names {
 
     /// Checks and counts an entry that concerns a suspect.
     fn inspect_entry(&mut self, findings: &mut Findings<'_>, key: &[u8], dentry: Dentry) {
-        let (parent, is_dir) =
-            (InodeId::from_raw(key::number_at(key, 1)), dentry.kind == FileKind::Directory);
+        let parent = InodeId::from_raw(key::number_at(key, 1));
+        let is_dir = dentry.kind == FileKind::Directory;
         if self.is_suspect(parent) {
             let links = self.found.entry(parent).or_default();
-            (links.entries, links.subdirs) = (links.entries + 1, links.subdirs + u32::from(is_dir));
+            links.entries = links.entries + 1;
+            links.subdirs = links.subdirs + u32::from(is_dir);
         }
         if !self.is_suspect(dentry.inode) {
             return;
@@ -137,7 +142,8 @@ impl Names {
             format!("{} leads to an object that records another directory", describe(key))
         });
         let links = self.found.entry(dentry.inode).or_default();
-        (links.names, links.above) = (links.names + 1, is_dir.then_some(parent).or(links.above));
+        links.names = links.names + 1;
+        links.above = is_dir.then_some(parent).or(links.above);
     }
 
     pub(super) fn check_object(&mut self, findings: &mut Findings<'_>, inode: InodeId, row: &InodeRow) {
@@ -154,7 +160,9 @@ impl Names {
 
     /// Checks that the parent chain of a linked directory reaches the root.
     fn check_path(&mut self, findings: &mut Findings<'_>, dir: InodeId, parent: InodeId) {
-        let (t, mut way, mut at) = (&findings.state.tables, IdSet::default(), dir);
+        let t = &findings.state.tables;
+        let mut way = IdSet::default();
+        let mut at = dir;
         while !self.reached.contains(at.raw()) && way.insert(at.raw()) {
             at = if at == dir { parent } else { t.inode(at).map_or(at, |row| row.parent) };
         }
@@ -172,8 +180,8 @@ fn describe(key: &[u8]) -> String {
 
 fn check_links(findings: &mut Findings<'_>, links: Links, inode: InodeId, row: &InodeRow) {
     let Links { names, above, entries, subdirs } = links;
-    let (is_orphan, is_trashed) =
-        (findings.orphans.contains(inode.raw()), findings.trashed.contains(inode.raw()));
+    let is_orphan = findings.orphans.contains(inode.raw());
+    let is_trashed = findings.trashed.contains(inode.raw());
     findings.require(!(is_orphan && is_trashed), || format!("{inode} is both in the trash and an orphan"));
     let nameless = is_orphan || is_trashed;
     // Once for each table that lists it.

@@ -15,9 +15,11 @@ use crate::snapshot::SnapshotId;
 /// Adds the detached chunks that snapshots own to `owned`.
 pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet) {
     let state = findings.state;
-    let (mut references, mut bytes) = (BTreeMap::<u64, u64>::new(), BTreeMap::<u64, u64>::new());
+    let mut references = BTreeMap::<u64, u64>::new();
+    let mut bytes = BTreeMap::<u64, u64>::new();
     each(state, key::PINS, |key, value| {
-        let (snapshot, at) = (key::number(key), key::extent(key));
+        let snapshot = key::number(key);
+        let at = key::extent(key);
         let total = bytes.entry(snapshot).or_default();
         let (extent, is_in_place) = match decode(key, value) {
             Pin::Preserved(extent) if state.tables.is_shared_chunk(extent.chunk) => {

@@ -18,11 +18,15 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     if !state.is_shared() {
         return;
     }
-    let (mut counts, mut pending, mut hashes, mut bound) = (SharedCounts::default(), 0, 0, IdSet::default());
+    let mut counts = SharedCounts::default();
+    let mut pending = 0;
+    let mut hashes = 0;
+    let mut bound = IdSet::default();
     each(state, keys::PATHS, |key, value| {
-        let (Some(path), row) = (keys::parse_path(key), decode::<PathRow>(key, value)) else {
+        let Some(path) = keys::parse_path(key) else {
             return findings.require(false, || format!("{} is not a path", key.escape_ascii()));
         };
+        let row = decode::<PathRow>(key, value);
         counts.conflicts += u64::from(row.has_conflict());
         counts.tombstones += u64::from(row.entry.is_tombstone());
         pending += u64::from(!row.is_materialized(&path));
@@ -118,9 +122,11 @@ fn is_named(state: &MetaState, path: &PathKey, name: &FileName, wanted: Dentry) 
 /// Checks that each directory entry is the only name of an inode of the map, unless it awaits its path.
 fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
     let state = findings.state;
-    let (t, is_moving) = (&state.tables, state.is_moving_paths());
+    let t = &state.tables;
+    let is_moving = state.is_moving_paths();
     each(state, b"d", |key, value| {
-        let (parent, name) = (InodeId::from_raw(key::number_at(key, 1)), key::dentry_name(key));
+        let parent = InodeId::from_raw(key::number_at(key, 1));
+        let name = key::dentry_name(key);
         let inode = decode::<Dentry>(key, value).inode;
         let is_current = |path: PathKey| {
             t.directory_at(path.parent) == Some(parent)
@@ -137,7 +143,8 @@ fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
 
 /// Checks that the stack links all renamed directories, and ends.
 fn check_moves(findings: &mut Findings<'_>) {
-    let (mut moves, mut next) = (BTreeMap::new(), findings.state.tables.next_move());
+    let mut moves = BTreeMap::new();
+    let mut next = findings.state.tables.next_move();
     each(findings.state, keys::MOVES, |key, value| {
         moves.insert(keys::inode_at(key), decode::<Move>(key, value).below);
     });

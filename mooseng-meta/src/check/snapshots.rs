@@ -20,7 +20,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let first_open = all.open().next();
     let mut changes = BTreeMap::<SnapshotId, u64>::new();
     each(state, key::IMAGES, |image_key, value| {
-        let (id, key) = (SnapshotId::from_raw(key::number_at(image_key, 2)), key::imaged(image_key));
+        let id = SnapshotId::from_raw(key::number_at(image_key, 2));
+        let key = key::imaged(image_key);
         let is_reachable = all.snapshots.get(&id).is_some_and(|snapshot| *snapshot.merge_from <= *key);
         let is_usable = match Image::decode(value) {
             Ok(Image::KeyOnly) => first_open.is_none_or(|open| id < open),

@@ -13,7 +13,9 @@ const PAGE: usize = 4096;
 
 /// Returns the staged chunks, except shared ones, whose references `trees` checks.
 pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
-    let (state, mut imported, mut index) = (findings.state, IdSet::default(), Balance::new(0));
+    let state = findings.state;
+    let mut imported = IdSet::default();
+    let mut index = Balance::new(0);
     let fact = |key: &[u8]| [xxhash_rust::xxh3::xxh3_64(key), 0];
     each(state, IMPORTED, |key, tag| {
         let chunk = ChunkId::from_raw(key::number_at(key, IMPORTED.len()));
@@ -28,7 +30,8 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
         "the index of content tags does not match the imported chunks".into()
     });
 
-    let (mut staged, mut from) = (IdSet::default(), None);
+    let mut staged = IdSet::default();
+    let mut from = None;
     loop {
         let mut page = state.staged_chunks(from.as_ref(), PAGE + 1);
         from = if page.len() > PAGE { page.pop() } else { None };

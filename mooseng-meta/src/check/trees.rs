@@ -13,9 +13,11 @@ use crate::tree_snapshot::{Head, TreeImage};
 
 /// Adds the detached chunks of pending copies and stand-ins to `owned`.
 pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdSet) {
-    let (state, mut referenced) = (findings.state, IdSet::default());
+    let state = findings.state;
+    let mut referenced = IdSet::default();
     each(state, tree::REFERENCES, |key, _| {
-        let (chunk, holder) = (ChunkId::from_raw(tree::number(key)), Holder::in_key(key));
+        let chunk = ChunkId::from_raw(tree::number(key));
+        let holder = Holder::in_key(key);
         referenced.insert(chunk.raw());
         let has =
             top_of(&state.tables, holder).is_some_and(|top| state.tables.stack_ids(top).contains(&chunk));
@@ -84,11 +86,14 @@ pub(super) fn check_holder(findings: &mut Findings<'_>, top: ChunkId, holder: Ho
 }
 
 fn check_images(findings: &mut Findings<'_>) {
-    let (state, rows) = (findings.state, &findings.state.tables.rows);
-    let (mut images, mut listed) = (0, 0);
+    let state = findings.state;
+    let rows = &findings.state.tables.rows;
+    let mut images = 0;
+    let mut listed = 0;
     each(state, tree::IMAGES, |image, value| {
-        let (table, key, value) =
-            (tree::number(image), key::imaged(image), decode::<TreeImage>(image, value).value);
+        let table = tree::number(image);
+        let key = key::imaged(image);
+        let value = decode::<TreeImage>(image, value).value;
         let is_known = rows.trees.snapshots.contains_key(&table) || rows.trees.removed.contains(&table);
         findings.require(is_known && rows.head(key).as_of(table) == Some((table, value.is_some())), || {
             format!("snapshot {table} has a stray image of row {}", key.escape_ascii())

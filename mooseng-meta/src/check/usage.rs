@@ -14,7 +14,8 @@ use crate::state::MetaState;
 use crate::usage::{Backfill, Usage};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
-    let (state, mut balance) = (findings.state, Balance::new(findings.state.totals().inodes));
+    let state = findings.state;
+    let mut balance = Balance::new(findings.state.totals().inodes);
     if matches!(state.tables.accounting.backfill, Backfill::Links(_)) {
         return;
     }
@@ -52,7 +53,8 @@ fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
     });
     each(state, CARRIES, |key, value| visit(account_in(key), &decode(key, value), 1));
     each(state, TOTALS, |key, value| {
-        let (account, usage) = (account_in(key), decode(key, value));
+        let account = account_in(key);
+        let usage = decode(key, value);
         visit(account, &usage, 1);
         if let Account::Directory(directory) = account
             && let Some(parent) = t.ancestors(directory).nth(1)
@@ -65,7 +67,8 @@ fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
 fn check_back_references(findings: &mut Findings<'_>) {
     let state = findings.state;
     each(state, b"i", |key, value| {
-        let (inode, row) = (inode_of(key), decode::<InodeRow>(key, value));
+        let inode = inode_of(key);
+        let row = decode::<InodeRow>(key, value);
         if row.parent.raw() == 0 {
             let found = state.tables.rows.collect(&rows::links(inode), &[], usize::MAX, |_, _| ()).len();
             findings.require(found == row.nlink as usize, || {

@@ -99,9 +99,11 @@ impl Reader<'_> {
 
     /// Reads ranges, which must be non-adjacent and within a chunk.
     pub(crate) fn ranges(&mut self) -> Result<ByteRanges, CodecError> {
-        let (mut ranges, mut end) = (ByteRanges::new(), 0);
+        let mut ranges = ByteRanges::new();
+        let mut end = 0;
         for at in 0..self.var()? {
-            let (gap, length) = (self.narrow::<u32>()?, self.narrow::<u32>()?);
+            let gap = self.narrow::<u32>()?;
+            let length = self.narrow::<u32>()?;
             let start = u64::from(end) + u64::from(gap);
             if length == 0 || (at > 0 && gap == 0) || start + u64::from(length) > CHUNK_SIZE {
                 return Err(CodecError::Value("range"));

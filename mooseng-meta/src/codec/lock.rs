@@ -30,7 +30,8 @@ impl Reader<'_> {
         };
         let owner = LockOwner { session, kind, id: self.var()? };
         let mode = if self.bool()? { LockMode::Exclusive } else { LockMode::Shared };
-        let (first, last) = (self.var()?, self.var()?);
+        let first = self.var()?;
+        let last = self.var()?;
         let range = LockRange::new(first, last).filter(|range| range.last() == last);
         Ok(Lock { owner, mode, range: range.ok_or(CodecError::Value("range"))?, pid: self.narrow()? })
     }

@@ -170,14 +170,17 @@ impl Reader<'_> {
     }
 
     pub(crate) fn extent(&mut self) -> Result<Extent, CodecError> {
-        let (index, tag, valid_length) = (self.index()?, self.content_tag()?, self.narrow::<u32>()?);
+        let index = self.index()?;
+        let tag = self.content_tag()?;
+        let valid_length = self.narrow::<u32>()?;
         require(index.start() < FILE_SIZE_MAX && u64::from(valid_length) <= CHUNK_SIZE, "extent")?;
         Ok(Extent { index, tag, valid_length, holes: self.ranges()? })
     }
 
     pub(crate) fn record(&mut self) -> Result<Record, CodecError> {
         let before = self.0.len();
-        let (kind, object) = (self.u8()?, self.object()?);
+        let kind = self.u8()?;
+        let object = self.object()?;
         let record = match kind {
             OBJECT => Record::Object(Box::new(self.object_record(object)?)),
             XATTRS => Record::Xattrs { object, xattrs: self.list(Self::record_xattr)? },
@@ -209,7 +212,8 @@ impl Reader<'_> {
     }
 
     fn record_xattr(&mut self) -> Result<(Bytes, Bytes), CodecError> {
-        let (name, value) = (self.bytes()?, self.bytes()?);
+        let name = self.bytes()?;
+        let value = self.bytes()?;
         require((1..=NAME_MAX).contains(&name.len()) && value.len() <= XATTR_VALUE_MAX, "attribute")?;
         Ok((name, value))
     }

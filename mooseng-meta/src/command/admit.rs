@@ -138,7 +138,8 @@ impl View<'_> {
     }
 
     fn dropping_set_id(&self, inode: InodeId) -> Option<Command> {
-        let (actor, row) = (self.confinement.actor()?, self.t.inode(inode)?);
+        let actor = self.confinement.actor()?;
+        let row = self.t.inode(inode)?;
         let bits = Some(actor.foreign_set_id_bits(&row.attr(inode))).filter(|bits| *bits != 0)?;
         let change = SetAttr { mode: Some(row.mode & !bits), ..SetAttr::default() };
         Some(AttrCommand::SetAttr { inode, change, session: None }.into())

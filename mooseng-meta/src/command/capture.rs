@@ -70,7 +70,8 @@ impl Command {
                 limits::check_link(t, *inode).and(limits::check_name(new_name))
             }
             Self::Name(NameCommand::Rename { parent, name, new_parent, new_name, mode }) => {
-                let (old, new) = ((*parent, name), (*new_parent, new_name));
+                let old = (*parent, name);
+                let new = (*new_parent, new_name);
                 if *mode == RenameMode::Replace && limits::replaces_file(t, old, new) {
                     return Ok(());
                 }

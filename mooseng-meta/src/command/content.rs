@@ -219,7 +219,8 @@ impl ContentCommand {
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::GrantWrite { session, inode, index, candidates, failed, up, nothing_written, renew } => {
-                let (nothing_written, renew) = (*nothing_written, *renew);
+                let nothing_written = *nothing_written;
+                let renew = *renew;
                 let servers = grant::Servers { candidates, failed, up, nothing_written, renew };
                 grant::grant(t, *session, grant::Place { inode: *inode, index: *index }, servers)
             }
@@ -457,7 +458,9 @@ fn committed_chunks(r: &mut Reader<'_>, tag: u8) -> Result<Vec<CommittedChunk>, 
 }
 
 fn committed(r: &mut Reader<'_>, tag: u8) -> Result<CommittedChunk, CodecError> {
-    let (index, chunk, version) = (r.index()?, r.chunk()?, r.version()?);
+    let index = r.index()?;
+    let chunk = r.chunk()?;
+    let version = r.version()?;
     let flags = Some(r.u8()?).filter(|flags| *flags < 4).ok_or(CodecError::Value("flags"))?;
     Ok(CommittedChunk {
         index,

@@ -89,7 +89,9 @@ impl DeferredChange {
         if tag != tag::DEFERRED {
             return Ok(None);
         }
-        let (timestamp, content, tag) = (r.time()?, r.option(Reader::var)?, r.u8()?);
+        let timestamp = r.time()?;
+        let content = r.option(Reader::var)?;
+        let tag = r.u8()?;
         // Nesting is rejected to prevent unbounded recursion.
         let change = match AttrCommand::decode(tag, r)? {
             Some(change) => change.into(),

@@ -136,7 +136,10 @@ impl DelegatedOp {
         if tag != tag::DELEGATED {
             return Ok(None);
         }
-        let (inode, replaced, timestamp, tag) = (r.inode()?, r.option(Reader::inode)?, r.time()?, r.u8()?);
+        let inode = r.inode()?;
+        let replaced = r.option(Reader::inode)?;
+        let timestamp = r.time()?;
+        let tag = r.u8()?;
         // Nesting is rejected to prevent unbounded recursion.
         let change = match NameCommand::decode(tag, r)? {
             Some(change) => change.into(),

@@ -201,7 +201,8 @@ impl LockCommand {
                 Self::Acknowledge { session, seq: r.var()?, inodes: r.list(Reader::inode)? }
             }
             tag::CREATE_WITH_LOCKS => {
-                let (positions, tag) = (r.list(Reader::narrow)?, r.u8()?);
+                let positions = r.list(Reader::narrow)?;
+                let tag = r.u8()?;
                 // Neither decoder accepts a lock command, which prevents unbounded recursion.
                 let change = match CommandBatch::decode(tag, r)? {
                     Some(batch) => batch.into(),

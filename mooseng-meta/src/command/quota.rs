@@ -53,7 +53,8 @@ impl QuotaCommand {
             Self::Return(..) => true,
             Self::Grant(CreditRequest { account, inode, .. }) => {
                 view.check_writable()?;
-                let (row, actor) = (view.need(inode)?, view.confinement.actor());
+                let row = view.need(inode)?;
+                let actor = view.confinement.actor();
                 match account {
                     Account::Directory(_) if !view.t.quotas_around(inode).contains(&account) => {
                         return Err(FsError::Stale);

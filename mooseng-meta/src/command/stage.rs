@@ -130,10 +130,13 @@ impl StageCommand {
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         let source = CellId::from_raw(r.narrow()?);
         let steps = r.list(|r| {
-            let (kind, inode, index) = (r.u8()?, r.inode()?, r.index()?);
+            let kind = r.u8()?;
+            let inode = r.inode()?;
+            let index = r.index()?;
             let wanted = |r: &mut Reader<'_>| -> Result<WantedExtent, CodecError> {
-                let (tag, valid_length, class) =
-                    (r.content_tag()?, r.narrow()?, ClassId::from_raw(r.narrow()?));
+                let tag = r.content_tag()?;
+                let valid_length = r.narrow()?;
+                let class = ClassId::from_raw(r.narrow()?);
                 Ok(WantedExtent { inode, index, tag, valid_length, class })
             };
             Ok(match kind {

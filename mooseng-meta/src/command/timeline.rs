@@ -98,7 +98,8 @@ impl TimelineCommand {
     }
 
     fn decode_begin(r: &mut Reader<'_>) -> Result<Self, CodecError> {
-        let (number, id) = (r.var()?, r.var()?);
+        let number = r.var()?;
+        let id = r.var()?;
         let start = match r.u8()? {
             0 => Start::Witnessed,
             1 => Start::Unwitnessed,

@@ -218,7 +218,8 @@ impl Entry {
         let mut register = update.register.clone();
         if update.made_on != version.dot {
             // The writer has not seen this content, so it neither dates it nor grants it privileges.
-            let (new, old) = (&mut register.value, &own.value);
+            let new = &mut register.value;
+            let old = &own.value;
             let kept = if (new.uid, new.gid) == (old.uid, old.gid) { old.mode } else { 0 };
             new.mode &= !SET_ID_BITS | kept;
             new.mtime = old.mtime;

@@ -47,7 +47,8 @@ impl PathKey {
 /// A long name is shortened, at a UTF-8 character boundary if it has one. The tag alone is unique in the directory.
 #[must_use]
 pub fn conflict_name(name: &FileName, tag: Dot) -> FileName {
-    let (bytes, suffix) = (name.as_bytes(), suffix(tag));
+    let bytes = name.as_bytes();
+    let suffix = suffix(tag);
     let room = bytes.len().min(NAME_MAX - suffix.len());
     let is_boundary = |&at: &usize| bytes.get(at).is_none_or(|byte| byte & 0xc0 != 0x80);
     let end = (room.saturating_sub(3).max(1)..=room).rev().find(is_boundary).unwrap_or(room);

@@ -85,7 +85,8 @@ fn store_reply(t: &mut Tables, Request { id, acked_below }: Request) {
 
 /// Runs a command, and leaves the rows that it changed as the converter would write them.
 fn run(t: &mut Tables, entry: &Entry) -> Reply {
-    let (inodes, chunks) = (t.touched.inodes.len(), t.touched.chunks.len());
+    let inodes = t.touched.inodes.len();
+    let chunks = t.touched.chunks.len();
     let result = run_command(t, &entry.command, entry.stamp);
     let is_commit = matches!(entry.command, Command::Content(ContentCommand::CommitWrite { .. }));
     for inode in t.touched.inodes.split_off(inodes) {

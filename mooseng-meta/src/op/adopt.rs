@@ -45,7 +45,8 @@ pub(crate) fn adopt(t: &mut Tables, chunk: ChunkId, found: &Adoption) -> Result<
 
 /// Adopts a chunk that was encoded or decoded. Decoding has merged any patch that the backup has.
 fn convert(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, found: &Adoption) -> Result<Reply, FsError> {
-    let (is_encoded, has_new_patch) = (found.layout.code().is_some(), t.has_new_patch(chunk, &row));
+    let is_encoded = found.layout.code().is_some();
+    let has_new_patch = t.has_new_patch(chunk, &row);
     if t.is_layout_pinned(&row) || (row.is_shared() && row.below.is_some()) || (has_new_patch && !is_encoded)
     {
         return Err(FsError::Stale);

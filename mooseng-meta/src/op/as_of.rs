@@ -38,7 +38,8 @@ impl Tables {
         // The clock may have been set back since the cut.
         let cut = self.clock.steady(self.rows.snapshots().cut_at(snapshot)?.min(self.clock.last));
         let left_s = u32::try_from(row.due().seconds_since(cut).min(row.retention_s())).unwrap_or(u32::MAX);
-        let (object, parent) = (ObjectId::of(inode), ObjectId::of(row.parent));
+        let object = ObjectId::of(inode);
+        let parent = ObjectId::of(row.parent);
         Some(TrashRecord { object, parent, name: row.name, deleted: row.deleted, end: row.end, left_s })
     }
 

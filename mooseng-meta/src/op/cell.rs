@@ -50,7 +50,8 @@ pub(crate) fn create(
     }
     t.cell_map.last_id = id.raw();
     t.put_junction(junction);
-    let (region, voters) = (region.to_owned(), voters.to_vec());
+    let region = region.to_owned();
+    let voters = voters.to_vec();
     t.put_cell(Cell {
         id,
         junction: id,
@@ -70,7 +71,8 @@ pub(super) fn check_voters(voters: &[u64]) -> Result<(), FsError> {
 
 /// Checks that the names still lead from the root to `end`, and returns the directories.
 fn resolve(t: &Tables, path: &[(InodeId, FileName)], end: InodeId) -> Result<Vec<PathComponent>, FsError> {
-    let (mut at, mut components) = (InodeId::ROOT, Vec::new());
+    let mut at = InodeId::ROOT;
+    let mut components = Vec::new();
     for (parent, name) in path {
         at = t.dentry(at, name).filter(|_| at == *parent).ok_or(FsError::Stale)?.inode;
         components.push(PathComponent { name: name.clone(), inode: at });

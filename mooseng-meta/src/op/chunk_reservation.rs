@@ -46,7 +46,8 @@ pub(crate) fn reserve(
     }
     held.push(first);
     put_held(t, session, held);
-    let (servers, committed) = (servers.to_vec(), [0; BITMAP_BYTES]);
+    let servers = servers.to_vec();
+    let committed = [0; BITMAP_BYTES];
     let row = ChunkReservation { session, class, class_hash, servers, count, committed };
     t.rows.put(&key::chunk_reservation(first), row.encode().into());
     Some(first)
@@ -125,7 +126,8 @@ pub(crate) fn commit(
         return Err(FsError::NotSupported);
     }
     t.need_session(session)?;
-    let (mut file, index) = (t.need_file(inode)?, ChunkIndex::from_raw(0));
+    let mut file = t.need_file(inode)?;
+    let index = ChunkIndex::from_raw(0);
     file.flags.check_write(0, file.size)?;
     if !(1..=PACKED_BYTES_MAX).contains(&length) || file.size > 0 || t.chunk_at(inode, index).is_some() {
         return Err(FsError::Invalid);

@@ -41,7 +41,8 @@ pub(crate) struct FileUpdate {
 /// Drops the patches that a patch hides, and the lowest chunk once the patch covers every byte. Outside its ranges, a
 /// patch's copies may hold data left by a dead writer.
 fn drop_covered(t: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
-    let (length, at) = (patch.valid_length, patch.position());
+    let length = patch.valid_length;
+    let at = patch.position();
     let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
     if let Some(below) = patch.below.take_if(is_covered) {
         t.kill_base(below.chunk, at);

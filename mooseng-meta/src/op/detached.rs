@@ -47,7 +47,8 @@ impl Tables {
         let Some(row) = self.chunk(chunk).filter(|row| row.is_detached() && row.is_uncommitted()) else {
             return;
         };
-        let (layout, valid_length) = (Layout::Copies(vec![server]), valid_length.min(FULL_LENGTH));
+        let layout = Layout::Copies(vec![server]);
+        let valid_length = valid_length.min(FULL_LENGTH);
         self.note_layout(None, &layout);
         self.put_chunk(chunk, &ChunkRow { committed: DETACHED_VERSION, layout, valid_length, holes, ..row });
     }

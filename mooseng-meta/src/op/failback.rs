@@ -40,7 +40,8 @@ fn common_cut(t: &Tables) -> Option<SnapshotId> {
 /// Continues the walk.
 pub(super) fn step(t: &mut Tables, stamp: TimeNs) {
     let Some(mut walk) = t.row::<Failback>(key::FAILBACK) else { return };
-    let (since, mut cost) = (common_cut(t), 0);
+    let since = common_cut(t);
+    let mut cost = 0;
     while cost < STEP_MAX {
         // If no inode number is left, the walk stays at this name and nothing is lost.
         let Ok(spent) = visit_next(t, stamp, &mut walk, since) else { break };
@@ -56,23 +57,28 @@ fn visit_next(
     walk: &mut Failback,
     since: Option<SnapshotId>,
 ) -> Result<usize, FsError> {
-    let (depth, Some(at)) = (walk.path.len(), walk.path.last()) else { return Ok(STEP_MAX) };
+    let depth = walk.path.len();
+    let Some(at) = walk.path.last() else { return Ok(STEP_MAX) };
     let found = t.rows.collect(&key::dentries(at.inode), &at.next, 1, links::parse_entry).pop().flatten();
     let Some((parent, name, dentry)) = found else {
         walk.path.pop();
         return Ok(1);
     };
-    let (inode, row, mut cost) = (dentry.inode, t.need(dentry.inode)?, 1);
+    let inode = dentry.inode;
+    let row = t.need(dentry.inode)?;
+    let mut cost = 1;
     let image = |key: &[u8]| since.map_or(Some(Image::Absent), |it| Some(t.rows.first_image(it, key)?.1));
-    let (object, entry) = (image(&key::inode(inode)), image(&key::dentry(parent, &name)));
+    let object = image(&key::inode(inode));
+    let entry = image(&key::dentry(parent, &name));
     if !row.is_dir() && (object.is_some() || entry.is_some()) {
         let directory = copy_path(t, stamp, &mut walk.path)?;
         let copy = match t.row(&key::failback_copy(inode)).map(|Number(id)| InodeId::from_raw(id)) {
             Some(copy) if t.inode(copy).is_some_and(|it| it.nlink > 0) => copy,
             _ => {
                 let (copy, chunks) = move_content(t, inode)?;
-                (walk.files, walk.bytes, cost) =
-                    (walk.files + 1, walk.bytes.saturating_add(row.size), cost + chunks);
+                walk.files = walk.files + 1;
+                walk.bytes = walk.bytes.saturating_add(row.size);
+                cost = cost + chunks;
                 copy
             }
         };
@@ -101,7 +107,8 @@ fn copy_path(t: &mut Tables, stamp: TimeNs, path: &mut [WalkedDirectory]) -> Res
         copy_attributes(t, directory.inode, copy);
         let row = InodeRow { flags: removable(old.flags), xattr_names: old.xattr_names, ..t.need(copy)? };
         t.put_inode(copy, &row);
-        (directory.copy, parent) = (Some(copy), Some(copy));
+        directory.copy = Some(copy);
+        parent = Some(copy);
     }
     parent.ok_or(FsError::NotFound)
 }
@@ -164,7 +171,8 @@ fn move_content(t: &mut Tables, inode: InodeId) -> Result<(InodeId, usize), FsEr
     }
     if row.is_file() {
         // The cell's used bytes stay the same.
-        (row.size, row.allocated) = (0, None);
+        row.size = 0;
+        row.allocated = None;
         row.count_change();
         t.put_inode(inode, &row);
     }

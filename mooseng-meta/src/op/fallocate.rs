@@ -52,7 +52,9 @@ impl Fallocate {
 
     /// Returns another session's lease in the hole, or beyond the end of a file that grows.
     pub(crate) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
-        let (range, file, session) = (self.range().ok()?, t.need_file(self.inode).ok()?, Some(self.session));
+        let range = self.range().ok()?;
+        let file = t.need_file(self.inode).ok()?;
+        let session = Some(self.session);
         let in_hole =
             self.punched_chunks(t, &range).iter().find_map(|(_, row)| LeaseConflict::of(row, session));
         let grows = !self.keep_size && range.end > file.size;
@@ -61,7 +63,8 @@ impl Fallocate {
 
     pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         t.need_session(self.session)?;
-        let (inode, range) = (self.inode, self.range()?);
+        let inode = self.inode;
+        let range = self.range()?;
         let mut file = t.need_file(inode)?;
         if self.punch { file.flags.check_unrestricted() } else { file.flags.check_mutable() }?;
         if self.lease_conflict(t).is_some() {
@@ -105,7 +108,8 @@ fn is_covered(t: &Tables, row: &ChunkRow, hole: &Range<u64>, size: u64) -> bool 
 
 fn punch_inline(t: &mut Tables, inode: InodeId, hole: &Range<u64>) {
     let Some(old) = t.inline(inode).filter(|old| hole.start < old.len() as u64) else { return };
-    let (key, from) = (key::inline(inode), hole.start as usize);
+    let key = key::inline(inode);
+    let from = hole.start as usize;
     if hole.end < old.len() as u64 {
         let mut new = BytesMut::from(&old[..]);
         new[from..hole.end as usize].fill(0);

@@ -99,7 +99,8 @@ pub(crate) fn grant(
     }
     let kept = match if named { keep(t, &row, &current, servers) } else { Placement::Keep(current) } {
         Placement::Replace(chosen) => {
-            let (fresh, below) = (t.new_chunk()?, row.below.take());
+            let fresh = t.new_chunk()?;
+            let below = row.below.take();
             t.kill_chunk(chunk, row);
             return Ok(begin(t, session, place, fresh, Layout::Copies(chosen), below, attr));
         }
@@ -173,7 +174,8 @@ pub(crate) fn join_chain(
 
     lapse::end_suspension(t, chunk);
     t.note_layout(Some(&row.layout), &layout);
-    (row.layout, row.granted) = (layout, granted.next());
+    row.layout = layout;
+    row.granted = granted.next();
     t.put_chunk(chunk, &row);
     Ok(grant_reply(t, chunk, &row, false, attr))
 }
@@ -226,7 +228,8 @@ fn renew_shards(
     }
     let chosen = without(servers.candidates, servers.failed);
     if servers.nothing_written && !chosen.is_empty() && t.may_write_to(&chosen) {
-        let (fresh, place) = (t.new_chunk()?, Place { inode: row.inode, index: row.index });
+        let fresh = t.new_chunk()?;
+        let place = Place { inode: row.inode, index: row.index };
         t.kill_chunk(chunk, row);
         return Ok(begin(t, session, place, fresh, Layout::Copies(chosen), None, attr));
     }

@@ -53,7 +53,9 @@ pub(crate) fn bootstrap(
 
     let root = t.cell.root();
     if let Some(mut row) = t.inode(root) {
-        (row.mode, row.uid, row.gid) = (directory.mode & 0o7777, directory.uid, directory.gid);
+        row.mode = directory.mode & 0o7777;
+        row.uid = directory.uid;
+        row.gid = directory.gid;
         row.class = directory.class;
         t.join_class(row.class);
         t.put_inode(root, &row);

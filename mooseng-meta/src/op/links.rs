@@ -19,7 +19,8 @@ pub(crate) fn is_unnamed(t: &Tables, inode: InodeId) -> bool {
 pub(super) fn mark_unnamed(t: &mut Tables, inode: InodeId, row: &mut InodeRow) {
     if row.is_dir() {
         // The former parent may become a descendant, and every chain of parents must end at the root.
-        (row.parent, row.nlink) = (t.cell.root(), row.nlink.max(2));
+        row.parent = t.cell.root();
+        row.nlink = row.nlink.max(2);
     }
     t.rows.put(&key::install::unnamed(inode), Bytes::from_static(&[1]));
 }

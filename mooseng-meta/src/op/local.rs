@@ -52,7 +52,8 @@ fn new_directory(
     name: &FileName,
     (mode, uid, gid): (u16, u32, u32),
 ) -> Result<InodeId, FsError> {
-    let (root, class) = (t.cell.root(), t.need(t.cell.root())?.class);
+    let root = t.cell.root();
+    let class = t.need(t.cell.root())?.class;
     let inode = t.new_inode()?;
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
     let row = create::row_of(&new.attributes(inode, 0, gid, stamp), root, class);
@@ -70,7 +71,8 @@ fn home(t: &mut Tables, stamp: TimeNs) -> InodeId {
         if let Some(directory) = lost_found::find(t)? {
             return Ok(directory);
         }
-        let (name, uid) = (FileName::parse(lost_found::NAME)?, t.need(root)?.uid);
+        let name = FileName::parse(lost_found::NAME)?;
+        let uid = t.need(root)?.uid;
         // Its entries are directories with their own permissions, which their owners must be able to reach.
         let directory = new_directory(t, stamp, &name, (0o755, uid, 0))?;
         links::link(t, root, &name, directory);

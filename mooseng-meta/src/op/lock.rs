@@ -44,7 +44,8 @@ fn remove(t: &mut Tables, inode: InodeId, session: SessionId) {
 
 /// Sets a lock, or with `unlock` removes its range.
 pub(crate) fn set(t: &mut Tables, inode: InodeId, lock: Lock, unlock: bool) -> Result<Reply, FsError> {
-    let (Lock { owner, range, mode, .. }, empty) = (lock, FileLocks::default());
+    let Lock { owner, range, mode, .. } = lock;
+    let empty = FileLocks::default();
     t.need_session(owner.session)?;
     let file = t.locks.file(inode).unwrap_or(&empty);
     if file.delegate == Some(owner.session) {

@@ -42,7 +42,8 @@ pub(crate) fn add(
     }
 
     t.cell_map.last_id = id.raw();
-    let (region, voters) = (region.to_owned(), voters.to_vec());
+    let region = region.to_owned();
+    let voters = voters.to_vec();
     t.put_cell(Cell {
         id,
         junction: junction.id,

@@ -285,7 +285,8 @@ pub(crate) fn end_clone(
         Some(server) => {
             t.commit_detached(chunk, server, clone.length, ByteRanges::new());
             for (_, extent) in &mut pins {
-                (extent.chunk, extent.below) = (chunk, None);
+                extent.chunk = chunk;
+                extent.below = None;
             }
             t.preserve(at, chunk, pins);
         }

@@ -89,7 +89,8 @@ pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: boo
         successor::discard(t, &copy);
         return Ok(Reply::Done);
     };
-    let (tag, birth) = (t.tag_to_keep(source, &row), t.birth(source));
+    let tag = t.tag_to_keep(source, &row);
+    let birth = t.birth(source);
     let below = if copy.merges { None } else { t.merged_patch(&row) };
     let new = ChunkRow { committed: granted, granted, layout, below, ..row.clone() };
     replace(t, (source, row), chunk, &new);

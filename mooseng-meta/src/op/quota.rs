@@ -98,7 +98,8 @@ pub(super) fn install(t: &mut Tables, holder: InodeId, shipped: &BTreeMap<Bytes,
 
 /// Must follow every change of an account's quota or totals.
 pub(super) fn update_alarm(t: &mut Tables, account: Account) {
-    let (key, used) = (key::of(key::ALARMS, account), t.usage(account).amount(t.quotas.counts(account)));
+    let key = key::of(key::ALARMS, account);
+    let used = t.usage(account).amount(t.quotas.counts(account));
     let old: Option<Alarm> = t.row(&key);
     let threshold = |soft: u64, hard: u64| match soft.min(hard) {
         UNLIMITED => UNLIMITED,
@@ -106,7 +107,8 @@ pub(super) fn update_alarm(t: &mut Tables, account: Account) {
     };
     let near = t.quotas.limits.get(&account).filter(|it| !used.fits(it.soft.zip(it.hard, threshold)));
     let new = near.map(|quota| {
-        let ([inodes, bytes], excess) = (old.unwrap_or_default().over_since, used - quota.soft);
+        let [inodes, bytes] = old.unwrap_or_default().over_since;
+        let excess = used - quota.soft;
         let since = |excess: u64, old: Option<TimeNs>| (excess > 0).then(|| old.unwrap_or(t.steady_now()));
         Alarm { over_since: [since(excess.inodes, inodes), since(excess.bytes, bytes)] }
     });

@@ -39,7 +39,8 @@ fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(Chu
     let mut lists = BTreeMap::new();
     let are_neighbours = |a: &InodeId, b: &InodeId| a < b && a.raw() >> u8::BITS == b.raw() >> u8::BITS;
     for group in inodes.chunk_by(are_neighbours).filter(|group| group.len() > 1) {
-        let (from, limit) = (key::file_chunks(group[0]), group.len() * SCANNED_PER_ORPHAN);
+        let from = key::file_chunks(group[0]);
+        let limit = group.len() * SCANNED_PER_ORPHAN;
         let read = |key: &[u8], value: &[u8]| {
             (
                 InodeId::from_raw(key::number_at(key, 1)),

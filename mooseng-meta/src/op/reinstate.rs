@@ -97,6 +97,7 @@ fn stricter(own: &Export, lost: &Export) -> Export {
         let latest = if own.networks.is_empty() || lost.generation > own.generation { lost } else { own };
         networks.clone_from(&latest.networks);
     }
-    let (read_only, generation) = (own.read_only || lost.read_only, own.generation.max(lost.generation) + 1);
+    let read_only = own.read_only || lost.read_only;
+    let generation = own.generation.max(lost.generation) + 1;
     Export { read_only, squash, anon_uid, anon_gid, networks, generation, ..own.clone() }
 }

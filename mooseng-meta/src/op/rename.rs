@@ -71,7 +71,8 @@ pub(crate) fn rename(
     new: Place<'_>,
     mode: RenameMode,
 ) -> Result<Reply, FsError> {
-    let (from, to) = (t.need_dir(old.dir)?.flags, t.need_live_dir(new.dir)?.flags);
+    let from = t.need_dir(old.dir)?.flags;
+    let to = t.need_live_dir(new.dir)?.flags;
     let moved = t.dentry(old.dir, old.name).ok_or(FsError::NotFound)?;
     match (mode, t.dentry(new.dir, new.name)) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),

@@ -163,7 +163,8 @@ pub(super) fn replace_layout(
         None => t.tag_to_keep(chunk, &row),
     };
     change_layout(t, &mut row, layout.clone())?;
-    (row.committed, row.granted) = (version, version.max(row.granted));
+    row.committed = version;
+    row.granted = version.max(row.granted);
     if let Some((_, over)) = &patch {
         row.valid_length = over.valid_length;
         row.holes.clone_from(&over.holes);

@@ -56,7 +56,8 @@ pub(crate) fn force(t: &mut Tables, generation: u64) -> Result<(), FsError> {
 pub(crate) fn begin(t: &mut Tables, successor: CellId) -> Result<(), FsError> {
     let old = t.role;
     require(old.stage == RoleStage::Steady && old.role.primary == t.cell && successor != t.cell)?;
-    let (successor, attempt) = (Some(successor), old.attempt + 1);
+    let successor = Some(successor);
+    let attempt = old.attempt + 1;
     t.put_role(RoleState { stage: RoleStage::Flushing, successor, attempt, ..old });
     Ok(())
 }

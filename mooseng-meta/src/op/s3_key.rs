@@ -32,7 +32,8 @@ pub(crate) fn set(t: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Repl
 
 /// Keeps the keys that neither history has revoked since the policy numbered `common`.
 pub(super) fn reinstate(t: &mut Tables, lost: &[S3Key], common: u64) {
-    let (own, has) = (t.s3_keys(), |all: &[S3Key], one: &S3Key| all.iter().any(|it| it.id == one.id));
+    let own = t.s3_keys();
+    let has = |all: &[S3Key], one: &S3Key| all.iter().any(|it| it.id == one.id);
     let kept = lost.iter().copied().filter(|it| it.since > common || has(&own, it));
     let added = own.iter().filter(|it| it.since > common && !has(lost, it));
     let keys: Vec<_> = kept.chain(added.map(|it| S3Key { since: t.security.number + 1, ..*it })).collect();

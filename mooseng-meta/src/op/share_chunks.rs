@@ -74,7 +74,8 @@ impl ShareChunks {
 
     pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let inode = self.to.0;
-        let (source, mut file) = (t.need_file(self.from.0)?, t.need_file(inode)?);
+        let source = t.need_file(self.from.0)?;
+        let mut file = t.need_file(inode)?;
         file.flags.check_unrestricted()?;
         if !(1..=snapshot::SHARED_BYTES_MAX).contains(&self.length) || self.end() > FILE_SIZE_MAX {
             return Err(FsError::Invalid);

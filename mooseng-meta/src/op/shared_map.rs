@@ -26,7 +26,8 @@ pub(crate) fn create(
         return Err(FsError::Invalid);
     }
     sites.iter().try_for_each(|site| cell::check_voters(&site.voters))?;
-    let (count, map) = (sites.len() as u16, &t.cell_map);
+    let count = sites.len() as u16;
+    let map = &t.cell_map;
     let first =
         map.next_id(after).filter(|_| map.cells.len() + sites.len() <= CELLS_MAX).ok_or(FsError::NoSpace)?;
     let last = first.raw().checked_add(count - 1).ok_or(FsError::NoSpace)?;

@@ -168,14 +168,16 @@ pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
         let previous = all.snapshots.range(..id).next_back().map(|(&previous, _)| previous);
         let keeps_values = all.open().any(|open| open < id);
         let from = key::image(id.raw(), &all.snapshots[&id].merge_from);
-        let (mut keys, mut rest) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut rest = None;
         t.rows.scan(&key::image(id.raw(), &[]), &from, &mut |key, value| {
             let key = key::imaged(key).to_vec();
             if rows_left == 0 || bytes >= MERGE_BYTES_MAX {
                 rest = Some(key);
                 return false;
             }
-            (rows_left, bytes) = (rows_left - 1, bytes + value.len());
+            rows_left = rows_left - 1;
+            bytes = bytes + value.len();
             keys.push(key);
             true
         });

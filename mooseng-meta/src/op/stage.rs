@@ -105,7 +105,8 @@ pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkI
     let servers = row.layout.replicas(chunk).map(|(server, _)| server);
     let servers: Vec<_> = servers.filter(|server| stored.contains(server)).collect();
     if !servers.is_empty() {
-        (row.layout, row.committed) = (Layout::Copies(servers), row.granted);
+        row.layout = Layout::Copies(servers);
+        row.committed = row.granted;
         t.put_chunk(chunk, &row);
     }
 }
@@ -132,7 +133,8 @@ impl Tables {
     /// Describes the content of a file's chunk, unless a writer may have changed it in a way that no tag shows.
     pub(crate) fn extent_to_refetch(&self, (inode, index): Position) -> Option<WantedExtent> {
         let (chunk, row) = self.chunk_at(inode, index)?;
-        let (tag, class) = (self.original_tag(chunk, &row), self.inode(inode)?.class);
+        let tag = self.original_tag(chunk, &row);
+        let class = self.inode(inode)?.class;
         let is_known = match row.lease {
             None => !row.is_uncommitted() && !row.differs,
             // Its holder may be dead. A replacement ends the lease, so one that returns learns of the loss.
@@ -192,8 +194,10 @@ impl Tables {
         if let Some(first) = staged_patch::first_shared(chunk, &row) {
             staged_patch::hand_over(self, source, wanted, inode, first);
         }
-        (row.inode, row.index, row.valid_length, row.holes) =
-            (inode, wanted.index, wanted.valid_length, holes);
+        row.inode = inode;
+        row.index = wanted.index;
+        row.valid_length = wanted.valid_length;
+        row.holes = holes;
         row.below.iter_mut().for_each(|below| below.patched.remove(wanted.valid_length..u32::MAX));
         self.put_chunk(chunk, &row);
         self.set_content_tag(chunk, &row, wanted.tag);

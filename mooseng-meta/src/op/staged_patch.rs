@@ -122,7 +122,8 @@ pub(crate) fn share(t: &mut Tables, source: CellId, wanted: &WantedExtent) {
 
 /// Adds a holder to a file's stack, from the chunk `first` down.
 fn hold_from(t: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
-    let (bases, length) = (t.bases_of(&top.1), top.1.valid_length);
+    let bases = t.bases_of(&top.1);
+    let length = top.1.valid_length;
     let held: Vec<_> = std::iter::once(top).chain(bases).skip_while(|(chunk, _)| *chunk != first).collect();
     for (chunk, view) in held.into_iter().rev() {
         let reference = Reference { valid_length: view.valid_length.min(length), ..t.reference_to(&view) };
@@ -154,7 +155,8 @@ pub(super) fn hand_over(
     file: InodeId,
     first: ChunkId,
 ) {
-    let (staged, file) = (holder(source, wanted.position()), Holder::file((file, wanted.index)));
+    let staged = holder(source, wanted.position());
+    let file = Holder::file((file, wanted.index));
     for chunk in t.stack_ids(first) {
         let Some(reference) = t.row::<Reference>(&staged.key(chunk)) else { continue };
         let valid_length = reference.valid_length.min(wanted.valid_length);

@@ -93,7 +93,8 @@ impl Tables {
 pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
     t.needing_stand_in(at).ok_or(FsError::Stale)?;
     servers.first().ok_or(FsError::Invalid)?;
-    let (goal, layout) = (DetachedGoal::Class(t.need(at.0)?.class), Layout::Copies(servers.to_vec()));
+    let goal = DetachedGoal::Class(t.need(at.0)?.class);
+    let layout = Layout::Copies(servers.to_vec());
     t.must_allow(&layout)?;
     let chunk = t.new_chunk()?;
 

@@ -77,7 +77,8 @@ impl Tables {
     ) -> Option<(ChunkId, Range<ChunkVersion>)> {
         let is_restored =
             row.below.is_some() && row.lease.is_none() && !self.lost_versions(patch, row).is_empty();
-        let (chunk, last) = (successor_of(patch), is_restored.then(|| self.last_merge(patch))??);
+        let chunk = successor_of(patch);
+        let last = is_restored.then(|| self.last_merge(patch))??;
         let pending = self.row::<PendingCopy>(&tree::of_extent(tree::COPIES, row.position()));
         // The leftovers of earlier attempts may be older than the backup.
         let is_running =
@@ -93,8 +94,10 @@ pub(crate) fn begin_merge(t: &mut Tables, at: ExtentId, servers: &[ServerId]) ->
     let key = tree::of_extent(tree::COPIES, at);
     let last = t.last_merge(patch).filter(|it| it.raw() < u32::MAX - 1 && !t.rows.contains(&key));
     // No attempt has the version in between, so a restore can commit that one without accepting any leftover.
-    let (chunk, version) = (successor_of(patch), last.ok_or(FsError::Stale)?.next());
-    let (version, layout) = (t.next_version(chunk, version), Layout::Copies(servers.to_vec()));
+    let chunk = successor_of(patch);
+    let version = last.ok_or(FsError::Stale)?.next();
+    let version = t.next_version(chunk, version);
+    let layout = Layout::Copies(servers.to_vec());
     servers.first().ok_or(FsError::Invalid)?;
     t.must_allow(&layout)?;
     let goal = DetachedGoal::Class(t.need(at.0)?.class);
@@ -134,8 +137,8 @@ pub(crate) fn follow_merge(t: &mut Tables, patch: ChunkId, servers: &[ServerId])
     pending.iter().filter(|it| it.chunk != chunk).for_each(|other| t.kill_detached(other.chunk));
     let granted = t.chunk(chunk).map(|it| it.granted);
     t.counters.totals.chunks += u64::from(granted.is_none());
-    let (granted, layout) =
-        (granted.map_or(committed, |it| it.max(committed)), Layout::Copies(servers.to_vec()));
+    let granted = granted.map_or(committed, |it| it.max(committed));
+    let layout = Layout::Copies(servers.to_vec());
     let new = ChunkRow { committed, granted, layout, below: None, differs: false, ..row.clone() };
     adopt::note_changed(t, row.inode);
     private_copy::replace(t, (patch, row), chunk, &new);

@@ -30,7 +30,8 @@ pub(crate) fn recover(
     length: u32,
 ) -> Result<Reply, FsError> {
     let chunk = t.tails.get(&inode).filter(|tail| tail.opened == opened).ok_or(FsError::Stale)?.chunk;
-    let (mut row, mut file) = (t.chunk(chunk).ok_or(FsError::Stale)?, t.need_file(inode)?);
+    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let mut file = t.need_file(inode)?;
     t.preserve_extent(row.position());
     t.drop_tail(chunk, &row);
     t.touched.chunks.push(chunk);

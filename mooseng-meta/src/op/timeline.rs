@@ -37,7 +37,8 @@ pub(crate) fn begin(
         Start::Unwitnessed => (Mark::default(), SKIPPED_IF_UNWITNESSED),
         Start::Rollback(seen) | Start::LateRollback(seen) => (seen, SKIPPED_ON_ROLLBACK),
     };
-    let (own, mut limits) = (t.issued(), ISSUED_MAX);
+    let own = t.issued();
+    let mut limits = ISSUED_MAX;
     limits[0] = t.cell_state.last_inode_count();
     t.end_timeline(t.context.index, id);
     t.note_backup(!matches!(start, Start::LateRollback(_)));
@@ -130,7 +131,9 @@ impl Tables {
 
     fn raise_issued(&mut self, [inode, chunk, session, server, cell, export, policy, floor]: Issued) {
         let counters = &mut self.counters;
-        (counters.next_inode, counters.next_chunk, counters.next_session) = (inode, chunk, session);
+        counters.next_inode = inode;
+        counters.next_chunk = chunk;
+        counters.next_session = session;
         counters.next_server = server.try_into().unwrap_or(counters.next_server);
         self.timeline.version_floor = floor;
         // Only a rollback raises these, and `distrust_past` then stores the cell map.
@@ -174,14 +177,16 @@ impl Tables {
             if !self.timeline.holds_deletions {
                 self.timeline.restore.number = self.timeline.number;
             }
-            (self.timeline.holds_deletions, self.timeline.floor_below) = (true, self.counters.next_chunk);
+            self.timeline.holds_deletions = true;
+            self.timeline.floor_below = self.counters.next_chunk;
             self.timeline.restore.own_policy = self.security.number;
         }
     }
 
     /// Stores the current timeline as a past one. The caller completes and stores its successor.
     fn end_timeline(&mut self, first_index: u64, id: u64) {
-        let (ended, skipped_chunk) = (self.timeline, self.counters.next_chunk);
+        let ended = self.timeline;
+        let skipped_chunk = self.counters.next_chunk;
         self.rows.put(&key::past_timeline(ended.number), ended.encode().into());
         self.timeline = Timeline { number: ended.number + 1, id, first_index, skipped_chunk, ..ended };
     }

@@ -22,7 +22,8 @@ pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow
         return false;
     }
     let end = stamp.plus_ms(u64::from(retention) * 1000);
-    let (offset_ns, parent) = (t.clock.offset_ns, name.dir);
+    let offset_ns = t.clock.offset_ns;
+    let parent = name.dir;
     let deleter = if t.supports_integrity() { t.author() } else { Author::default() };
     enter(t, inode, &TrashRow { deleted: stamp, end, offset_ns, parent, name: name.name.clone(), deleter });
     true

@@ -37,7 +37,8 @@ impl Tables {
             let from = if Some(table) == first { cursor } else { &[] };
             rows.collect(&tree::image(table, &[kind]), from, page + 1, |key, _| key.to_vec())
         };
-        let (mut found, mut is_within) = (BTreeSet::new(), self.within(from));
+        let mut found = BTreeSet::new();
+        let mut is_within = self.within(from);
         // Each table begins with its bare prefix, so that empty ones count too.
         let keys = std::iter::successors(first, |table| tables(*table)).flat_map(|table| {
             [vec![tree::image(table, &[])], images(table, b'f'), images(table, b'i')].concat()

@@ -125,8 +125,8 @@ pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result
     t.confined.roots().into_iter().for_each(|root| open_export(t, root));
     announce(t, new.root, true);
     let counters = &mut t.rows.trees.counters;
-    (counters.last_snapshot, counters.next_page) =
-        (counters.last_snapshot + 1, first_page + pages.len() as u64);
+    counters.last_snapshot = counters.last_snapshot + 1;
+    counters.next_page = first_page + pages.len() as u64;
     let counters = *counters;
     t.rows.put(tree::COUNTERS, counters.to_row());
     put(

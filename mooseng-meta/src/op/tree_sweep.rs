@@ -13,7 +13,8 @@ use crate::tree_snapshot::{Cover, TreeImage};
 const IMAGES_MAX: usize = 256;
 
 pub(crate) fn sweep(t: &mut Tables, table: u64) -> Reply {
-    let (removed, prefix) = (tree::numbered(tree::REMOVED, table), tree::image(table, &[]));
+    let removed = tree::numbered(tree::REMOVED, table);
+    let prefix = tree::image(table, &[]);
     // The cursor spares each step the tombstones of the earlier ones.
     let Some(cursor) = t.rows.get(&removed) else { return Reply::Done };
     let images = t
@@ -40,8 +41,8 @@ fn pass_on(t: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
     heir.into_iter().for_each(|heir| t.rows.put_tree_image(heir, key, image));
     match (key[0], &image.value) {
         (b'f', Some(value)) => {
-            let (chunk, holder) =
-                (decode::<Number>(key, value).chunk(), Holder { table, at: tree::extent(key) });
+            let chunk = decode::<Number>(key, value).chunk();
+            let holder = Holder { table, at: tree::extent(key) };
             for chunk in t.stack_ids(chunk).into_iter().rev() {
                 if let Some((table, reference)) = heir.zip(t.row(&holder.key(chunk))) {
                     t.set_reference(chunk, Holder { table, ..holder }, Some(&reference));

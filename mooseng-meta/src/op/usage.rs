@@ -98,7 +98,8 @@ pub(crate) fn settle(t: &mut Tables) {
 
 /// Adds changes to their accounts, and to the directories above those.
 fn apply(t: &mut Tables, changes: Changes) {
-    let (mut totals, mut carries) = (Changes::new(), Changes::new());
+    let mut totals = Changes::new();
+    let mut carries = Changes::new();
     for (account, change) in changes.into_iter().filter(|(_, change)| !change.is_zero()) {
         let Account::Directory(directory) = account else {
             totals.insert(account, change);

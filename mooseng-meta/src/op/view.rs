@@ -177,7 +177,8 @@ impl<'a> View<'a> {
     /// An owner passes regardless of the mode, which it could change, so that its open files stay usable.
     pub(crate) fn enters(&self, directory: InodeId) -> bool {
         let mut entered = self.entered.borrow_mut();
-        let (mut path, mut at) = (Vec::new(), directory);
+        let mut path = Vec::new();
+        let mut at = directory;
         let reaches_root = loop {
             if let Some(known) = entered.get(&at) {
                 break *known;

@@ -166,7 +166,8 @@ impl Overlay {
         from: &[u8],
         limit: usize,
     ) -> Vec<(Vec<u8>, Image)> {
-        let (prefix, from) = (key::image(table.raw(), prefix), key::image(table.raw(), from));
+        let prefix = key::image(table.raw(), prefix);
+        let from = key::image(table.raw(), from);
         self.collect(&prefix, &from, limit, |key, value| (key::imaged(key).to_vec(), decode(key, value)))
     }
 

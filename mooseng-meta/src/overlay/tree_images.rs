@@ -33,7 +33,8 @@ impl Overlay {
 
     /// Returns the snapshots that may contain an object.
     pub(crate) fn cover(&self, inode: InodeId) -> Cover {
-        let (mut cover, mut open) = (Cover::default(), vec![inode]);
+        let mut cover = Cover::default();
+        let mut open = vec![inode];
         for _ in 0..VISITED_MAX {
             let Some(at) = open.pop() else { return cover };
             if let Some(known) = self.trees.covers.get(&at) {

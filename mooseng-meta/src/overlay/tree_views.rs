@@ -66,7 +66,8 @@ impl Overlay {
                     row.rdev = 0
                 } else if row.mode & SET_ID != 0 {
                     // A backup mount asks for the privileges only of objects that may have extended attributes.
-                    (row.mode, row.xattr_names) = (row.mode & !SET_ID, row.xattr_names.max(1));
+                    row.mode = row.mode & !SET_ID;
+                    row.xattr_names = row.xattr_names.max(1);
                 }
                 row.flags = row
                     .flags
@@ -91,7 +92,8 @@ impl Overlay {
             entries.range(from.to_vec()..).find(|(key, dentry)| !visit(key, &dentry.encode()));
         }
         let Some((number, original)) = self.trees.original(inode) else { return };
-        let (snapshot, is_link) = (&self.trees.snapshots[&number], prefix.starts_with(tree::LINKS));
+        let snapshot = &self.trees.snapshots[&number];
+        let is_link = prefix.starts_with(tree::LINKS);
         let shown_key = |key: &[u8]| {
             let key = tree::with_inode(key, at, inode);
             // The key of a back-reference also names a directory.
@@ -168,7 +170,8 @@ impl Overlay {
 
     /// Returns the portal's entry for a snapshot, if that contains its directory.
     fn portal_entry(&self, portal: Portal, snapshot: &TreeSnapshot) -> Option<Dentry> {
-        let (inode, root) = (snapshot.shown(portal.directory)?, snapshot.shown(snapshot.wanted.root)?);
+        let inode = snapshot.shown(portal.directory)?;
+        let root = snapshot.shown(snapshot.wanted.root)?;
         (inode == root || self.path_up(inode).any(|at| at == root))
             .then_some(Dentry { inode, kind: FileKind::Directory })
     }
@@ -176,7 +179,8 @@ impl Overlay {
     /// Returns the number of a file in a snapshot, if it has a path there.
     pub(crate) fn file_in(&self, number: u64, original: InodeId) -> Option<InodeId> {
         let snapshot = self.trees.snapshots.get(&number)?;
-        let (file, root) = (snapshot.shown(original)?, snapshot.shown(snapshot.wanted.root)?);
+        let file = snapshot.shown(original)?;
+        let root = snapshot.shown(snapshot.wanted.root)?;
         let directories = self.directories_of(file, SCAN_ROWS);
         let is_inside = |directory: &InodeId| self.path_up(*directory).any(|at| at == root);
         (directories.len() > SCAN_ROWS || directories.iter().any(is_inside)).then_some(file)

@@ -71,7 +71,8 @@ impl MetaState {
     #[must_use]
     pub fn dead_chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Vec<(ServerId, ReplicaId)>)> {
         self.tables.rows.collect(b"g", &key::dead_chunk(from), limit, |key, value| {
-            let (chunk, DeadChunk(replicas)) = (id(key), decode(key, value));
+            let chunk = id(key);
+            let DeadChunk(replicas) = decode(key, value);
             let replica = |(server, index)| Some((server, ReplicaId::new(chunk, index)?));
             (chunk, replicas.into_iter().filter_map(replica).collect())
         })

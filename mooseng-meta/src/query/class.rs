@@ -137,7 +137,8 @@ impl MetaState {
     pub fn common_goal_of(&self, files: &BTreeSet<InodeId>) -> Option<Goal> {
         // A snapshot may have a file in the class that it had then.
         let class = self.class_of(*files.first().filter(|_| self.tree_snapshots().is_empty())?).ok()?;
-        let (goal, files) = (self.constant_goal(class)?, Vec::from_iter(files.iter().map(|file| file.raw())));
+        let goal = self.constant_goal(class)?;
+        let files = Vec::from_iter(files.iter().map(|file| file.raw()));
         let mut runs = files.chunk_by(|one, next| next - one <= RUN_GAP_MAX);
         let has_class = |mut run: &[u64]| {
             let from = key::inode(InodeId::from_raw(run[0]));
@@ -199,7 +200,8 @@ impl MetaState {
         let goal = class.goal(state);
         let Some(code) = goal.code() else { return Some((goal.clone(), strictness)) };
         let is_idle = row.below.is_none() && (row.is_shared() || self.is_idle(row.inode, now));
-        let (length, replicated) = (self.copy_length(row), goal.while_written());
+        let length = self.copy_length(row);
+        let replicated = goal.while_written();
         let encoded_bytes: u64 = (1..=code.shards()).map(|index| code.shard_length(index, length)).sum();
         let saves_space = encoded_bytes < length * replicated.copies().len() as u64;
         Some((if is_idle && saves_space { goal.clone() } else { replicated }, strictness))

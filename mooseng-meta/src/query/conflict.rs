@@ -26,7 +26,8 @@ impl MetaState {
 
     /// Returns a path from the cell's root, with a leading slash.
     fn path_from_root(&self, key: &PathKey) -> Option<Vec<u8>> {
-        let (mut names, mut above) = (vec![key.name.clone()], key.parent);
+        let mut names = vec![key.name.clone()];
+        let mut above = key.parent;
         while above != PathHash::ROOT {
             let directory = self.path_by_hash(above)?;
             above = directory.parent;

@@ -50,7 +50,8 @@ impl MetaState {
         cursor: &ExportCursor,
         budget: usize,
     ) -> Result<ExportPage, FsError> {
-        let (cell, is_shared) = (subscriber, self.is_shared());
+        let cell = subscriber;
+        let is_shared = self.is_shared();
         let subscriber = self.snapshots().subscriber(cell).ok_or(FsError::NotFound)?;
         let mut export = Export {
             t: &self.tables,
@@ -132,7 +133,8 @@ impl Export<'_> {
         from: &[u8],
         visit: impl Fn(&mut Self, &[u8], Option<Bytes>) -> Flow,
     ) -> Flow {
-        let (rows, snapshot) = (&self.t.rows, self.snapshot);
+        let rows = &self.t.rows;
+        let snapshot = self.snapshot;
         match self.base {
             None => each_row(
                 from,
@@ -211,7 +213,8 @@ impl Export<'_> {
     }
 
     fn xattrs(&mut self, inode: InodeId, prefix: [u8; 9], from: &[u8]) -> Flow {
-        let (rows, snapshot) = (&self.t.rows, self.snapshot);
+        let rows = &self.t.rows;
+        let snapshot = self.snapshot;
         let page = |from: &[u8]| rows.page_as_of(snapshot, &prefix, from, SCAN_XATTRS);
         each_row(from, page, |key, value| {
             self.stop_if_full(|| within(inode, XATTRS, key))?;
@@ -231,7 +234,9 @@ impl Export<'_> {
     }
 
     fn extents(&mut self, inode: InodeId, from: &[u8]) -> Flow {
-        let (t, snapshot, prefix) = (self.t, self.snapshot, key::file_chunks(inode));
+        let t = self.t;
+        let snapshot = self.snapshot;
+        let prefix = key::file_chunks(inode);
         let page = |from: &[u8]| t.rows.page_as_of(snapshot, &prefix, from, SCAN_ROWS);
         self.list_bytes = 0;
         each_row(from, page, |key, value| {

@@ -72,7 +72,8 @@ impl MetaState {
     /// Returns a page of the recent changes to names and permissions.
     #[doc(hidden)]
     pub fn history(&self, query: &Query<'_>, names: &mut NameCache) -> Page {
-        let (t, epoch) = (&self.tables, self.membership().epoch);
+        let t = &self.tables;
+        let epoch = self.membership().epoch;
         let from = query.from.filter(|it| it.epoch == epoch).map_or((0, 0), |it| (it.index, it.ordinal));
         let gap = t.history.begins.filter(|(offset, time)| from < *offset && query.since <= *time);
         let next = Position { epoch, index: self.applied_index() + 1, ordinal: 0 };
@@ -131,7 +132,9 @@ impl Lister<'_> {
         let [path, new_path] = [path, new_path].map(|it| it.map(shortened));
         self.bytes += CHANGE_BYTES + author.client.len();
         self.bytes += path.iter().chain(&new_path).map(Vec::len).sum::<usize>();
-        let (object, kind, action) = (note.object, note.kind, note.action);
+        let object = note.object;
+        let kind = note.kind;
+        let action = note.action;
         Ok(Some(Change { time: record.stamp, author, object, kind, action, path, new_path }))
     }
 
@@ -172,7 +175,8 @@ impl Lister<'_> {
     /// Returns a directory and those above it, up to the top, if the caller may list them all.
     fn chain_to_top(&mut self, directory: InodeId, serial: u64) -> Option<Vec<InodeId>> {
         let squashed = self.query.view.filter(|view| view.confinement.squash != Squash::None);
-        let (mut chain, mut at) = (Vec::new(), directory);
+        let mut chain = Vec::new();
+        let mut at = directory;
         while chain.len() <= DEPTH_MAX && squashed.is_none_or(|view| view.check_list(at).is_ok()) {
             self.steps += 1;
             chain.push(at);

@@ -85,12 +85,14 @@ impl MetaState {
     /// Adds the classes of all that read through one reference: its file, and the snapshots back to the previous image
     /// of its position. `recorded` applies if the file is gone.
     fn add_classes(&self, holder: Holder, recorded: ClassId, now: TimeNs, found: &mut HolderClasses) {
-        let (rows, (file, index)) = (&self.tables.rows, holder.at);
+        let rows = &self.tables.rows;
+        let (file, index) = holder.at;
         if holder.table >= Holder::PIN {
             found.pinned = Some(recorded);
             return;
         }
-        let (inode, last) = (key::inode(file), holder.image_table().unwrap_or(u64::MAX));
+        let inode = key::inode(file);
+        let last = holder.image_table().unwrap_or(u64::MAX);
         let images = if self.tree_snapshots().is_empty() { Vec::new() } else { rows.head(&inode).0 };
         let after =
             if images.is_empty() { 0 } else { self.image_before(&key::file_chunk(file, index), last) };

@@ -18,7 +18,8 @@ impl MetaState {
         if let Some(own) = self.chunk(chunk).filter(|row| !row.is_shared()) {
             return (self.files_of(Holder::file(own.position())), Vec::new());
         }
-        let (prefix, mut files) = (tree::numbered(tree::REFERENCES, chunk.raw()), Vec::new());
+        let prefix = tree::numbered(tree::REFERENCES, chunk.raw());
+        let mut files = Vec::new();
         let keys =
             self.tables.rows.collect(&prefix, &[&prefix, cursor].concat(), limit, |key, _| key.to_vec());
         for (count, reference) in (1..).zip(keys) {
@@ -46,8 +47,10 @@ impl MetaState {
 
     /// Returns the files that read through a reference. Snapshots use it back to the previous image of its position.
     fn files_of(&self, holder: Holder) -> Vec<InodeId> {
-        let (rows, (file, index)) = (&self.tables.rows, holder.at);
-        let (key, live) = (key::file_chunk(file, index), holder.is_live_file().then_some(file));
+        let rows = &self.tables.rows;
+        let (file, index) = holder.at;
+        let key = key::file_chunk(file, index);
+        let live = holder.is_live_file().then_some(file);
         let (cover, last) = match holder.image_table() {
             Some(table) => (rows.row::<TreeImage>(&tree::image(table, &key)).map(|it| it.cover), table),
             None => (live.filter(|_| !self.tree_snapshots().is_empty()).map(|it| rows.cover(it)), u64::MAX),

@@ -54,7 +54,8 @@ impl MetaState {
     /// Returns the changes that bring the inherited rows up to date with `root`, as many as fit in one entry.
     #[must_use]
     pub fn rows_to_inherit(&self, root: &Self) -> Vec<InheritedRow> {
-        let (own, theirs) = (self.tables.inherited_rows(), root.tables.inherited_rows());
+        let own = self.tables.inherited_rows();
+        let theirs = root.tables.inherited_rows();
         let deleted = own.keys().filter(|key| !theirs.contains_key(*key));
         let deleted = deleted.filter(|key| self.tables.retained(key).as_ref() != own.get(*key));
         let changed = theirs.iter().filter(|(key, value)| own.get(*key) != Some(value));

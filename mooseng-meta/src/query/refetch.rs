@@ -25,7 +25,8 @@ impl MetaState {
     /// Returns what identifies a file's version in every member of a shared directory.
     #[must_use]
     pub fn file_version(&self, inode: InodeId) -> Option<Vec<u8>> {
-        let (path, mut w) = (self.tables.path_of(inode)?, Writer::new(FORMAT, 64));
+        let path = self.tables.path_of(inode)?;
+        let mut w = Writer::new(FORMAT, 64);
         w.path_key(&path);
         w.dot(self.tables.path_row(&path).held_by(inode)?.dot);
         Some(w.finish())
@@ -33,7 +34,8 @@ impl MetaState {
 
     fn file_with_version(&self, version: &[u8]) -> Option<InodeId> {
         let mut r = open(version).ok()?;
-        let (path, dot) = (r.path_key().ok()?, r.dot().ok()?);
+        let path = r.path_key().ok()?;
+        let dot = r.dot().ok()?;
         Some(self.tables.path_row(&path).placed(dot)?.inode)
     }
 

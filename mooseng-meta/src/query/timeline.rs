@@ -24,7 +24,8 @@ impl MetaState {
     /// Returns the mark of this state.
     #[must_use]
     pub fn mark(&self) -> Mark {
-        let (Timeline { number, id, generation, .. }, issued) = (self.tables.timeline, self.tables.issued());
+        let Timeline { number, id, generation, .. } = self.tables.timeline;
+        let issued = self.tables.issued();
         let issued = std::array::from_fn(|kind| issued[kind].min(ISSUED_MAX[kind]));
         Mark { timeline: number, timeline_id: id, index: self.applied_index(), generation, issued }
     }

@@ -87,7 +87,8 @@ impl MetaState {
     pub fn quota_in_way_of_restore(&self, source: InodeId, now: TimeNs) -> Option<InodeId> {
         let t = &self.tables;
         let (number, root) = t.rows.trees.original(source)?;
-        let (above, mut is_below) = (t.quotas_around(root), t.within(source));
+        let above = t.quotas_around(root);
+        let mut is_below = t.within(source);
         let mut is_in_tree = t.within(root);
         t.quotas.limits.keys().find_map(|&account| {
             let Account::Directory(directory) = account else { return None };

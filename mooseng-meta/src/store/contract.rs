@@ -123,7 +123,8 @@ fn scan_stops_on_request(store: &dyn MetaStore) {
     put(store, &[(b"a", Some(b"1")), (b"b", Some(b"2")), (b"c", Some(b"3"))]);
     let view = store.view();
     for most in 1..=4 {
-        let (mut of_store, mut of_view) = (0, 0);
+        let mut of_store = 0;
+        let mut of_view = 0;
         store.scan(b"", b"", &mut |_, _| {
             of_store += 1;
             of_store < most

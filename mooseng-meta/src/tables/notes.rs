@@ -71,10 +71,13 @@ impl Tables {
         if self.notes.pending.is_empty() {
             return;
         }
-        let (author, context) = (self.author(), self.context);
+        let author = self.author();
+        let context = self.context;
         let export = context.confined.map(|(_, confinement)| confinement.export);
         for note in self.notes.pending.drain(..) {
-            let (index, stamp, ordinal) = (context.index, context.stamp, self.notes.added);
+            let index = context.index;
+            let stamp = context.stamp;
+            let ordinal = self.notes.added;
             self.history.push(Record { note, index, ordinal, stamp, author: author.clone(), export });
             self.notes.added += 1;
         }

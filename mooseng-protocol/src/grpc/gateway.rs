@@ -96,8 +96,9 @@ impl Gateway {
     fn start(&self, state: &mut State) -> io::Result<()> {
         let (accepted, incoming) = mpsc::channel(CONNECTIONS_MAX);
         let (stop, stopped) = oneshot::channel();
-        let (relay, shared, previous) =
-            (Arc::clone(&self.relay), Arc::clone(&self.state), state.thread.take());
+        let relay = Arc::clone(&self.relay);
+        let shared = Arc::clone(&self.state);
+        let previous = state.thread.take();
         state.running = Some((accepted, stop));
         state.thread = Some(std::thread::Builder::new().name("grpc".into()).spawn(move || {
             // The caller may be an event loop, so it is this thread that waits for its predecessor.

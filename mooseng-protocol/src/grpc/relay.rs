@@ -166,7 +166,8 @@ impl Backend for Relay {
         link.mark_authenticated();
         let daemon = link.socket.local_address().map_err(|error| Status::unavailable(error.to_string()))?;
         let hello = pb::Hello { cell: cell_of(request.headers())?.into(), ..self.hello.clone() };
-        let (calls, new_nonce) = (Arc::clone(&self.calls), self.new_nonce);
+        let calls = Arc::clone(&self.calls);
+        let new_nonce = self.new_nonce;
         Ok(Box::new(move |body| {
             Box::pin(async move {
                 let _permit = calls.acquire().await.map_err(unavailable)?;

@@ -87,7 +87,8 @@ impl Acceptor {
             (Phase::Hello, pb::Hello::KIND) => {
                 let received = ReceivedHello::read(body)?;
                 if let Some(certificate) = &self.channel.certificate {
-                    let (found, expected) = (certificate.subject.role, received.principal.role);
+                    let found = certificate.subject.role;
+                    let expected = received.principal.role;
                     if found != expected {
                         return Err(Refusal::WrongRole { expected, found }.into());
                     }
@@ -120,7 +121,8 @@ impl Acceptor {
             (self.awaits_hello() && kind == pb::Hello::KIND).then(|| ReceivedHello::read(body).ok())??;
         let relayed = Some(super::ticket::redeem(&received.hello.nonce)?);
         self.phase = Phase::Finished;
-        let (nonce, channel) = (self.nonce, Channel::default());
+        let nonce = self.nonce;
+        let channel = Channel::default();
         Some(HandshakeStep::Proven(Box::new(Proven { received, nonce, channel, key: None, relayed })))
     }
 

@@ -134,7 +134,8 @@ impl Endpoint {
     }
 
     fn sweep(&self) {
-        let (mut closed, mut example) = (0, None);
+        let mut closed = 0;
+        let mut example = None;
         self.open.lock().connections.retain(|(socket, admitted)| {
             let Some(socket) = socket.upgrade() else { return false };
             let Err(refusal) = admitted.check(&self.node) else { return true };

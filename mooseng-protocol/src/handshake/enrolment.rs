@@ -56,7 +56,8 @@ impl Registrar {
         }
         // A master issues its own certificate.
         let request = hello.certificate_request.as_ref().filter(|_| admitted.peer.role != Role::Master);
-        let (Some(request), Some(authority)) = (request, self.trusted_authority(node)) else { return Ok(()) };
+        let Some(request) = request else { return Ok(()) };
+        let Some(authority) = self.trusted_authority(node) else { return Ok(()) };
         let rejected =
             |error: PkiError| CallError::Rejected { message: format!("certificate request: {error}") };
         let is_server = admitted.peer.role == Role::Chunkserver;

@@ -147,7 +147,8 @@ mod tests {
         for (role, setting, expected) in
             [(Role::Client, 0, 5), (Role::Admin, 99, 5), (Role::Chunkserver, 1, 10)]
         {
-            let (mut limiter, principal) = (Limiter::new(10, 2), principal(role, 1, None));
+            let mut limiter = Limiter::new(10, 2);
+            let principal = principal(role, 1, None);
             let admitted = (0..10).filter(|_| limiter.admit(&principal, setting).is_ok()).count();
             assert_eq!(admitted, expected, "{role}");
             (0..admitted).for_each(|_| limiter.release(&principal));

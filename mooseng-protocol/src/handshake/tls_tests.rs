@@ -155,7 +155,8 @@ fn key_proof_is_bound_to_its_tls_connection() {
         let proof = asking.challenged(&challenge).unwrap().proof();
         acceptor.receive(&keys(), pb::Proof::KIND, &proof.encode_to_vec().into()).is_ok()
     };
-    let (one, other) = (Some([4; 32]), Some([5; 32]));
+    let one = Some([4; 32]);
+    let other = Some([5; 32]);
     assert!(is_proven(one, one));
     assert!(!is_proven(one, other) && !is_proven(None, one) && !is_proven(one, None));
 }
@@ -187,7 +188,8 @@ fn certificate_authenticates_only_its_role() {
 
 #[test]
 fn only_an_outdated_certificate_falls_back_to_the_key() {
-    let (old, new) = (authority(), authority());
+    let old = authority();
+    let new = authority();
     let master = certified(&new, Role::Master, 0, TlsMode::Required);
     let serve = server(&master, pb::HelloReply::default());
     let outdated = |export| {
@@ -244,7 +246,8 @@ fn plaintext_is_tried_only_while_the_mode_may_be_off() {
 #[test]
 fn dropped_handshake_is_no_reason_to_give_up() {
     let master = certified(&authority(), Role::Master, 0, TlsMode::Required);
-    let (serve, is_first) = (server(&master, pb::HelloReply::default()), AtomicBool::new(true));
+    let serve = server(&master, pb::HelloReply::default());
+    let is_first = AtomicBool::new(true);
     let overloaded = |stream| if is_first.swap(false, Ordering::Relaxed) { None } else { serve(stream) };
     let (result, served) =
         call(&caller(Role::Client, &Endpoint::new(NodeTls::in_memory()), true), overloaded);
@@ -254,8 +257,8 @@ fn dropped_handshake_is_no_reason_to_give_up() {
 #[test]
 fn refused_plaintext_is_retried_with_tls() {
     let ca = authority();
-    let (master, client) =
-        (certified(&ca, Role::Master, 0, TlsMode::Off), Endpoint::new(NodeTls::in_memory()));
+    let master = certified(&ca, Role::Master, 0, TlsMode::Off);
+    let client = Endpoint::new(NodeTls::in_memory());
     adopt(&master, policy(&ca, 2, TlsMode::Required));
     adopt(&client, policy(&ca, 1, TlsMode::Off));
     let (stream, served) =
@@ -281,12 +284,13 @@ fn either_side_closes_plaintext_that_must_be_encrypted() {
 
 #[test]
 fn admin_key_reaches_a_master_whose_certificate_has_expired() {
-    let (ca, master) = (authority(), Endpoint::new(NodeTls::in_memory()));
+    let ca = authority();
+    let master = Endpoint::new(NodeTls::in_memory());
     let policy = Some(policy(&ca, 1, TlsMode::Required));
     master.node().adopt(Update { policy: policy.clone(), ..Update::default() }).unwrap();
     assert!(registrar(ca).renew_own(master.node(), "m", "", in_days(-2)).unwrap());
-    let (admin, offer) =
-        (Endpoint::new(NodeTls::in_memory()), pb::HelloReply { policy, ..Default::default() });
+    let admin = Endpoint::new(NodeTls::in_memory());
+    let offer = pb::HelloReply { policy, ..Default::default() };
     // A command may be redirected to the leader.
     for _ in 0..2 {
         let stream = call(&caller(Role::Admin, &admin, true), server(&master, offer.clone())).0.unwrap();
@@ -297,9 +301,11 @@ fn admin_key_reaches_a_master_whose_certificate_has_expired() {
 #[test]
 fn master_replaces_a_certificate_from_a_clock_that_was_ahead() {
     for (days, is_tolerated) in [(89, true), (365, false)] {
-        let (ca, master) = (authority(), Endpoint::new(NodeTls::in_memory()));
+        let ca = authority();
+        let master = Endpoint::new(NodeTls::in_memory());
         adopt(&master, policy(&ca, 1, TlsMode::Required));
-        let (client, registrar) = (certified(&ca, Role::Client, 0, TlsMode::Required), registrar(ca));
+        let client = certified(&ca, Role::Client, 0, TlsMode::Required);
+        let registrar = registrar(ca);
         let connects = || {
             call(&caller(Role::Client, &client, false), server(&master, pb::HelloReply::default())).0.is_ok()
         };
@@ -312,7 +318,8 @@ fn master_replaces_a_certificate_from_a_clock_that_was_ahead() {
 
 #[test]
 fn key_admits_a_node_whose_certificate_is_far_ahead() {
-    let (ca, node) = (authority(), NodeTls::in_memory());
+    let ca = authority();
+    let node = NodeTls::in_memory();
     let request = Request::parse(&node.key().request("").unwrap()).unwrap();
     let subject = Subject {
         cluster: CLUSTER,
@@ -323,7 +330,8 @@ fn key_admits_a_node_whose_certificate_is_far_ahead() {
     };
     let chain = ca.issue(&request, &subject, DAY, in_days(365)).unwrap();
     node.adopt(Update { chain, policy: Some(policy(&ca, 1, TlsMode::Required)), token_key: None }).unwrap();
-    let (client, master) = (Endpoint::new(node), certified(&ca, Role::Master, 0, TlsMode::Required));
+    let client = Endpoint::new(node);
+    let master = certified(&ca, Role::Master, 0, TlsMode::Required);
     let connects = |has_key| {
         call(&caller(Role::Client, &client, has_key), server(&master, pb::HelloReply::default())).0.is_ok()
     };
@@ -333,8 +341,8 @@ fn key_admits_a_node_whose_certificate_is_far_ahead() {
 #[test]
 fn revocation_closes_connections_that_predate_enrolment() {
     let ca = authority();
-    let (master, client) =
-        (certified(&ca, Role::Master, 0, TlsMode::Required), Endpoint::new(NodeTls::in_memory()));
+    let master = certified(&ca, Role::Master, 0, TlsMode::Required);
+    let client = Endpoint::new(NodeTls::in_memory());
     let connect = || call(&caller(Role::Client, &client, true), server(&master, pb::HelloReply::default()));
     let (stream, _served) = connect();
     let revoked_nodes = vec![Bytes::copy_from_slice(client.node().key().node().as_bytes())];
@@ -350,12 +358,14 @@ fn renewal_keeps_the_subject_and_needs_the_same_key() {
         [(Role::Master, 0), (Role::Client, 1)].map(|it| certified(&ca, it.0, it.1, TlsMode::Required));
     let registrar = registrar(ca);
     let renew = |key: tls::NodeKey| {
-        let (certificate, region) = (client.node().identity(), String::new());
+        let certificate = client.node().identity();
+        let region = String::new();
         let peer =
             tls::Peer { role: Role::Client, certificate, address: None, tls: true, encrypted: true, region };
         let hello =
             pb::Hello { certificate_request: Some(key.request("host").unwrap()), ..hello(Role::Client) };
-        let (mut admitted, mut reply) = (super::Admitted::incoming(peer), pb::HelloReply::default());
+        let mut admitted = super::Admitted::incoming(peer);
+        let mut reply = pb::HelloReply::default();
         registrar.serve(master.node(), &mut admitted, &hello, &mut reply, tls::now()).map(|()| reply)
     };
     let reply = renew(client.node().key()).unwrap();

@@ -59,7 +59,8 @@ impl Verifier<'_> {
     /// Admits an authenticated caller, and decides whether its connection continues in plaintext. `predates_tls` says
     /// that the lack of a policy means a cluster below format version 18, rather than a new one.
     pub fn admit(&self, proven: &Proven, predates_tls: bool) -> Result<Admitted, CallError> {
-        let (node, hello) = (self.endpoint.node(), proven.hello());
+        let node = self.endpoint.node();
+        let hello = proven.hello();
         let policy = node.policy();
         let agreed = policy.as_ref().map(|policy| policy.version()).unwrap_or_default();
         let is_behind = hello.policy.is_some_and(|theirs| PolicyVersion::from(theirs) > agreed);

@@ -82,7 +82,8 @@ pub fn add_reports(
 
 pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
     let named = |cell: &pb::CellInfo| {
-        let (id, path) = (cell.cell, String::from_utf8_lossy(cell_path(map, cell)).into_owned());
+        let id = cell.cell;
+        let path = String::from_utf8_lossy(cell_path(map, cell)).into_owned();
         let lag = leading_report(cell).and_then(|_| Mirror::of(map, cell)?.finding());
         let shared = leading_report(cell).and(Member::of(map, cell)).map(|it| it.findings());
         problems(cell)
@@ -132,7 +133,8 @@ fn problems(cell: &pb::CellInfo) -> Vec<Finding> {
     // A report without totals gives the default, which is not complete.
     let encoded = leading_report(cell).and_then(|report| report.chunk_health.clone());
     let totals = encoded.and_then(|it| schema::ChunkHealthReply::decode(it).ok()).unwrap_or_default();
-    let (stuck, chunks) = (repair::findings(&totals), pb::ChunkHealthReply::from(totals));
+    let stuck = repair::findings(&totals);
+    let chunks = pb::ChunkHealthReply::from(totals);
     down.chain(data::chunks(&chunks)).chain(stuck).chain(data::clients(&chunks)).collect()
 }
 
@@ -184,7 +186,8 @@ mod tests {
                 report: Some(report.clone()),
                 ..Default::default()
             };
-            let (mut status, mut sum) = (pb::ClusterStatusReply::default(), own.clone());
+            let mut status = pb::ClusterStatusReply::default();
+            let mut sum = own.clone();
             add_reports(
                 &pb::CellMap { cells: vec![cell(0), cell(1)], ..Default::default() },
                 &mut status,

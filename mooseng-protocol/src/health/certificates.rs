@@ -18,7 +18,8 @@ fn rough(seconds: u64) -> String {
 }
 
 pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Finding> {
-    let (now, mut found) = (TimeNs::from_raw(now_ns), Vec::new());
+    let now = TimeNs::from_raw(now_ns);
+    let mut found = Vec::new();
     let when = |expires_ns: i64| match TimeNs::from_raw(expires_ns) {
         at if at <= now => format!("expired {} ago", rough(now.seconds_since(at))),
         at => format!("expires in {}", rough(at.seconds_since(now))),
@@ -52,10 +53,8 @@ pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Fi
     }
     if let Some(expires_ns) = summary.authority_expires_ns {
         let left_s = TimeNs::from_raw(expires_ns).seconds_since(now);
-        let (severity, message) = (
-            Severity::error_if(left_s < AUTHORITY_ERROR_S),
-            format!("the certificate authority {}", when(expires_ns)),
-        );
+        let severity = Severity::error_if(left_s < AUTHORITY_ERROR_S);
+        let message = format!("the certificate authority {}", when(expires_ns));
         found.extend((left_s < AUTHORITY_WARNING_S).then(|| Finding::new("CA_EXPIRING", severity, message)));
     }
     found

@@ -65,8 +65,8 @@ pub(super) fn clients(health: &pb::ChunkHealthReply) -> Vec<Finding> {
         Finding::warning("SESSION_HOLDS_SPACE", message)
     });
     let overdue = health.overdue_snapshots.iter().map(|root| {
-        let (path, cell) =
-            (String::from_utf8_lossy(&root.path), mooseng_types::InodeId::from_raw(root.inode).cell());
+        let path = String::from_utf8_lossy(&root.path);
+        let cell = mooseng_types::InodeId::from_raw(root.inode).cell();
         Finding::warning("SNAPSHOT_OVERDUE", format!("the scheduled snapshot of {path} in {cell} is overdue"))
     });
     lost.chain(kept).chain(held).chain(overdue).chain(health.quotas.iter().map(quota)).collect()

@@ -33,7 +33,8 @@ pub(super) fn findings(totals: &ChunkHealthReply) -> Vec<Finding> {
 }
 
 fn clock(ClientMachine { client, clock_skew_s, .. }: &ClientMachine) -> Option<Finding> {
-    let (seconds, way) = (clock_skew_s.unsigned_abs(), if *clock_skew_s > 0 { "ahead of" } else { "behind" });
+    let seconds = clock_skew_s.unsigned_abs();
+    let way = if *clock_skew_s > 0 { "ahead of" } else { "behind" };
     let message = format!("the clock of client \"{client}\" is {seconds}s {way} the masters");
     (seconds > 0).then(|| Finding::warning("CLOCK_SKEW", message))
 }

@@ -43,7 +43,9 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
 }
 
 fn storage(master: &pb::MasterStatus) -> Vec<Finding> {
-    let (name, total, free) = (&master.name, master.disk_total_bytes, master.disk_free_bytes);
+    let name = &master.name;
+    let total = master.disk_total_bytes;
+    let free = master.disk_free_bytes;
     let pb::StorageReport { damaged_cells, reserve_bytes, is_full } =
         master.storage.clone().unwrap_or_default();
     let mut severity = disk_severity(total, free);
@@ -70,7 +72,8 @@ fn disk_severity(total_bytes: u64, free_bytes: u64) -> Option<Severity> {
 
 pub(super) fn server(server: &pb::ServerStatus, now_unix_s: u64) -> Vec<Finding> {
     let pb::ServerStatus { name, address, disks, disks_failed, clock_skew_ms, .. } = server;
-    let (mut found, is_up) = (Vec::new(), server.state == "up");
+    let mut found = Vec::new();
+    let is_up = server.state == "up";
     if !is_up && server.mode() != pb::ServerMode::Maintenance {
         found
             .push(Finding::warning("SERVER_DOWN", format!("chunkserver {name} at {address} is unreachable")));
@@ -99,7 +102,8 @@ pub(super) fn server(server: &pb::ServerStatus, now_unix_s: u64) -> Vec<Finding>
         server.scrub.filter(|it| is_up && is_scrub_overdue(it.period_s, it.since_unix_s, now_unix_s))
     {
         let what = if scrub.complete { "the last scrub pass ended" } else { "the first scrub pass began" };
-        let (days, period) = ((now_unix_s - scrub.since_unix_s) / DAY_S, scrub.period_s / DAY_S);
+        let days = (now_unix_s - scrub.since_unix_s) / DAY_S;
+        let period = scrub.period_s / DAY_S;
         let message = format!("{name}: {what} {days} days ago; the scrub period is {period} days");
         found.push(Finding::warning("SCRUB_OVERDUE", message));
     }
@@ -147,7 +151,8 @@ mod tests {
     #[test]
     fn metadata_disk_must_be_low_in_share_and_amount() {
         let judge = |total_mib: u64, free_mib: u64| disk_severity(total_mib << 20, free_mib << 20);
-        let (warning, error) = (Some(Severity::Warning), Some(Severity::Error));
+        let warning = Some(Severity::Warning);
+        let error = Some(Severity::Error);
         assert_eq!([100, 99, 50, 49].map(|free| judge(1000, free)), [None, warning, warning, error]);
         assert_eq!([5120, 5119, 512, 511].map(|free| judge(1 << 20, free)), [None, warning, warning, error]);
         assert_eq!(judge(0, 0), None, "it is not reported");

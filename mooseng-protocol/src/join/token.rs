@@ -156,7 +156,9 @@ impl JoinToken {
     /// Returns the text to copy. It contains the secret.
     #[must_use]
     pub fn text(&self) -> String {
-        let (id, roles, secret) = (self.id, self.roles.0, u128::from_be_bytes(*self.secret));
+        let id = self.id;
+        let roles = self.roles.0;
+        let secret = u128::from_be_bytes(*self.secret);
         let masters = self.masters.join(",");
         format!("{TOKEN_PREFIX}{id:016x}-{roles:02x}{secret:032x}{:04x}@{masters}", self.checksum())
     }

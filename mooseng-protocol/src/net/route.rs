@@ -58,7 +58,8 @@ impl Route {
     /// `proxy`; `None` if the connection is direct.
     #[must_use]
     pub fn encode(proxy: SocketAddr, target: SocketAddr) -> Option<(SocketAddr, SocketAddr)> {
-        let (from, to) = (region_of(proxy)?, region_of(target)?);
+        let from = region_of(proxy)?;
+        let to = region_of(target)?;
         let [high, low] = target.port().to_be_bytes();
         let source = (Ipv4Addr::new(127, from, high, low), 0).into();
         (from != to).then(|| (source, SocketAddr::new(target.ip(), proxy.port())))

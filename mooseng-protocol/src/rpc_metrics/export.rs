@@ -54,8 +54,9 @@ mod tests {
 
     #[test]
     fn buckets_match_those_of_other_histograms() {
-        let (metrics, expected, mut samples) =
-            (RpcMetrics::default(), Histogram::default(), Samples::default());
+        let metrics = RpcMetrics::default();
+        let expected = Histogram::default();
+        let mut samples = Samples::default();
         for took in (0..30).map(|shift| Duration::from_micros(1 << shift)) {
             metrics.leave(metrics.enter(LookupRequest::KIND, Duration::ZERO), Outcome::Lost, took);
             expected.record(took);

@@ -90,7 +90,8 @@ impl Authority {
 
     /// Certifies `new`, so that nodes that trust only this CA accept the chains of `new`.
     pub fn cross_sign(&self, mut new: Self, now: TimeNs) -> Result<Self, PkiError> {
-        let (own, successor) = (parse(&self.certificate)?, parse(&new.certificate)?);
+        let own = parse(&self.certificate)?;
+        let successor = parse(&new.certificate)?;
         let draft = Draft {
             subject: &Party::of(&successor)?,
             issuer: &Party::of(&own)?,
@@ -120,15 +121,16 @@ impl Authority {
             return Err(invalid("only a client's or an administrator's certificate can name an export"));
         }
         let own = parse(&self.certificate)?;
-        let (now_s, end_s) = (now.timespec().0, own.validity().not_after.timestamp());
+        let now_s = now.timespec().0;
+        let end_s = own.validity().not_after.timestamp();
         if now_s >= end_s {
             let end = own.validity().not_after;
             return Err(invalid(format!(
                 "the CA expired on {end}; replace it with `mooseng cert ca rotate`"
             )));
         }
-        let (node, issuer) =
-            (Party::new(subject.role.name(), &subject.name, &request.public)?, Party::of(&own)?);
+        let node = Party::new(subject.role.name(), &subject.name, &request.public)?;
+        let issuer = Party::of(&own)?;
         let chain = |host| -> Result<Chain, PkiError> {
             let draft = Draft {
                 subject: &node,
@@ -213,7 +215,8 @@ pub(super) fn encrypt(
 /// Reverses [`encrypt`].
 pub(super) fn decrypt(label: &[u8], cluster_key: &[u8; 32], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (nonce, body) = sealed.strip_prefix(&[SEAL_FORMAT])?.split_first_chunk::<NONCE_LEN>()?;
-    let (key, mut body) = (sealing_key(label, cluster_key).ok()?, Zeroizing::new(body.to_vec()));
+    let key = sealing_key(label, cluster_key).ok()?;
+    let mut body = Zeroizing::new(body.to_vec());
     let nonce = Nonce::assume_unique_for_key(*nonce);
     let length = key.open_in_place(nonce, Aad::from([SEAL_FORMAT]), &mut body).ok()?.len();
     body.truncate(length);

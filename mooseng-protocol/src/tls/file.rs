@@ -56,7 +56,8 @@ impl IdentityFile {
     /// Parses the text of a file. Unknown blocks are ignored.
     pub fn parse(text: &str) -> Result<Self, PkiError> {
         let blocks = pem::blocks(text)?;
-        let (key, chain) = (NodeKey::from_blocks(&blocks)?, pem::certificates(&blocks));
+        let key = NodeKey::from_blocks(&blocks)?;
+        let chain = pem::certificates(&blocks);
         if !chain.is_empty() && Identity::of(&chain)?.node != key.node() {
             return Err(invalid("the private key does not belong to the certificate"));
         }

@@ -66,7 +66,8 @@ impl Authority {
 
 fn check(der: &[u8], now: TimeNs) -> Result<(), PkiError> {
     let certificate = parse(der)?;
-    let (validity, now_s) = (certificate.validity(), now.timespec().0);
+    let validity = certificate.validity();
+    let now_s = now.timespec().0;
     let problem = if !certificate.is_ca() {
         "is not a CA: it lacks basicConstraints CA:TRUE; give the certificate of an issuing CA".to_owned()
     } else if certificate.key_usage().ok().flatten().is_some_and(|usage| !usage.value.key_cert_sign()) {

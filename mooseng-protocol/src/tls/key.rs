@@ -104,7 +104,8 @@ impl NodeKey {
 
     /// Signs the body of a certificate or a request.
     pub(super) fn sign(&self, body: &impl Encode) -> Result<BitString, PkiError> {
-        let (signer, body) = (self.0.signer.choose_scheme(&[self.0.scheme.0]), body.to_der()?);
+        let signer = self.0.signer.choose_scheme(&[self.0.scheme.0]);
+        let body = body.to_der()?;
         let signature = signer.and_then(|signer| signer.sign(&body).ok()).ok_or_else(no_randomness)?;
         Ok(BitString::from_bytes(&signature)?)
     }

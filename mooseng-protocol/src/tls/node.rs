@@ -393,7 +393,8 @@ impl State {
             return Err(invalid("the issued certificate is for another cluster"));
         }
         if self.identity.as_ref().is_none_or(|own| self.rank(&new, now) >= self.rank(own, now)) {
-            (self.chain, self.identity) = (update.chain, Some(Arc::new(new)));
+            self.chain = update.chain;
+            self.identity = Some(Arc::new(new));
             changed = true;
         }
         Ok(changed)
@@ -420,7 +421,9 @@ impl State {
             if new.is_expired(now) || self.identity.as_deref().is_some_and(|own| scope(own) != scope(&new)) {
                 return Ok(false);
             }
-            (self.key, self.chain, self.identity) = (key, Chain::new(), None);
+            self.key = key;
+            self.chain = Chain::new();
+            self.identity = None;
         }
         let token_key = token_key.filter(|_| replaced || self.token_key.is_none());
         self.apply(Update { chain, policy, token_key }, now)

@@ -81,7 +81,10 @@ fn boundary<'a>(line: &'a str, prefix: &str) -> Option<&'a str> {
 fn decode(lines: &[&str]) -> Option<Zeroizing<Vec<u8>>> {
     // Allocated once, so that growing leaves no copy of a key behind.
     let mut out = Zeroizing::new(Vec::with_capacity(lines.iter().map(|line| line.len()).sum()));
-    let (mut word, mut bits, mut digits, mut padded) = (0_usize, 0, 0_usize, false);
+    let mut word = 0_usize;
+    let mut bits = 0;
+    let mut digits = 0_usize;
+    let mut padded = false;
     for digit in lines.iter().flat_map(|line| line.bytes()) {
         digits += 1;
         if digit == b'=' {

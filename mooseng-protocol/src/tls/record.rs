@@ -76,7 +76,9 @@ mod tests {
 
     #[test]
     fn record_needs_the_cluster_key_and_a_trusted_ca() {
-        let (cluster, key, now) = (ClusterId::from_bytes([1; 16]), [2; 32], crate::tls::now());
+        let cluster = ClusterId::from_bytes([1; 16]);
+        let key = [2; 32];
+        let now = crate::tls::now();
         let [old, new, foreign] = [(); 3].map(|()| Authority::generate(cluster, now).unwrap());
         let new = old.cross_sign(new, now).unwrap();
         let sealed = |key, issuer| seal("rows".into(), cluster, key, issuer, now).unwrap();

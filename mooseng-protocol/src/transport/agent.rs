@@ -70,7 +70,8 @@ struct Worker {
 
 impl Worker {
     fn run(&self, masters: &dyn Fn() -> Vec<String>) {
-        let (mut failures, mut is_stale) = (0u32, false);
+        let mut failures = 0u32;
+        let mut is_stale = false;
         let mut stored = Instant::now();
         while self.is_running() {
             if stored.elapsed() >= STORE_EVERY {

@@ -116,7 +116,8 @@ impl FrameStream {
         };
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         let mut stream = connect().map_err(failed)?;
-        let (version, digest) = (policy.version, tls::record::digest(policy));
+        let version = policy.version;
+        let digest = tls::record::digest(policy);
         let offer = pb::OfferPolicyRequest { version, digest, ..Default::default() };
         stream.call(&offer, &[], timeout)?;
         stream

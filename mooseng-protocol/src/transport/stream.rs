@@ -162,12 +162,12 @@ pub fn greet(hello: &pb::Hello, local: &pb::HelloReply) -> Result<(), CallError>
 /// Rejects a node if either side may write formats that the other cannot read.
 fn check_format_versions(hello: &pb::Hello, local: &pb::HelloReply) -> Result<(), CallError> {
     let reject = |message| Err(CallError::Rejected { message });
-    let (name, local_versions) = (
-        &hello.name,
-        FormatVersions::from_wire(local.level_lowest, local.level_highest).unwrap_or(SUPPORTED),
-    );
+    let name = &hello.name;
+    let local_versions =
+        FormatVersions::from_wire(local.level_lowest, local.level_highest).unwrap_or(SUPPORTED);
     let Some(remote) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) else {
-        let (lowest, highest) = (hello.level_lowest, hello.level_highest);
+        let lowest = hello.level_lowest;
+        let highest = hello.level_highest;
         return reject(format!("{name} reports an invalid range of format versions, {lowest} to {highest}"));
     };
     if !remote.overlap(local_versions) {

@@ -32,7 +32,8 @@ pub(super) fn check(rules: &[CORSRule]) -> S3Result<()> {
 }
 
 fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text) = (pattern.trim().to_ascii_lowercase(), text.to_ascii_lowercase());
+    let pattern = pattern.trim().to_ascii_lowercase();
+    let text = text.to_ascii_lowercase();
     match pattern.split_once('*') {
         Some((start, end)) => text.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
         None => pattern == text,

@@ -89,7 +89,8 @@ pub(super) fn check(
     require!(policy.expiration > now.into(), AccessDenied, "The form's policy has expired.");
     let value =
         |name: &str| if name == "bucket" { Some(bucket) } else { fields.get(name).map(String::as_str) };
-    let (mut lengths, mut covered) = (0..=BODY_BYTES_MAX, Vec::from(FREE));
+    let mut lengths = 0..=BODY_BYTES_MAX;
+    let mut covered = Vec::from(FREE);
     for condition in &policy.conditions {
         let (field, holds) = match condition {
             Condition::Eq { field, value: wanted } => (field, value(field).unwrap_or_default() == wanted),
@@ -140,7 +141,8 @@ mod tests {
             let fields = [("key", "in/a"), ("content-type", "image/png"), ("policy", ""), changed];
             check(&policy, &fields.map(|(name, value)| (name.into(), value.into())).into(), bucket, now).ok()
         };
-        let (harmless, early) = (("x-ignore-a", ""), SystemTime::UNIX_EPOCH);
+        let harmless = ("x-ignore-a", "");
+        let early = SystemTime::UNIX_EPOCH;
         assert_eq!(lengths(harmless, "b", early), Some(1..=5));
         assert_eq!(lengths(harmless, "b", SystemTime::now()), None);
         assert_eq!(lengths(("bucket", "b"), "other", early), None);

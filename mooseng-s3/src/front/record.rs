@@ -56,7 +56,8 @@ impl Record {
     }
 
     fn entry(&self) -> Entry {
-        let (mut time, progress) = (Vec::new(), &self.progress);
+        let mut time = Vec::new();
+        let progress = &self.progress;
         Timestamp::from(self.began.0).format(TimestampFormat::DateTime, &mut time).ok();
         Entry {
             time: String::from_utf8_lossy(&time).into(),

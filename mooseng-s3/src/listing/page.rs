@@ -105,7 +105,8 @@ impl Walk<'_> {
     }
 
     fn directory(&mut self, directory: &FileSystem, base: &str) -> Result<()> {
-        let (call, prefix) = (self.call, self.query.prefix.strip_prefix(base).unwrap_or_default());
+        let call = self.call;
+        let prefix = self.query.prefix.strip_prefix(base).unwrap_or_default();
         let Some(first) = self.first_name(base) else { return Ok(()) };
         let names = call.shared.directories.names(directory, first)?;
         let mut names = names

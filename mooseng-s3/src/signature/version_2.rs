@@ -45,7 +45,8 @@ impl Claim {
 
     pub(super) fn verify(&self, head: &Parts, host_bucket: Option<&str>, secret: &str) -> S3Result<()> {
         let header = |name| head.headers.get(name).map_or(&[][..], |value| value.as_bytes());
-        let (method, expires) = (head.method.as_str(), self.expires.to_string());
+        let method = head.method.as_str();
+        let expires = self.expires.to_string();
         let mut lines = vec![
             method.into(),
             header("content-md5").to_vec(),
@@ -57,7 +58,8 @@ impl Claim {
         let sorted: BTreeMap<_, _> =
             own.map(|(name, value)| (name.as_str(), value.as_bytes().trim_ascii())).collect();
         lines.extend(sorted.iter().map(|(name, value)| [name.as_bytes(), b":", value].concat()));
-        let (lines, query) = (lines.join(&b'\n'), subresources(head));
+        let lines = lines.join(&b'\n');
+        let query = subresources(head);
         let path = host_bucket.map(|bucket| format!("/{bucket}")).unwrap_or_default() + head.uri.path();
         let verify = |path: &str| {
             verify_text(

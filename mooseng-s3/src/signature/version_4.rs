@@ -176,8 +176,10 @@ impl Claim {
     }
 
     pub(super) fn verify(self, head: &Parts, secret: &str) -> S3Result<Payload> {
-        let (key, context) = (self.scope.key(secret), format!("{}\n{}", self.time, self.scope.text));
-        let (method, query) = (head.method.as_str(), canonical_query(head));
+        let key = self.scope.key(secret);
+        let context = format!("{}\n{}", self.time, self.scope.text);
+        let method = head.method.as_str();
+        let query = canonical_query(head);
         let is_signed = |path: &str, headers: &[u8]| {
             let parts = [
                 method.as_bytes(),

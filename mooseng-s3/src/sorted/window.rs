@@ -43,7 +43,8 @@ impl Window {
         if self.bytes() > bytes_max {
             // Dropping a whole quarter leaves room, so that sorting stays rare.
             self.sort();
-            let (text, starts) = (std::mem::take(&mut self.text), std::mem::take(&mut self.starts));
+            let text = std::mem::take(&mut self.text);
+            let starts = std::mem::take(&mut self.starts);
             self.until = Some(name_at(&text, starts[starts.len() * 3 / 4]).into());
             starts.into_iter().for_each(|start| self.add(name_at(&text, start), usize::MAX));
         }
@@ -120,9 +121,11 @@ mod tests {
     #[test]
     fn changed_window_lists_what_exists() {
         for bytes_max in [usize::MAX, 4000] {
-            let (mut window, mut model) = (Window::default(), BTreeSet::new());
+            let mut window = Window::default();
+            let mut model = BTreeSet::new();
             for step in 0..5000_usize {
-                let (name, exists) = (format!("{}", step * 7919 % 1500), step % 7 < 5);
+                let name = format!("{}", step * 7919 % 1500);
+                let exists = step % 7 < 5;
                 window.set(name.clone(), exists, bytes_max);
                 if exists {
                     model.insert(name)
@@ -141,7 +144,8 @@ mod tests {
     fn small_windows_yield_every_name_once_and_in_order() {
         let mut names: Vec<_> =
             (0..900).map(|n| format!("{}{}", n * 7919 % 300, ["", "/", "-é"][n / 300])).collect();
-        let (mut from, mut listed) = (Some(String::new()), Vec::new());
+        let mut from = Some(String::new());
+        let mut listed = Vec::new();
         while let Some(start) = from {
             let mut window = Window { from: start.into(), ..Window::default() };
             names.iter().for_each(|name| window.add(name, 500));

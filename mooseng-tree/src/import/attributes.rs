@@ -107,7 +107,8 @@ impl Selection {
 
     /// Sets them, after the content.
     pub(super) fn apply(mut self, job: &Job<'_>, item: &Item<'_>, copy: &Metadata) -> Result<()> {
-        let (fs, name) = (item.fs()?, &item.name);
+        let fs = item.fs()?;
+        let name = &item.name;
         self.report_omissions(job, item);
         self.add_mark(item, copy);
         let target = InLibrary { fs, name, copy };

@@ -42,7 +42,8 @@ struct Names {
 
 /// Whether two classes place data alike. In MooseFS, the retention is no part of a class.
 fn is_alike(one: &StorageClass, other: &StorageClass) -> bool {
-    let (description, trash_retention_s) = (other.description.clone(), other.trash_retention_s);
+    let description = other.description.clone();
+    let trash_retention_s = other.trash_retention_s;
     StorageClass { description, trash_retention_s, ..one.clone() } == *other
 }
 

@@ -53,7 +53,8 @@ fn runs<'a>(wanted: &'a [u8], present: &[u8]) -> Vec<(usize, Difference<'a>)> {
         }
     };
     let blocks: Vec<Block> = wanted.chunks(BLOCK).map(classify).collect();
-    let (mut start, mut differences) = (0, Vec::new());
+    let mut start = 0;
+    let mut differences = Vec::new();
     for run in blocks.chunk_by(Block::eq) {
         let data = &wanted[start..wanted.len().min(start + run.len() * BLOCK)];
         match run[0] {
@@ -68,7 +69,8 @@ fn runs<'a>(wanted: &'a [u8], present: &[u8]) -> Vec<(usize, Difference<'a>)> {
 
 /// Reads a range. What lies behind the end of the file reads as zeros.
 fn read(file: &impl FileExt, range: &Range<u64>, buffer: &mut Vec<u8>) -> io::Result<()> {
-    let (length, mut done) = ((range.end - range.start) as usize, 0);
+    let length = (range.end - range.start) as usize;
+    let mut done = 0;
     if buffer.len() != length {
         *buffer = vec![0; length];
     }
@@ -96,7 +98,8 @@ fn next_data(item: &Item<'_>, source: &fs::File, at: u64) -> Option<u64> {
 
 /// Returns the bytes in the blocks of a file that have data. `st_blocks` would be too low on a compressing file system.
 pub(super) fn allocated(source: &fs::File, size: u64) -> u64 {
-    let (mut at, mut sum) = (0, 0);
+    let mut at = 0;
+    let mut sum = 0;
     while let Some(data) = seek_data(source, at).filter(|offset| *offset < size) {
         at = rustix::fs::seek(source, SeekFrom::Hole(data))
             .unwrap_or(size)
@@ -151,7 +154,8 @@ struct Comparison<'a, F> {
 impl<F: Fn(u64, Difference<'_>) -> Result<()>> Comparison<'_, F> {
     /// Returns the next piece from `at` on in which either file may have data, and whether the copy has.
     fn next_piece(&self, source: &fs::File, mut at: u64) -> Result<Option<(Range<u64>, bool)>> {
-        let (size, equal) = (self.item.stat.len(), self.equal);
+        let size = self.item.stat.len();
+        let equal = self.equal;
         while at < size {
             let in_copy = if at < self.copied { self.copy.next_data(at)? } else { None };
             let next = next_data(self.item, source, at).into_iter().chain(in_copy).min();
@@ -177,10 +181,12 @@ impl<F: Fn(u64, Difference<'_>) -> Result<()>> Comparison<'_, F> {
 
     /// Compares chunks until none is left. `between` runs before each.
     fn compare_chunks(&self, source: &fs::File, mut between: impl FnMut()) -> Result<()> {
-        let (mut wanted, mut present) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut present = Vec::new();
         while let Some(first) = self.take_chunk(source)? {
             between();
-            let (end, mut next) = (first.0.end.next_multiple_of(CHUNK_SIZE), Some(first));
+            let end = first.0.end.next_multiple_of(CHUNK_SIZE);
+            let mut next = Some(first);
             while let Some((piece, is_in_copy)) = next.filter(|(piece, _)| piece.start < end) {
                 self.job.admit(piece.end - piece.start)?;
                 read(source, &piece, &mut wanted)?;

@@ -37,7 +37,8 @@ impl Visitor for Copy {
         // An unreadable source must not cost the old copy.
         let attributes = Selection::of(job, item)?;
         let source = item.stat.is_file().then(|| item.open()).transpose()?;
-        let (existed, mut has_changed) = (item.copy.is_some(), !item.looks_unchanged());
+        let existed = item.copy.is_some();
+        let mut has_changed = !item.looks_unchanged();
         // A change in place must not reach the other names of an unrelated file, nor a name that may be excluded.
         let owns_all_names = item.has_own_copy() && job.excluded.is_empty();
         if let Some(copy) = item.copy
@@ -130,7 +131,8 @@ fn clear(job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
 /// Links the name to the copy of another, if there is one. Returns whether that copy is up to date.
 fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
     let Some(record) = item.record.clone() else { return Ok(false) };
-    let (first, has_stamp) = (as_path(&record.path), record.stamp == stamp(&item.stat));
+    let first = as_path(&record.path);
+    let has_stamp = record.stamp == stamp(&item.stat);
     // The source may have reused the inode number.
     let is_same = || {
         has_stamp
@@ -200,7 +202,8 @@ fn set_class(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
 
 /// Gives a file its class and its content. Returns whether any block differed.
 fn fill(job: &Job<'_>, item: &Item<'_>, source: &fs::File, file: &File) -> Result<bool> {
-    let (size, has_changed) = (item.stat.len(), AtomicBool::new(false));
+    let size = item.stat.len();
+    let has_changed = AtomicBool::new(false);
     set_class(job, item)?;
     if file.metadata()?.len() > size {
         file.set_len(size)?;

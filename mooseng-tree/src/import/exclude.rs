@@ -33,7 +33,8 @@ struct Pattern {
 /// Parses what follows a `[`. Returns the set, and the text after its `]`.
 fn set(text: &[char]) -> Result<(Token, &[char])> {
     let is_negated = matches!(text.first(), Some('!' | '^'));
-    let (mut rest, mut ranges) = (&text[usize::from(is_negated)..], Vec::new());
+    let mut rest = &text[usize::from(is_negated)..];
+    let mut ranges = Vec::new();
     loop {
         let range;
         (range, rest) = match rest {
@@ -81,7 +82,8 @@ impl Pattern {
         ends[0] = true;
         for token in &self.tokens {
             // Whether the earlier tokens end just before this character, and anywhere before it.
-            let (mut previous, mut any) = (ends[0], ends[0]);
+            let mut previous = ends[0];
+            let mut any = ends[0];
             ends[0] &= matches!(token, Token::Name | Token::Path | Token::Directories);
             for (at, &character) in path.iter().enumerate() {
                 let here = ends[at + 1];
@@ -96,7 +98,8 @@ impl Pattern {
                     Token::Path => here || any,
                     Token::Directories => here || (any && character == '/'),
                 };
-                (previous, any) = (here, any || here);
+                previous = here;
+                any = any || here;
             }
             if !ends.contains(&true) {
                 return false;

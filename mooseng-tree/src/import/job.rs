@@ -94,7 +94,8 @@ impl<'a> Job<'a> {
         masters: Connect<'a>,
         observer: &'a dyn Observer,
     ) -> Result<Self> {
-        let (clock, report) = (SystemClock::default(), Report::new(observer));
+        let clock = SystemClock::default();
+        let report = Report::new(observer);
         let excluded = Excluded::parse(&options.exclude)?;
         let shown = || escape::path(&options.source);
         let margin_s =
@@ -280,7 +281,8 @@ impl<'a> Job<'a> {
 
     /// Syncs, and records the fingerprints of those copies that no other program has changed meanwhile.
     fn confirm(&self, copies: Vec<Unsynced>) -> Result<()> {
-        let (tree, mut loss) = (self.destination.tree()?, self.loss.lock());
+        let tree = self.destination.tree()?;
+        let mut loss = self.loss.lock();
         if loss.is_none() {
             *loss = tree.sync_all().err().map(|error| error.to_string());
         }

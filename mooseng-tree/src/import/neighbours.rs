@@ -63,7 +63,8 @@ fn pattern(path: &Path) -> String {
 
 /// Records the destination of a pass that begins.
 pub(super) fn record(state: &State, destination: &Metadata) -> Result<()> {
-    let (file, content) = (state.directory.join(FILE), identity(destination));
+    let file = state.directory.join(FILE);
+    let content = identity(destination);
     if fs::read_to_string(&file).is_ok_and(|present| present == content) {
         return Ok(());
     }

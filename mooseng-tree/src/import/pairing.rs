@@ -112,7 +112,8 @@ fn first_exposed(
     for entry in copy.read_dir(".")? {
         job.check()?;
         let entry = entry?;
-        let (below, is_directory) = (directory.join(entry.file_name()), entry.metadata()?.is_dir());
+        let below = directory.join(entry.file_name());
+        let is_directory = entry.metadata()?.is_dir();
         let found = match () {
             () if job.excluded.has(&below, is_directory) => None,
             () if dropped.has(&below, is_directory) => Some(below),
@@ -130,7 +131,8 @@ fn first_exposed(
 fn first_deletion(job: &Job<'_>, copy: &FileSystem, directory: &Path) -> Result<Option<PathBuf>> {
     for entry in copy.read_dir(".")? {
         let entry = entry?;
-        let (below, is_directory) = (directory.join(entry.file_name()), entry.metadata()?.is_dir());
+        let below = directory.join(entry.file_name());
+        let is_directory = entry.metadata()?.is_dir();
         if job.excluded.has(&below, is_directory) {
             continue;
         }
@@ -152,7 +154,8 @@ fn first_deletion(job: &Job<'_>, copy: &FileSystem, directory: &Path) -> Result<
 /// Records a mount point in the source, and refuses it unless it binds a part of the same file system. With `--delete`
 /// it also refuses a former one, whose copy has what was mounted there.
 pub(super) fn check_directory(job: &Job<'_>, level: &Level, name: &OsStr, stat: &Metadata) -> Result<()> {
-    let (path, is_foreign) = (level.path.join(name), stat.dev() != job.device);
+    let path = level.path.join(name);
+    let is_foreign = stat.dev() != job.device;
     if name != "." && (is_foreign || is_mount_root(&level.source.entry(name))) {
         job.state.put(Table::MountPoints, &mount_key(&path), &())?;
     } else if job.options.delete && job.state.get::<()>(Table::MountPoints, &mount_key(&path))?.is_some() {
@@ -211,7 +214,8 @@ fn has_older_state(job: &Job<'_>, present: &Pairing) -> Result<bool> {
 
 /// Describes what shows that a populated destination is no copy of the source.
 fn foreign_content(job: &Job<'_>) -> Result<Option<String>> {
-    let (tree, mut sign) = (job.destination.tree()?, None);
+    let tree = job.destination.tree()?;
+    let mut sign = None;
     for entry in tree.read_dir(".")? {
         let entry = entry?;
         let name = entry.file_name().to_owned();
@@ -234,7 +238,8 @@ fn foreign_content(job: &Job<'_>) -> Result<Option<String>> {
 
 /// Only root gives a copy the owner of its source.
 fn other_owner(job: &Job<'_>) -> Option<String> {
-    let (source, copy) = (job.source.metadata().ok()?, job.destination.find(".".as_ref())?);
+    let source = job.source.metadata().ok()?;
+    let copy = job.destination.find(".".as_ref())?;
     (source.uid() != copy.uid && rustix::process::geteuid().is_root())
         .then(|| "has files and another owner".into())
 }

@@ -107,7 +107,8 @@ pub(super) fn remove(job: &Job<'_>, fs: &FileSystem, path: &Path, copy: &Metadat
     neighbours::check(job, path, copy)?;
     ensure!(copy.inode.cell() == fs.metadata(".")?.inode.cell(), "it has another cell");
     attributes::make_writable(fs, name, copy)?;
-    let (inner, mut is_empty) = (fs.with_root(name)?, true);
+    let inner = fs.with_root(name)?;
+    let mut is_empty = true;
     for entry in inner.read_dir(".")? {
         let entry = entry?;
         is_empty &= remove(job, &inner, &path.join(entry.file_name()), &entry.metadata()?)?;

@@ -27,7 +27,8 @@ fn convert(quota: &Quota, copies: u64) -> SetQuotaRequest {
         let bytes = [length, size, real_size.map(from_real_size)].into_iter().flatten().min();
         [inodes, bytes].map(|limit| limit.or(Some(UNLIMITED)))
     };
-    let ([soft_inodes, soft_bytes], [hard_inodes, hard_bytes]) = (limits(quota.soft), limits(quota.hard));
+    let [soft_inodes, soft_bytes] = limits(quota.soft);
+    let [hard_inodes, hard_bytes] = limits(quota.hard);
     // A soft limit above the hard one has no effect.
     let below = |soft: Option<u64>, hard: Option<u64>| if soft > hard { Some(UNLIMITED) } else { soft };
     SetQuotaRequest {
@@ -68,7 +69,8 @@ fn set(job: &Job<'_>, directory: &Path, limits: &SetQuotaRequest) -> Result<()> 
 
 /// Remembers a directory's quota for the end of the pass.
 pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
-    let (Some(quota), path) = (&item.moosefs.quota, item.path()) else { return Ok(()) };
+    let Some(quota) = &item.moosefs.quota else { return Ok(()) };
+    let path = item.path();
     if quota.limits(3..4) {
         job.report.omit("quotas on realsize, which become limits on the size", Some(&item.shown()));
     }

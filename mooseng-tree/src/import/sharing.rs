@@ -142,7 +142,8 @@ pub(super) fn share(job: &Job<'_>, item: &Item<'_>, copy: &File) -> Result<Vec<R
     if offers.is_empty() {
         return Ok(Vec::new());
     }
-    let (fs, mut equal) = (job.destination.tree()?, Vec::new());
+    let fs = job.destination.tree()?;
+    let mut equal = Vec::new();
     let own_class = fs.class(copy)?;
     let mut class = own_class.clone();
     for Offer { record, from, range } in offers {

@@ -15,7 +15,8 @@ use super::visit::Visitor;
 pub(super) struct Verify;
 
 fn compare(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
-    let (copy, fs) = (item.copy.context("it is missing at the destination")?, item.fs()?);
+    let copy = item.copy.context("it is missing at the destination")?;
+    let fs = item.fs()?;
     ensure!(item.is_like(&copy)?, "the types, devices or link targets differ");
     if copy.is_file() {
         ensure!(copy.len() == item.stat.len(), "the lengths differ");

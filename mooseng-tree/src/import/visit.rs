@@ -103,7 +103,8 @@ impl<V: Visitor> Walk<'_, V> {
 
     /// Returns `None` for an excluded object.
     fn examine<'a>(&self, level: &'a Level, name: &OsStr) -> Result<Option<Item<'a>>> {
-        let (job, source) = (self.job, level.source.entry(name));
+        let job = self.job;
+        let source = level.source.entry(name);
         job.check()?;
         let is_excluded = |is_directory| job.excluded.has(&level.path.join(name), is_directory);
         // The name alone may exclude it, and then it need not be readable.

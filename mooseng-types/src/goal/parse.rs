@@ -85,7 +85,8 @@ impl<'a> Parser<'a> {
     /// Parses the code after `@`: `8+2`, or the parity count alone.
     fn code(&mut self) -> Result<Code, GoalError> {
         let many = |expected| GoalProblem::Expected { expected, found: None };
-        let (at, first) = (self.at, self.number(ReplicaId::DATA_MAX, &many("at most 32 data shards"))?);
+        let at = self.at;
+        let first = self.number(ReplicaId::DATA_MAX, &many("at most 32 data shards"))?;
         let few = many("at most 16 parity shards");
         let (data, parity) = if self.takes(b'+') {
             (first, self.number(ReplicaId::PARITY_MAX, &few)?)

@@ -12,7 +12,8 @@ pub fn is_deadlock(owner: LockOwner, mut blockers: impl FnMut(LockOwner) -> Vec<
     if owner.kind != LockKind::Posix {
         return false;
     }
-    let (mut seen, mut todo) = (BTreeSet::new(), vec![owner]);
+    let mut seen = BTreeSet::new();
+    let mut todo = vec![owner];
     while let Some(waiter) = todo.pop() {
         for holder in blockers(waiter).into_iter().filter(|holder| holder.kind == LockKind::Posix) {
             if holder == owner {

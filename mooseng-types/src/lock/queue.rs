@@ -59,7 +59,8 @@ impl WaitQueue {
     /// other.
     #[must_use]
     pub fn ready(&self, held: &LockTable, now: Duration) -> Vec<Waiter> {
-        let (mut ready, mut blocked): (Vec<Waiter>, Vec<Waiter>) = (Vec::new(), Vec::new());
+        let mut ready: Vec<Waiter> = Vec::new();
+        let mut blocked: Vec<Waiter> = Vec::new();
         for waiter in self.waiters.values() {
             let conflicts = |earlier: &Waiter| earlier.lock.conflicts_with(&waiter.lock);
             // The earlier waiter may be waiting for an owner that holds a lock already.

@@ -33,13 +33,17 @@ fn date(seconds: u64) -> (u64, u64, u64) {
     let is_leap = |year: u64| {
         u64::from(year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)))
     };
-    let (mut year, mut month, mut day) = (1970, 0, seconds / DAY);
+    let mut year = 1970;
+    let mut month = 0;
+    let mut day = seconds / DAY;
     while day >= 365 + is_leap(year) {
-        (day, year) = (day - 365 - is_leap(year), year + 1);
+        day = day - 365 - is_leap(year);
+        year = year + 1;
     }
     let lengths = [31, 28 + is_leap(year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     while day >= lengths[month] {
-        (day, month) = (day - lengths[month], month + 1);
+        day = day - lengths[month];
+        month = month + 1;
     }
     (year, month as u64 + 1, day + 1)
 }
@@ -47,22 +51,26 @@ fn date(seconds: u64) -> (u64, u64, u64) {
 /// Returns a name such as `auto-2026-03-01-123005`.
 #[must_use]
 pub fn dated_name(prefix: &str, time: TimeNs) -> String {
-    let (at, (year, month, day)) = (seconds(time), date(seconds(time)));
+    let at = seconds(time);
+    let (year, month, day) = date(seconds(time));
     format!("{prefix}{year}-{month:02}-{day:02}-{:02}{:02}{:02}", at % DAY / HOUR, at % HOUR / 60, at % 60)
 }
 
 impl Retention {
     /// Returns the snapshots to remove, given their numbers and times, the newest first. That one always stays.
     pub fn surplus(self, snapshots: impl Iterator<Item = (u64, TimeNs)>) -> Vec<u64> {
-        let (mut rules, mut surplus) = (self.0.map(|left| (left, None)), Vec::new());
+        let mut rules = self.0.map(|left| (left, None));
+        let mut surplus = Vec::new();
         for (position, (number, time)) in snapshots.enumerate() {
-            let (at, (year, month, _)) = (seconds(time), date(seconds(time)));
+            let at = seconds(time);
+            let (year, month, _) = date(seconds(time));
             // 1970 began on a Thursday, and weeks begin on Mondays.
             let periods = [number, at / HOUR, at / DAY, (at / DAY + 3) / 7, year * 12 + month];
             let mut is_kept = position == 0;
             for ((left, last), period) in rules.iter_mut().zip(periods) {
                 if *left > 0 && last.replace(period) != Some(period) {
-                    (*left, is_kept) = (*left - 1, true);
+                    *left = *left - 1;
+                    is_kept = true;
                 }
             }
             surplus.extend((!is_kept).then_some(number));

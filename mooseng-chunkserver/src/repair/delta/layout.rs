@@ -48,7 +48,8 @@ pub(super) struct Layout {
 impl Layout {
     /// Reads a clone's command, and appends its replicas to the list. Returns `None` if it is invalid.
     pub(super) fn of(command: &schema::CopyChunk, replicas: &mut Vec<Replica>) -> Option<Self> {
-        let (first, width) = (replicas.len(), command.data_parts.max(1));
+        let first = replicas.len();
+        let width = command.data_parts.max(1);
         let mut layout = Self { first, width, length: command.length, patches: Vec::new() };
         let replica = |index, addresses| {
             let id = convert::replica(command.source_chunk, index).ok()?;

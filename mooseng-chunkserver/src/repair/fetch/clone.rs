@@ -144,7 +144,8 @@ impl Fetch {
             }
             return Ok(false);
         }
-        (self.verify_at_source, self.failures) = (false, 0);
+        self.verify_at_source = false;
+        self.failures = 0;
         self.is_last = self.length + piece.len() as u64 >= reply.copy_length.into();
         // Beyond the end of the copy, a span has only patched bytes and zeros.
         let span_bytes =

@@ -44,7 +44,8 @@ impl Connection {
             return Err(CallError::Rejected { message });
         }
         let chunks = Mutex::new(vec![pb::ChunkData::default(); reads.len()]);
-        let (store, now) = (&self.service.store, self.service.now().unix_s);
+        let store = &self.service.store;
+        let now = self.service.now().unix_s;
         let mut by_disk = BTreeMap::<usize, Vec<(usize, Read)>>::new();
         for (position, read) in reads.into_iter().enumerate() {
             match Request::Read(read).admit(store, &mut self.tokens, now, 0) {
@@ -57,7 +58,8 @@ impl Connection {
         }
         let collected = Arc::new(Collected { chunks, outbox: Arc::clone(&self.outbox), in_flight });
         for (disk, reads) in by_disk {
-            let (service, collected) = (Arc::clone(&self.service), Arc::clone(&collected));
+            let service = Arc::clone(&self.service);
+            let collected = Arc::clone(&collected);
             let Some(owner) = reads.first().map(|(_, read)| read.owner) else { continue };
             // The reads of a disk that has stopped stay unanswered.
             drop(self.run_on_disk(Some(disk), owner, move || {

@@ -155,7 +155,8 @@ impl Fetcher {
         let pieces = self.read_pieces(source, &members);
         let bytes = pieces.iter().flatten().map(|(_, bytes)| bytes.len() as u64).sum();
         self.service.counters.fetched_bytes.add(bytes);
-        let (mut complete, mut unfinished) = (Vec::new(), Vec::new());
+        let mut complete = Vec::new();
+        let mut unfinished = Vec::new();
         for (mut member, piece) in members.into_iter().zip(pieces) {
             match member.take(piece) {
                 Ok(true) => complete.push(member.fetch),
@@ -191,7 +192,8 @@ impl Fetcher {
             Ok(mux) => mux,
             Err(why) => {
                 // This makes the leader take the source for unreachable.
-                let (action, peer) = ("connect to", || source.to_owned());
+                let action = "connect to";
+                let peer = || source.to_owned();
                 let failed = || TransportError::Io {
                     action,
                     peer: peer(),
@@ -210,7 +212,8 @@ impl Fetcher {
     }
 
     fn leave_batch(&self, kind: Kind, fetch: Fetch, ended: Result<(), FetchError>) {
-        let (copy, length) = (fetch.replica(), fetch.length());
+        let copy = fetch.replica();
+        let length = fetch.length();
         match ended {
             Ok(()) => {
                 self.service.counters.fetches_done.add(1);

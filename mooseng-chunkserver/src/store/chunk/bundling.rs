@@ -26,7 +26,9 @@ pub(in crate::store) fn bundle(disk: &ChunkDisk, copies: &mut [Locked<'_>], unti
     let is_packed = |(_, state): &&mut Locked<'_>| state.packed && state.phase == Phase::Present;
     let mut left = copies.iter_mut().filter(is_packed).peekable();
     while left.peek().is_some() && disk.packs.may_bundle() && !disk.failed() {
-        let (mut members, mut contents, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut members = Vec::new();
+        let mut contents = Vec::new();
+        let mut bytes = 0;
         while bytes < BUNDLE_BYTES
             && members.len() < COPIES_MAX
             && let Some(copy) = left.next()
@@ -62,7 +64,8 @@ fn move_in(
     let packs = disk.packs.get().filter(|_| !disk.failed());
     for (chunk, state) in members.iter_mut().map(|member| &mut **member) {
         if deleted.is_ok() || packs.as_ref().is_some_and(|packs| packs.get(chunk.id().chunk()).is_none()) {
-            (state.phase, state.packed) = (Phase::Gone, false);
+            state.phase = Phase::Gone;
+            state.packed = false;
             chunk.unpublish();
             disk.uncount_copy();
         }

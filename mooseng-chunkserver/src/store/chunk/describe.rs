@@ -21,7 +21,8 @@ impl Chunk {
 
     /// Reads a shard's encoding from its sidecar.
     pub(crate) fn describe(&self) -> Result<pb::DescribedShard, StoreError> {
-        let (id, mut state) = (self.id(), self.lock_for_read());
+        let id = self.id();
+        let mut state = self.lock_for_read();
         self.check_present(&state)?;
         let read = || {
             let meta = self.disk.disk.open(&self.disk.meta_path(id), OpenMode::Read).map_err(self.io())?;

@@ -44,7 +44,8 @@ impl Keyed for IdleCopy {
 impl IdleCopy {
     /// An entry whose chunk is made as a broken one.
     pub(in crate::store) fn unusable(id: ReplicaId, disk: usize) -> Self {
-        let (version, sketch) = (ChunkVersion::from_raw(0), Sketch([0; 4]));
+        let version = ChunkVersion::from_raw(0);
+        let sketch = Sketch([0; 4]);
         Self { chunk: id.chunk(), index: id.index(), flags: 0, disk: disk as u32, version, sketch }
     }
 
@@ -75,9 +76,13 @@ impl IdleCopy {
         let chunk = Chunk::broken(self.id(), disk, open);
         if self.is_usable() {
             let mut state = chunk.lock();
-            (state.phase, state.version, state.packed) = (Phase::Present, self.version, self.is(PACKED));
-            (state.interrupted, state.in_doubt) = (self.is(INTERRUPTED), self.is(IN_DOUBT));
-            (state.untouched, state.verified) = (self.is(UNTOUCHED), self.is(VERIFIED));
+            state.phase = Phase::Present;
+            state.version = self.version;
+            state.packed = self.is(PACKED);
+            state.interrupted = self.is(INTERRUPTED);
+            state.in_doubt = self.is(IN_DOUBT);
+            state.untouched = self.is(UNTOUCHED);
+            state.verified = self.is(VERIFIED);
             chunk.publish(&state);
             chunk.set_sketch(self.sketch());
         }
@@ -98,7 +103,9 @@ impl IdleCopy {
     }
 
     pub(in crate::store) fn info(&self, leaving: bool) -> Option<CopyInfo> {
-        let (replica, version, in_doubt) = (self.id(), self.version, self.is(IN_DOUBT));
+        let replica = self.id();
+        let version = self.version;
+        let in_doubt = self.is(IN_DOUBT);
         self.is_usable().then(|| CopyInfo { replica, version, in_doubt, leaving, sketch: self.sketch() })
     }
 

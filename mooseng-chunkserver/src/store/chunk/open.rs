@@ -140,7 +140,8 @@ impl Chunk {
         copy.data.sync_data().map_err(|source| self.disk_failure(source))?;
         copy.synced = copy.changes;
         if !state.interrupted && !running_checksums::matches(meta, &copy.table) {
-            (state.interrupted, state.in_doubt) = (true, true);
+            state.interrupted = true;
+            state.in_doubt = true;
             self.publish(state);
             // Store the marks first: once the new checksums are stored, nothing else shows the mismatch.
             self.store_dirty(state.flags())?;

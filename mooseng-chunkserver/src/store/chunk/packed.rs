@@ -75,7 +75,8 @@ pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Re
             disk.count_copy();
         }
         chunk.begin_change(state);
-        (state.phase, state.packed) = (Phase::Present, true);
+        state.phase = Phase::Present;
+        state.packed = true;
         chunk.set_version(state, content.version);
     }
     appended
@@ -92,7 +93,8 @@ pub(in crate::store) fn delete_packed(disk: &ChunkDisk, chunks: &[Arc<Chunk>]) -
     disk.change_packs(first.id(), |packs| packs.delete(&ids))?;
     disk.note_freeing();
     for (chunk, mut state) in packed {
-        (state.phase, state.packed) = (Phase::Gone, false);
+        state.phase = Phase::Gone;
+        state.packed = false;
         chunk.unpublish();
         disk.uncount_copy();
         disk.damaged().unmark(chunk.id());
@@ -141,7 +143,9 @@ impl Chunk {
         state: &mut State,
         content: Content<'_>,
     ) -> Result<bool, StoreError> {
-        let (part, have, version) = (self.id(), state.version, content.version);
+        let part = self.id();
+        let have = state.version;
+        let version = content.version;
         match self.check_present(state) {
             Err(StoreError::NotFound { .. }) => Ok(true),
             Err(error) => Err(error),
@@ -180,7 +184,8 @@ impl Chunk {
         if !state.packed {
             return self.drop_record(state);
         }
-        let (disk, id) = (&self.disk, self.id());
+        let disk = &self.disk;
+        let id = self.id();
         let record = self.read_record()?;
         let bytes = record.data.len() as u64 + SIDECAR_SIZE;
         if !disk.has_space_to_unpack(bytes) {
@@ -211,7 +216,8 @@ impl Chunk {
         [data_path, meta_path]: &[std::path::PathBuf; 2],
         record: &NewCopy,
     ) -> Result<(), StoreError> {
-        let (disk, home) = (&self.disk, self.disk.paths(self.id()));
+        let disk = &self.disk;
+        let home = self.disk.paths(self.id());
         let staging = |source| disk.classify_staging_error(self.id(), source);
         let failure = |source| self.disk_failure(source);
         let table = encode_table(&record.checksums);
@@ -240,7 +246,8 @@ impl Chunk {
     pub(super) fn drop_record(&self, state: &mut State) -> Result<(), StoreError> {
         if state.packed || state.record_remains {
             self.disk.change_packs(self.id(), |packs| packs.delete(&[self.id().chunk()]))?;
-            (state.packed, state.record_remains) = (false, false);
+            state.packed = false;
+            state.record_remains = false;
         }
         Ok(())
     }

@@ -160,7 +160,8 @@ impl Chunk {
         self.make_clean(state)?;
         let paths = self.disk.paths(self.id());
         let open = |path: &Path| self.disk.disk.open(path, OpenMode::Read).map_err(self.io());
-        let (data, meta) = (open(&paths.data)?, open(&paths.meta)?);
+        let data = open(&paths.data)?;
+        let meta = open(&paths.meta)?;
         if state.untouched || self.disk.create_log.version(self.id()).is_some() {
             data.sync_data().and_then(|()| meta.sync_data()).map_err(|source| self.disk_failure(source))?;
             state.untouched = false;

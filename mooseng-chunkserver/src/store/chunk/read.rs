@@ -275,7 +275,8 @@ impl Chunk {
         }
         self.touch(now);
         let select = |copy_length: u64, table: &[u32]| {
-            let (from, to) = (offset.min(copy_length), (offset + length).min(copy_length));
+            let from = offset.min(copy_length);
+            let to = (offset + length).min(copy_length);
             let first = from / BLOCK_SIZE;
             let aligned = (first * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
             let last = to.div_ceil(BLOCK_SIZE).max(first);
@@ -330,7 +331,8 @@ enum Through {
 
 impl Plan {
     fn result(&self, offset: u64, checksums: Vec<u32>, bytes: ReadBytes) -> ReadResult {
-        let (version, copy_length) = (self.version, self.copy_length);
+        let version = self.version;
+        let copy_length = self.copy_length;
         ReadResult { version, copy_length, offset, checksums, bytes }
     }
 
@@ -405,7 +407,8 @@ impl Plan {
             ));
         }
         let (range_start, range_end) = self.requested;
-        let (from, length) = ((range_start - start) as usize, (range_end - range_start) as usize);
+        let from = (range_start - start) as usize;
+        let length = (range_end - range_start) as usize;
         let checksums = checksum::of_range(self.replica, range_start, &buffer[from..from + length]);
         Ok(self.result(range_start, checksums, ReadBytes::Memory { buffer, from, length }))
     }

@@ -54,9 +54,12 @@ impl StagedCopy {
         }
         let number = chunk.disk.next_incoming();
         let state = chunk.lock();
-        let (changes, may_be_packed) = (state.changes, chunk.may_be_packed(&state));
+        let changes = state.changes;
+        let may_be_packed = chunk.may_be_packed(&state);
         drop(state);
-        let (sketcher, small, table) = (chunk.sketcher(), Vec::new(), Vec::new());
+        let sketcher = chunk.sketcher();
+        let small = Vec::new();
+        let table = Vec::new();
         let mut staged = Self {
             chunk,
             number,
@@ -204,7 +207,8 @@ impl StagedCopy {
             return Ok(());
         }
         let data = self.file()?;
-        let (chunk, disk) = (&self.chunk, &self.chunk.disk);
+        let chunk = &self.chunk;
+        let disk = &self.chunk.disk;
         let meta = self.write_sidecar(version).map_err(|source| self.classify_error(source))?;
         let mut state = chunk.lock_for_write()?;
         if !self.is_wanted(&state, version, replace)? {
@@ -222,7 +226,9 @@ impl StagedCopy {
         chunk.close(&mut state);
         state.phase = Phase::Present;
         chunk.begin_change(&mut state);
-        (state.version, state.interrupted, state.in_doubt) = (version, false, false);
+        state.version = version;
+        state.interrupted = false;
+        state.in_doubt = false;
         chunk.publish(&state);
         disk.damaged().unmark(chunk.id());
         disk.create_log.erase(chunk.id());
@@ -235,7 +241,8 @@ impl StagedCopy {
     }
 
     fn write_sidecar(&self, version: ChunkVersion) -> std::io::Result<Arc<dyn DiskFile>> {
-        let (chunk, disk) = (&self.chunk, &self.chunk.disk);
+        let chunk = &self.chunk;
+        let disk = &self.chunk.disk;
         // Once the sidecar exists, the next start publishes the copy if its path is free.
         disk.change_log.record(chunk.id())?;
         let table = encode_table(&self.table);
@@ -257,8 +264,10 @@ impl StagedCopy {
     /// Moves the files into place. The old sidecar is removed first, so a crash never pairs one copy's sidecar with
     /// another's data. The next start completes the move (`recovery/scan.rs`).
     fn place(&self) -> Result<(), StoreError> {
-        let (chunk, disk) = (&self.chunk, &self.chunk.disk);
-        let (data, meta) = (disk.data_path(chunk.id()), disk.meta_path(chunk.id()));
+        let chunk = &self.chunk;
+        let disk = &self.chunk.disk;
+        let data = disk.data_path(chunk.id());
+        let meta = disk.meta_path(chunk.id());
         let directory = disk.directory(chunk.id());
         disk.sync_incoming().map_err(|source| chunk.disk_failure(source))?;
         // Log again, in case a catalogue was begun since the sidecar was written.
@@ -274,12 +283,14 @@ impl StagedCopy {
 /// Writes data at `from`, skipping runs of zeros so that sparse copies and patches stay sparse. Returns the number of
 /// bytes written.
 fn write_around_holes(file: &dyn DiskFile, from: u64, bytes: &[u8]) -> std::io::Result<u64> {
-    let (runs, mut written) = (data_runs(bytes), 0);
+    let runs = data_runs(bytes);
+    let mut written = 0;
     if runs.last().map_or(0, |last| last.end) < bytes.len() {
         file.set_len(from + bytes.len() as u64)?;
     }
     for run in runs {
-        let (at, data) = (from + run.start as u64, &bytes[run]);
+        let at = from + run.start as u64;
+        let data = &bytes[run];
         if data.len() < BLOCK_SIZE as usize {
             file.write_all_at(data, at)?;
         } else {

@@ -128,7 +128,9 @@ impl Verification {
             // Drop cached pages so that the data comes from the disk.
             drop_cached_pages(&*piece.file, piece.base, piece.copy_length);
         }
-        let (replica, from, to) = (self.chunk.id(), piece.from, piece.to);
+        let replica = self.chunk.id();
+        let from = piece.from;
+        let to = piece.to;
         let read = piece.read(&mut self.buffer, |bytes| {
             let mut sketcher = self.sketcher.clone();
             sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
@@ -143,7 +145,8 @@ impl Verification {
         let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
         if sums == checksums {
             self.chunk.disk().verified_bytes.add(to - from);
-            (self.at, self.sketcher) = (to, sketcher);
+            self.at = to;
+            self.sketcher = sketcher;
             // Another step would read a record's checksums from the disk again.
             let is_whole_record = base > 0 && to == copy_length;
             return Ok(if is_whole_record { self.end(copy_length) } else { VerifyStatus::InProgress });
@@ -179,7 +182,8 @@ impl Verification {
         if self.attempts >= ATTEMPTS_MAX {
             return VerifyStatus::Unstable;
         }
-        (self.snapshot, self.at) = (None, 0);
+        self.snapshot = None;
+        self.at = 0;
         self.sketcher = self.chunk.sketcher();
         VerifyStatus::InProgress
     }
@@ -220,7 +224,8 @@ impl Chunk {
     /// Returns the piece at `from`, empty past the end. Opens the copy without marking it as used.
     fn piece(self: &Arc<Self>, state: &mut State, from: u64) -> Result<Piece, StoreError> {
         let select = |copy_length: u64, table: &[u32]| {
-            let (from, to) = (from.min(copy_length), (from + PIECE).min(copy_length));
+            let to = (from + PIECE).min(copy_length);
+            let from = from.min(copy_length);
             let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
             (from, to, table.get(blocks).unwrap_or_default().to_vec())
         };
@@ -239,7 +244,9 @@ impl Chunk {
     /// Reports the copy's current state, replacing any queued event.
     pub(in crate::store) fn report(&self) {
         let state = self.lock();
-        let (version, in_doubt, verified) = (state.version, state.in_doubt, state.verified);
+        let version = state.version;
+        let in_doubt = state.in_doubt;
+        let verified = state.verified;
         self.disk().events.record(self.id(), CopyEvent::Present { version, in_doubt, verified });
     }
 
@@ -259,7 +266,8 @@ impl Chunk {
 fn drop_cached_pages(file: &dyn DiskFile, from: u64, length: u64) {
     // The kernel keeps partial pages, such as those at the ends of a record.
     let page = mooseng_env::disk::page_size();
-    let (from, end) = (from / page * page, (from + length).next_multiple_of(page));
+    let end = (from + length).next_multiple_of(page);
+    let from = from / page * page;
     let length = end - from;
     if let (Some(fd), Some(length)) = (file.fd(), std::num::NonZeroU64::new(length))
         && let Err(error) = rustix::fs::fadvise(fd, from, Some(length), rustix::fs::Advice::DontNeed)

@@ -312,7 +312,9 @@ impl Chunk {
         self.check_present(&state)?;
         self.check_lease(&state, token, WriteDependency::Nothing)?;
         if state.version != token.version {
-            let (replica, have, need) = (self.id(), state.version, token.version);
+            let replica = self.id();
+            let have = state.version;
+            let need = token.version;
             return Err(StoreError::Stale { part: replica, have, need });
         }
         self.touch(now);
@@ -365,7 +367,8 @@ impl Chunk {
         let mut state = self.lock_for_write()?;
         self.check_present(&state)?;
         let sealed = self.open_unused(&mut state).map(drop).and_then(|()| {
-            let (flags, copy) = (state.flags(), self.open_unused(&mut state)?);
+            let flags = state.flags();
+            let copy = self.open_unused(&mut state)?;
             copy.is_sealed = true;
             self.sync_data_file(copy).and_then(|()| self.store_clean(copy, flags))
         });

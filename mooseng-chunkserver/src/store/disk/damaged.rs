@@ -80,7 +80,8 @@ impl Damaged {
         let meta = self.disk.open(&self.path(replica, number, META), OpenMode::Read);
         let read = meta.and_then(|meta| meta.read_exact_at(&mut sector, 0));
         let Some(header) = read.ok().and_then(|()| Header::decode(&sector).ok()) else { return };
-        let (version, length) = (header.version, u64::from(header.length));
+        let version = header.version;
+        let length = u64::from(header.length);
         let is_complete = !(header.dirty || header.interrupted || header.in_doubt);
         if (header.part, header.cluster) == (replica, self.cluster)
             && is_complete

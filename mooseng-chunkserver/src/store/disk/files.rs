@@ -91,7 +91,8 @@ impl ChunkDisk {
     /// Removes both files of a copy. The sidecar moves away first and is removed last, so that startup can tell an
     /// interrupted deletion from a lost file.
     pub(in crate::store) fn delete_files(&self, replica: ReplicaId) -> io::Result<()> {
-        let (home, mark) = (self.meta_path(replica), self.deletion_path(replica));
+        let home = self.meta_path(replica);
+        let mark = self.deletion_path(replica);
         // A full disk may have no room for the new name, and must still delete.
         let sidecar = if self.disk.rename(&home, &mark).is_ok() { mark } else { home };
         self.remove_if_exists(&self.data_path(replica))?;

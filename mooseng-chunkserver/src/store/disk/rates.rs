@@ -55,7 +55,8 @@ impl Window {
     }
 
     fn rates(&self) -> Rates {
-        let (Some(first), Some(last)) = (self.0.front(), self.0.back()) else { return Rates::default() };
+        let Some(first) = self.0.front() else { return Rates::default() };
+        let Some(last) = self.0.back() else { return Rates::default() };
         let millis = last.at.saturating_sub(first.at).as_millis().max(1) as u64;
         let calls = u32::try_from(last.calls - first.calls).unwrap_or(u32::MAX);
         Rates {

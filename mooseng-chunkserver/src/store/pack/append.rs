@@ -65,7 +65,8 @@ impl Packs {
     fn lay_out(&self, active: &Active, copies: &[NewCopy]) -> Vec<Entry> {
         let mut end = active.end;
         let place = |(copy, slot): (&NewCopy, u16)| {
-            let (offset, length) = (u32::try_from(end).ok()?, copy.data.len() as u32);
+            let offset = u32::try_from(end).ok()?;
+            let length = copy.data.len() as u32;
             let entry = Entry { chunk: copy.chunk, version: copy.version, length, offset, slot };
             end = entry.end();
             (slot == 0 || end <= self.limits.container_bytes).then_some(entry)
@@ -82,7 +83,8 @@ impl Packs {
         entries: &[Entry],
         sync_receipts: bool,
     ) -> io::Result<()> {
-        let (name, file) = (active.name, &*active.file);
+        let name = active.name;
+        let file = &*active.file;
         let prefix = |(copy, entry): (&NewCopy, &Entry)| {
             [&entry.encode(Kind::Header, name, entry.offset.into())[..], &encode_table(&copy.checksums)]
                 .concat()

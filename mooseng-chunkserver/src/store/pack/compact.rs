@@ -42,7 +42,8 @@ fn is_wasteful(waste: u64, bytes: u64) -> bool {
 
 /// Whether a container is worth compacting. The minimum exceeds the padding that compaction itself leaves.
 fn is_candidate(container: &Container, is_short: bool) -> bool {
-    let (waste, length) = (container.waste(), container.length);
+    let waste = container.waste();
+    let length = container.length;
     is_wasteful(waste, length)
         || is_short && waste >= RECORDS_OFFSET && waste * 100 > length * WASTE_PERCENT_MAX_IF_SHORT
 }

@@ -37,7 +37,8 @@ impl Packs {
     /// Makes all deletions in the table durable.
     pub(super) fn save_deletions(&self, writer: &mut Writer) -> io::Result<()> {
         writer.check_running()?;
-        let (mut empty, mut heads) = (Vec::new(), Vec::new());
+        let mut empty = Vec::new();
+        let mut heads = Vec::new();
         let table = self.table.lock();
         for container in writer.unsaved.iter().filter_map(|number| table.container(*number)) {
             if container.live_bytes == 0 {

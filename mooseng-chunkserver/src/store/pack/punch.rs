@@ -26,7 +26,9 @@ impl Packs {
         };
         let candidates = table.containers().filter(|it| new_waste(it) >= PAGE).filter(is_unread);
         let Some(chosen) = candidates.max_by_key(new_waste) else { return Ok(false) };
-        let (name, length, deleted) = (chosen.name, chosen.length, chosen.deleted.clone());
+        let name = chosen.name;
+        let length = chosen.length;
+        let deleted = chosen.deleted.clone();
         drop(table);
         let file = self.file(name);
         // A failure is not retried before the next deletion, unless the container could not be opened just now.

@@ -219,7 +219,8 @@ fn read_index(file: &dyn DiskFile, name: Name, length: u64) -> io::Result<Option
 /// container is known to have been synced.
 pub(super) fn scan(file: &dyn DiskFile, name: Name, length: u64) -> io::Result<(Vec<Entry>, u64)> {
     let mut entries = BTreeMap::new();
-    let (mut synced_end, mut record_end) = (0, 0);
+    let mut synced_end = 0;
+    let mut record_end = 0;
     for start in (RECORDS_OFFSET..length).step_by(SCAN_BYTES as usize) {
         for (at, kind, entry) in read_entries(file, name, start, length.min(start + SCAN_BYTES))? {
             match kind {

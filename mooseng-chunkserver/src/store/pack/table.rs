@@ -107,7 +107,8 @@ impl Table {
     }
 
     pub(super) fn add_container(&mut self, name: Name, length: u64, deleted: Bitmap) {
-        let (chunks, opened) = (Vec::new(), Vec::new());
+        let chunks = Vec::new();
+        let opened = Vec::new();
         let container = Container { name, length, deleted, live_bytes: 0, chunks, punched_waste: 0, opened };
         self.containers.insert(name.number, container);
     }
@@ -237,7 +238,9 @@ mod tests {
 
     #[test]
     fn uncounted_record_is_detected() {
-        let (mut table, chunk, version) = (Table::default(), ChunkId::from_raw(1), ChunkVersion::from_raw(1));
+        let mut table = Table::default();
+        let chunk = ChunkId::from_raw(1);
+        let version = ChunkVersion::from_raw(1);
         table.places.insert(Place { chunk, container: 1, version, length: 9, offset: 0, slot: 0 });
         assert!(table.validate().unwrap_err().0.contains("no container"));
         table.add_container(Name { number: 1, salt: 0 }, 0, Bitmap::default());

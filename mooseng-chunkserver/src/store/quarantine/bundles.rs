@@ -144,7 +144,8 @@ impl Bundles {
 
     /// Loads the bundles among `paths` and removes unfinished ones. Returns the other paths.
     pub(super) fn recover(&self, paths: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
-        let (mut state, mut others) = (State::default(), Vec::new());
+        let mut state = State::default();
+        let mut others = Vec::new();
         for path in paths {
             match parse(&path) {
                 Some(name) if path == self.path(name) => {

@@ -176,7 +176,8 @@ fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
-        let (data, meta) = (disk.data_path(fetched.replica), disk.meta_path(fetched.replica));
+        let data = disk.data_path(fetched.replica);
+        let meta = disk.meta_path(fetched.replica);
         if length(&meta)?.is_some() || packed_version(disk, fetched.replica) >= Some(header.version) {
             continue;
         }

@@ -155,7 +155,8 @@ mod tests {
     }
 
     fn decrypt(key_file: &str, sealed: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let (file, mut plain) = (tempfile::NamedTempFile::new()?, Vec::new());
+        let file = tempfile::NamedTempFile::new()?;
+        let mut plain = Vec::new();
         std::fs::write(&file, key_file)?;
         DecryptArgs { identity: Some(file.path().into()) }.open(sealed)?.read_to_end(&mut plain)?;
         Ok(plain)
@@ -164,7 +165,8 @@ mod tests {
     #[test]
     fn each_recipient_decrypts_however_the_key_file_was_saved() {
         let [first, second, other] = [(); 3].map(|()| pq::Identity::generate());
-        let (list, plain) = (tempfile::NamedTempFile::new().unwrap(), vec![7; 200_000]);
+        let list = tempfile::NamedTempFile::new().unwrap();
+        let plain = vec![7; 200_000];
         std::fs::write(&list, format!("\u{feff}# keys\r\n\r\n {} \r\n", second.to_public())).unwrap();
         let sealed =
             encrypt(&[first.to_public().to_string(), list.path().display().to_string()], &plain).unwrap();

@@ -153,8 +153,10 @@ pub(super) fn is_locked_out(target: &Target, config: &Config) -> bool {
 /// This grants nothing new: the holder of the metadata and the cluster key controls the CA.
 pub(super) fn certify_administrator(machine: &Machine, config: &Config) -> anyhow::Result<String> {
     Service::stop(machine, Role::Master.name())?;
-    let (name, path) = (format!("restore-{}", config.name), machine.certificate(Role::Admin));
-    let (key, enrolled_with) = (NodeKey::generate()?, pb::SharedKey::None);
+    let name = format!("restore-{}", config.name);
+    let path = machine.certificate(Role::Admin);
+    let key = NodeKey::generate()?;
+    let enrolled_with = pb::SharedKey::None;
     let subject = Subject { cluster: config.cluster, role: Role::Admin, name, export: 0, enrolled_with };
     let request = Request::parse(&key.request("")?)?;
     let chain = recover::authority(config)?.issue(&request, &subject, ADMINISTRATOR_LIFETIME, tls::now())?;
@@ -171,7 +173,8 @@ pub(super) fn certify_administrator(machine: &Machine, config: &Config) -> anyho
 pub(super) fn start(target: &Target, machine: &Machine, config: &Config) -> anyhow::Result<Masters> {
     let mut service = Service::start(machine, Role::Master.name())?;
     let masters = client(target, config)?;
-    let (clock, _progress) = (SystemClock::default(), output::Progress::new("starting the master", ""));
+    let clock = SystemClock::default();
+    let _progress = output::Progress::new("starting the master", "");
     loop {
         service.ensure_alive()?;
         match masters.call(&masters.addresses[0], &pb::GetTopologyRequest {}, START_MAX) {

@@ -127,7 +127,8 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         let input = Metered::new(spool, io::sink(), "restoring", Some(backup.length_bytes));
         replaced = recover::restore(&config, Archive::open(input, None)?, epoch_seen)?;
     }
-    let (master, replaced) = (address_of(&config), replaced.map(|dir| output::json_path(&dir)));
+    let master = address_of(&config);
+    let replaced = replaced.map(|dir| output::json_path(&dir));
     let next = steps_before_report(args, &header, &master);
     let mut restored = Restored { backup, master, replaced, report: None, next };
     if !args.json {
@@ -249,7 +250,8 @@ fn prepare(
         _ => error,
     })?;
     let Prepared { header, backup, .. } = &prepared;
-    let (cluster, version) = (&backup.cluster_id, header.format_version);
+    let cluster = &backup.cluster_id;
+    let version = header.format_version;
     ensure!(
         version <= SUPPORTED.highest().raw().into(),
         "the backup has format version {version}: use a later release"

@@ -68,7 +68,8 @@ impl Source {
         let mut input = Metered::new(opened, spool, &format!("reading {}", self.name()), None);
         let mut verify = || {
             let mut archive = Archive::open(&mut input, key)?;
-            let (inodes, header) = (archive.verify()?, archive.header().clone());
+            let inodes = archive.verify()?;
+            let header = archive.header().clone();
             anyhow::ensure!(
                 !matches!(self, Self::Server { id, .. } if *id != header.id),
                 "it is another backup"
@@ -129,8 +130,8 @@ mod tests {
 
     #[test]
     fn full_spool_is_not_blamed_on_the_backup() {
-        let (source, nodes) =
-            (Source::File("/dev/zero".into(), DecryptArgs::default()), Dialer::new(Vec::new()));
+        let source = Source::File("/dev/zero".into(), DecryptArgs::default());
+        let nodes = Dialer::new(Vec::new());
         assert!(source.verify(&nodes, None, &mut [0_u8; 0][..]).unwrap_err().is::<SpoolError>());
         assert!(source.verify(&nodes, None, io::sink()).unwrap_err().to_string().contains("unusable"));
     }

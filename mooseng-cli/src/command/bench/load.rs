@@ -56,7 +56,8 @@ impl Load<'_> {
         let path = self.directory.join("large");
         let file = File::create_new(&path)?;
         let write = self.measure("bulk_write", u64::MAX, block.len(), &file, |_| (&file).write_all(block))?;
-        let (reader, mut buffer) = (uncached(&path)?, vec![0; block.len()]);
+        let reader = uncached(&path)?;
+        let mut buffer = vec![0; block.len()];
         let read = self.measure("bulk_read", write.operations, block.len(), &reader, |number| {
             reader
                 .read_exact_at(&mut buffer, number * block.len() as u64)
@@ -68,8 +69,8 @@ impl Load<'_> {
     }
 
     fn small_files(&self, content: &[u8]) -> Result<Vec<Figure>> {
-        let (top, path) =
-            (File::open(self.directory)?, |number| self.directory.join(format!("file-{number}")));
+        let top = File::open(self.directory)?;
+        let path = |number| self.directory.join(format!("file-{number}"));
         let write =
             self.measure("small_write", FILES_MAX, content.len(), &top, |it| fs::write(path(it), content))?;
         for entry in fs::read_dir(self.directory)? {
@@ -84,8 +85,8 @@ impl Load<'_> {
     }
 
     fn names(&self) -> Result<Vec<Figure>> {
-        let (top, path) =
-            (File::open(self.directory)?, |stem, number| self.directory.join(format!("{stem}-{number}")));
+        let top = File::open(self.directory)?;
+        let path = |stem, number| self.directory.join(format!("{stem}-{number}"));
         let create =
             self.measure("create", FILES_MAX, 0, &top, |it| File::create_new(path("old", it)).map(drop))?;
         let rename = self.measure("rename", create.operations, 0, &top, |it| {
@@ -114,9 +115,10 @@ impl Load<'_> {
         synced: &File,
         mut operation: impl FnMut(u64) -> io::Result<()>,
     ) -> Result<Figure> {
-        let (_progress, most) =
-            (Progress::new(name, ""), most.min(self.bytes / bytes.max(RECORD_BYTES) as u64));
-        let (start, mut latencies) = (Instant::now(), Vec::new());
+        let _progress = Progress::new(name, "");
+        let most = most.min(self.bytes / bytes.max(RECORD_BYTES) as u64);
+        let start = Instant::now();
+        let mut latencies = Vec::new();
         while latencies.is_empty() || (latencies.len() as u64) < most && start.elapsed() < self.time {
             ensure!(!self.is_interrupted.load(Ordering::Relaxed), "interrupted");
             let begun = Instant::now();

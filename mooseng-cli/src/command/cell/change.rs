@@ -83,7 +83,8 @@ struct Changed<'a> {
 
 pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
-    let (masters, path) = (cells.masters(CellId::ROOT), namespace_path(&cells, &args.path)?);
+    let masters = cells.masters(CellId::ROOT);
+    let path = namespace_path(&cells, &args.path)?;
     let request = pb::CreateCellRequest {
         path: path.clone().into(),
         regions: args.region.iter().chain(&args.regions).map(|region| region.trim().to_owned()).collect(),
@@ -100,7 +101,8 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
     let mut info = reply.cells.first().context("the leader has named no cell")?.clone();
     if !args.dry_run {
         let new = Summary::new(&path, &info);
-        let (title, voters) = (new.title(), new.voters());
+        let title = new.title();
+        let voters = new.voters();
         info = wait_while(&masters, info.cell, pb::CellPhase::Creating)?
             .with_context(|| format!("{title} was removed meanwhile"))?;
         ensure!(
@@ -143,7 +145,8 @@ pub(crate) fn wait_while(
     cell: u32,
     phase: pb::CellPhase,
 ) -> anyhow::Result<Option<pb::CellInfo>> {
-    let (clock, _progress) = (SystemClock::default(), Progress::new("waiting for the cell's masters", ""));
+    let clock = SystemClock::default();
+    let _progress = Progress::new("waiting for the cell's masters", "");
     loop {
         let map = admin::call_leader(masters, &pb::ListCellsRequest { current: true })?;
         let info = map.cells.into_iter().find(|it| it.cell == cell);
@@ -162,7 +165,8 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
     if let Some((junction, members)) = shared::selected(&cells, args)? {
         return shared::remove(&cells, junction, &members, args);
     }
-    let (masters, info) = (cells.masters(CellId::ROOT), exactly(&cells, &args.which)?);
+    let masters = cells.masters(CellId::ROOT);
+    let info = exactly(&cells, &args.which)?;
     let path = path_of(&cells.map, info);
     let cell = Summary::new(path, info);
     let request = |dry_run| pb::RemoveCellRequest { cell: info.cell, force: args.force, dry_run };
@@ -197,7 +201,8 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
 fn exactly<'a>(cells: &'a Cells, word: &Path) -> anyhow::Result<&'a pb::CellInfo> {
     let info = cells.info(cells.find(word)?).context("the cluster has no cells")?;
     if word.to_str().is_none_or(|word| word.parse::<u16>().is_err()) {
-        let (typed, path) = (admin::from_root(cells, word)?, path_of(&cells.map, info));
+        let typed = admin::from_root(cells, word)?;
+        let path = path_of(&cells.map, info);
         ensure!(
             typed == path || output::unescape(&typed) == path,
             "{} is inside {}: name the cell's own directory",

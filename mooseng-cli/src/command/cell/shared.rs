@@ -103,7 +103,8 @@ pub(super) fn create(masters: &Masters, request: &pb::CreateCellRequest, json: b
 
 /// Returns the shared junction whose own directory is at a typed path.
 fn junction_at<'a>(cells: &'a Cells, typed: &Path) -> anyhow::Result<&'a pb::Junction> {
-    let (literal, junction) = (admin::from_root(cells, typed)?, cells.junction_of(typed)?);
+    let literal = admin::from_root(cells, typed)?;
+    let junction = cells.junction_of(typed)?;
     let Some(junction) = junction.filter(|it| it.kind() == pb::JunctionKind::Shared) else {
         return Err(cells.absent(format!(
             "{} is not a shared directory: other cells gain a region with `mooseng mirror add DIR --region REGION`, and lose it with `mooseng mirror remove DIR --region REGION`",
@@ -121,7 +122,8 @@ fn junction_at<'a>(cells: &'a Cells, typed: &Path) -> anyhow::Result<&'a pb::Jun
 
 pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
-    let (masters, junction) = (cells.masters(CellId::ROOT), junction_at(&cells, &args.path)?);
+    let masters = cells.masters(CellId::ROOT);
+    let junction = junction_at(&cells, &args.path)?;
     let request = pb::AddMirrorRequest {
         junction: junction.id,
         region: args.region.trim().to_owned(),
@@ -149,10 +151,8 @@ pub(super) fn selected<'a>(
 ) -> anyhow::Result<Option<(&'a pb::Junction, Vec<pb::CellInfo>)>> {
     let found = cells.find(&args.which)?;
     let is_shared = |it: &&pb::Junction| it.kind() == pb::JunctionKind::Shared;
-    let (junction, is_number) = (
-        cells.junction(found).filter(is_shared),
-        args.which.to_str().is_some_and(|it| it.parse::<u16>().is_ok()),
-    );
+    let junction = cells.junction(found).filter(is_shared);
+    let is_number = args.which.to_str().is_some_and(|it| it.parse::<u16>().is_ok());
     if junction.is_none() && args.region.is_none() {
         return Ok(None);
     }
@@ -192,7 +192,8 @@ pub(super) fn remove(
     members: &[pb::CellInfo],
     args: &RemoveArgs,
 ) -> anyhow::Result<()> {
-    let (masters, path) = (cells.masters(CellId::ROOT), &junction.path[..]);
+    let masters = cells.masters(CellId::ROOT);
+    let path = &junction.path[..];
     let is_whole = cells.map.cells.iter().filter(|it| it.junction == junction.id).count() == members.len();
     let request =
         |info: &pb::CellInfo, dry_run| pb::RemoveCellRequest { cell: info.cell, force: args.force, dry_run };

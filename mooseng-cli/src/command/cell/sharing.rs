@@ -56,7 +56,8 @@ impl Sharing {
             })
         };
         let sources: Vec<_> = cell.report.iter().flat_map(|it| &it.sources).filter_map(source).collect();
-        let (report, data) = (leading_report(cell), Completeness::of(cell));
+        let report = leading_report(cell);
+        let data = Completeness::of(cell);
         let state = match report.and_then(|it| it.role.as_ref()) {
             None => "unknown",
             Some(role) if role.stage() != pb::RoleStage::Steady => "leaving",

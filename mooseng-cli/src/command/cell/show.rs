@@ -140,7 +140,8 @@ impl Summary {
         self.inodes.zip(self.used_bytes).map_or_else(
             || "an unknown number of objects".to_owned(),
             |(inodes, bytes)| {
-                let (objects, bytes) = (inodes.saturating_sub(1), output::bytes(bytes));
+                let objects = inodes.saturating_sub(1);
+                let bytes = output::bytes(bytes);
                 format!("{objects} {} ({bytes})", if objects == 1 { "object" } else { "objects" })
             },
         )

@@ -55,9 +55,11 @@ pub(super) fn run(masters: &Masters, command: &CaCommand) -> anyhow::Result<()> 
     match command {
         CaCommand::Show { pem, json } => show(masters, *pem, *json),
         CaCommand::Rotate { cert, key, options } => {
-            let (mut new, mut masters) = (pb::NewAuthority::default(), masters.clone());
+            let mut new = pb::NewAuthority::default();
+            let mut masters = masters.clone();
             if let Some((cert, key)) = cert.as_deref().zip(key.as_deref()) {
-                let (cert, key) = (tls::read_pem(cert)?, tls::read_pem(key)?);
+                let cert = tls::read_pem(cert)?;
+                let key = tls::read_pem(key)?;
                 tls::Authority::import(&cert, &key, tls::now())?;
                 new = pb::NewAuthority { certificate_pem: cert.to_string(), key_pem: key.to_string() };
                 masters = masters.over(mooseng_admin::Transport::EncryptedFrames);

@@ -217,7 +217,8 @@ pub(super) fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let path = output::path(&args.file);
     let file = IdentityFile::load(&args.file)?.with_context(|| format!("{path} does not exist"))?;
     ensure!(!file.chain.is_empty(), "{path} has a key, but no certificate yet");
-    let (identity, now) = (Identity::of(&file.chain).context(path)?, tls::now());
+    let identity = Identity::of(&file.chain).context(path)?;
+    let now = tls::now();
     let subject = &identity.subject;
     let shown = Shown {
         id: identity.node.to_string(),

@@ -158,7 +158,8 @@ impl Printer {
 
     pub(super) fn change(&mut self, change: &Change) -> anyhow::Result<()> {
         let Self::Text(users) = self else { return output::json_line(change) };
-        let (time, user) = (output::time(TimeNs::from_raw(change.time_ns)), users.show(change.author.uid));
+        let time = output::time(TimeNs::from_raw(change.time_ns));
+        let user = users.show(change.author.uid);
         let action = format!("{:?}", change.action).to_lowercase();
         let client = change.author.shown_client();
         output::line(&format!("{time}  {user:<8}  {client:<24}  {action:<11}  {}", change.describe()));
@@ -185,8 +186,10 @@ mod tests {
     #[test]
     fn names_stay_text_and_hidden_ends_of_a_rename_are_marked() {
         let renamed = |path: &'static [u8], new_path: &'static [u8]| {
-            let (action, kind) = (HistoryAction::Rename.into(), FileKind::Directory.raw().into());
-            let (path, new_path) = (path.into(), new_path.into());
+            let action = HistoryAction::Rename.into();
+            let kind = FileKind::Directory.raw().into();
+            let path = path.into();
+            let new_path = new_path.into();
             Change::new(schema::HistoryChange { action, kind, path, new_path, ..Default::default() }, b"/top")
         };
         assert_eq!(renamed(b"/a\n\x1b", b"/\xff").describe(), r"/top/a\x0a\x1b/ -> /top/\xff/");

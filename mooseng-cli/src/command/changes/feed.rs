@@ -68,7 +68,8 @@ impl Feed {
             (Source::Mount(own, inode), Source::Mount(other, known)) if own == other => *inode = *known,
             _ => return false,
         }
-        (self.next, self.since_ns) = (earlier.next, earlier.since_ns);
+        self.next = earlier.next;
+        self.since_ns = earlier.since_ns;
         true
     }
 
@@ -103,7 +104,8 @@ impl Feed {
         let Source::Mount(directory, known) = &mut self.source else { return None };
         let inode = directory.metadata().ok()?.ino();
         known.replace(inode).filter(|earlier| *earlier != inode)?;
-        (self.next, self.since_ns) = (None, SystemClock::default().wall().raw());
+        self.next = None;
+        self.since_ns = SystemClock::default().wall().raw();
         Some(self.since_ns)
     }
 

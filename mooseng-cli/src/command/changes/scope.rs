@@ -50,8 +50,10 @@ impl<'a> Scope<'a> {
             Self::Cluster { target, path } => {
                 let cells = Cells::open(target)?;
                 let feed = |cell| {
-                    let (masters, origin) = (cells.masters(cell), origin(&cells, cell));
-                    let (top, is_silent) = (masters.full_path(b"/"), cells.silent().contains(&cell));
+                    let masters = cells.masters(cell);
+                    let origin = origin(&cells, cell);
+                    let top = masters.full_path(b"/");
+                    let is_silent = cells.silent().contains(&cell);
                     let feed = Feed::new(Source::Leader(masters.into(), origin), &top, path, since_ns);
                     if is_silent && is_mirror(&cells, cell) { feed.unreachable() } else { feed }
                 };

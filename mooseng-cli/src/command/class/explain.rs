@@ -54,7 +54,8 @@ struct Copy {
 pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
     let object = access.object_to_read(&args.path)?;
-    let (inode, masters) = (object.stat.ino(), access.owner(&object)?);
+    let inode = object.stat.ino();
+    let masters = access.owner(&object)?;
     let reply = admin::call_leader(&masters, &pb::ExplainClassRequest { inodes: vec![inode] })?;
     let copy = |it: pb::ChosenServer| Copy {
         copy: it.copy,

@@ -30,7 +30,8 @@ struct Removed<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
-    let (name, dry_run) = (&args.name, args.dry_run);
+    let name = &args.name;
+    let dry_run = args.dry_run;
     let request = pb::RemoveClassRequest { name: name.clone(), dry_run };
     admin::call_leader(&admin::masters(target)?, &request)?;
     if args.json {

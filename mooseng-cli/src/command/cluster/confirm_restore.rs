@@ -34,7 +34,8 @@ struct Confirmed {
 }
 
 pub(super) fn run(target: &Target, args: &ConfirmArgs) -> anyhow::Result<ExitCode> {
-    let (cells, mut held) = (Cells::open(target)?, Confirmed::default());
+    let cells = Cells::open(target)?;
+    let mut held = Confirmed::default();
     let unanswered = cells.each(|masters| {
         let health = admin::call_leader(masters, &pb::ChunkHealthRequest {})?;
         if health.holds_deletions {

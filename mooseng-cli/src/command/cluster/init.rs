@@ -50,7 +50,8 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     if !args.role.contains(&NodeRole::Master) {
         return Err(node::usage("the first machine needs a master: add it to --role"));
     }
-    let (machine, choices) = (Machine::this(), args.security.read()?);
+    let machine = Machine::this();
+    let choices = args.security.read()?;
     let node = args.node.node(&machine, node::roles(&args.role)?, address::own)?;
     let own = &node.master.as_ref().context("the node has no master")?.announced;
     let setup = Setup::open(machine.clone(), "init")?;

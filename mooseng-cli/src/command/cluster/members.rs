@@ -198,7 +198,9 @@ impl Joining<'_> {
                 progress.update(master.applied_index, Some(commit).filter(|commit| *commit < u64::MAX));
                 if due && commit < u64::MAX && !Progress::is_shown() {
                     last_progress = Some(clock.monotonic());
-                    let (name, role, applied) = (&master.name, &master.role, master.applied_index);
+                    let name = &master.name;
+                    let role = &master.role;
+                    let applied = master.applied_index;
                     output::note(&format!("{name}: {role}, applied {applied} of {commit} entries"));
                 }
             }

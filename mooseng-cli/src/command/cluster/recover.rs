@@ -124,7 +124,9 @@ impl PlanReport {
     }
 
     fn warning(&self) -> Vec<String> {
-        let (index, time, names) = (self.last_index, self.time(), self.names());
+        let index = self.last_index;
+        let time = self.time();
+        let names = self.names();
         let mut lines = vec![format!("All changes acknowledged after entry {index} ({time}) will be lost.")];
         let first = self.committed_index + 1;
         if first <= index {

@@ -51,7 +51,8 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
     let mut changes = Vec::new();
     for role in [Role::Client, Role::Chunkserver, Role::Master] {
         let Some(config) = machine.configured(role)? else { continue };
-        let (path, shown) = (machine.config(role), output::path(&machine.config(role)));
+        let path = machine.config(role);
+        let shown = output::path(&machine.config(role));
         let is_ours = config.cluster_id.eq_ignore_ascii_case(&status.cluster_id);
         ensure!(is_ours, "{shown} does not name the cluster {}", status.cluster_id);
         // A removed master's file must keep listing it.

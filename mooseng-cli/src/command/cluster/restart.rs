@@ -206,7 +206,8 @@ impl Rollout {
             anyhow::Ok((snapshot, *committed.entry(masters.cell()).or_insert(index)))
         };
         let (root, index) = observe(&self.masters, status)?;
-        let (mut found, mut marked) = (hazards(&root, index), root.chunks.marked);
+        let mut found = hazards(&root, index);
+        let mut marked = root.chunks.marked;
         let cells = Cells::new(&self.masters, admin::map_after(&self.masters, status)?);
         for masters in cells.covered().into_iter().skip(1).map(|cell| cells.masters(cell)) {
             match admin::quick_status(&masters).and_then(|status| observe(&masters, &status)) {
@@ -226,7 +227,8 @@ impl Rollout {
         if status.leader().is_some_and(|leader| leader.address == remaining[0].address) {
             remaining.rotate_left(1);
         }
-        let (step, clock) = (&mut remaining[0], SystemClock::default());
+        let step = &mut remaining[0];
+        let clock = SystemClock::default();
         step.version = self.restart(step, timeout)?;
         // Only the absence of a chunkserver costs copies.
         let lag = if step.role == "master" { Duration::ZERO } else { ASSESSMENT_LAG };
@@ -267,7 +269,8 @@ impl Rollout {
     fn wait_for_health(&self, limit: Duration, lag: Duration) -> anyhow::Result<()> {
         let clock = SystemClock::default();
         let progress = output::Progress::new("waiting for the cluster", "checks");
-        let (mut committed, mut healthy_since) = (BTreeMap::new(), None);
+        let mut committed = BTreeMap::new();
+        let mut healthy_since = None;
         loop {
             let checked = admin::cluster_status(&self.masters).and_then(|status| {
                 let (mut found, marked) = self.assess(&status, &mut committed)?;

@@ -35,7 +35,8 @@ pub(super) fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     let policy = file.policy.filter(|it| !it.record.is_empty());
     let policy = policy
         .with_context(|| format!("{shown} has no policy record: use the identity file of a chunkserver"))?;
-    let (clock, mut reinstated) = (SystemClock::default(), false);
+    let clock = SystemClock::default();
+    let mut reinstated = false;
     loop {
         match FrameStream::send_record(&args.to, &tls::unverified_client_config(), &policy, TIMEOUT) {
             Ok(()) if clock.monotonic() < TIMEOUT => reinstated = true,

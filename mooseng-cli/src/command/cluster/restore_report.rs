@@ -129,10 +129,11 @@ fn print_files(files: &mut Vec<Entry>) -> anyhow::Result<()> {
 }
 
 fn gather(cells: &Cells, wait: Duration, extent: Extent, sink: Sink) -> anyhow::Result<Summary> {
-    let (clock, mut summary) =
-        (SystemClock::default(), Summary { unknown_bytes: Some(0), ..Summary::default() });
+    let clock = SystemClock::default();
+    let mut summary = Summary { unknown_bytes: Some(0), ..Summary::default() };
     let unanswered = cells.each(|masters| {
-        let (mut status, mut progress) = (page(masters, RestoreList::None, 0)?, None);
+        let mut status = page(masters, RestoreList::None, 0)?;
+        let mut progress = None;
         if !status.was_restored {
             return Ok(());
         }
@@ -144,7 +145,8 @@ fn gather(cells: &Cells, wait: Duration, extent: Extent, sink: Sink) -> anyhow::
         drop(progress);
         summary.cells.push(masters.cell().raw());
         summary.absent_servers.extend(status.absent_servers);
-        let (region, before) = (region_among_several(&cells.map, masters.cell()), summary.missing_files);
+        let region = region_among_several(&cells.map, masters.cell());
+        let before = summary.missing_files;
         summary.add_files(masters, region, extent, sink)?;
         summary.missing_in_regions += region.map_or(0, |_| summary.missing_files - before);
         summary.add_unknown(masters, status.unknown_chunks)
@@ -182,7 +184,8 @@ impl Summary {
         ];
         for (list, state, count) in lists {
             let first = RestoreReportRequest { list: list.into(), ..Default::default() };
-            let (mut next, mut batch) = (Some(first), Vec::new());
+            let mut next = Some(first);
+            let mut batch = Vec::new();
             while let Some(request) = next {
                 let reply = admin::call_leader(masters, &request)?;
                 // A leader that was elected meanwhile has not counted yet.
@@ -195,11 +198,13 @@ impl Summary {
                         batch.push(inode);
                     }
                 }
-                let (after, after_holder) = (reply.next, reply.next_holder);
+                let after = reply.next;
+                let after_holder = reply.next_holder;
                 next = (after != 0).then_some(RestoreReportRequest { after, after_holder, ..request });
                 self.more_files |= next.take_if(|_| *count >= extent.counted).is_some();
                 if next.is_none() || batch.len() >= BATCH {
-                    let (names, cell) = (admin::find_names(masters, batch.drain(..))?, masters.cell().raw());
+                    let names = admin::find_names(masters, batch.drain(..))?;
+                    let cell = masters.cell().raw();
                     self.files.extend(names.into_iter().map(|(inode, file)| Entry {
                         state,
                         cell,
@@ -216,11 +221,13 @@ impl Summary {
 
     /// Has the chunkservers measure a sample of a cell's chunks that belong to no file.
     fn add_unknown(&mut self, masters: &Masters, chunks: u64) -> anyhow::Result<()> {
-        let (mut next, mut sampled, mut by_server) =
-            (Some(0), 0, BTreeMap::<String, Vec<pb::PartRef>>::new());
+        let mut next = Some(0);
+        let mut sampled = 0;
+        let mut by_server = BTreeMap::<String, Vec<pb::PartRef>>::new();
         while let Some(after) = next {
             let reply = page(masters, RestoreList::Unknown, after)?;
-            (next, sampled) = (Some(reply.next).filter(|next| *next != 0), sampled + reply.sampled_chunks);
+            next = Some(reply.next).filter(|next| *next != 0);
+            sampled = sampled + reply.sampled_chunks;
             reply.sample.into_iter().for_each(|it| by_server.entry(it.address).or_default().extend(it.copy));
         }
         let lengths = admin::in_parallel(&Vec::from_iter(by_server), |(address, copies)| {
@@ -247,8 +254,8 @@ impl Summary {
         if self.cells.is_empty() {
             return self.unanswered.clone().unwrap_or_else(|| "the metadata has not been restored".into());
         }
-        let (least, about) =
-            (if self.more_files { "at least " } else { "" }, if self.estimated { "about " } else { "" });
+        let least = if self.more_files { "at least " } else { "" };
+        let about = if self.estimated { "about " } else { "" };
         let size =
             self.unknown_bytes.map_or("size unknown, because a chunkserver did not answer".into(), |bytes| {
                 format!("{about}{} with all copies", output::bytes(bytes))

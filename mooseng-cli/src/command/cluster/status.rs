@@ -68,9 +68,10 @@ fn print(status: &ClusterStatus, scope: &str) {
                 output::or_dash(s.disks),
                 if s.disks_failed > Some(0) { " (failed!)" } else { "" }
             );
-            let (free, total) =
-                (output::bytes_or_dash(s.usable_bytes()), output::bytes_or_dash(s.total_bytes));
-            let (copies, labels) = (output::or_dash(s.chunks), s.labels.join(","));
+            let free = output::bytes_or_dash(s.usable_bytes());
+            let total = output::bytes_or_dash(s.total_bytes);
+            let copies = output::or_dash(s.chunks);
+            let labels = s.labels.join(",");
             let region = output::name(&s.region);
             vec![
                 output::name(&s.name),

@@ -121,7 +121,8 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
             }
         }
         None => {
-            let (roles, ttl) = (args.roles()?, args.ttl.unwrap_or(DEFAULT_TTL));
+            let roles = args.roles()?;
+            let ttl = args.ttl.unwrap_or(DEFAULT_TTL);
             let export = args.scope(&masters)?;
             let limits = pb::CreateJoinTokenRequest {
                 ttl_s: ttl.as_secs(),
@@ -161,7 +162,8 @@ fn join_hint(roles: &[&str]) -> String {
 /// Finds all masters, and checks that they know tokens.
 fn connect(masters: &Masters) -> anyhow::Result<(Masters, ClusterStatus)> {
     let status = admin::cluster_status(masters)?;
-    let (level, needed) = (status.level, FormatVersion::OPERATIONS);
+    let level = status.level;
+    let needed = FormatVersion::OPERATIONS;
     if status.leader().is_some() && level < needed.raw().into() {
         bail!(
             "the cluster is at format version {level}, join tokens need format version {needed}: upgrade all nodes, then run `mooseng cluster upgrade`"
@@ -183,7 +185,8 @@ fn create(
     roles: Roles,
     limits: pb::CreateJoinTokenRequest,
 ) -> anyhow::Result<NewToken> {
-    let ((masters, cluster), id) = (connect(masters)?, SystemEntropy.next_u64());
+    let (masters, cluster) = connect(masters)?;
+    let id = SystemEntropy.next_u64();
     let status =
         admin::call_leader(&masters, &pb::CreateJoinTokenRequest { id, roles: roles.to_wire(), ..limits })?;
     let mut members: Vec<_> = cluster.masters.iter().filter(|master| master.role != "removed").collect();
@@ -234,7 +237,8 @@ fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
     }
     let row = |it: &TokenStatus| {
         let hosts: Vec<String> = it.hosts.iter().map(|host| output::name(host)).collect();
-        let (uses, expires) = (format!("{}/{}", it.uses, it.uses_max), TimeNs::from_raw(it.expires_ns));
+        let uses = format!("{}/{}", it.uses, it.uses_max);
+        let expires = TimeNs::from_raw(it.expires_ns);
         vec![
             it.id.clone(),
             it.state.clone(),

@@ -68,9 +68,11 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
 /// Prints one member's conflicts, page by page.
 fn list(cells: &Cells, masters: &Masters, path: Option<&Located<'_>>, json: bool) -> anyhow::Result<()> {
     let cell = masters.cell();
-    let (Some(junction), Some(info)) = (cells.junction(cell), cells.info(cell)) else { return Ok(()) };
+    let Some(junction) = cells.junction(cell) else { return Ok(()) };
+    let Some(info) = cells.info(cell) else { return Ok(()) };
     let below = path.map(|it| it.below(junction).to_vec()).unwrap_or_default();
-    let (mut request, mut count) = (pb::ListConflictsRequest { path: below.into(), ..Default::default() }, 0);
+    let mut request = pb::ListConflictsRequest { path: below.into(), ..Default::default() };
+    let mut count = 0;
     loop {
         let mut page = admin::call_leader(masters, &request)?;
         page.conflicts.sort_by(|one, other| one.path.cmp(&other.path));

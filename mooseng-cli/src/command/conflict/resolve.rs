@@ -57,7 +57,8 @@ pub(super) fn run(target: &Target, args: &ResolveArgs) -> anyhow::Result<()> {
         let request = pb::ListConflictsRequest { path: below.into(), exact: true, ..Default::default() };
         admin::call_leader(&masters, &request).map(|mut reply| reply.conflicts.pop())
     };
-    let (literal, unescaped) = (path.below(junction), output::unescape(path.below(junction)));
+    let literal = path.below(junction);
+    let unescaped = output::unescape(path.below(junction));
     let found = match find(literal.to_vec())? {
         None if unescaped != literal => find(unescaped)?,
         found => found,

@@ -52,7 +52,8 @@ pub(super) fn print(target: &Target, args: &SecretArgs) -> Result<()> {
 
 /// Returns the export of the directory, and creates it if it is missing.
 fn export(masters: &Masters, cells: &Cells, args: &SecretArgs) -> Result<Export> {
-    let (name, path) = (&args.export, admin::from_root(cells, &args.path)?);
+    let name = &args.export;
+    let path = admin::from_root(cells, &args.path)?;
     ensure!(
         cells.junction_at(&path).is_none_or(|it| it.primary != 0),
         "a shared directory has neither quotas nor snapshots: choose another directory"
@@ -75,7 +76,8 @@ fn export(masters: &Masters, cells: &Cells, args: &SecretArgs) -> Result<Export>
 }
 
 fn issue(masters: &Masters, export: &Export, role: Role, holder: &str) -> Result<IdentityFile> {
-    let (name, role) = (format!("{}-{holder}", export.name), role.name().into());
+    let name = format!("{}-{holder}", export.name);
+    let role = role.name().into();
     let request = pb::IssueCertificateRequest { name, role, export: export.id.raw(), ..Default::default() };
     Ok(issue_in_memory(masters, request, "")?.0)
 }

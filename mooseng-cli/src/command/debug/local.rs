@@ -68,7 +68,8 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
     if !found.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
-    let (mut file, mut content) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut content = Vec::new();
     let start = file.seek(SeekFrom::Start(found.len().saturating_sub(TAIL_BYTES)))?;
     file.take(TAIL_BYTES).read_to_end(&mut content)?;
     if start > 0 {

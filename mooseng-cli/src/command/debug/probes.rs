@@ -78,10 +78,8 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
     silent.iter().for_each(|it| bundle.missed(&format!("the state of {}", it.name), "it does not reply"));
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
     let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
-    let (program, key_file) = (
-        std::env::current_exe()?,
-        target.key_file.clone().or(in_data.filter(|_| target.cert_file.is_none())),
-    );
+    let program = std::env::current_exe()?;
+    let key_file = target.key_file.clone().or(in_data.filter(|_| target.cert_file.is_none()));
     let query = |words: &str| {
         let mut command = Command::new(&program);
         command.args(words.split(' ')).arg("--json").env("MOOSENG_MASTER", masters.join(","));
@@ -98,7 +96,8 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
 impl Probe {
     fn start(name: String, mut command: Command) -> io::Result<Self> {
         let buffer = || memfd_create("output", MemfdFlags::CLOEXEC).map(File::from);
-        let (stdout, stderr) = (buffer()?, buffer()?);
+        let stdout = buffer()?;
+        let stderr = buffer()?;
         let child =
             command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).spawn()?;
         Ok(Self { name, child, stdout, stderr })

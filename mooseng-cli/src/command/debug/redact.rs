@@ -10,8 +10,10 @@ const SECRET_NAMES: [&str; 3] = ["token", "secret", "password"];
 
 /// Replaces each key, join token, bearer token and secret value.
 pub(super) fn redact(text: &str) -> String {
-    let (bytes, mut clean) = (text.as_bytes(), String::with_capacity(text.len()));
-    let (mut at, mut copied) = (0, 0);
+    let bytes = text.as_bytes();
+    let mut clean = String::with_capacity(text.len());
+    let mut at = 0;
+    let mut copied = 0;
     while at < bytes.len() {
         let digits = count(&bytes[at..], |byte| byte.is_ascii_hexdigit());
         let found = if digits >= KEY_DIGITS { Some((0, digits)) } else { secret_value(&bytes[at..]) };
@@ -52,7 +54,8 @@ mod tests {
 
     #[test]
     fn secrets_go_and_everything_else_stays() {
-        let (key, id) = ("5A".repeat(32), "5a".repeat(16));
+        let key = "5A".repeat(32);
+        let id = "5a".repeat(16);
         for (text, wanted) in [
             (format!("é {key}é {id}"), format!("é [redacted]é {id}")),
             (format!("# was{key}"), "# was[redacted]".into()),

@@ -59,7 +59,8 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         return Ok(ExitCode::SUCCESS);
     }
     let Disk { name, disk: path, .. } = &disk;
-    let (name, shown) = (output::name(name), output::name(path));
+    let name = output::name(name);
+    let shown = output::name(path);
     match () {
         () if args.dry_run => {
             let others = disks(&masters, server)?;
@@ -86,8 +87,10 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
 
 /// Waits until the disk is safe to pull.
 pub(super) fn wait(query: impl Fn() -> anyhow::Result<Disk>) -> anyhow::Result<Disk> {
-    let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
-    let (mut first, mut unchanged) = (None, (0, 0));
+    let clock = SystemClock::default();
+    let mut progress = Progress::new("draining", "copies");
+    let mut first = None;
+    let mut unchanged = (0, 0);
     loop {
         let disk = query()?;
         if disk.state != "draining" {

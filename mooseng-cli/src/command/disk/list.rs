@@ -47,7 +47,8 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
         words => words.iter().map(|word| status.find_server(word)).collect::<Result<_, _>>()?,
     };
     servers.sort_by_key(|server| (&server.name, server.id));
-    let (mut all, mut failed) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut failed = Vec::new();
     for reply in admin::in_parallel(&servers, |server| disks(&masters, server)) {
         match reply {
             Ok(disks) => all.extend(disks),

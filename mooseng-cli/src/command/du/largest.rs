@@ -33,7 +33,8 @@ pub(super) fn entries<'a>(
     args: &'a DuArgs,
     skipped: &mut Skipped,
 ) -> Result<Vec<(Totals, Object)>> {
-    let (source, silent) = (access.source(directory)?, access.silent_below(directory)?);
+    let source = access.source(directory)?;
+    let silent = access.silent_below(directory)?;
     let cell = |it: &Object| InodeId::from_raw(it.stat.ino()).cell();
     let is_wanted = |it: &Object| {
         it.stat.device() == directory.stat.device() && (!args.one_cell || cell(it) == cell(directory))

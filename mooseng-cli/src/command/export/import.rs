@@ -71,7 +71,8 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
     let (lines, mut warnings) = parse::parse(&text, &mut crate::accounts::System::default())
         .map_err(|errors| refusal(&shown, &errors))?;
     let masters = admin::masters(target)?;
-    let (cells, existing) = (Cells::of(&masters)?, list::fetch(&masters)?.0);
+    let cells = Cells::of(&masters)?;
+    let existing = list::fetch(&masters)?.0;
     let mut planned = plan::exports(&lines, &mut warnings);
     plan::name(&mut planned, &existing, &mut |it| {
         matches!(directory::state(&cells, it), Ok(State::InPlace) | Err(_))
@@ -137,7 +138,8 @@ fn refusal(file: &str, errors: &[Remark]) -> anyhow::Error {
 
 fn check_limits(planned: &[Planned], existing: &[Export]) -> anyhow::Result<()> {
     let all = || existing.iter().chain(new_exports(planned));
-    let (exports, networks) = (all().count(), all().map(|export| export.networks.len()).sum::<usize>());
+    let exports = all().count();
+    let networks = all().map(|export| export.networks.len()).sum::<usize>();
     ensure!(
         exports <= EXPORTS_MAX && networks <= EXPORT_NETWORKS_TOTAL_MAX,
         "nothing was imported: the cluster would have {exports} exports with {networks} networks, and the limits are {EXPORTS_MAX} and {EXPORT_NETWORKS_TOTAL_MAX}: combine addresses into larger networks"

@@ -44,7 +44,8 @@ pub(crate) fn fetch(masters: &Masters) -> anyhow::Result<(Vec<Export>, bool)> {
 
 pub(super) fn run(masters: &Masters, args: &ListArgs) -> anyhow::Result<()> {
     let (exports, is_revoked) = fetch(masters)?;
-    let (cells, client_key) = (Cells::of(masters)?, if is_revoked { "revoked" } else { "active" });
+    let cells = Cells::of(masters)?;
+    let client_key = if is_revoked { "revoked" } else { "active" };
     let mut listing = Listing { client_key, exports: Vec::new() };
     let mut rows = vec![
         [CLIENT_KEY_NAME, "/", "writable", "none", "any address", client_key].map(String::from).to_vec(),

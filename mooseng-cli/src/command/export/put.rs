@@ -116,10 +116,12 @@ impl Options {
 }
 
 pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
-    let (name, dry_run) = (&args.name, args.options.dry_run);
+    let name = &args.name;
+    let dry_run = args.options.dry_run;
     let mut export = Export::new(name, b"/", InodeId::ROOT);
     args.options.apply(&mut export)?;
-    let (masters, cells) = (admin::masters(target)?, Cells::open(target)?);
+    let masters = admin::masters(target)?;
+    let cells = Cells::open(target)?;
     let taken = list::fetch(&masters)?.0.into_iter().find(|it| it.name.eq_ignore_ascii_case(name));
     if let Some(Export { name, .. }) = taken {
         anyhow::bail!(
@@ -155,7 +157,8 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
 }
 
 pub(super) fn change(masters: &Masters, args: &ChangeArgs) -> anyhow::Result<()> {
-    let (name, dry_run) = (&args.name, args.options.dry_run);
+    let name = &args.name;
+    let dry_run = args.options.dry_run;
     Export::check_name(name).map_err(|error| Exit::Usage.error(error.into()))?;
     let old = list::fetch(masters)?.0.into_iter().find(|it| it.name == *name);
     let old = old.with_context(|| format!("there is no export {name}: see `mooseng export list`"))?;
@@ -202,7 +205,8 @@ pub(super) fn create_with_credential(
     path: &Path,
 ) -> anyhow::Result<(Export, Certificate)> {
     let export = send(masters, export, false)?;
-    let (name, role) = (export.name.clone(), "client".into());
+    let name = export.name.clone();
+    let role = "client".into();
     let request = pb::IssueCertificateRequest { name, role, export: export.id.raw(), ..Default::default() };
     match file::issue_to(masters, request, "", path) {
         Ok(certificate) => Ok((export, certificate)),

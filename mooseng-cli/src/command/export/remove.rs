@@ -35,7 +35,8 @@ struct Removed<'a> {
 }
 
 pub(super) fn run(masters: &Masters, args: &RemoveArgs) -> anyhow::Result<()> {
-    let (name, is_key) = (&args.name, args.name == CLIENT_KEY_NAME);
+    let name = &args.name;
+    let is_key = args.name == CLIENT_KEY_NAME;
     let remove = |dry_run| match is_key {
         true => {
             security::change(masters, Change::RevokeKey(pb::SharedKey::Client.into()), args.force, dry_run)

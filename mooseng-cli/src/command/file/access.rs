@@ -158,7 +158,8 @@ impl<'a> Access<'a> {
 
     /// Lists the chunks of a file.
     pub(crate) fn chunks(&self, file: &Object) -> anyhow::Result<Vec<Chunk>> {
-        let (mut chunks, mut from_index) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut from_index = 0;
         loop {
             let request = pb::ListChunksRequest { inode: file.stat.ino(), from_index, ..Default::default() };
             let page = self.ask(file, &FileRequest::Chunks { from_index }, &request)?;

@@ -69,7 +69,8 @@ impl<'a> Assignment<'a> {
 
     /// An administrator needs only one request for each resulting class.
     fn apply_in_cell(&mut self, objects: &[Object]) -> Result<()> {
-        let (masters, root) = (self.access.owner(&objects[0])?, self.access.cells()?.masters(CellId::ROOT));
+        let masters = self.access.owner(&objects[0])?;
+        let root = self.access.cells()?.masters(CellId::ROOT);
         let classes = admin::call_leader(&root, &pb::ListClassesRequest::default())?.classes;
         let retention_s = |name: &str| {
             let mut known = classes.iter().filter_map(|status| status.class.as_ref());
@@ -84,7 +85,8 @@ impl<'a> Assignment<'a> {
             groups.entry(self.name(retention_s(&object.class).unwrap_or(0))).or_default().push(object.inode);
         }
         for (name, inodes) in groups {
-            let (count, dry_run) = (u32::try_from(inodes.len())?, self.dry_run);
+            let count = u32::try_from(inodes.len())?;
+            let dry_run = self.dry_run;
             // Only the root cell derives classes.
             if masters.cell() != CellId::ROOT && name != self.class && retention_s(&name).is_none() {
                 if dry_run {

@@ -106,7 +106,9 @@ pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCod
 /// Shows only unhealthy chunks, and of a directory only the unhealthy files. Exits with 1 if there are any.
 pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
-    let (mut all_healthy, mut is_counting, mut skipped) = (true, false, Skipped::default());
+    let mut all_healthy = true;
+    let mut is_counting = false;
+    let mut skipped = Skipped::default();
     for path in &args.paths {
         let object = access.object_to_read(path)?;
         if object.stat.is_dir() {
@@ -130,7 +132,9 @@ pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCo
 }
 
 fn check_tree(access: &Access<'_>, root: &Object, json: bool) -> anyhow::Result<TreeReport> {
-    let (mut files, mut unhealthy_files, mut skipped) = (0, 0, Skipped::default());
+    let mut files = 0;
+    let mut unhealthy_files = 0;
+    let mut skipped = Skipped::default();
     walk(access, root, "checking", &mut skipped, |batch, skipped| {
         let regular: Vec<&Object> = batch.iter().filter(|it| it.stat.is_file()).collect();
         for file in in_parallel(&regular, |object| File::query(access, object)) {
@@ -143,7 +147,8 @@ fn check_tree(access: &Access<'_>, root: &Object, json: bool) -> anyhow::Result<
         }
         Ok(())
     })?;
-    let (path, skipped) = (output::json_path(&root.path), skipped.0);
+    let path = output::json_path(&root.path);
+    let skipped = skipped.0;
     let report =
         TreeReport { path, healthy: unhealthy_files + skipped == 0, files, unhealthy_files, skipped };
     if json {
@@ -160,7 +165,8 @@ fn show(chunks: &mut dyn Iterator<Item = &Chunk>) {
     let row = |chunk: &Chunk| {
         let conditions = if chunk.is_healthy() { "healthy".to_owned() } else { chunk.conditions.join(", ") };
         let number = format!("{:#x}", chunk.chunk);
-        let (index, version) = (chunk.index.to_string(), chunk.version.to_string());
+        let index = chunk.index.to_string();
+        let version = chunk.version.to_string();
         vec![index, number, version, chunk.count(), conditions, chunk.format_copies()]
     };
     let rows: Vec<Vec<String>> = chunks.map(row).collect();

@@ -68,7 +68,8 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
         }
     }
     if let Some((class, done)) = args.set.as_ref().zip(assignment.filter(|it| it.objects > 0)) {
-        let (Assignment { objects, changed, retained, .. }, dry_run) = (done, args.dry_run);
+        let Assignment { objects, changed, retained, .. } = done;
+        let dry_run = args.dry_run;
         if args.json {
             output::json_line(&Changed { schema: 1, class, dry_run, objects, changed, retained })?;
         } else {

@@ -43,7 +43,8 @@ pub(super) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
     let roots =
         args.paths.iter().map(|path| access.object_to_read(path)).collect::<anyhow::Result<Vec<_>>>()?;
-    let (mut skipped, mut rows) = (Skipped::default(), Vec::new());
+    let mut skipped = Skipped::default();
+    let mut rows = Vec::new();
     for root in &roots {
         let it = measure(&access, root)?;
         skipped.0 += it.skipped;
@@ -63,7 +64,8 @@ pub(super) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
 
 fn measure(access: &Access<'_>, root: &Object) -> anyhow::Result<Usage> {
     let mut usage = Usage { path: output::json_path(&root.path), ..Usage::default() };
-    let (mut skipped, mut linked) = (Skipped::default(), HashSet::new());
+    let mut skipped = Skipped::default();
+    let mut linked = HashSet::new();
     walk(access, root, "measuring", &mut skipped, |batch, skipped| {
         let mut files = Vec::new();
         for it in batch {

@@ -58,7 +58,8 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
             output::line(&format!("{}: {verdict}", output::printable(&file.path)));
         }
         for chunk in bad {
-            let (force, dry_run) = (args.force, args.dry_run);
+            let force = args.force;
+            let dry_run = args.dry_run;
             let (chunkserver, message) = match access.rescue(&object, chunk, force, dry_run) {
                 Ok(reply) => {
                     let server = chunk.copies.iter().find(|copy| copy.server == reply.server);

@@ -57,11 +57,14 @@ pub(crate) fn walk(
     skipped: &mut Skipped,
     mut visit: impl FnMut(&[Object], &mut Skipped) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let (silent, source) = (&access.silent_below(root)?[..], access.source(root)?);
-    let (total, has_ended) = (OnceLock::new(), AtomicBool::new(false));
+    let silent = &access.silent_below(root)?[..];
+    let source = access.source(root)?;
+    let total = OnceLock::new();
+    let has_ended = AtomicBool::new(false);
     let mut run = || {
         let mut progress = Progress::new(&format!("{label} {}", output::path(&root.path)), "objects");
-        let (mut tree, mut done) = (Tree::below(source, root, silent).peekable(), 0);
+        let mut tree = Tree::below(source, root, silent).peekable();
+        let mut done = 0;
         while tree.peek().is_some() {
             let found = tree.by_ref().take(BATCH).filter_map(|found| skipped.filter(found).transpose());
             let batch = found.collect::<anyhow::Result<Vec<Object>>>()?;

@@ -29,7 +29,8 @@ pub(super) fn led_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
 
 /// Checks every cell. Returns notes on those that lose a voter.
 pub(super) fn check(cells: &Cells, host: &Selection) -> anyhow::Result<Vec<String>> {
-    let (root, mut notes) = (led_status(&cells.chosen())?, Vec::new());
+    let root = led_status(&cells.chosen())?;
+    let mut notes = Vec::new();
     check_whole_processes(&cells.chosen(), &root, host)?;
     for masters in cells.covered().into_iter().map(|cell| cells.masters(cell)) {
         notes.extend(check_voters(&masters, &led_status(&masters)?, host)?);
@@ -88,7 +89,8 @@ fn check_voters(
 ) -> anyhow::Result<Option<String>> {
     let (leaving, staying): (Vec<_>, Vec<_>) =
         status.masters.iter().filter(|it| it.voter).partition(|it| host.has(Role::Master, it.id));
-    let (cell, voters) = (masters.cell_name(), staying.len());
+    let cell = masters.cell_name();
+    let voters = staying.len();
     let remedy = match masters.cell().raw() {
         0 => "join another master".to_owned(),
         number => format!("add a voter with `mooseng --cell {number} cluster add-master NAME`"),

@@ -53,7 +53,8 @@ struct Report<'a> {
 pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
     let masters = admin::masters(target)?;
     let masters = admin::with_discovered(masters.clone(), &led_status(&masters)?);
-    let (status, policy) = (led_status(&masters)?, security::status(&masters)?);
+    let status = led_status(&masters)?;
+    let policy = security::status(&masters)?;
     let certificates = if policy.is_available { security::certificates(&masters)? } else { Vec::new() };
     let mut host = Selection::of(&args.names, &Daemon::all(&status, &certificates), &certificates)?;
     let cells = Cells::of(&masters)?;

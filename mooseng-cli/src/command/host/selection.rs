@@ -119,7 +119,8 @@ fn daemons_of<'a>(all: &'a [Daemon], word: &str) -> anyhow::Result<Vec<&'a Daemo
 
 impl Selection {
     pub(super) fn of(words: &[String], all: &[Daemon], certificates: &[Certificate]) -> anyhow::Result<Self> {
-        let (mut leaving, mut by_id) = (Vec::new(), Vec::new());
+        let mut leaving = Vec::new();
+        let mut by_id = Vec::new();
         for word in words {
             if let Some(digits) = word.strip_prefix("id:") {
                 let found: Vec<_> = certificates
@@ -208,10 +209,12 @@ mod tests {
 
     /// Host N has a master, a chunkserver, and the certificates `masterN`, `chunkserverN` and `clientN`.
     fn cluster(hosts: [&str; 2]) -> (Vec<Daemon>, Vec<Certificate>) {
-        let (mut daemons, mut certificates) = (Vec::new(), Vec::new());
+        let mut daemons = Vec::new();
+        let mut certificates = Vec::new();
         for (id, host) in (1..).zip(hosts) {
             for (port, role) in (1..).zip(["master", "chunkserver", "client"]) {
-                let (certificate, address) = (format!("{role}{id}"), format!("10.0.0.{id}:{port}"));
+                let certificate = format!("{role}{id}");
+                let address = format!("10.0.0.{id}:{port}");
                 certificates.push(Certificate {
                     id: certificate.clone(),
                     name: host.into(),

@@ -93,7 +93,8 @@ pub(super) fn add(
     AddArgs { which, masters: voters, settings }: &AddArgs,
 ) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
-    let (masters, junction) = (cells.masters(CellId::ROOT), junction_at(&cells, &which.path)?);
+    let masters = cells.masters(CellId::ROOT);
+    let junction = junction_at(&cells, &which.path)?;
     let request = pb::AddMirrorRequest {
         junction: junction.id,
         region: which.region.trim().to_owned(),
@@ -154,7 +155,8 @@ pub(super) fn set(target: &Target, SetArgs { which, settings }: &SetArgs) -> any
 
 pub(super) fn remove(target: &Target, RemoveArgs { which, force, yes }: &RemoveArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
-    let (masters, (junction, info)) = (cells.masters(CellId::ROOT), which.find(&cells)?);
+    let masters = cells.masters(CellId::ROOT);
+    let (junction, info) = which.find(&cells)?;
     ensure!(
         junction.primary != info.cell,
         "the cell in that region is the primary of {}: promote a mirror first, or remove all mirrors and then use `mooseng cell remove DIR`",

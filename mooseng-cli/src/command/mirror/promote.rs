@@ -48,10 +48,12 @@ struct Promoted<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &PromoteArgs) -> anyhow::Result<()> {
-    let (cells, which) = (Cells::open(target)?, &args.which);
+    let cells = Cells::open(target)?;
+    let which = &args.which;
     let (junction, info) = which.find(&cells)?;
     let of = |cell: u32| Ok::<_, anyhow::Error>(cells.masters(CellId::from_raw(cell.try_into()?)));
-    let (mirror, primary) = (of(info.cell)?, of(junction.primary)?);
+    let mirror = of(info.cell)?;
+    let primary = of(junction.primary)?;
     let request = |dry_run| pb::PromoteRequest { cell: info.cell, force: args.force, dry_run };
     let title = format!("the cell in {}", output::printable(&info.region));
 
@@ -142,7 +144,8 @@ fn confirm(title: &str, reply: &pb::PromoteReply, is_json: bool) -> anyhow::Resu
 
 /// Repeats `is_done` until it holds. Returns false after [`TIMEOUT`].
 fn poll(label: &str, mut is_done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<bool> {
-    let (clock, _progress) = (SystemClock::default(), Progress::new(label, ""));
+    let clock = SystemClock::default();
+    let _progress = Progress::new(label, "");
     while !is_done()? {
         if clock.monotonic() >= TIMEOUT {
             return Ok(false);

@@ -26,7 +26,8 @@ pub(crate) struct PrivateMount(File);
 
 impl PrivateMount {
     pub(crate) fn start(target: &Target, access: Access) -> Result<Self> {
-        let (directory, mut source) = (tempfile::tempdir()?, ":/".to_owned());
+        let directory = tempfile::tempdir()?;
+        let mut source = ":/".to_owned();
         // Dropping a temporary directory would remove everything below it, so it is removed as an empty one.
         let point = directory.keep();
         let mounted = select_cluster(target, &mut source).and_then(|mut options| {

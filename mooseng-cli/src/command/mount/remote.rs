@@ -20,9 +20,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Syncs the mount, waits for every replica of the cells at or below `path`, and returns the mount point.
 pub(super) fn sync(target: &Target, path: &Path, timeout: Option<Duration>) -> anyhow::Result<PathBuf> {
-    let (masters, path) = (admin::masters(target)?, path.to_owned());
+    let masters = admin::masters(target)?;
+    let path = path.to_owned();
     let step = Arc::new(Mutex::new(String::new()));
-    let ((sender, outcome), shared) = (sync_channel(1), Arc::clone(&step));
+    let (sender, outcome) = sync_channel(1);
+    let shared = Arc::clone(&step);
     // The timeout also covers system calls on a stalled mount.
     std::thread::Builder::new().name("sync".into()).spawn(move || {
         let progress = Progress::new("syncing", "");
@@ -55,7 +57,9 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
         sources(&cells, path)?.into_iter().map(|cell| (cell, pb::AwaitRoundRequest::default())).collect();
     let mut has_warned = false;
     loop {
-        let (mut left, mut regions, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut regions = Vec::new();
+        let mut problems = Vec::new();
         for (cell, request) in waits {
             let source = cells.masters(cell);
             let reply = admin::call_leader(&source, &request)?;

@@ -44,9 +44,11 @@ pub(crate) fn run(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     if paths.is_empty() {
         output::note("this machine has no MooseNG mount");
     }
-    let (mut mounts, mut failures) = (Vec::new(), Vec::new());
+    let mut mounts = Vec::new();
+    let mut failures = Vec::new();
     for path in paths {
-        let (shown, upgraded) = (output::path(&path), mooseng_client::upgrade_mount(&path));
+        let shown = output::path(&path);
+        let upgraded = mooseng_client::upgrade_mount(&path);
         match &upgraded {
             Ok(_) if args.json => {}
             Ok(version) => output::line(&format!("{shown} now runs {}", version.escape_debug())),
@@ -55,7 +57,8 @@ pub(crate) fn run(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
             }
             Err(error) => failures.push(format!("{shown} was not upgraded: {error}")),
         }
-        let (path, error) = (output::json_path(&path), upgraded.as_ref().err().map(ToString::to_string));
+        let path = output::json_path(&path);
+        let error = upgraded.as_ref().err().map(ToString::to_string);
         mounts.push(Outcome { path, ok: error.is_none(), version: upgraded.ok(), error });
     }
     if args.json {

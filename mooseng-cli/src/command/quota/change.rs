@@ -94,7 +94,8 @@ fn send(
     args: &AccountArgs,
     limits: schema::SetQuotaRequest,
 ) -> anyhow::Result<(String, pb::SetQuotaReply)> {
-    let (cells, owner) = (Cells::open(target)?, args.user.or(args.group));
+    let cells = Cells::open(target)?;
+    let owner = args.user.or(args.group);
     let (masters, path) =
         args.path.as_ref().map_or_else(|| Ok((cells.chosen(), Vec::new())), |path| cells.place(path))?;
     let name = match owner {

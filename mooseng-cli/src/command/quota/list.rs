@@ -47,8 +47,8 @@ pub(crate) struct Row {
 
 impl Row {
     pub(crate) fn new((it, counts): &Listed) -> Self {
-        let ([used, soft, hard], account) =
-            ([it.used, it.soft, it.hard].map(quota::amount), it.account.unwrap_or_default());
+        let [used, soft, hard] = [it.used, it.soft, it.hard].map(quota::amount);
+        let account = it.account.unwrap_or_default();
         let limit = |limit: u64| (limit != UNLIMITED).then_some(limit);
         Self {
             kind: match account.kind() {
@@ -98,7 +98,8 @@ pub(crate) fn listed(schema::QuotasReply { quotas, counting_allocated }: schema:
 }
 
 fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
-    let (id, mut after) = (|it: &pb::QuotaStatus| it.account.unwrap_or_default().id, None);
+    let id = |it: &pb::QuotaStatus| it.account.unwrap_or_default().id;
+    let mut after = None;
     loop {
         let mut reply = admin::call_leader(masters, &schema::ListQuotasRequest { after })?;
         let page = &mut reply.quotas;
@@ -116,7 +117,8 @@ fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
 }
 
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
-    let (mut quotas, mut unanswered) = (Vec::new(), None);
+    let mut quotas = Vec::new();
+    let mut unanswered = None;
     if let Some(path) = &args.path {
         let access = Access::new(target);
         let object = access.object_to_read(path)?;

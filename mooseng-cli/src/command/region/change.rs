@@ -121,7 +121,8 @@ impl Settings {
 pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
     args.regions.iter().chain(&args.tiebreaker).try_for_each(|name| check_name(name.trim()))?;
     let masters = admin::masters(target)?;
-    let (status, mut known) = (admin::cluster_status(&masters)?, listed(&masters)?);
+    let status = admin::cluster_status(&masters)?;
+    let mut known = listed(&masters)?;
     ensure!(
         !known.is_empty() || args.settings.rtt_max.is_some(),
         "the first regions need --rtt-max, the longest round-trip time between two regions, such as 100ms"

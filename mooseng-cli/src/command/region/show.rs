@@ -105,7 +105,8 @@ fn print(status: &RegionStatus) {
     if !status.links.is_empty() {
         let ms = |us: Option<f64>| us.map_or_else(|| "-".to_owned(), |us| format!("{:.1} ms", us / 1e3));
         let rows = status.links.iter().map(|it| {
-            let (rtt, skew) = (ms(it.rtt_us.map(|us| us as f64)), ms(it.clock_skew_us.map(|us| us as f64)));
+            let rtt = ms(it.rtt_us.map(|us| us as f64));
+            let skew = ms(it.clock_skew_us.map(|us| us as f64));
             vec![output::name(&it.from), output::name(&it.to), it.state.to_owned(), rtt, skew]
         });
         output::line("");

@@ -49,7 +49,8 @@ struct Json<'a> {
 
 impl DiskScrub {
     fn new(server: &Server, disk: pb::DiskStatus, now_unix_s: u64) -> Self {
-        let (started_unix_s, last_scrub_unix_s) = (disk.scrub_started_unix_s, disk.last_complete_unix_s);
+        let started_unix_s = disk.scrub_started_unix_s;
+        let last_scrub_unix_s = disk.last_complete_unix_s;
         let state = match () {
             () if disk.failed || disk.state() == pb::DiskState::Removed => "out of service",
             () if disk.scrub_period_s == 0 => "disabled",
@@ -99,7 +100,9 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
         words => words.iter().map(|word| status.find_server(word)).collect::<Result<_, _>>()?,
     };
     servers.sort_by_key(|server| (&server.name, server.id));
-    let (mut disks, mut failed, now_unix_s) = (Vec::new(), Vec::new(), status.now_unix_s());
+    let mut disks = Vec::new();
+    let mut failed = Vec::new();
+    let now_unix_s = status.now_unix_s();
     let replies =
         admin::in_parallel(&servers, |server| admin::call_server(&masters, server, &pb::ListDisksRequest {}));
     for (server, reply) in servers.into_iter().zip(replies) {

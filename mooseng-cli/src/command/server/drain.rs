@@ -85,7 +85,9 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let name = &server.name;
     if args.json {
         let mode = if args.undo { "normal" } else { "draining" };
-        let (copies, dry_run, warnings) = (plan.copies, args.dry_run, plan.warnings);
+        let copies = plan.copies;
+        let dry_run = args.dry_run;
+        let warnings = plan.warnings;
         let safe_to_pull = safe && !args.undo;
         let drained = Drained { schema: 1, server: name, mode, dry_run, copies, warnings, safe_to_pull };
         output::json(&drained)?;
@@ -117,8 +119,11 @@ fn silent_cells(masters: &Masters, status: &admin::ClusterStatus) -> anyhow::Res
 
 /// Waits until no chunk counts a copy on the server.
 pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
-    let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
-    let (mut first, mut all_answered, mut unchanged) = (None, Duration::ZERO, (None, 0));
+    let clock = SystemClock::default();
+    let mut progress = Progress::new("draining", "copies");
+    let mut first = None;
+    let mut all_answered = Duration::ZERO;
+    let mut unchanged = (None, 0);
     loop {
         let status = admin::cluster_status(masters)?;
         let Some(server) = status.servers.iter().find(|it| it.id == id) else {

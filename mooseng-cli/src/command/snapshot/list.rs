@@ -98,10 +98,8 @@ fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::Snapsho
     {
         let mut moved = fetch(&masters, 0)?;
         moved.retain(|it| it.root.as_ref().is_some_and(|root| root.has_moved && root.path == path));
-        let (now, shown) = (
-            paths(&masters, moved.iter().flat_map(|it| &it.root))?,
-            output::raw_name(&masters.full_path(&path)),
-        );
+        let now = paths(&masters, moved.iter().flat_map(|it| &it.root))?;
+        let shown = output::raw_name(&masters.full_path(&path));
         snapshots.extend(
             moved.into_iter().filter(|it| it.root.as_ref().is_some_and(|root| now[&root.inode] == shown)),
         );
@@ -136,7 +134,9 @@ fn rows(masters: &Masters, snapshots: &[pb::SnapshotStatus]) -> Result<Vec<Row>>
 }
 
 pub(super) fn run(target: &Target, args: &ListArgs) -> Result<()> {
-    let (cells, mut all, mut unanswered) = (Cells::open(target)?, Vec::new(), None);
+    let cells = Cells::open(target)?;
+    let mut all = Vec::new();
+    let mut unanswered = None;
     if let Some(path) = &args.path {
         let (masters, snapshots) = of_directory(&cells, path)?;
         all = rows(&masters, &snapshots)?;

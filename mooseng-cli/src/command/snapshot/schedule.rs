@@ -131,14 +131,15 @@ fn change(cells: &Cells, typed: &Path, args: &ScheduleArgs) -> Result<()> {
             &json!({ "path": output::json_path(typed), "every_s": args.every, "dry_run": args.dry_run }),
         );
     }
-    let (was, done) =
-        (if args.dry_run { "would be" } else { "was" }, if args.remove { "removed" } else { "set" });
+    let was = if args.dry_run { "would be" } else { "was" };
+    let done = if args.remove { "removed" } else { "set" };
     output::line(&format!("the schedule of {} {was} {done}", output::path(typed)));
     Ok(())
 }
 
 pub(super) fn run(target: &Target, args: &ScheduleArgs) -> Result<()> {
-    let (cells, mut rows) = (Cells::open(target)?, Vec::new());
+    let cells = Cells::open(target)?;
+    let mut rows = Vec::new();
     if let Some(path) = &args.path {
         return change(&cells, path, args);
     }

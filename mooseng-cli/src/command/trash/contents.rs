@@ -126,7 +126,8 @@ pub(super) fn around(cells: &Cells, cell: CellId, inode: u64) -> anyhow::Result<
 fn of(cells: &Cells, wanted: &[CellId], paths: &[Vec<u8>]) -> anyhow::Result<Contents> {
     let mut all = Vec::new();
     let unanswered = cells.each_of(wanted, |masters| {
-        let (mut from, mut own) = (0, Vec::new());
+        let mut from = 0;
+        let mut own = Vec::new();
         loop {
             let request = schema::ListTrashRequest {
                 from,

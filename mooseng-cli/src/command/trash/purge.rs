@@ -45,7 +45,8 @@ pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode>
     found.retain(|it| args.all || below.iter().any(|path| it.is_at_or_below(path)));
     if !args.dry_run {
         let mut progress = output::Progress::new("purging", "objects");
-        let (cell, mut done) = (|it: &Deleted| InodeId::from_raw(it.inode).cell(), 0);
+        let cell = |it: &Deleted| InodeId::from_raw(it.inode).cell();
+        let mut done = 0;
         for some in
             found.chunk_by(|one, other| cell(one) == cell(other)).flat_map(|own| own.chunks(INODES_MAX))
         {

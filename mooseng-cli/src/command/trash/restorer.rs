@@ -69,7 +69,8 @@ impl<'a> Restorer<'a> {
 
     /// Groups the objects by the deleted directories above them, and adds those unless the objects go elsewhere.
     fn levels(&self, wanted: &[&'a Deleted]) -> BTreeMap<usize, Vec<&'a Deleted>> {
-        let (mut levels, mut seen) = (BTreeMap::<usize, Vec<_>>::new(), BTreeSet::new());
+        let mut levels = BTreeMap::<usize, Vec<_>>::new();
+        let mut seen = BTreeSet::new();
         for it in wanted {
             // Pages of different times could show a cycle.
             let chain = std::iter::successors(Some(*it), |it| self.deleted_parent(it))

@@ -60,7 +60,8 @@ impl Connection {
 
     /// The time at which each pipe can next deliver.
     fn deliveries(&self, cuts: Cuts) -> [Option<Duration>; 2] {
-        let (open, is_connected) = (self.open(cuts), matches!(self.target, Target::Connected(_)));
+        let open = self.open(cuts);
+        let is_connected = matches!(self.target, Target::Connected(_));
         [0, 1].map(|end| self.pipes[end].next_due().filter(|_| open[end] && is_connected))
     }
 

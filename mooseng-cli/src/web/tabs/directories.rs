@@ -80,7 +80,8 @@ pub(super) fn fetch(
                 Err(_) => continue,
             };
             let path = [path.strip_suffix(b"/").unwrap_or(path), b"/", &it.name].concat();
-            let (name, is_directory) = (output::raw_name(&it.name), is(it, FileKind::Directory));
+            let name = output::raw_name(&it.name);
+            let is_directory = is(it, FileKind::Directory);
             entries.push(Entry { name, is_directory, totals: totals(&path, &usage) });
         }
     }
@@ -108,12 +109,14 @@ fn persistently<R: Rpc>(masters: &Masters, request: &R) -> Result<R::Reply> {
 
 /// Returns the totals of the cells below a directory, by their paths.
 fn cells_below(cells: &Cells, path: &[u8], notes: &mut Vec<String>) -> BTreeMap<Vec<u8>, pb::GetUsageReply> {
-    let (mut trees, silent) = (BTreeMap::new(), cells.silent());
+    let mut trees = BTreeMap::new();
+    let silent = cells.silent();
     for junction in
         cells.map.junctions.iter().filter(|it| it.path != path && admin::is_at_or_below(&it.path, path))
     {
         let cell = cells.serving(junction);
-        let (masters, request) = (cells.masters(cell), pb::GetUsageRequest { inode: cell.root().raw() });
+        let masters = cells.masters(cell);
+        let request = pb::GetUsageRequest { inode: cell.root().raw() };
         let tree = if silent.contains(&cell) {
             Err(anyhow!("it has no leader"))
         } else {
@@ -150,7 +153,8 @@ fn list(masters: &Masters, clients: &[Credentials], inode: u64, cookie: u64) -> 
 }
 
 fn read(mut cookie: u64, mut page_after: impl FnMut(u64) -> Result<pb::ReaddirReply>) -> Result<Part> {
-    let (mut part, mut files) = (Part::default(), Vec::new());
+    let mut part = Part::default();
+    let mut files = Vec::new();
     let allocated = |it: &pb::Attr| it.blocks.map_or(it.size, |blocks| blocks.saturating_mul(512));
     loop {
         let page = page_after(cookie)?;

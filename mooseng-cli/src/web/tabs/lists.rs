@@ -55,7 +55,8 @@ impl<Rank: Ord, Row> Selection<Rank, Row> {
 
     /// `which` describes the rows that are kept, and `command` lists all.
     fn finish(self, which: &str, command: &str, notes: &mut Vec<String>) -> Vec<Row> {
-        let (shown, read) = (self.rows.len(), self.read);
+        let shown = self.rows.len();
+        let read = self.read;
         if self.is_partial || shown < read {
             let first = if self.is_partial { "the first " } else { "" };
             notes.push(format!(
@@ -89,7 +90,8 @@ fn each(cells: &Cells, notes: &mut Vec<String>, visit: impl FnMut(&Masters) -> R
 }
 
 pub(super) fn quotas(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
-    let (mut quotas, count) = (Selection::new(), cells.covered().len());
+    let mut quotas = Selection::new();
+    let count = cells.covered().len();
     each(cells, notes, |masters| {
         let mut after = None;
         let ranked = |(mut it, counts): quota::list::Listed| {
@@ -112,7 +114,9 @@ pub(super) fn quotas(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
 }
 
 pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
-    let (mut snapshots, mut schedules, count) = (Selection::new(), Selection::new(), cells.covered().len());
+    let mut snapshots = Selection::new();
+    let mut schedules = Selection::new();
+    let count = cells.covered().len();
     each(cells, notes, |masters| {
         let place = |root: Option<&pb::SnapshotRoot>| {
             root.map(|it| (output::raw_name(&masters.full_path(&it.path)), it.has_moved)).unwrap_or_default()
@@ -159,7 +163,9 @@ struct CellEvent {
 
 /// Reads the newest page of each cell's log.
 pub(super) fn events(cells: &Cells, overview: &Overview, notes: &mut Vec<String>) -> Result<Value> {
-    let (mut events, mut has_older, allow_stale) = (Selection::new(), false, overview.leader.is_none());
+    let mut events = Selection::new();
+    let mut has_older = false;
+    let allow_stale = overview.leader.is_none();
     // All cells share the time for the paths, which only a leader can find.
     let mut time_left = if allow_stale { Duration::ZERO } else { admin::LOOKUP_TIMEOUT };
     each(cells, notes, |masters| {
@@ -195,7 +201,8 @@ mod tests {
 
     /// Selects the highest numbers from two cells with this many rows each.
     fn select(rows: usize) -> (Vec<usize>, Vec<String>) {
-        let (mut selection, mut notes) = (Selection::new(), Vec::new());
+        let mut selection = Selection::new();
+        let mut notes = Vec::new();
         for _ in 0..2 {
             let mut numbers = (0..rows).map(|number| (Reverse(number), number));
             selection.read(2, || Ok(numbers.by_ref().take(200).collect())).unwrap();

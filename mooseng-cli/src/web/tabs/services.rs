@@ -45,7 +45,8 @@ pub(super) fn backups(cells: &Cells, overview: &Overview, notes: &mut Vec<String
 
 pub(super) fn exports(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
     let (exports, is_revoked) = export::list::fetch(&cells.chosen())?;
-    let (mut rows, mut silent) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut silent = Vec::new();
     for it in &exports {
         let mut row = serde_json::to_value(export::view::View::from(it))?;
         row["state"] = match (!silent.contains(&it.cell)).then(|| directory::look_up(cells, it)) {

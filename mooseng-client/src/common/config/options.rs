@@ -116,7 +116,8 @@ impl ClientOptions {
             self.config.options.retain(|flag| *flag != MountFlag::NoAtime);
         }
         if self.reexport {
-            (self.config.name_delay_ms, self.config.close_delay_ms) = (0, 0);
+            self.config.name_delay_ms = 0;
+            self.config.close_delay_ms = 0;
         }
         self.config.cluster_id = config::cluster_id(&self.config.cluster_id);
         Daemon::Mount.normalize_listen(&mut self.metrics_listen)

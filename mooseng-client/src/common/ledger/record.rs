@@ -182,7 +182,10 @@ impl Record {
             1 => Self::Session(inode.cell(), SessionId::from_raw(a)),
             2 => Self::Begun(a),
             3 => {
-                let (flags, how, is_fenced, has_error) = (c as i32, d as u32, e != 0, f != 0);
+                let flags = c as i32;
+                let how = d as u32;
+                let is_fenced = e != 0;
+                let has_error = f != 0;
                 let expects_rollback = d >> 32 != 0;
                 Self::Handle(Handle {
                     inode,

@@ -62,7 +62,8 @@ impl Table {
     /// Maps a table for the rest of the process's life.
     #[expect(unsafe_code, reason = "the standard library has no shared memory")]
     pub(super) fn open(file: OwnedFd, (blocks, block_words): (usize, usize)) -> io::Result<Arc<Self>> {
-        let (bytes, access) = (8 * blocks * block_words, libc::PROT_READ | libc::PROT_WRITE);
+        let bytes = 8 * blocks * block_words;
+        let access = libc::PROT_READ | libc::PROT_WRITE;
         if usize::try_from(rustix::fs::fstat(&file)?.st_size) != Ok(bytes) {
             return Err(io::Error::other("the mount's ledger has another size"));
         }

@@ -46,7 +46,8 @@ impl Followers {
 
     /// Returns the handles if a round is due. The caller must then end it.
     fn begin_round(&self, now: Duration) -> Option<Vec<FileHandle>> {
-        let (handles, mut due) = (self.handles.lock(), self.due.lock());
+        let handles = self.handles.lock();
+        let mut due = self.due.lock();
         if handles.is_empty() || now < *due || self.is_running.swap(true, Ordering::AcqRel) {
             return None;
         }

@@ -172,7 +172,8 @@ impl Junctions {
     fn links(&self, map: &CellMap) -> Links {
         // The map of a confined client begins at the export's root.
         let top = self.namespace.export().map_or(InodeId::ROOT, |export| export.root);
-        let (mut links, mut parents) = (Links::new(), vec![top]);
+        let mut links = Links::new();
+        let mut parents = vec![top];
         while let Some(parent) = parents.pop() {
             for child in map.children(parent).filter(|child| child.attr.inode != InodeId::ROOT) {
                 links.extend(self.cell_at(map, child).map(|cell| (child.attr.inode, (parent, cell))));

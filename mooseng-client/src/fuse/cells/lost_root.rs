@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn users_are_judged_only_by_reported_permissions() {
-        let (attr, access_acl) = (blank_directory(CellId::from_raw(1).root()), Bytes::from_static(b"acl"));
+        let attr = blank_directory(CellId::from_raw(1).root());
+        let access_acl = Bytes::from_static(b"acl");
         let reported =
             PinnedDirectory { attr: attr.into(), parent: InodeId::ROOT, name: Bytes::new(), access_acl };
         assert_eq!(known_acl(&attr.with(|it| it.size = 3), Some(&reported), Some(1000)).unwrap(), "acl");

@@ -49,7 +49,8 @@ impl Router {
                 return call.fail(error);
             }
             let ask = || router.in_cell(request, call, |fs| handler(fs, call, arguments));
-            let (cell, object) = (request.cell(), request.objects[0]);
+            let cell = request.cell();
+            let object = request.objects[0];
             if cell != CellId::ROOT && !is_cell_root(object) || !router.junctions.has_cells() {
                 return ask();
             }

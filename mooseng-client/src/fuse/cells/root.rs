@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn only_root_is_translated() {
-        let (subdirectory, file) = (InodeId::from_raw(7), InodeId::from_raw(9));
+        let subdirectory = InodeId::from_raw(7);
+        let file = InodeId::from_raw(9);
         let nodes = |root, inode| Root(root).nodes(inode).map(|node| node.0).collect::<Vec<_>>();
         for root in [InodeId::ROOT, subdirectory] {
             assert_eq!(Root(root).inode(INodeNo::ROOT), root);

@@ -343,8 +343,8 @@ impl Filesystem for Adapter {
         if let Err(error) = check_same_cell(self.cell(ino), self.cell(newparent)) {
             return self.reject(reply, convert::errno(&error));
         }
-        let (request, ids) =
-            (self.between(req, OnNames("link"), Kind::Change, [ino, newparent]), self.0.ids(req));
+        let request = self.between(req, OnNames("link"), Kind::Change, [ino, newparent]);
+        let ids = self.0.ids(req);
         self.0.serve(request, reply, [newname.as_bytes()], move |fs, call, [newname]| {
             let result =
                 file_name(newname).and_then(|name| fs.posix.link(ids, fs.id(ino), (fs.id(newparent), &name)));
@@ -611,7 +611,8 @@ impl Filesystem for Adapter {
 
     /// The kernel sends this only if it checks no permissions itself.
     fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        let (ids, wanted) = (self.0.ids(req), mask.bits() as u16 & (READ | WRITE | SEARCH));
+        let ids = self.0.ids(req);
+        let wanted = mask.bits() as u16 & (READ | WRITE | SEARCH);
         self.0.serve(self.on(req, Plain("access"), Kind::Query, ino), reply, [], move |fs, call, []| {
             empty(fs.stale_if_gone(ids.thread, fs.posix.check_access(ids, fs.id(ino), wanted)), call);
         });
@@ -625,7 +626,8 @@ impl Filesystem for Adapter {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Plain("readdir"), Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((ids, ino, fh), offset, false, |entry| {
-                let (kind, name) = (convert::file_type(entry.kind), OsStr::from_bytes(entry.name));
+                let kind = convert::file_type(entry.kind);
+                let name = OsStr::from_bytes(entry.name);
                 call.fill(!entry.is_dot(), |reply| reply.add(entry.ino, entry.offset, kind, name))
                     .unwrap_or(true)
             });
@@ -746,8 +748,8 @@ impl Filesystem for Adapter {
             Ok(ioctl) => ioctl,
             Err(error) => return self.reject(reply, error),
         };
-        let (kind, ids) =
-            (if matches!(ioctl, Ioctl::Set(_)) { Kind::Change } else { Kind::Query }, self.0.ids(req));
+        let kind = if matches!(ioctl, Ioctl::Set(_)) { Kind::Change } else { Kind::Query };
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Plain("ioctl"), kind, ino), reply, [], move |fs, call, []| {
             call.finish(fs.ioctl(fs.id(ino), ioctl, ids), |reply, output| reply.ioctl(0, &output));
         });

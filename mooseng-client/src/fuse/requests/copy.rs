@@ -31,7 +31,8 @@ impl FuseFs {
     }
 
     fn copy(&self, CopyRange { from, to, length, ids }: CopyRange) -> Result<u64> {
-        let (source, target) = (self.files.get(from.0)?, self.files.get(to.0)?);
+        let source = self.files.get(from.0)?;
+        let target = self.files.get(to.0)?;
         let length = length.min(LENGTH_MAX);
         if !source.is_in_snapshot() && self.suits_kernel(&source, from.1, length) {
             return Err(FsError::NotSupported.into());

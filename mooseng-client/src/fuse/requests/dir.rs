@@ -141,7 +141,9 @@ impl FuseFs {
         plus: bool,
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
-        let (thread, directory, handle) = (at.0.thread, self.id(at.1), at.2);
+        let thread = at.0.thread;
+        let directory = self.id(at.1);
+        let handle = at.2;
         if at.1 == INodeNo::ROOT {
             // Anyone may open the mount's root.
             self.posix.check_access(at.0, directory, READ)?;
@@ -151,8 +153,8 @@ impl FuseFs {
         }
         if let Some(snapshots) = self.unlisted.take(thread, directory, self.now()).filter(|_| offset == 0) {
             // The kernel stops at this entry.
-            let (attr, name) =
-                (self.client.attrs.getattr_current(snapshots)?.0, snapshot::DIRECTORY.as_bytes());
+            let attr = self.client.attrs.getattr_current(snapshots)?.0;
+            let name = snapshot::DIRECTORY.as_bytes();
             add(&Listed { attr: plus.then_some(attr), ..dot(snapshots, UNLISTED, name, false) });
             self.client.meta_cache.forget_kernel_listing(directory);
             return Ok(());
@@ -367,7 +369,8 @@ fn fetch_page(client: &Client, directory: InodeId, cookie: u64, plus: bool, entr
 
 /// Prefetches that page and the following ones in sequence.
 fn prefetch_pages(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) -> Option<Ahead> {
-    let (for_job, (sender, pages)) = (Arc::clone(client), sync_channel(PAGES_AHEAD));
+    let for_job = Arc::clone(client);
+    let (sender, pages) = sync_channel(PAGES_AHEAD);
     let is_queued = client.queues.fetchers.workers.try_submit(move || {
         let mut next = Some(cookie);
         for number in 1..=PAGES_AHEAD {

@@ -109,7 +109,8 @@ impl FuseFs {
                 return;
             }
             return call.finish(found, |reply, (attr, ttl)| {
-                let (file_attr, generation) = (self.record_attr(&attr), self.generation(&attr));
+                let file_attr = self.record_attr(&attr);
+                let generation = self.generation(&attr);
                 let of_name = if self.may_cache_names(self.id(parent)) { ttl } else { Duration::ZERO };
                 let of_attributes = self.attribute_timeout(ttl.max(ENTRY_ATTR_TTL_MIN));
                 reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);

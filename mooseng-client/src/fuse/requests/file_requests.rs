@@ -16,7 +16,8 @@ fn uid(ids: Ids) -> Result<u32> {
 
 /// Root without its capabilities, or with those of another user namespace, is an ordinary user.
 fn job_user(ids: Ids) -> Result<JobUser> {
-    let (uid, gid) = (uid(ids)?, ids.gid.ok_or(FsError::NotPermitted)?);
+    let uid = uid(ids)?;
+    let gid = ids.gid.ok_or(FsError::NotPermitted)?;
     let is_privileged =
         uid == 0 && ids.squash == Squash::None && (ids.privilege() == Privilege::Full || ids.is_hidden());
     Ok(JobUser { uid, gid, groups: ids.groups(), is_privileged })

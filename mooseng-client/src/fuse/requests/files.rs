@@ -144,14 +144,18 @@ impl FuseFs {
         request: u64,
     ) -> (FileHandle, FopenFlags) {
         set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
-        let (handle, inode) = (self.succession.new_handle(), file.inode());
+        let handle = self.succession.new_handle();
+        let inode = file.inode();
         if flags.acc_mode() != OpenAccMode::O_RDONLY {
             self.add_writer(handle, &file, flags);
         }
         self.kernel.state(inode).add_handle();
         self.files.insert(handle, file);
         self.followers.open(handle, flags, how);
-        let (number, flags, is_fenced, has_error) = (handle.0, flags.0, false, false);
+        let number = handle.0;
+        let flags = flags.0;
+        let is_fenced = false;
+        let has_error = false;
         self.succession.record_handle(Handle {
             inode,
             number,
@@ -168,10 +172,10 @@ impl FuseFs {
 
     /// Adds a handle that an earlier process has opened.
     pub(crate) fn inherit_handle(&self, handle: Handle) {
-        let (file, how) =
-            (self.client.handles.inherit(handle.inode), FopenFlags::from_bits_retain(handle.how));
-        let (skips_flush, bypasses) =
-            (how.contains(FopenFlags::FOPEN_NOFLUSH), how.contains(FopenFlags::FOPEN_DIRECT_IO));
+        let file = self.client.handles.inherit(handle.inode);
+        let how = FopenFlags::from_bits_retain(handle.how);
+        let skips_flush = how.contains(FopenFlags::FOPEN_NOFLUSH);
+        let bypasses = how.contains(FopenFlags::FOPEN_DIRECT_IO);
         file.skips_flush.store(skips_flush, Ordering::Relaxed);
         file.inode.has_skipped_flush.fetch_or(skips_flush, Ordering::Relaxed);
         set_bypass(&file, bypasses, OpenFlags(handle.flags));

@@ -193,7 +193,8 @@ impl LockUsers {
 
     /// Starts a call that sets a lock, and records its handle.
     fn acquire(&self, file: &OpenFile, request: &LockRequest, kind: CallKind, wanted: Lock, done: Done) {
-        let (inode, LockRequest { owner, handle, .. }) = (file.inode(), *request);
+        let inode = file.inode();
+        let LockRequest { owner, handle, .. } = *request;
         let is_known = |files: &Files| {
             files
                 .get(&inode)

@@ -21,7 +21,8 @@ impl FuseFs {
     pub(crate) fn may_cache_names(&self, directory: InodeId) -> bool {
         let is_squashed = |squash| squash != Squash::None || !self.features.kernel_checks;
         let Some(export) = self.client.export().filter(|it| is_squashed(it.squash)) else { return true };
-        let (mut cache, now) = (self.client.meta_cache.enter(), self.client.meta_cache.now());
+        let mut cache = self.client.meta_cache.enter();
+        let now = self.client.meta_cache.now();
         let Some(attr) = cache.attributes(directory, now).map(|cached| cached.attr) else { return false };
         let acl = cache.acl(directory, AclKind::Access, now).map(|acl| Acl::clone(&acl).with_mode(attr.mode));
         let anonymous = Actor::One(Accessor { uid: export.anon_uid, groups: &[export.anon_gid] });

@@ -86,7 +86,8 @@ impl StaleRetries {
                 retry.passes_left = retry.passes_left.min(PASSES_AFTER_FILE);
             }
             if attr.kind != FileKind::Directory && retry.file_lookups < FILE_LOOKUPS_MAX {
-                (retry.at, retry.file_lookups) = (now, retry.file_lookups + 1);
+                retry.at = now;
+                retry.file_lookups = retry.file_lookups + 1;
             }
         }
     }
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn estale_retry_accepts_only_its_own_lookup() {
-        let (retry, inode) = (StaleRetries::default(), InodeId::from_raw(7));
+        let retry = StaleRetries::default();
+        let inode = InodeId::from_raw(7);
         assert_eq!(retry.again(1, inode, NOW), None);
         retry.note(1, NOW);
         assert_eq!(retry.again(2, inode, NOW), None, "another thread");
@@ -175,7 +177,8 @@ mod tests {
 
     #[test]
     fn only_the_first_lookups_of_files_prolong_a_retry() {
-        let (retry, file) = (StaleRetries::default(), attr(7).with(|it| it.kind = FileKind::File));
+        let retry = StaleRetries::default();
+        let file = attr(7).with(|it| it.kind = FileKind::File);
         retry.note(1, NOW);
         let at = |lookups: u8| NOW + TRIES_FOR / 2 * lookups.into();
         for lookups in 1..=FILE_LOOKUPS_MAX {

@@ -165,7 +165,8 @@ mod tests {
                 "SigPnd:\t0\nShdPnd:\t{pending:x}\nSigBlk:\t{blocked:x}\nSigIgn:\t{ignored:x}\nSigCgt:\t{caught:x}\n"
             ))
         };
-        let (child, term) = (bit(libc::SIGCHLD), bit(libc::SIGTERM));
+        let child = bit(libc::SIGCHLD);
+        let term = bit(libc::SIGTERM);
         assert!(counts(term, 0, 0, 0) && counts(child, 0, 0, child) && counts(bit(libc::SIGTSTP), 0, 0, 0));
         assert!(!counts(0, 0, 0, child) && !counts(child, 0, 0, 0));
         assert!(!counts(term, term, 0, 0) && !counts(term, 0, term, 0));

@@ -140,7 +140,9 @@ impl Calls {
             reply.error(Errno::EACCES);
             return None;
         }
-        let (id, class, received) = (request.id, class_of(&request.kind, &reply), now);
+        let id = request.id;
+        let class = class_of(&request.kind, &reply);
+        let received = now;
         let (key, token) = state.table.insert(request, reply, now);
         loop {
             match state.table.admit(key, bytes, now) {
@@ -167,7 +169,8 @@ impl Calls {
     /// Runs a handler under the request's token, after abandoned requests on the same objects have ended. Returns
     /// the error that the kernel got.
     pub(crate) fn run<R: Reply>(&self, ticket: &Ticket, handler: impl FnOnce(&Call<'_, R>)) -> Option<Errno> {
-        let (key, error) = (ticket.key, Cell::new(None));
+        let key = ticket.key;
+        let error = Cell::new(None);
         ticket.token.run(|| {
             let unblocked =
                 if ticket.is_blocked { self.wait_while(|table| table.is_blocked(key)) } else { Ok(()) };

@@ -227,7 +227,8 @@ impl Dispatcher {
     /// Parks until another thread passes on a turn. The thread parked longest is the watchdog for the active ones.
     fn wait_for_turn(&self) {
         let me = std::thread::current().id();
-        let (mut trim, mut since) = (IdleTrim::default(), None::<Instant>);
+        let mut trim = IdleTrim::default();
+        let mut since = None::<Instant>;
         while let Some(place) = self.place(me) {
             if let Some(since) = since.replace(Instant::now()) {
                 trim.waited(since.elapsed());
@@ -322,13 +323,14 @@ mod tests {
             let (source, elsewhere) = std::io::pipe().unwrap();
             let (result, results) = sync_channel(100);
             let (evict, wait) = sync_channel(THREADS);
-            let (dispatcher, wait) =
-                (Dispatcher::new(Polling::default(), Duration::from_secs(1)), Arc::new(Mutex::new(wait)));
+            let dispatcher = Dispatcher::new(Polling::default(), Duration::from_secs(1));
+            let wait = Arc::new(Mutex::new(wait));
             dispatcher.connect(reader.as_fd()).unwrap();
             let thread = |_| {
-                let (readers, result) =
-                    ([&reader, &source].map(|pipe| pipe.try_clone().unwrap()), result.clone());
-                let (dispatcher, wait) = (Arc::clone(&dispatcher), Arc::clone(&wait));
+                let readers = [&reader, &source].map(|pipe| pipe.try_clone().unwrap());
+                let result = result.clone();
+                let dispatcher = Arc::clone(&dispatcher);
+                let wait = Arc::clone(&wait);
                 std::thread::spawn(move || serve(readers, &dispatcher, &result, &wait))
             };
             Self { requests, elsewhere, results, evict, threads: (0..THREADS).map(thread).collect() }

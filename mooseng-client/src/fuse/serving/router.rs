@@ -78,7 +78,8 @@ pub(crate) struct Router {
 impl Router {
     pub(crate) fn new(namespace: Arc<Namespace>, mounted: Mounted) -> Arc<Self> {
         let Mounted { root, junction_of_root, kernel_checks } = mounted;
-        let (options, clock) = (namespace.options(), namespace.clock());
+        let options = namespace.options();
+        let clock = namespace.clock();
         let config = &options.config;
         namespace.resources().identity.throttle.attach_front_end();
         let attr_timeout = Duration::from_millis(config.attr_timeout_ms);
@@ -128,7 +129,8 @@ impl Router {
         self.join_switches();
         self.kernel.connect(device)?;
         self.dispatcher.connect(source)?;
-        let (kernel, calls) = (Arc::clone(&self.kernel), Arc::clone(&self.calls));
+        let kernel = Arc::clone(&self.kernel);
+        let calls = Arc::clone(&self.calls);
         let succession = Arc::clone(&self.succession);
         self.namespace.on_open(Box::new(move |client| {
             if !succession.is_restoring(client.cell()) {
@@ -267,7 +269,8 @@ impl Router {
         if !ticket.needs_worker {
             return end(self.calls.run(&ticket, |call| handler(self, &request, call, arguments)));
         }
-        let (router, copies) = (Arc::clone(self), arguments.map(<[u8]>::to_vec));
+        let router = Arc::clone(self);
+        let copies = arguments.map(<[u8]>::to_vec);
         self.calls.offload(ticket, request.cell(), move |ticket: &Ticket| {
             let arguments = copies.each_ref().map(Vec::as_slice);
             end(router.calls.run(ticket, |call| handler(&router, &request, call, arguments)));
@@ -355,7 +358,8 @@ fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io:
     let meta_cache = Arc::clone(&client.meta_cache);
     threads.spawn("inval-names", move || meta_cache.run_kernel_invalidator())?;
     client.stale_pages.listen();
-    let (changes, clock) = (Arc::clone(&client.stale_pages), Arc::clone(&client.clock));
+    let changes = Arc::clone(&client.stale_pages);
+    let clock = Arc::clone(&client.clock);
     let kernel = Arc::clone(kernel);
     let calls = Arc::clone(calls);
     threads.spawn("inval-pages", move || invalidator::run(&changes, &kernel, &calls, &clock))

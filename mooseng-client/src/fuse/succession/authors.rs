@@ -21,7 +21,8 @@ pub(super) struct Authors {
 
 impl Authors {
     pub(super) fn new(records: &[Record]) -> Self {
-        let (mut written, mut dirty) = (BTreeSet::new(), BTreeSet::new());
+        let mut written = BTreeSet::new();
+        let mut dirty = BTreeSet::new();
         for record in records {
             match *record {
                 Record::Handle(it) if OpenFlags(it.flags).acc_mode() != OpenAccMode::O_RDONLY => {

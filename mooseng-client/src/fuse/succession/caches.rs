@@ -94,8 +94,11 @@ pub(crate) fn invalidate_inherited(
     let objects: BTreeSet<InodeId> =
         entries.iter().map(|it| InodeId::from_raw(it.0)).chain(open.iter().copied()).collect();
     objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
-    let (threads, (working, ended)) = (Threads::default(), sync_channel::<()>(0));
-    let (for_pages, on_pages, ledger) = (Arc::clone(&kernel), working.clone(), ledger.clone());
+    let threads = Threads::default();
+    let (working, ended) = sync_channel::<()>(0);
+    let for_pages = Arc::clone(&kernel);
+    let on_pages = working.clone();
+    let ledger = ledger.clone();
     threads.spawn("inval-pages", move || {
         open.into_iter().for_each(|file| for_pages.invalidate_content(file));
         drop(on_pages);

@@ -14,7 +14,8 @@ const DESCRIPTORS_MAX: libc::c_int = 4096;
 /// Starts the process. The calling thread must last as long as the worker, and be killable at any time.
 #[expect(unsafe_code, reason = "no library starts a process that shares the descriptors")]
 pub(super) fn start() -> io::Result<()> {
-    let (worker, flags) = (getpid(), libc::c_long::from(libc::CLONE_FILES | libc::SIGCHLD));
+    let worker = getpid();
+    let flags = libc::c_long::from(libc::CLONE_FILES | libc::SIGCHLD);
     // SAFETY: without `CLONE_VM` and a new stack this is a `fork`. The child makes only system calls, and never returns.
     match unsafe { libc::syscall(libc::SYS_clone, flags, 0_usize, 0_usize, 0_usize, 0_usize) } {
         0 => close_after(worker),

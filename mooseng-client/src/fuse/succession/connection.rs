@@ -118,7 +118,8 @@ impl Protocol {
 
 #[expect(unsafe_code, reason = "no library offers this request")]
 fn clone_device(device: BorrowedFd<'_>) -> io::Result<OwnedFd> {
-    let (clone, original) = (File::options().read(true).write(true).open("/dev/fuse")?, device.as_raw_fd());
+    let clone = File::options().read(true).write(true).open("/dev/fuse")?;
+    let original = device.as_raw_fd();
     // SAFETY: the request only reads a 32-bit descriptor number, which outlives the call.
     let result = unsafe { libc::ioctl(clone.as_raw_fd(), FUSE_DEV_IOC_CLONE as _, &raw const original) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(clone.into()) }
@@ -131,10 +132,10 @@ mod tests {
     #[test]
     fn successor_cannot_gain_a_capability_and_notices_a_missing_one() {
         let offer = Protocol { minor: 40, capabilities: InitFlags::all().bits(), can_resend: true };
-        let (usual, exclusive) =
-            (ClientOptions::default(), ClientOptions::parse("exclusive = true").unwrap());
-        let (plain, cached) =
-            (offer.accepted(&usual, true).unwrap(), offer.accepted(&exclusive, true).unwrap());
+        let usual = ClientOptions::default();
+        let exclusive = ClientOptions::parse("exclusive = true").unwrap();
+        let plain = offer.accepted(&usual, true).unwrap();
+        let cached = offer.accepted(&exclusive, true).unwrap();
         assert_eq!(plain.capabilities ^ cached.capabilities, InitFlags::FUSE_WRITEBACK_CACHE.bits());
         assert_ne!(plain.capabilities & InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP.bits(), 0);
         assert_ne!(plain.capabilities & InitFlags::FUSE_HAS_SYNCFS.bits(), 0);

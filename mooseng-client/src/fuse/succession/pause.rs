@@ -78,7 +78,8 @@ impl Router {
 
     /// Runs `work` on other threads, because not every wait for a server can be interrupted.
     fn in_all_cells(&self, limit: Duration, work: fn(&Arc<Client>) -> crate::Result<()>) -> Result<()> {
-        let (clients, (sender, receiver)) = (self.namespace.clients(), sync_channel(1));
+        let clients = self.namespace.clients();
+        let (sender, receiver) = sync_channel(1);
         Threads::default()
             .spawn("hand-over", move || drop(sender.send(parallel::try_for_each(&clients, work))))?;
         match receiver.recv_timeout(limit) {

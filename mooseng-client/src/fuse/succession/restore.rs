@@ -63,7 +63,8 @@ impl Inheritance {
 
     /// Fences the writers of lost data, and has every other loss reported by the next sync.
     fn report_losses(&mut self, fs: &FuseFs) {
-        let (mut with_writers, queue) = (BTreeSet::new(), fs.client.masters.op_queue());
+        let mut with_writers = BTreeSet::new();
+        let queue = fs.client.masters.op_queue();
         for handle in
             self.handles.values_mut().filter(|it| OpenFlags(it.flags).acc_mode() != OpenAccMode::O_RDONLY)
         {
@@ -89,7 +90,8 @@ impl Inheritance {
 
     /// Reads the attributes of the open files, and fences the handles of those that are gone.
     fn load_files(&mut self, fs: &FuseFs) -> Result<()> {
-        let (client, gone) = (&fs.client, Mutex::new(BTreeSet::new()));
+        let client = &fs.client;
+        let gone = Mutex::new(BTreeSet::new());
         let files = Vec::from_iter(BTreeSet::from_iter(self.handles.values().map(|it| it.inode)));
         let is_leased = (0..LEASE_CHECKS.0).any(|_| {
             client.clock.sleep(LEASE_CHECKS.1);
@@ -130,7 +132,8 @@ impl Inheritance {
             Record::Locked { inode, is_local: false, .. } if has_ended => Some(inode),
             _ => None,
         };
-        let (lost, mut fates) = (BTreeSet::from_iter(records.iter().filter_map(lost_file)), BTreeMap::new());
+        let lost = BTreeSet::from_iter(records.iter().filter_map(lost_file));
+        let mut fates = BTreeMap::new();
         for used in &self.lock_uses {
             let fate = fates.entry((used.inode, used.owner)).or_insert(Fate::Kept);
             if lost.contains(&used.inode) || self.handles[&used.handle].is_fenced {

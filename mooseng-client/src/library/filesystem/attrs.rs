@@ -131,7 +131,8 @@ impl FileSystem {
 
     pub(super) fn resize(&self, cell: &CellFs, file: InodeId, length: u64, is_open: bool) -> Result<()> {
         require(length <= FILE_SIZE_MAX, FsError::FileTooLarge)?;
-        let (ids, change) = (self.ids(), SetAttr { size: Some(length), ..SetAttr::default() });
+        let ids = self.ids();
+        let change = SetAttr { size: Some(length), ..SetAttr::default() };
         cell.set_attr(ids, file, change, is_open, ids.needs_checks()).map(drop)
     }
 }

@@ -81,7 +81,8 @@ impl Changes {
 
     fn add(&self, objects: &[InodeId], is_exclusive: bool) -> Running<'_> {
         let mut state = self.state.lock();
-        let (id, token) = (state.next_id, interrupt::token());
+        let id = state.next_id;
+        let token = interrupt::token();
         state.next_id += 1;
         state.entries.push(Entry {
             id,
@@ -141,8 +142,9 @@ mod tests {
 
     #[test]
     fn only_an_abandoned_change_delays_reads_of_its_objects() {
-        let (changes, token, [a, b, c]) =
-            (Changes::default(), Interrupt::default(), [2, 3, 4].map(InodeId::from_raw));
+        let changes = Changes::default();
+        let token = Interrupt::default();
+        let [a, b, c] = [2, 3, 4].map(InodeId::from_raw);
         let waits = |object| {
             interrupt::within(Duration::ZERO, || changes.await_abandoned(|it| it == object)).is_err()
         };
@@ -158,7 +160,8 @@ mod tests {
 
     #[test]
     fn removal_of_a_directory_excludes_a_create_in_it() {
-        let (changes, [parent, directory]) = (Changes::default(), [2, 3].map(InodeId::from_raw));
+        let changes = Changes::default();
+        let [parent, directory] = [2, 3].map(InodeId::from_raw);
         let _sync = changes.begin_sync(directory).unwrap();
         let [removal, create] = [parent, directory].map(|it| changes.lock(&[it]).unwrap());
         assert!(!removal.try_extend(&[directory]));

@@ -69,7 +69,8 @@ impl Connection {
             process,
             namespace,
         });
-        let (threads, cells) = (Arc::clone(&connection.threads), Arc::clone(&connection.cells));
+        let threads = Arc::clone(&connection.threads);
+        let cells = Arc::clone(&connection.cells);
         connection.namespace.on_open(Box::new(move |client| {
             threads.spawn("revocations", client.lock_caches.start_locks(Box::new(|_| false)))
         }))?;

@@ -136,7 +136,8 @@ impl FileSystem {
         let path = path.as_ref().to_owned();
         self.walk("remove_dir_all", move |walk| {
             let place = walk.resolve(&path, LastLink::Keep)?;
-            let ((parent, name), top) = (place.named(libc::EINVAL)?, place.existing()?);
+            let (parent, name) = place.named(libc::EINVAL)?;
+            let top = place.existing()?;
             ensure(matches!(top.kind, FileKind::Directory | FileKind::Symlink), libc::ENOTDIR)?;
             ensure(top.inode.cell() == parent.cell(), libc::EBUSY)?;
             walk.fs.remove_tree(parent, name.clone(), top.inode, top.kind)
@@ -145,7 +146,8 @@ impl FileSystem {
 
     /// Works by inode numbers, so that a directory which is replaced by a link meanwhile leads nowhere else.
     fn remove_tree(&self, parent: InodeId, name: FileName, top: InodeId, kind: FileKind) -> io::Result<()> {
-        let (mut next, mut open) = (Some((parent, name, top, kind)), Vec::new());
+        let mut next = Some((parent, name, top, kind));
+        let mut open = Vec::new();
         loop {
             match next.take() {
                 Some((parent, name, directory, FileKind::Directory)) => {

@@ -52,7 +52,8 @@ impl File {
 
     /// Makes later calls use the credentials and the limits of a view. The file stays open as it is.
     pub fn set_view(&mut self, view: &FileSystem) {
-        (self.fs.credentials, self.fs.limits) = (view.credentials.clone(), view.limits.clone());
+        self.fs.credentials = view.credentials.clone();
+        self.fs.limits = view.limits.clone();
         self.fs.payer = view.payer;
     }
 
@@ -89,7 +90,8 @@ impl File {
     /// Has the servers copy a range of `source`, a file of the same cell, into this file, like `copy_file_range(2)`.
     /// Returns the number of bytes, which may be lower than `length`.
     pub fn copy_range(&self, source: &Self, from: u64, to: u64, length: u64) -> io::Result<u64> {
-        let (source, target) = (Arc::clone(source.handle()), self.handle());
+        let source = Arc::clone(source.handle());
+        let target = self.handle();
         ensure(source.mode.reads() && target.mode.writes() && !target.mode.has(libc::O_APPEND), libc::EBADF)?;
         ensure(Arc::ptr_eq(&source.connection, &target.connection), libc::EXDEV)?;
         check_same_cell(source.file.inode().cell(), target.file.inode().cell())?;
@@ -197,7 +199,8 @@ impl File {
 
     /// Writes the start of `data`. Returns where it went, and its length.
     pub(super) fn store(&self, offset: u64, data: &[u8]) -> io::Result<(u64, usize)> {
-        let (handle, data) = (self.handle(), &data[..data.len().min(TRANSFER_MAX)]);
+        let handle = self.handle();
+        let data = &data[..data.len().min(TRANSFER_MAX)];
         self.fs.connection.process.check()?;
         ensure(handle.mode.writes(), libc::EBADF)?;
         let at = (!handle.mode.has(libc::O_APPEND)).then_some(offset);

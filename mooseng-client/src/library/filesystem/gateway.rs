@@ -49,7 +49,8 @@ impl FileSystem {
         let (new, xattr) = new.map(|(file, xattr)| (file.handle().file.inode(), xattr)).unzip();
         let replacement = Replacement { expected, new, xattr: xattr.unwrap_or_default() };
         self.walk("replace", move |walk| {
-            let (fs, parent) = (walk.fs, Target::from("/").find(walk)?.inode);
+            let fs = walk.fs;
+            let parent = Target::from("/").find(walk)?.inode;
             // Changes need to take turns only if some may be made under a delegation.
             let turns = usize::from(!fs.connection.namespace.config().name_delay().is_zero());
             Ok(fs.connection.change(

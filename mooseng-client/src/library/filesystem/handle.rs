@@ -42,7 +42,8 @@ impl fmt::Debug for Handle {
 
 impl Handle {
     pub(super) fn new(fs: &FileSystem, cell: &Arc<CellFs>, file: Arc<OpenFile>, mode: OpenMode) -> Arc<Self> {
-        let (cell, connection) = (Arc::clone(cell), Arc::clone(&fs.connection));
+        let cell = Arc::clone(cell);
+        let connection = Arc::clone(&fs.connection);
         Arc::new(Self {
             cell,
             file,
@@ -87,7 +88,8 @@ impl Handle {
 
     /// Flushes the file, and releases its locks unless a clone is open. This goes on even if the caller stops waiting.
     pub(super) fn close(&self) -> Result<()> {
-        let (changes, inode) = (&self.connection.changes, self.file.inode());
+        let changes = &self.connection.changes;
+        let inode = self.file.inode();
         let is_last = self.files.fetch_sub(1, Ordering::AcqRel) == 1;
         self.connection.check_open()?;
         interrupt::detached(|| changes.await_abandoned(|it| it == inode))?;

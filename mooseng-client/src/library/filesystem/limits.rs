@@ -120,9 +120,10 @@ impl FileSystem {
         if self.limits.is_unlimited() {
             return call(self);
         }
-        let (token, (sender, receiver)) = (Interrupt::default(), sync_channel(0));
-        let (view, for_worker) =
-            (Self { limits: Limits::default(), _owner: None, ..self.clone() }, token.clone());
+        let token = Interrupt::default();
+        let (sender, receiver) = sync_channel(0);
+        let view = Self { limits: Limits::default(), _owner: None, ..self.clone() };
+        let for_worker = token.clone();
         let job = move || {
             let result = for_worker.run(|| call(&view));
             // The caller's view should be the last, so that dropping it joins this thread.

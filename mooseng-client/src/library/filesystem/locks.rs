@@ -121,14 +121,17 @@ impl File {
         mode: LockMode,
         range: &impl RangeBounds<u64>,
     ) -> io::Result<Option<Lock>> {
-        let (handle, range) = (self.handle(), lock_range(range).ok_or_else(|| os(libc::EINVAL))?);
+        let handle = self.handle();
+        let range = lock_range(range).ok_or_else(|| os(libc::EINVAL))?;
         let has_access = if mode == LockMode::Shared { handle.mode.reads() } else { handle.mode.writes() };
         ensure(has_access || matches!(call, CallKind::Unlock | CallKind::Test), libc::EBADF)?;
         self.lock_call(call, handle.lock_of(LockKind::OpenFile, mode, range))
     }
 
     fn lock_call(&self, call: CallKind, lock: Lock) -> io::Result<Option<Lock>> {
-        let (handle, fs, id) = (self.handle(), self.fs.started(), unique_number());
+        let handle = self.handle();
+        let fs = self.fs.started();
+        let id = unique_number();
         let for_call = std::sync::Arc::clone(handle);
         // An abandoned write must end before the lock that covers it.
         fs.run_unpaced("lock", move |fs| {

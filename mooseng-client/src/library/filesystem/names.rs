@@ -68,7 +68,8 @@ impl FileSystem {
     fn make(&self, path: &Path, node: NewNode, umask: u16) -> io::Result<()> {
         let path = path.to_owned();
         self.walk("create_node", move |walk| {
-            let (fs, place) = (walk.fs, walk.resolve(&path, LastLink::Keep)?);
+            let fs = walk.fs;
+            let place = walk.resolve(&path, LastLink::Keep)?;
             let name = place.vacant(node.kind)?;
             Ok(fs.change([name.0; 2], |cell| cell.make(fs.ids(), name, node.clone(), umask).map(drop))?)
         })
@@ -86,9 +87,12 @@ impl FileSystem {
     /// Gives an object another name in its cell, or an [unnamed file](FileSystem::create_unnamed) its first. Does not
     /// follow a symbolic link.
     pub fn hard_link(&self, original: impl Into<Target>, link: impl AsRef<Path>) -> io::Result<()> {
-        let (original, link) = (original.into(), link.as_ref().to_owned());
+        let original = original.into();
+        let link = link.as_ref().to_owned();
         self.no_follow().walk("hard_link", move |walk| {
-            let (fs, source, place) = (walk.fs, original.find(walk)?, walk.resolve(&link, LastLink::Keep)?);
+            let fs = walk.fs;
+            let source = original.find(walk)?;
+            let place = walk.resolve(&link, LastLink::Keep)?;
             let name = place.vacant(FileKind::File)?;
             check_same_cell(source.inode.cell(), name.0.cell())?;
             let is_deleted = source.nlink == 0 && !source.flags().has(InodeFlags::LINKABLE);
@@ -102,8 +106,10 @@ impl FileSystem {
     pub fn remove_file(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref().to_owned();
         self.walk("remove_file", move |walk| {
-            let (fs, place) = (walk.fs, walk.resolve(&path, LastLink::Keep)?);
-            let (name, _) = (place.named(libc::EISDIR)?, place.existing()?);
+            let fs = walk.fs;
+            let place = walk.resolve(&path, LastLink::Keep)?;
+            let name = place.named(libc::EISDIR)?;
+            place.existing()?;
             Ok(fs.remove(name, false)?)
         })
     }
@@ -112,8 +118,10 @@ impl FileSystem {
     pub fn remove_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref().to_owned();
         self.walk("remove_dir", move |walk| {
-            let (fs, place) = (walk.fs, walk.resolve(&path, LastLink::Keep)?);
-            let (name, _) = (place.named(libc::EINVAL)?, place.existing()?);
+            let fs = walk.fs;
+            let place = walk.resolve(&path, LastLink::Keep)?;
+            let name = place.named(libc::EINVAL)?;
+            place.existing()?;
             Ok(fs.remove(name, true)?)
         })
     }
@@ -130,10 +138,12 @@ impl FileSystem {
         to: impl AsRef<Path>,
         mode: RenameMode,
     ) -> io::Result<()> {
-        let (from, to) = (from.as_ref().to_owned(), to.as_ref().to_owned());
+        let from = from.as_ref().to_owned();
+        let to = to.as_ref().to_owned();
         self.walk("rename", move |walk| {
-            let (fs, from, to) =
-                (walk.fs, walk.resolve(&from, LastLink::Keep)?, walk.resolve(&to, LastLink::Keep)?);
+            let fs = walk.fs;
+            let from = walk.resolve(&from, LastLink::Keep)?;
+            let to = walk.resolve(&to, LastLink::Keep)?;
             check_same_cell(from.directory.inode.cell(), to.directory.inode.cell())?;
             let old = from.named(libc::EBUSY)?;
             let new = to.named(if mode == RenameMode::NoReplace { libc::EEXIST } else { libc::EBUSY })?;

@@ -98,10 +98,12 @@ impl FileSystem {
 
     /// Opens a regular file. The file keeps the credentials and the limits of this view.
     pub fn open_with(&self, path: impl AsRef<Path>, options: &OpenOptions) -> io::Result<File> {
-        let (path, how) = (path.as_ref().to_owned(), options.open_mode()?);
+        let path = path.as_ref().to_owned();
+        let how = options.open_mode()?;
         let node = self.credentials.node(FileKind::File, options.mode.unwrap_or(0o666));
         let handle = self.walk("open", move |walk| {
-            let (fs, is_exclusive) = (walk.fs, how.has(libc::O_EXCL));
+            let fs = walk.fs;
+            let is_exclusive = how.has(libc::O_EXCL);
             let place = walk.resolve(&path, if is_exclusive { LastLink::Keep } else { fs.last_link() })?;
             let creates = is_exclusive || how.has(libc::O_CREAT);
             ensure(!creates || !place.has_trailing_slash, libc::EISDIR)?;
@@ -144,8 +146,11 @@ fn open_existing(
     object: &Attributes,
     how: OpenMode,
 ) -> io::Result<Arc<Handle>> {
-    let (fs, inode, creates) = (walk.fs, object.inode, how.has(libc::O_CREAT));
-    let (ids, cell) = (fs.ids(), fs.connection.cell(inode)?);
+    let fs = walk.fs;
+    let inode = object.inode;
+    let creates = how.has(libc::O_CREAT);
+    let ids = fs.ids();
+    let cell = fs.connection.cell(inode)?;
     ensure(object.kind != FileKind::Symlink, libc::ELOOP)?;
     ensure(object.kind != FileKind::Directory || !creates && !how.writes(), libc::EISDIR)?;
     ensure(!creates || !is_protected(place, object, ids.uid), libc::EACCES)?;

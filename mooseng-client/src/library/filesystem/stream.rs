@@ -14,7 +14,8 @@ impl File {
     /// Waits for other threads' calls that use the position, within the view's limits.
     fn position(&self) -> io::Result<MutexGuard<'_, u64>> {
         self.fs.connection.process.check()?;
-        let (position, limits) = (&self.handle().position, self.fs.limits.started());
+        let position = &self.handle().position;
+        let limits = self.fs.limits.started();
         let mut locked = position.try_lock();
         loop {
             match locked {
@@ -33,7 +34,8 @@ impl Read for &File {
 
     /// The default begins with small reads, each of which would be a request.
     fn read_to_end(&mut self, content: &mut Vec<u8>) -> io::Result<usize> {
-        let (mut position, before) = (self.position()?, content.len());
+        let mut position = self.position()?;
+        let before = content.len();
         loop {
             let data = self.fetch(*position, TRANSFER_MAX)?;
             content.try_reserve(data.len())?;

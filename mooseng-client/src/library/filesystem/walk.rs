@@ -166,17 +166,20 @@ impl Walk<'_> {
     /// Resolves a path. The result shows the outcome of the abandoned calls on its object.
     pub(super) fn resolve(self, path: &Path, last_link: LastLink) -> io::Result<Place> {
         let changes = &self.fs.connection.changes;
-        let (ended, place) = (changes.abandoned_ends(), self.follow(path, last_link)?);
+        let ended = changes.abandoned_ends();
+        let place = self.follow(path, last_link)?;
         changes.await_abandoned(|it| place.object.is_some_and(|object| object.inode == it))?;
         if changes.abandoned_ends() == ended { Ok(place) } else { self.follow(path, last_link) }
     }
 
     fn follow(self, path: &Path, last_link: LastLink) -> io::Result<Place> {
-        let (path, root) = (Bytes::copy_from_slice(path_bytes(path)?), self.root()?);
+        let path = Bytes::copy_from_slice(path_bytes(path)?);
+        let root = self.root()?;
         let has_trailing_slash = path.ends_with(b"/");
         let mut place =
             Place { directory: root, ancestors: Vec::new(), name: None, object: None, has_trailing_slash };
-        let (mut names, mut links) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut links = 0;
         push_names(&mut names, &path);
         while let Some(name) = names.pop() {
             if matches!(&name[..], b"." | b"..") {
@@ -185,7 +188,8 @@ impl Walk<'_> {
                     place.ancestors.pop_if(|_| name.len() == 2).map_or(place.directory, |(above, _)| above);
                 continue;
             }
-            let (name, is_last) = (FileName::parse(&name).map_err(ClientError::from)?, names.is_empty());
+            let name = FileName::parse(&name).map_err(ClientError::from)?;
+            let is_last = names.is_empty();
             let follows = !is_last
                 || last_link == LastLink::Follow
                 || last_link == LastLink::Examine && place.has_trailing_slash;
@@ -203,7 +207,8 @@ impl Walk<'_> {
                         .readlink(link.inode)
                         .map_err(stale_if_gone)?;
                     if target.starts_with(b"/") {
-                        (place.directory, place.ancestors) = (root, Vec::new());
+                        place.directory = root;
+                        place.ancestors = Vec::new();
                     }
                     place.has_trailing_slash |= is_last && target.ends_with(b"/");
                     push_names(&mut names, &target);
@@ -231,7 +236,8 @@ impl Walk<'_> {
     }
 
     fn check_search(self, directory: &Attributes) -> Result<()> {
-        let (ids, connection) = (self.fs.ids(), &self.fs.connection);
+        let ids = self.fs.ids();
+        let connection = &self.fs.connection;
         let from_map =
             connection.namespace.map().directory(directory.inode).is_some_and(|it| ids.may_search(it));
         self.leader_or_map(from_map.then_some(()), || {
@@ -241,7 +247,8 @@ impl Walk<'_> {
 
     fn lookup(self, directory: &Attributes, name: &FileName) -> Result<Option<Attributes>> {
         self.check_search(directory)?;
-        let (connection, parent) = (&self.fs.connection, directory.inode);
+        let connection = &self.fs.connection;
+        let parent = directory.inode;
         let from_map = connection.namespace.map().child(parent, name.as_bytes()).map(|it| it.attributes());
         let found = self.leader_or_map(from_map, || {
             let cell = connection.cell(parent)?;

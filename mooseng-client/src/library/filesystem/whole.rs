@@ -11,7 +11,8 @@ use super::{File, FileSystem, OpenOptions};
 impl FileSystem {
     /// Reads a whole file.
     pub fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-        let (mut file, mut content) = (self.started().open(path)?, Vec::new());
+        let mut file = self.started().open(path)?;
+        let mut content = Vec::new();
         file.read_to_end(&mut content)?;
         Ok(content)
     }

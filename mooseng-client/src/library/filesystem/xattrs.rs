@@ -67,7 +67,8 @@ impl FileSystem {
         mode: XattrMode,
     ) -> io::Result<()> {
         ensure(value.len() <= XATTR_VALUE_MAX, libc::E2BIG)?;
-        let (name, value) = (checked_name(name.as_ref())?, value.to_vec());
+        let name = checked_name(name.as_ref())?;
+        let value = value.to_vec();
         self.update("set_xattr", target.into(), move |fs, cell, object| {
             object.flags().check_unrestricted()?;
             check_type(object, &name, FsError::NotPermitted)?;

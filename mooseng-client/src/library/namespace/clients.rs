@@ -202,7 +202,8 @@ impl Namespace {
             let is_opening = |state: &mut State| state.opening.contains_key(&cell);
             if is_opening(&mut state) {
                 if remaining.is_zero() {
-                    let (after_ms, last) = (waited.as_millis() as u64, format!("{cell} has no leader"));
+                    let after_ms = waited.as_millis() as u64;
+                    let last = format!("{cell} has no leader");
                     return Err(ClientError::GaveUp { what: "open a session", after_ms, last });
                 }
                 self.clients.changed.wait_while_for(&mut state, is_opening, POLL_INTERVAL);
@@ -230,7 +231,8 @@ impl Namespace {
     /// Returns a cell's masters, or else the configured ones, which redirect to them. `with_aliases` appends the
     /// configured addresses that the map lacks: this host may reach a master only at one of those.
     fn masters_of(&self, cell: Option<&Cell>, with_aliases: bool) -> Vec<String> {
-        let (configured, map) = (&self.config().masters, self.map());
+        let configured = &self.config().masters;
+        let map = self.map();
         let Some(cell) = cell.filter(|cell| !cell.masters.is_empty()) else { return configured.clone() };
         let is_listed = |address: &str| {
             lists(cell, address) || map.cell(CellId::ROOT).is_some_and(|root| lists(root, address))

@@ -94,7 +94,8 @@ impl Namespace {
     pub(super) fn start_flushes(self: &Arc<Self>) {
         for client in self.clients() {
             let Some(attempt) = client.masters.cell().gate.begin_flush() else { continue };
-            let (namespace, flushing) = (Arc::clone(self), Arc::clone(&client));
+            let namespace = Arc::clone(self);
+            let flushing = Arc::clone(&client);
             let flush = move || {
                 let pages =
                     || namespace.roles.page_writer.get().into_iter().for_each(|it| it(flushing.cell()));

@@ -71,7 +71,8 @@ impl Watcher {
 impl Namespace {
     /// `home` is the cell of the namespace's root.
     pub(super) fn start_threads(self: &Arc<Self>, home: CellId) -> io::Result<()> {
-        let (weak, watcher) = (Arc::downgrade(self), Arc::clone(&self.watcher));
+        let weak = Arc::downgrade(self);
+        let watcher = Arc::clone(&self.watcher);
         self.threads.spawn("cells", move || follow_map(&weak, &watcher))?;
         // Even if no program uses that cell, its session lists the mount in the cluster, and replaces the session
         // of a daemon that has crashed.
@@ -103,7 +104,8 @@ impl Namespace {
         {
             return;
         }
-        let (weak, watcher) = (Arc::downgrade(self), Arc::clone(&self.watcher));
+        let weak = Arc::downgrade(self);
+        let watcher = Arc::clone(&self.watcher);
         let open = move || {
             attempt(&weak, &watcher, cell);
             watcher.state.lock().opening.remove(&cell);
@@ -144,7 +146,8 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
         namespace.update_links();
         namespace.start_flushes();
         for client in namespace.apply_map() {
-            let (for_thread, retired) = (Arc::clone(&namespace), Arc::clone(&client));
+            let for_thread = Arc::clone(&namespace);
+            let retired = Arc::clone(&client);
             if namespace.threads.spawn("close-cell", move || for_thread.retire(&retired)).is_err() {
                 namespace.retire(&client);
             }

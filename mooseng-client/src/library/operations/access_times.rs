@@ -109,7 +109,8 @@ impl AccessTimeWriter {
             return Ok(());
         }
         // A thread that has sent a change waits for its reply, however long that takes.
-        let (this, (done, outcome)) = (Arc::clone(self), sync_channel(1));
+        let this = Arc::clone(self);
+        let (done, outcome) = sync_channel(1);
         if !self.cleaners.try_submit(move || drop(done.send(this.send()))) {
             return self.send();
         }

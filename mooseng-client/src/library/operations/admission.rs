@@ -114,7 +114,8 @@ impl Admission {
 
     /// Waits until the cell has every change that is older than `bound` now. Only a mirror can lack one.
     pub(crate) fn await_recovery_point(&self, bound: Duration) -> Result<()> {
-        let (cell, since) = (self.masters.cell(), self.clock.monotonic());
+        let cell = self.masters.cell();
+        let since = self.clock.monotonic();
         let mut prompt_at = since;
         while cell.is_behind(since, bound) {
             self.keep_waiting(since, "read", "the mirror is older than max_staleness_ms")?;

@@ -124,7 +124,8 @@ impl AttrReader {
         let changes = self.inodes.opens().changes(inode.id);
         let Some(changes) = changes else { return Ok(()) };
         let may_hide = || inode.lock().file.may_hide_changes();
-        let (may_have_hidden, result) = (may_hide(), self.fetch_attr(inode.id));
+        let may_have_hidden = may_hide();
+        let result = self.fetch_attr(inode.id);
         match &result {
             Ok(_) if self.meta_cache.is_leased(inode.id) && !may_have_hidden && !may_hide() => {
                 self.inodes.opens().revalidated(inode.id, changes)

@@ -192,7 +192,8 @@ impl AttrWriter {
         may_set_gid: impl FnOnce(&Attributes) -> bool,
     ) -> Result<()> {
         let _change = self.admission.writable()?;
-        let (acl, attr) = (Acl::parse(value)?, self.attrs.current_attr(inode)?);
+        let acl = Acl::parse(value)?;
+        let attr = self.attrs.current_attr(inode)?;
         attr.flags().check_unrestricted()?;
         let access = acl.as_ref().filter(|_| kind == AclKind::Access);
         let clears_set_gid = access.is_some() && attr.mode & SET_GID != 0 && !may_set_gid(&attr);

@@ -163,7 +163,8 @@ impl Client {
 
     /// Builds the parts. Each uses only those before it.
     fn assemble(shared: &Resources, services: Services, events: Events) -> Self {
-        let (admission, inodes) = (Admission::new(shared, &services), InodeTable::new(shared, &services));
+        let admission = Admission::new(shared, &services);
+        let inodes = InodeTable::new(shared, &services);
         let base = Base { shared, services, admission, inodes };
         let attrs = AttrReader::new(&base);
         let dirs = Directories::new(&base, &attrs);
@@ -225,7 +226,8 @@ impl Client {
     /// Starts the threads that keep the session alive and send delegated operations.
     fn start_session(self: &Arc<Self>, receiver: EventReceiver) -> std::io::Result<()> {
         let weak = Arc::downgrade(self);
-        let (masters, events) = (Arc::clone(&self.masters), self.events.clone());
+        let masters = Arc::clone(&self.masters);
+        let events = self.events.clone();
         masters
             .op_queue()
             .set_host(Arc::<ClosedFiles>::downgrade(&self.closed_files), self.config.close_delay());
@@ -237,7 +239,8 @@ impl Client {
                 client.abandon(&error);
             }
         })?;
-        let (masters, weak) = (Arc::clone(&self.masters), Arc::downgrade(self));
+        let masters = Arc::clone(&self.masters);
+        let weak = Arc::downgrade(self);
         let is_alive = move || weak.strong_count() > 0;
         self.threads.spawn("flush-ops", move || masters.run_op_flusher(is_alive))
     }

@@ -71,7 +71,8 @@ impl ClosedFiles {
 
     fn submit(self: &Arc<Self>, files: Vec<Arc<Inode>>) {
         let job = {
-            let (this, files) = (Arc::clone(self), files.clone());
+            let this = Arc::clone(self);
+            let files = files.clone();
             move || this.save(&files)
         };
         if !self.dirty_files.savers.try_submit(job) {

@@ -58,7 +58,8 @@ impl DataSync {
             return self.executor.flush_and_commit(inode, true);
         }
         let (flush, wants_delegation) = {
-            let (mut core, now) = (inode.lock(), self.clock.monotonic());
+            let mut core = inode.lock();
+            let now = self.clock.monotonic();
             let (held, remaining) = self.file_delegation(inode.id).unzip();
             let wants_delegation = core.file.wants_delegation(remaining.unwrap_or_default(), now);
             (Flush::of_data(&mut core.file, held, now).filter(|_| core.attrs.is_sent()), wants_delegation)

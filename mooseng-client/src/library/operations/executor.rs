@@ -335,13 +335,15 @@ impl Executor {
             core.attrs.publish();
             !core.attrs.is_sent() && !core.file.fits_inline() && !self.masters.supports_deferred_changes()
         };
-        let (mut is_sent, mut helped) = (!send_separately, false);
+        let mut is_sent = !send_separately;
+        let mut helped = false;
         let flushed = self.run_watched(inode, flush, time_limit, |flush, core| {
             if !is_sent && core.file.has_servers() {
                 is_sent = true;
                 // Send the attributes while the content goes to the chunkservers. Any still unsent are sent before the
                 // commit.
-                let (this, inode) = (Arc::clone(self), Arc::clone(inode));
+                let this = Arc::clone(self);
+                let inode = Arc::clone(inode);
                 self.flushers.workers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
             }
             self.widen(inode, flush.sender(), &core.file);
@@ -351,7 +353,9 @@ impl Executor {
             }
             helped = true;
             for _ in 0..helpers {
-                let (this, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
+                let this = Arc::clone(self);
+                let inode = Arc::clone(inode);
+                let flush = flush.clone();
                 // If the queue is full, the caller does the work alone. The caller also sees any error.
                 self.flushers
                     .workers

@@ -171,8 +171,8 @@ impl Core {
     fn record(&mut self, ledger: &Ledger) {
         let risks = self.file.risks() | (Risks::FSYNC | Risks::SYNC).when(!self.attrs.is_sent());
         if risks != self.recorded.0 {
-            let (known, new) =
-                (self.author.take(), || ledger.keep_author(self.file.id(), Revocations::program()));
+            let known = self.author.take();
+            let new = || ledger.keep_author(self.file.id(), Revocations::program());
             self.author = risks.has_any(Risks::DIRTY).then(|| known.unwrap_or_else(new));
             self.recorded = (risks, risks.of(self.file.id()).map(|it| ledger.keep(it)));
         }
@@ -206,7 +206,8 @@ impl Core {
 impl InodeGuard<'_> {
     fn follow_session(&mut self) {
         let masters = &self.inode.context.masters;
-        let (lapses, lost) = (masters.lapses(), masters.sessions_lost());
+        let lapses = masters.lapses();
+        let lost = masters.sessions_lost();
         self.file.session_lapsed(lapses);
         self.file.session_lost(lost);
     }
@@ -288,8 +289,10 @@ impl OpenFile {
         cursor: ErrorCursor,
         at_open: Option<(Attributes, Pages)>,
     ) -> Arc<Self> {
-        let (cursor, wrote) = (Mutex::new(cursor), AtomicBool::new(false));
-        let (fences, skips_flush) = (inode.fences(), AtomicBool::new(false));
+        let cursor = Mutex::new(cursor);
+        let wrote = AtomicBool::new(false);
+        let fences = inode.fences();
+        let skips_flush = AtomicBool::new(false);
         let bypasses_pages = AtomicBool::new(false);
         Arc::new(Self {
             inode,

@@ -253,7 +253,8 @@ impl InodeTable {
         let access = |attr: &Attributes| (attr.mode, attr.uid, attr.gid);
         let keeps_access = core.file.attributes().is_none_or(|known| access(&known) == access(&attr));
         core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp());
-        let (is_changed, visible) = (!is_watched && core.file.take_foreign_change(), core.visible());
+        let is_changed = !is_watched && core.file.take_foreign_change();
+        let visible = core.visible();
         drop(core);
         // Invalidate only when needed: the kernel then ignores attributes in flight, so it ends a read at the old length,
         // and checks permissions against the old mode. The next open drops the pages of a closed file.

@@ -122,7 +122,8 @@ pub(crate) fn run(
         warm_term: 0,
         flushed: None,
     };
-    let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
+    let mut last_tick = Duration::ZERO;
+    let mut pause = Duration::ZERO;
     loop {
         let event = receiver.0.recv_timeout(pause);
         let Some(client) = client.upgrade().filter(|_| !masters.failure().has_occurred()) else { return };
@@ -191,7 +192,8 @@ impl KeepAlive<'_> {
             return;
         }
         self.revalidated_epoch = epoch;
-        let (open, for_job) = (client.inodes.opens().mark_all_stale(), Arc::clone(client));
+        let open = client.inodes.opens().mark_all_stale();
+        let for_job = Arc::clone(client);
         let failed = Arc::clone(&self.revalidation_failed);
         let revalidate = move || {
             let counts = || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
@@ -260,7 +262,8 @@ impl KeepAlive<'_> {
         client.meta_cache.await_pass(client.meta_cache.pass_needed(), INVALIDATION_WAIT);
         let open = client.inodes.list_open();
         request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
-        (request.list_follows, request.as_of) = (true, open.as_of);
+        request.list_follows = true;
+        request.as_of = open.as_of;
         let dirty_files =
             client.queues.dirty_files.list().into_iter().chain(self.masters.op_queue().directories());
         request.delegated = dirty_files.map(InodeId::raw).collect();
@@ -286,7 +289,8 @@ impl KeepAlive<'_> {
     /// and can be reacquired.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
         let again = self.again.take();
-        let (renewals, session) = (self.masters.renewals(), self.masters.session());
+        let renewals = self.masters.renewals();
+        let session = self.masters.session();
         if std::mem::replace(&mut self.renewals, renewals) != renewals {
             self.reported_for = None;
         }

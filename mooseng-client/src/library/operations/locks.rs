@@ -213,7 +213,8 @@ impl LockService {
     /// Changes the state, and then performs the effects.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State, Conditions) -> T) -> T {
         let mut state = self.state.lock();
-        let (time, revocations) = (self.clock.unsuspended(), &self.masters.revocations);
+        let time = self.clock.unsuspended();
+        let revocations = &self.masters.revocations;
         let now = Conditions {
             time,
             is_supported: revocations.is_supported(),
@@ -225,7 +226,8 @@ impl LockService {
         let result = change(&mut state, now);
         state.record(self.masters.ledger());
         self.has_fenced_processes.store(state.locks.fenced_processes().next().is_some(), Ordering::Release);
-        let (mut replies, mut jobs) = (Vec::new(), Vec::new());
+        let mut replies = Vec::new();
+        let mut jobs = Vec::new();
         for effect in state.locks.take_effects() {
             match effect {
                 Effect::Reply(id, result) => {

@@ -179,7 +179,8 @@ impl Names {
                 && self.may_remove_cached(parent, name, remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
-        let (mut of, mut _removal) = (None, None);
+        let mut of = None;
+        let mut _removal = None;
         for step in order.steps() {
             match step {
                 RemoveStep::FlushClosed => self.closed_files.flush_closed(unflushed)?,
@@ -212,7 +213,8 @@ impl Names {
     /// Whether the cache shows that the sticky bit does not protect a name from `remover`.
     fn may_remove_cached(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> bool {
         let Some(uid) = remover else { return true };
-        let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.now());
+        let mut cache = self.meta_cache.enter();
+        let now = self.meta_cache.now();
         let object = match cache.resolve(parent, name.as_bytes(), now) {
             LookupResult::Found(cached) => cached.attr,
             LookupResult::Absent => return true,
@@ -281,7 +283,9 @@ impl Names {
             true => RenameOrder::Queueable { is_ordered: self.closed_files.are_closed_ordered() },
             false => RenameOrder::AtMasters,
         };
-        let (mut moved, mut there, mut _removal) = (None, None, None);
+        let mut moved = None;
+        let mut there = None;
+        let mut _removal = None;
         for step in order.steps() {
             match step {
                 RenameStep::QueueBehindContents => {
@@ -347,7 +351,8 @@ impl Names {
             return Ok(Some(created));
         }
         let lacks_acl = {
-            let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.now());
+            let mut cache = self.meta_cache.enter();
+            let now = self.meta_cache.now();
             cache.attributes(parent, now).is_some_and(|known| known.attr.flags().has(InodeFlags::DEFAULT_ACL))
                 && cache.is_delegated(parent, now)
                 && cache.acl(parent, AclKind::Default, now).is_none()

@@ -172,8 +172,8 @@ impl Quotas {
         self.spend(file.id, || {
             let attr = self.visible(file)?;
             let start = offset.unwrap_or(attr.size);
-            let (end, is_dense) =
-                (start.saturating_add(length), attr.allocated.is_none() && start <= attr.size);
+            let end = start.saturating_add(length);
+            let is_dense = attr.allocated.is_none() && start <= attr.size;
             match end.saturating_sub(attr.size) {
                 _ if length == 0 || is_prepaid(&attr) => Ok(None),
                 _ if !is_dense => {
@@ -236,7 +236,9 @@ impl Quotas {
 
     /// `demand` gives the accounts and the amount, which may change during a wait.
     fn spend(&self, inode: InodeId, demand: impl Fn() -> Result<Demand>) -> Result<Spent<'_>> {
-        let (mut returned, mut short_since, mut pause) = (Vec::new(), None, PAUSE_MIN);
+        let mut returned = Vec::new();
+        let mut short_since = None;
+        let mut pause = PAUSE_MIN;
         while self.exist()
             && let Some((accounts, need)) = demand()?
         {
@@ -361,7 +363,8 @@ impl Quotas {
             limited.map(|it| (resource(it.limit - it.used), resource(it.used))).min()
         };
         if let Some((free, used)) = tightest(|it| it.bytes) {
-            (stats.free_bytes, stats.used_bytes) = (stats.free_bytes.min(free), used);
+            stats.free_bytes = stats.free_bytes.min(free);
+            stats.used_bytes = used;
             stats.total_bytes = stats.free_bytes + used;
         }
         let inodes = tightest(|it| it.inodes);

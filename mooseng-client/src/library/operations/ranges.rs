@@ -191,7 +191,8 @@ impl Ranges {
         keep_size: bool,
         punch: bool,
     ) -> Result<()> {
-        let (size, hole) = (if keep_size { 0 } else { range.end }, if punch { range.clone() } else { 0..0 });
+        let size = if keep_size { 0 } else { range.end };
+        let hole = if punch { range.clone() } else { 0..0 };
         let request = || self.masters.fallocate(inode.id, &range, keep_size, punch);
         let _spent = self.writer.quotas.for_extension(inode, size)?;
         self.change_at_masters(inode, request, |file, result, at| file.apply_fallocate(result, hole, at))

@@ -136,7 +136,8 @@ impl Reader {
         let key = |number| PieceKey { inode: inode.id, state: content, number };
         let now = self.clock.monotonic();
         self.read_ahead(file, content, offset..offset + length, size, now);
-        let (first, last) = (offset / PIECE_SIZE, (offset + length - 1) / PIECE_SIZE);
+        let first = offset / PIECE_SIZE;
+        let last = (offset + length - 1) / PIECE_SIZE;
         let mut buffers = SmallVec::new();
         for number in first..=last {
             let start = offset.max(number * PIECE_SIZE);
@@ -189,7 +190,8 @@ impl Reader {
     }
 
     fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, loading: Loading, state: u64, range: Range<u64>) {
-        let (this, inode) = (Arc::clone(self), Arc::clone(inode));
+        let this = Arc::clone(self);
+        let inode = Arc::clone(inode);
         let lane = Lane::Fetch(inode.id, ChunkIndex::of_offset(range.start));
         // If the queue is full, the claim is dropped with the job and readers fetch the piece themselves.
         self.fetchers.workers.submit_in(lane, move || {
@@ -245,7 +247,8 @@ impl Reader {
     fn read_gathered(&self, inode: &Inode, plan: &Plan, mode: Mode) -> Result<Option<Bytes>> {
         let mut fetched: BTreeMap<(ChunkIndex, ChunkId), (u64, Bytes)> = BTreeMap::new();
         assemble(plan, |range, source, later| {
-            let (key, end) = ((range.index, source.chunk.chunk), range.offset + range.length);
+            let key = (range.index, source.chunk.chunk);
+            let end = range.offset + range.length;
             if fetched.get(&key).is_none_or(|(from, bytes)| from + (bytes.len() as u64) < end) {
                 let wanted = gathered(range, source, later);
                 let Some(bytes) = self.read_from_copies(inode, wanted, &mut source.clone(), mode)? else {
@@ -326,7 +329,8 @@ impl Reader {
         };
         let mut read = RangeRead::new(range.offset, range.length, self.clock.monotonic(), time_limit);
         read.set_pool(Arc::clone(&self.chunks.buffers));
-        let (mut reads, mut may_be_newer) = (PendingReads::new(&self.chunks, timeout), false);
+        let mut reads = PendingReads::new(&self.chunks, timeout);
+        let mut may_be_newer = false;
         self.chunks.begin(&mut read, source);
         if mode == Mode::Ahead && self.chunks.hedging().is_unavailable(source) {
             return Err(Unreadable::NoAnswer.into());

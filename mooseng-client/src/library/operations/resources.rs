@@ -69,7 +69,8 @@ impl Resources {
             .normalize()
             .and_then(|()| options.check())
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
-        let (write_bytes, read_bytes) = (options.config.write_buffer_bytes, options.config.read_ahead_bytes);
+        let write_bytes = options.config.write_buffer_bytes;
+        let read_bytes = options.config.read_ahead_bytes;
         let identity =
             Identity::of(&options, Credentials::open(&options, key)?, &*entropy, Arc::clone(&clock));
         if known_masters::extend(&mut options.config.masters, identity.credentials.remembered.reload()) {

@@ -50,9 +50,11 @@ impl Services {
     ) -> Result<Self> {
         let mut options = shared.options.clone();
         options.config.masters = masters.to_vec();
-        let (config, clock) = (shared.options.config.clone(), Arc::clone(&shared.clock));
+        let config = shared.options.config.clone();
+        let clock = Arc::clone(&shared.clock);
         let begun = clock.unsuspended();
-        let (identity, metrics) = (Identity { cell, ..shared.identity.clone() }, Arc::clone(&shared.metrics));
+        let identity = Identity { cell, ..shared.identity.clone() };
+        let metrics = Arc::clone(&shared.metrics);
         let meta_cache =
             Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)).with_ledger(&identity.ledger));
         let op_queue = SharedOpQueue::new(

@@ -85,7 +85,8 @@ impl SmallFiles {
         }
         file.change = core.attrs.begin();
         if let Some(visible) = core.visible() {
-            (file.visible.mtime, file.visible.ctime) = (visible.mtime, visible.ctime);
+            file.visible.mtime = visible.mtime;
+            file.visible.ctime = visible.ctime;
         }
     }
 
@@ -123,8 +124,10 @@ impl SmallFiles {
                 chunks: chunks[run.clone()].iter().map(|it| (it.slot.chunk(), it.data.clone())).collect(),
             };
             let job = {
-                let (this, write, run, sender) =
-                    (Arc::clone(self), write.clone(), run.clone(), sender.clone());
+                let this = Arc::clone(self);
+                let write = write.clone();
+                let run = run.clone();
+                let sender = sender.clone();
                 // The channel has room for every result, and the receiver waits for all.
                 move || drop(sender.send((run, this.write_packed(&write))))
             };

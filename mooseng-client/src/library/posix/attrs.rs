@@ -27,7 +27,8 @@ impl CellFs {
         };
         self.check_change(ids, inode, &mut change, is_open)?;
         let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
-        let (flags, only_adds) = (self.known_flags(inode), change == touch || change == SetAttr::default());
+        let flags = self.known_flags(inode);
+        let only_adds = change == touch || change == SetAttr::default();
         if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?;
         if let Some(cause) = cause {
             change.mode = self.reduced_mode(inode, cause, ids)?;

@@ -94,7 +94,8 @@ impl Ids<'_> {
     /// Whether the caller may search a directory of the cell map.
     pub(crate) fn may_search(self, directory: &PinnedDirectory) -> bool {
         !self.needs_checks() || {
-            let (attr, acl) = (&directory.attributes(), Acl::parse(&directory.access_acl).ok().flatten());
+            let attr = &directory.attributes();
+            let acl = Acl::parse(&directory.access_acl).ok().flatten();
             self.as_actor(attr, acl.as_ref(), |actor| actor.permits(attr, acl.as_ref(), SEARCH))
         }
     }
@@ -268,10 +269,8 @@ mod tests {
     fn hidden_user_keeps_its_groups_under_root_squash() {
         let export = mooseng_types::Export::new("a", b"/", InodeId::ROOT);
         let may_write = |uid, gid| {
-            let (ids, attr) = (
-                Ids::new(0, Some(uid), Some(0)).squashed(&export, false),
-                file(9, 0o660).with(|it| it.gid = gid),
-            );
+            let ids = Ids::new(0, Some(uid), Some(0)).squashed(&export, false);
+            let attr = file(9, 0o660).with(|it| it.gid = gid);
             ids.as_actor(&attr, None, |actor| actor.permits(&attr, None, WRITE))
         };
         assert_eq!([may_write(5, 20), may_write(5, 0), may_write(0, 20)], [true, false, false]);

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn loss_in_a_cell_reaches_its_sync_or_the_mounts() {
-        let (unreported, cell) = (Unreported::default(), |id| Scope::Cell(CellId::from_raw(id)));
+        let unreported = Unreported::default();
+        let cell = |id| Scope::Cell(CellId::from_raw(id));
         (1..=3).for_each(|id| unreported.keep(cell(id), Loss::LeaseTaken.into()));
         assert!(unreported.take(cell(4)).is_ok());
         assert!(unreported.take(cell(1)).is_err());

@@ -226,7 +226,8 @@ impl MetaCache {
         when: OpTime,
     ) -> Option<AppliedOp> {
         let now = when.asked.at;
-        let (old, new) = (self.delegated_dir(from.0, when)?, self.delegated_dir(to.0, when)?);
+        let old = self.delegated_dir(from.0, when)?;
+        let new = self.delegated_dir(to.0, when)?;
         let moved = self.removable_entry(from, false, now)?;
         let replaced = match self.resolve(to.0, to.1.as_bytes(), now) {
             LookupResult::Absent => None,

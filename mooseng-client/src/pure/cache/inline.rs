@@ -150,7 +150,8 @@ mod tests {
         let new = NewObject { kind: FileKind::File, mode: 0o644, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
         let attr = new.attributes(InodeId::from_raw(7), 0, 0, TimeNs::default()).with(|it| it.size = 3);
         let content = || (Opened { attr, inline: Some("one".into()) }, Vec::new());
-        let (mut contents, now) = (Contents::default(), Duration::ZERO);
+        let mut contents = Contents::default();
+        let now = Duration::ZERO;
         assert_eq!(contents.wanted(), 0);
         assert!(contents.take(&attr, now).is_none());
         contents.keep(content(), None, now);

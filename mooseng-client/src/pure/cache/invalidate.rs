@@ -84,7 +84,8 @@ impl MetaCache {
         let object = self.objects.get_mut(&inode).filter(|object| object.lease.may_cache());
         let Some((object, names)) = object.zip(names) else { return self.invalidate(inode, stamp, now) };
         self.changes.note(inode, stamp, now);
-        (object.attr, object.acls) = (None, None);
+        object.attr = None;
+        object.acls = None;
         object.lease.revoke_buffer(Buffered::Content);
         let directory = object.directory.get_or_insert_default();
         directory.in_order = None;

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn listing_round_trips_for_any_page_size() {
-        let (first, second) = (page(&[10, 20, 20], false), page(&[30, 40], true));
+        let first = page(&[10, 20, 20], false);
+        let second = page(&[30, 40], true);
         let begun = Listing::begin(&first).unwrap();
         assert_eq!(begun.page(0, 9), None, "the rest is not known");
         let whole = begun.resume(20, &second).unwrap();

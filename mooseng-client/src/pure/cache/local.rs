@@ -52,7 +52,8 @@ impl MetaCache {
         let is_late = self.changes.is_since(inode, begun, now);
         self.changes.note(inode, stamp, now);
         if let Some(object) = self.objects.get_mut(&inode) {
-            (object.attr, object.acls) = (None, None);
+            object.attr = None;
+            object.acls = None;
         }
         // The order of two concurrent changes is unknown.
         if let Some(reply) = reply.filter(|_| !is_late) {
@@ -84,7 +85,8 @@ impl MetaCache {
                 self.remove(attr.inode);
                 continue;
             }
-            let (requested_at, until) = (after(stamp, now), Until::at(now + self.cache_ttl));
+            let requested_at = after(stamp, now);
+            let until = Until::at(now + self.cache_ttl);
             let object = self.object(attr.inode);
             if let Some(directory) = &mut object.directory {
                 directory.in_order = None;

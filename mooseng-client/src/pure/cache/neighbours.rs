@@ -85,8 +85,10 @@ impl Neighbours {
         known: impl Fn(InodeId) -> Known,
     ) -> Option<Group> {
         let &(directory, at) = self.places.get(&inode)?;
-        let (directory, own) = (self.directories.get_mut(&directory)?, known(inode));
-        let (walk, size) = (directory.record_read(at), directory.files[at].size);
+        let directory = self.directories.get_mut(&directory)?;
+        let own = known(inode);
+        let walk = directory.record_read(at);
+        let size = directory.files[at].size;
         self.credit = (self.credit + if own == Known::Data { 3 * size } else { size } + 8 * LOCATION_BYTES)
             .min(CREDIT_MAX);
         if walk.is_none() && own == Known::Data {
@@ -95,7 +97,8 @@ impl Neighbours {
         let budget = self.credit.min(room).min(GROUP_BYTES_MAX as u64 - size);
         let lacking =
             |goal| directory.following(at, walk).filter(|it| known(it.inode) < goal).collect::<Vec<_>>();
-        let (mut goal, mut others) = (Known::Data, lacking(Known::Data));
+        let mut goal = Known::Data;
+        let mut others = lacking(Known::Data);
         let bytes: u64 = others.iter().map(|it| it.size).sum();
         if own == Known::Data && (others.len() < GROUP_FILES_MAX * 3 / 4 || bytes.min(SMALL_BYTES) > budget) {
             return None;
@@ -103,7 +106,8 @@ impl Neighbours {
         if walk.is_none() && (directory.files.len() > GROUP_FILES_MAX || bytes > budget) {
             (goal, others) = (own == Known::Nothing).then(|| (Known::Location, lacking(Known::Location)))?;
         }
-        let (mut files, mut spent) = (Vec::from_iter((own < goal).then_some(inode)), 0);
+        let mut files = Vec::from_iter((own < goal).then_some(inode));
+        let mut spent = 0;
         for other in others {
             let cost = if goal == Known::Data { other.size } else { LOCATION_BYTES };
             if spent + cost <= budget {
@@ -122,13 +126,15 @@ impl Directory {
         self.sort();
         self.pass = self.pass.max(self.files[at].unread_from);
         self.files[at].unread_from = self.pass.saturating_add(1);
-        let (last, now) = (self.files[self.last_read.replace(at)?].ranks, self.files[at].ranks);
+        let last = self.files[self.last_read.replace(at)?].ranks;
+        let now = self.files[at].ranks;
         let steps = (0..3).map(|order| (now[order].saturating_sub(last[order]) as usize, order));
         steps.filter(|(step, _)| (1..=STEP_MAX).contains(step)).min().map(|(_, order)| order)
     }
 
     fn sort(&mut self) {
-        let (files, sorted) = (&mut self.files, self.orders[0].len());
+        let files = &mut self.files;
+        let sorted = self.orders[0].len();
         if sorted == files.len() {
             return;
         }
@@ -157,7 +163,8 @@ mod tests {
 
     /// Reads files by inode number. Returns the requests, and the number of files whose data was fetched.
     fn replay(reads: impl Iterator<Item = u64>) -> (u64, u64) {
-        let (mut neighbours, mut have) = (Neighbours::default(), HashMap::new());
+        let mut neighbours = Neighbours::default();
+        let mut have = HashMap::new();
         for number in (0..FILES).map(|at| at * 101 % FILES) {
             neighbours.listed(
                 InodeId::ROOT,
@@ -166,7 +173,8 @@ mod tests {
                 10_000,
             );
         }
-        let (mut requests, mut fetched) = (0, 0);
+        let mut requests = 0;
+        let mut fetched = 0;
         for inode in reads.map(InodeId::from_raw) {
             if let Some(group) =
                 neighbours.on_read(inode, u64::MAX, |it| *have.get(&it).unwrap_or(&Known::Nothing))

@@ -93,7 +93,8 @@ impl Dir {
             return Some(Wanted { cookie: self.cookie.take()?, entries_max: PAGE_AFTER_MISS });
         }
         let found = self.lookups - self.absent;
-        let (for_lookups, for_hits) = (ENTRIES_PER_LOOKUP * found, ENTRIES_PER_HIT * self.hits);
+        let for_lookups = ENTRIES_PER_LOOKUP * found;
+        let for_hits = ENTRIES_PER_HIT * self.hits;
         let worth = for_lookups.saturating_add(for_hits);
         let is_wasted = self.fetched >= TRIAL && self.hits < found / 4;
         if worth == 0 || worth < 2 * self.fetched || is_wasted {
@@ -168,8 +169,11 @@ mod tests {
     /// Looks up names in sequence in a directory with files numbered from 0. Returns the numbers of requests and of
     /// fetched entries.
     fn look_up(files: u64, is_size_known: bool, order: impl Iterator<Item = u64>) -> (u32, usize) {
-        let (mut ahead, mut known, mut is_complete) = (DirPrefetch::default(), HashSet::new(), false);
-        let (mut requests, mut entries) = (0, 0);
+        let mut ahead = DirPrefetch::default();
+        let mut known = HashSet::new();
+        let mut is_complete = false;
+        let mut requests = 0;
+        let mut entries = 0;
         for file in order {
             if is_complete || known.contains(&file) {
                 ahead.hit(DIR);
@@ -179,7 +183,8 @@ mod tests {
                 assert_eq!(ahead.wanted(DIR, None, MS), None, "one page at a time");
                 let to = files.min(wanted.cookie + u64::from(wanted.entries_max));
                 let page = wanted.cookie..to;
-                (requests, entries) = (requests + 1, entries + page.clone().count());
+                requests = requests + 1;
+                entries = entries + page.clone().count();
                 ahead.fetched(DIR, page.clone().count(), (to < files).then_some(to), CACHE_TTL);
                 is_complete = to == files;
                 known.extend(page);
@@ -221,9 +226,12 @@ mod tests {
 
     #[test]
     fn contended_directory_is_not_listed_repeatedly() {
-        let (mut ahead, mut pages, mut in_a_row) = (DirPrefetch::default(), Vec::new(), 0);
+        let mut ahead = DirPrefetch::default();
+        let mut pages = Vec::new();
+        let mut in_a_row = 0;
         for ms in 0..60_000 {
-            let (now, mut fetched) = (ms * MS, 0);
+            let now = ms * MS;
+            let mut fetched = 0;
             while let Some(wanted) = ahead.wanted(DIR, Some(10_000), now) {
                 let to = wanted.cookie + u64::from(wanted.entries_max);
                 let entries = wanted.entries_max as usize;

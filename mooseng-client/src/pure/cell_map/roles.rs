@@ -61,7 +61,8 @@ impl CellMap {
     /// Takes over the later reports and roles of another copy, whatever its version: a promotion needs no root cell.
     pub(crate) fn absorb(&mut self, other: &Self) {
         for (id, cell) in &mut self.cells {
-            let (own, theirs) = (cell.reported, other.cells.get(id).and_then(|cell| cell.reported));
+            let own = cell.reported;
+            let theirs = other.cells.get(id).and_then(|cell| cell.reported);
             // Of two equal ones the last is chosen.
             cell.reported = theirs.into_iter().chain(cell.reported).max_by_key(|it| (it.position, it.at_ms));
             if cell.reported != own {
@@ -77,7 +78,8 @@ impl CellMap {
             let listed = other.junctions.get(id).and_then(|it| Some((it.generation, it.primary?)));
             let known = reported.chain(listed).filter(|(_, cell)| self.cells.contains_key(cell));
             let (generation, primary) = known.fold((junction.generation, primary), Ord::max);
-            (junction.generation, junction.primary) = (generation, Some(primary));
+            junction.generation = generation;
+            junction.primary = Some(primary);
         }
     }
 
@@ -183,14 +185,17 @@ mod tests {
     fn after(known: &CellMap, cell: CellId, at_ms: i64, change: impl FnOnce(&mut Role)) -> CellMap {
         let mut next = known.clone();
         let reported = next.cells.get_mut(&cell).unwrap().reported.as_mut().unwrap();
-        (reported.position.2, reported.at_ms) = (reported.position.2 + 1, at_ms);
+        reported.position.2 = reported.position.2 + 1;
+        reported.at_ms = at_ms;
         change(reported.role.as_mut().unwrap());
         next.absorb(known);
         next
     }
 
     fn promote_west(role: &mut Role) {
-        (role.generation, role.primary, role.is_writable) = (2, WEST, true);
+        role.generation = 2;
+        role.primary = WEST;
+        role.is_writable = true;
     }
 
     #[test]

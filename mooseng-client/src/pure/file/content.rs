@@ -111,7 +111,8 @@ impl Content {
 
     /// Stops relying on the content version, until the masters send attributes again.
     pub(crate) fn doubt(&mut self) {
-        (self.is_doubted, self.pages) = (true, None);
+        self.is_doubted = true;
+        self.pages = None;
         self.invalidate_locations();
     }
 
@@ -196,7 +197,9 @@ impl Content {
     /// Takes the mode and owner from attributes whose content version is not accepted yet.
     pub(crate) fn apply_permissions(&mut self, attr: &Attributes) {
         if let Some(known) = &mut self.attr {
-            (known.mode, known.uid, known.gid) = (attr.mode, attr.uid, attr.gid);
+            known.mode = attr.mode;
+            known.uid = attr.uid;
+            known.gid = attr.gid;
         }
     }
 

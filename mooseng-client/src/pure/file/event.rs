@@ -257,7 +257,8 @@ impl File {
         // A write that was confirmed meanwhile may have reached the copies after the sync.
         let is_synced = job.sync && lease.confirmed == job.follows;
         lease.confirm(job.grant.chunk.version, job.begun);
-        let (offset, length) = (job.offset_in_chunk(), bytes as u64);
+        let offset = job.offset_in_chunk();
+        let length = bytes as u64;
         match job.piece.is_hole {
             true => lease.blocks.punch(offset, length, lease.confirmed),
             false => lease.blocks.write(offset, length),
@@ -301,7 +302,8 @@ impl File {
         result: Result<Attributes, ClientError>,
         at: EventTime,
     ) -> Result<(), ClientError> {
-        (self.changing, self.writing_inline) = (false, false);
+        self.changing = false;
+        self.writing_inline = false;
         match result {
             Ok(attr) => {
                 let length = job.piece.data.len() as u64;
@@ -470,7 +472,8 @@ impl File {
         result: Result<Attributes, ClientError>,
         at: EventTime,
     ) -> Result<(), ClientError> {
-        (self.changing, self.resizing) = (false, false);
+        self.changing = false;
+        self.resizing = false;
         let attr = result?;
         self.cut_off.clear();
         self.content.invalidate_locations();

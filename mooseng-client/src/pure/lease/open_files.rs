@@ -158,7 +158,8 @@ impl OpenFiles {
     /// Records that the kernel keeps pages of a recalled file, because the leader goes on pushing its changes.
     pub(crate) fn watch(&mut self, inode: InodeId) {
         if let Some(entry) = self.open.get_mut(&inode) {
-            (entry.is_watched, entry.no_pages_since) = (true, None);
+            entry.is_watched = true;
+            entry.no_pages_since = None;
         }
     }
 
@@ -239,7 +240,8 @@ impl OpenFiles {
         if let Some(inode) = inode {
             let entry = self.open.entry(inode).or_default();
             entry.handles += 1;
-            (entry.is_reported, entry.may_be_reported) = (true, true);
+            entry.is_reported = true;
+            entry.may_be_reported = true;
             self.update_idle(inode);
         }
     }
@@ -393,7 +395,8 @@ mod tests {
 
     #[test]
     fn removal_of_an_unknown_file_does_not_wait_for_opens_at_the_masters() {
-        let (mut files, [asked, local]) = (OpenFiles::default(), [7, 8].map(InodeId::from_raw));
+        let mut files = OpenFiles::default();
+        let [asked, local] = [7, 8].map(InodeId::from_raw);
         files.begin(asked);
         files.begin_local(local);
         assert_eq!((files.begin_removal(None), files.begin_removal(Some(asked))), (vec![local], vec![asked]));
@@ -401,7 +404,8 @@ mod tests {
 
     #[test]
     fn read_that_a_recall_overtakes_leaves_no_pages() {
-        let (mut files, file) = (OpenFiles::default(), inode(5));
+        let mut files = OpenFiles::default();
+        let file = inode(5);
         files.begin(file);
         files.end(file, true);
         let [first, second] = [(); 2].map(|()| {

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn only_a_renewal_in_time_continues_a_delegation() {
-        let (at, mut lease) = (Duration::from_millis, InodeLease::default());
+        let at = Duration::from_millis;
+        let mut lease = InodeLease::default();
         let periods = [(1, 0), (2, 900), (3, 1900)].map(|(stamp, ms)| {
             lease.begin_delegation(stamp, at(ms));
             lease.grant_buffer(Buffered::Attributes, at(ms));

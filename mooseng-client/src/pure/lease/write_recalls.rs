@@ -148,7 +148,8 @@ mod tests {
             steps in proptest::collection::vec((0u8..6, 1u64..4, 0u32..3), 1..100)
         ) {
             let mut recalls = Recalls::default();
-            let (mut now, mut number) = (START, 0);
+            let mut now = START;
+            let mut number = 0;
             // The model: pending recalls with their due times, and those being served with their numbers.
             let mut owed: Vec<(Recalled, Duration)> = Vec::new();
             let mut serving: Vec<Recall> = Vec::new();

@@ -135,7 +135,8 @@ impl FileLocks {
             self.programs.closed(lock.owner);
         }
         let own = self.held.of_owner(lock.owner);
-        let (is_covered, is_holder) = (surplus::covers(own, &lock), !own.is_empty());
+        let is_covered = surplus::covers(own, &lock);
+        let is_holder = !own.is_empty();
         let stage = match kind {
             CallKind::Unlock | CallKind::Close => self.lower(lock, None, now, totals),
             CallKind::Try | CallKind::Wait if is_covered => self.lower(lock, Some(lock), now, totals),
@@ -148,7 +149,9 @@ impl FileLocks {
         };
         match stage {
             Ok(stage) => {
-                let (received, is_notified, is_interrupted) = (now.time, false, false);
+                let received = now.time;
+                let is_notified = false;
+                let is_interrupted = false;
                 self.calls.push(Call {
                     id,
                     kind,
@@ -226,7 +229,8 @@ impl FileLocks {
         self.unchecked.clear();
         self.surplus.clear();
         for call in self.calls.iter_mut().filter(|call| call.stage != Stage::Releasing) {
-            (call.stage, call.ticket) = (Stage::New, 0);
+            call.stage = Stage::New;
+            call.ticket = 0;
         }
     }
 
@@ -238,7 +242,9 @@ impl FileLocks {
             self.fail(call.id, FsError::LocksRevoked.into(), totals);
         }
         self.move_to(Place::Masters, totals);
-        (self.held, self.stored, self.is_recalled) = (LockTable::default(), LockTable::default(), false);
+        self.held = LockTable::default();
+        self.stored = LockTable::default();
+        self.is_recalled = false;
         self.running.iter_mut().for_each(|running| running.is_void = true);
         Revoked { was_locked, changes: self.changes }
     }
@@ -280,7 +286,8 @@ impl FileLocks {
 
     /// Answers the calls that can be answered, and starts the next job.
     pub(super) fn advance(&mut self, now: Conditions, may_delegate: bool, totals: &mut Totals) {
-        let (stored, held) = (&self.stored, &self.held);
+        let stored = &self.stored;
+        let held = &self.held;
         self.surplus
             .retain(|owner| surplus::next_release(stored.of_owner(*owner), held.of_owner(*owner)).is_some());
         let mut at = 0;
@@ -322,8 +329,8 @@ impl FileLocks {
             (CallKind::Test, Some(held)) => Some(Ok(Some(held))),
             (CallKind::Try, Some(_)) => Some(Err(FsError::WouldBlock.into())),
             _ if self.place == Place::Delegated && !now.is_confirmed && age >= now.patience => {
-                let (after_ms, last) =
-                    (age.as_millis() as u64, "the masters do not confirm the session".into());
+                let after_ms = age.as_millis() as u64;
+                let last = "the masters do not confirm the session".into();
                 Some(Err(ClientError::GaveUp { what: "lock a file", after_ms, last }))
             }
             (CallKind::Test, None) => None,
@@ -358,7 +365,8 @@ impl FileLocks {
 
     fn enqueue(&mut self, id: u64, now: Conditions) {
         for call in self.calls.iter_mut().filter(|call| call.id == id) {
-            (call.stage, call.ticket) = (Stage::Queued, self.queue.push(call.lock, now.time));
+            call.stage = Stage::Queued;
+            call.ticket = self.queue.push(call.lock, now.time);
             self.unchecked.push((id, call.lock.owner));
         }
         self.has_new_wait = true;

@@ -136,7 +136,9 @@ mod tests {
 
     /// Returns the requests of a successor after a lock call with this reply, and whether it fences the program.
     fn succeed(reply: Option<Outcome>, fate: Fate) -> (Vec<Action>, bool) {
-        let (mut old, mut new, mut actions) = (Locks::default(), Locks::default(), Vec::new());
+        let mut old = Locks::default();
+        let mut new = Locks::default();
+        let mut actions = Vec::new();
         old.call(1, FILE, CallKind::Try, LOCK, NOW);
         old.attribute(FILE, OWNER, PROGRAM, |_| false);
         reply.into_iter().for_each(|reply| old.done(FILE, Ok(reply), NOW));

@@ -118,7 +118,8 @@ impl FileLocks {
         self.stored.set(lock);
         self.surplus.insert(lock.owner);
         for call in self.calls.iter_mut().filter(|call| Some(call.id) == id) {
-            (call.stage, call.ticket) = (Stage::New, 0);
+            call.stage = Stage::New;
+            call.ticket = 0;
         }
     }
 
@@ -154,7 +155,8 @@ impl FileLocks {
         match (call.kind, outcome) {
             (kind, Outcome::Pending(ticket)) => {
                 self.has_new_wait |= kind == CallKind::Wait && call.stage == Stage::New;
-                (call.stage, call.ticket) = (Stage::Pending(now.time + POLL / 2), ticket);
+                call.stage = Stage::Pending(now.time + POLL / 2);
+                call.ticket = ticket;
             }
             (CallKind::Test, Outcome::Conflict(held)) => self.reply(id, Ok(held), totals),
             (CallKind::Test, _) => self.reply(id, Ok(None), totals),

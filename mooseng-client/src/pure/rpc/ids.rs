@@ -43,7 +43,9 @@ mod tests {
     #[test]
     fn pending_request_limits_acked_below() {
         let mut ids = RequestIds::default();
-        let (first, second, third) = (ids.begin(), ids.begin(), ids.begin());
+        let first = ids.begin();
+        let second = ids.begin();
+        let third = ids.begin();
         assert_eq!((first, second, third), (1, 2, 3));
         ids.end(second);
         ids.end(third);

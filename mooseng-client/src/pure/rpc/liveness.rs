@@ -86,7 +86,8 @@ impl Liveness {
 
     /// Records a response.
     pub(crate) fn responded(&mut self, now: Duration) {
-        (self.responded, self.found) = (now, None);
+        self.responded = now;
+        self.found = None;
     }
 
     /// Whether it was recently found silent.

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn renewals_are_limited() {
-        let (mut call, mut query) = (WithinSession::default(), AcrossSessions::new(Kind::Query, "query"));
+        let mut call = WithinSession::default();
+        let mut query = AcrossSessions::new(Kind::Query, "query");
         for renewal in 1..=RENEWALS_MAX {
             assert_eq!(call.renewed(true), renewal < RENEWALS_MAX);
             assert_eq!(query.conclude(expired(), true).is_none(), renewal < RENEWALS_MAX);

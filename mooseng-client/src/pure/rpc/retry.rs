@@ -200,8 +200,8 @@ mod tests {
     #[test]
     fn untrusted_master_is_passed_over() {
         let mut hint = LeaderHint::new(&["a".into(), "b".into()]);
-        let (view, error) =
-            (hint.now(), CallError::Unavailable { message: "a is not trusted: revoked".into() });
+        let view = hint.now();
+        let error = CallError::Unavailable { message: "a is not trusted: revoked".into() };
         follow(&mut hint, &view, &error, false, Duration::ZERO);
         assert_eq!(&*hint.now().leader, "b");
     }

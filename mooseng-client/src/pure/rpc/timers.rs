@@ -190,7 +190,8 @@ mod tests {
     fn healthy_peers_meet_every_timeout() {
         for rtt_ms in [1, 50, 100, 300] {
             let timers = Timers::new(Duration::from_millis(rtt_ms));
-            let (handshake, change) = (3 * timers.rtt_max(), 2 * timers.rtt_max());
+            let handshake = 3 * timers.rtt_max();
+            let change = 2 * timers.rtt_max();
             assert!(timers.brief_connect() > handshake && Timers::FIRST_CONTACT.connect() > 2 * handshake);
             assert!(timers.poll_masters_after() > change && timers.delegation_silence() > change);
             assert!(timers.distrust_master() > handshake && timers.probe_after() > change);

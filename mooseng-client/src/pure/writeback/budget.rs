@@ -62,7 +62,8 @@ impl Budget {
         *in_group += bytes;
         self.used += bytes;
         self.stalled += if share.is_stalled { bytes } else { 0 };
-        (share.group, share.bytes) = (Some(group), share.bytes + bytes);
+        share.group = Some(group);
+        share.bytes = share.bytes + bytes;
         self.debug_validate();
         true
     }
@@ -132,8 +133,9 @@ mod tests {
 
     #[test]
     fn healthy_file_gets_a_growing_window_in_place_of_stalled_data() {
-        let (mut budget, mut stalled, mut healthy) =
-            (Budget::new(64 * MIB, 8 * MIB), Share::default(), Share::default());
+        let mut budget = Budget::new(64 * MIB, 8 * MIB);
+        let mut stalled = Share::default();
+        let mut healthy = Share::default();
         assert_eq!([&mut stalled, &mut healthy].map(|share| fill(&mut budget, share, GROUP)), [64, 0]);
         budget.set_stalled(&mut stalled, true);
         for window in [1, 2, 4, 8, 8] {

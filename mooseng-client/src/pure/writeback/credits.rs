@@ -84,11 +84,13 @@ impl Credits {
             self.void();
         }
         if at >= self.trees_since + TREES_TERM {
-            (self.trees, self.trees_since) = (BTreeMap::new(), at);
+            self.trees = BTreeMap::new();
+            self.trees_since = at;
         }
         for account in recalled {
             let balance = self.balances.entry(account).or_default();
-            (balance.left, balance.is_recalled) = (Amount::ZERO, true);
+            balance.left = Amount::ZERO;
+            balance.is_recalled = true;
         }
     }
 
@@ -146,7 +148,8 @@ impl Credits {
 
     /// Debits all accounts or none, so that no caller holds one while it waits for another.
     pub(crate) fn spend(&mut self, accounts: Vec<Account>, need: impl Into<Need>, now: Duration) -> Spending {
-        let (Need { length, allocated }, mut debits) = (need.into(), Vec::new());
+        let Need { length, allocated } = need.into();
+        let mut debits = Vec::new();
         for account in accounts {
             let amount = match self.counts.get(&account) {
                 _ if !self.may_limit(account) => continue,
@@ -271,7 +274,8 @@ mod tests {
 
     #[test]
     fn spending_debits_all_accounts_or_none() {
-        let (mut credits, need) = (with_credit(10), Amount::of_bytes(7));
+        let mut credits = with_credit(10);
+        let need = Amount::of_bytes(7);
         assert_eq!(credits.spend(vec![USER, GROUP], need, NOW), Spending::Lacks(GROUP, need));
         assert_eq!(credits.spend(vec![USER, GROUP], need, NOW), Spending::Wait);
         credits.granted(GROUP, None, SUMMARY);
@@ -293,7 +297,8 @@ mod tests {
 
     #[test]
     fn changed_quota_voids_credit_and_late_answers() {
-        let (mut credits, need) = (with_credit(10), Amount::of_bytes(1));
+        let mut credits = with_credit(10);
+        let need = Amount::of_bytes(1);
         credits.hear((QuotaSummary { generation: 2, ..SUMMARY }, vec![]), NOW * 3);
         credits.hear((SUMMARY, vec![]), NOW * 2);
         credits.granted(USER, None, SUMMARY);

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn queued_file_defers_only_the_loss_of_its_owners_write_permission() {
-        let (file, shared) = (DeferredAttrs::created(), attr().with(|it| it.mode = 0o664));
+        let file = DeferredAttrs::created();
+        let shared = attr().with(|it| it.mode = 0o664);
         assert!(file.may_defer_while_queued(&mode(0o444), &attr()) && !file.may_defer(&mode(0o444), &attr()));
         assert!(!file.may_defer_while_queued(&mode(0o044), &attr()));
         assert!(!file.may_defer_while_queued(&mode(0o444), &shared));

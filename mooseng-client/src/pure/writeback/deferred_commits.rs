@@ -46,7 +46,8 @@ impl<T> DeferredCommits<T> {
         let mut is_due = false;
         for inode in &awaited {
             if let Some(due) = self.due.get_mut(inode) {
-                (*due, is_due) = (Duration::ZERO, true);
+                *due = Duration::ZERO;
+                is_due = true;
             }
         }
         self.acks.push((awaited, now + ACK_WAIT_MAX), ack);
@@ -72,7 +73,8 @@ impl<T> DeferredCommits<T> {
 
     /// Takes the acknowledgements to send now, in order.
     pub fn take_ready_acks(&mut self, now: Duration) -> Vec<T> {
-        let (due, running) = (&self.due, &self.running);
+        let due = &self.due;
+        let running = &self.running;
         self.acks.take_ready(|(awaited, until)| {
             now >= *until || awaited.iter().all(|inode| !due.contains_key(inode) && !running.contains(inode))
         })

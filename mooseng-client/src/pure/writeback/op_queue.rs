@@ -267,9 +267,11 @@ impl<T> OpQueue<T> {
         }
         self.contents.note(&change);
         self.waiting.push_back(change);
-        let (is_first, are_enough) = (self.waiting.len() == 1, self.waiting.len() == self.enough());
+        let is_first = self.waiting.len() == 1;
+        let are_enough = self.waiting.len() == self.enough();
         if is_first {
-            (self.due, self.since) = (now + self.delay, now);
+            self.due = now + self.delay;
+            self.since = now;
         }
         if are_enough || is_urgent {
             self.due = Duration::ZERO;

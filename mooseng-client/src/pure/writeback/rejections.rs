@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn rejected_create_tries_fallbacks_then_is_dropped() {
-        let (mut all, long) = (Rejections::default(), "x".repeat(NAME_MAX));
+        let mut all = Rejections::default();
+        let long = "x".repeat(NAME_MAX);
         let rename = OpKind::Move { from: place(7, &long), to: place(7, "final"), replaced: None };
         let mut queue = VecDeque::from([make(0x1000, place(7, &long)), change(0x1000, rename)]);
         let diverted = format!("{}.1000", &long[5..]);

@@ -297,14 +297,16 @@ impl Reservations {
 #[must_use]
 pub fn packed_writes<'a>(chunks: impl IntoIterator<Item = (&'a Slot, usize)>) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
-    let (mut first, mut bytes) = (None, 0);
+    let mut first = None;
+    let mut bytes = 0;
     for (at, (slot, length)) in chunks.into_iter().enumerate() {
         let fits = first == Some(slot.reservation.first) && bytes + length <= PACKED_BYTES_MAX;
         match runs.last_mut().filter(|run| fits && run.len() < RESERVED_CHUNKS_MAX as usize) {
             Some(run) => (run.end, bytes) = (at + 1, bytes + length),
             None => {
                 runs.push(at..at + 1);
-                (first, bytes) = (Some(slot.reservation.first), length);
+                first = Some(slot.reservation.first);
+                bytes = length;
             }
         }
     }

@@ -43,7 +43,8 @@ impl ChunkClient {
         if self.ensure_responsive(&job.grant).is_err() {
             return CopyOutcome::Untouched;
         }
-        let (server, timers) = (self.server(&at.address), self.timers.get());
+        let server = self.server(&at.address);
+        let timers = self.timers.get();
         let Some(mut stream) = server.take_open().or_else(|| self.dial(at, timers.probe()).ok()) else {
             return CopyOutcome::Untouched;
         };
@@ -93,7 +94,8 @@ fn address(at: &Placement) -> pb::ServerAddress {
 }
 
 fn request(job: &WriteJob, at: &Placement, spans: &[CopySpan]) -> pb::CopyRangeRequest {
-    let (grant, offset) = (&*job.grant, job.offset_in_chunk());
+    let grant = &*job.grant;
+    let offset = job.offset_in_chunk();
     let how = WriteOptions { sync: false, continues: job.continues, exists: job.exists };
     let target = |at, write| pb::CopyTarget { server: Some(address(at)), write: Some(write) };
     let shard = |(position, at)| target(at, messages::write_shard(grant, position, offset, &[], how));

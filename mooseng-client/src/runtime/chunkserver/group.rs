@@ -70,7 +70,8 @@ fn verified(member: &Member, chunk: pb::ChunkData) -> Option<Bytes> {
     let is_exact =
         |version| !member.content.0.attr.is_in_snapshot() || version == member.source.chunk.version.raw();
     let read = chunk.read.filter(|read| member.source.accepts(read.version) && is_exact(read.version))?;
-    let (copy, payload) = (ReplicaId::full_copy(member.source.chunk.chunk), (read.offset.into(), chunk.data));
+    let copy = ReplicaId::full_copy(member.source.chunk.chunk);
+    let payload = (read.offset.into(), chunk.data);
     match ReadReply::verified(copy, payload, &read.checksums, read.copy_length.into(), (0, member.size())) {
         // A slice would keep the whole reply in memory.
         ReadReply::Bytes { offset: 0, bytes, damaged, .. } if damaged.is_empty() => {

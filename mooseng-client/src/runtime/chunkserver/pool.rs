@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn connection_that_the_server_has_closed_is_skipped() {
-        let (listener, server) = (TcpListener::bind("127.0.0.1:0").unwrap(), ServerConnections::default());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = ServerConnections::default();
         let mut accepted = Vec::new();
         for _ in 0..3 {
             let socket = Socket::connect(listener.local_addr().unwrap(), Duration::from_secs(20));

@@ -164,7 +164,8 @@ impl<'a> PendingReads<'a> {
         })?;
         let mut pending = self.in_flight.swap_remove(at);
         self.client.metrics.leave(pending.trace, Link::of(&mut pending.stream), Outcome::of(&result));
-        let (wanted, placement) = (pending.wanted, source.servers.get(pending.wanted.place)?);
+        let wanted = pending.wanted;
+        let placement = source.servers.get(pending.wanted.place)?;
         let again = match result {
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
                 if pending.was_idle =>
@@ -190,8 +191,10 @@ impl<'a> PendingReads<'a> {
                 self.may_be_newer |= reply.version != source.chunk.version.raw();
                 self.client.metrics.moved().received(payload.len());
                 self.client.note_transfer(placement.server, payload.len(), pending.sent_at);
-                let (begins, length) = (u64::from(reply.offset), u64::from(reply.copy_length));
-                let (chunk, range) = (source.chunk.chunk, (wanted.offset, wanted.length));
+                let begins = u64::from(reply.offset);
+                let length = u64::from(reply.copy_length);
+                let chunk = source.chunk.chunk;
+                let range = (wanted.offset, wanted.length);
                 let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::full_copy(chunk));
                 let result = ReadReply::verified(replica, (begins, payload), &reply.checksums, length, range);
                 match &result {

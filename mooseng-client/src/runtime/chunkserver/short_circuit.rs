@@ -195,7 +195,8 @@ impl LocalCopies {
         copy.descriptor = None;
         let (reads, since) = &mut copy.short_reads;
         if now >= *since + DESCRIPTOR_TTL {
-            (*reads, *since) = (0, now);
+            *reads = 0;
+            *since = now;
         }
         *reads += 1;
         let is_worth_it = wanted.length >= SHORT || *reads > SHORT_READS;
@@ -285,7 +286,8 @@ impl LocalCopies {
         let now = self.clock.monotonic();
         let mut copies = self.copies.lock();
         let copy = copies.entry(key).or_default();
-        (copy.descriptor, copy.not_before) = (None, now + AGAIN_FOR_COPY);
+        copy.descriptor = None;
+        copy.not_before = now + AGAIN_FOR_COPY;
     }
 }
 
@@ -295,7 +297,8 @@ mod tests {
 
     #[test]
     fn hung_disk_cannot_block_all_threads() {
-        let (mut in_flight, at) = (ReadsInFlight::default(), Duration::from_millis);
+        let mut in_flight = ReadsInFlight::default();
+        let at = Duration::from_millis;
         let [hangs, works] = [1, 2].map(ServerId::from_raw);
         assert!(in_flight.begin(hangs, at(0)) && in_flight.begin(hangs, at(50)));
         assert!(!in_flight.begin(hangs, at(100)), "the first read is overdue");

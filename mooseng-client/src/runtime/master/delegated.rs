@@ -127,7 +127,8 @@ impl MasterClient {
         since: u64,
     ) -> Result<()> {
         let end = |file, outcome| host.map(|host| host.end(file, outcome, begun));
-        let (mut batch, mut is_whole) = (Vec::with_capacity(entries.len()), true);
+        let mut batch = Vec::with_capacity(entries.len());
+        let mut is_whole = true;
         for entry in entries {
             match entry {
                 Entry::Op(op) => batch.push(Item::Op(op)),

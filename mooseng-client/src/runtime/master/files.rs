@@ -180,7 +180,9 @@ impl MasterClient {
         keep_size: bool,
         punch: bool,
     ) -> Result<Attributes> {
-        let (inode, offset, length) = (inode.raw(), range.start, range.end - range.start);
+        let inode = inode.raw();
+        let offset = range.start;
+        let length = range.end - range.start;
         let reply = self.mutate("fallocate", |meta| pb::FallocateRequest {
             meta: Some(meta),
             inode,

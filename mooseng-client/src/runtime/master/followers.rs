@@ -108,7 +108,8 @@ impl MasterClient {
             let Some(address) = self.router.lock().route(sent) else { break };
             let request = self.router.lock().request(&address, query.clone(), sent);
             let result = self.ask_follower(&address, &request);
-            let (mut router, now) = (self.router.lock(), self.clock.unsuspended());
+            let mut router = self.router.lock();
+            let now = self.clock.unsuspended();
             match result {
                 Some(Ok(reply)) => {
                     let until = now + router.answered(&address, &reply, sent, now);

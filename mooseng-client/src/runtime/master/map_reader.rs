@@ -79,7 +79,8 @@ impl MapReader {
     ) -> Self {
         let mut state = State::default();
         state.list_peers(masters);
-        let (state, configured) = (Mutex::new(state), masters.to_vec());
+        let state = Mutex::new(state);
+        let configured = masters.to_vec();
         let shared = Arc::new(Shared {
             identity,
             configured,
@@ -116,11 +117,13 @@ impl MapReader {
             interrupt::check()?;
             let is_wide = state.peers.iter().any(|peer| peer.round >= round)
                 || self.shared.clock.monotonic() >= widen_at;
-            let (count, current) = (if is_wide { usize::MAX } else { 1 }, state.round);
+            let count = if is_wide { usize::MAX } else { 1 };
+            let current = state.round;
             for peer in state.peers.iter_mut().take(count).filter(|peer| !peer.is_busy && peer.round < round)
             {
-                let (shared, address, stream) =
-                    (Arc::clone(&self.shared), peer.address.clone(), peer.stream.take());
+                let shared = Arc::clone(&self.shared);
+                let address = peer.address.clone();
+                let stream = peer.stream.take();
                 peer.is_busy = self.workers.try_submit(move || shared.ask(&address, stream, current));
                 if !peer.is_busy {
                     peer.round = current;
@@ -144,7 +147,8 @@ impl Shared {
         let answer = reused.map_or_else(|| self.request(address, None), Ok);
         let now = self.clock.monotonic();
         let mut state = self.state.lock();
-        let (mut stream, mut latency) = (None, None);
+        let mut stream = None;
+        let mut latency = None;
         match answer
             .map(|(stream, reply, took)| (stream, CellMap::from_wire(reply, now.saturating_sub(took)), took))
         {

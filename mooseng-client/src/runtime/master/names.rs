@@ -26,7 +26,8 @@ impl MasterClient {
     /// entries.
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply<Attributes>, bool)> {
         let outdated = self.flush_ops_in(parent)?;
-        let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
+        let parent = parent.raw();
+        let name = bytes(name.as_bytes());
         let content = self.contents.lock().wanted() > 0;
         let request = |session| pb::LookupRequest { parent, name: name.clone(), session, content };
         let mut reply = self.query_now("lookup", request)?;
@@ -122,7 +123,8 @@ impl MasterClient {
         name: &FileName,
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
-        let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
+        let place = (parent, name.clone());
+        let delegate_names = self.op_queue.is_on();
         self.post_op_attrs(self.mutate("unlink", |meta| pb::UnlinkRequest {
             remover,
             ..unlink(Some(meta), &place, delegate_names)
@@ -135,7 +137,8 @@ impl MasterClient {
         name: &FileName,
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
-        let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
+        let place = (parent, name.clone());
+        let delegate_names = self.op_queue.is_on();
         self.post_op_attrs(self.mutate("rmdir", |meta| pb::RmdirRequest {
             remover,
             ..rmdir(Some(meta), &place, delegate_names)
@@ -220,7 +223,8 @@ impl MasterClient {
     }
 
     pub(crate) fn set_xattr(&self, inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Result<()> {
-        let (name, value) = (bytes(name), bytes(value));
+        let name = bytes(name);
+        let value = bytes(value);
         self.mutate("setxattr", |meta| pb::SetXattrRequest {
             meta: Some(meta),
             inode: inode.raw(),

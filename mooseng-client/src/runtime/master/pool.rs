@@ -111,7 +111,9 @@ impl<C> Pool<C> {
         observe: impl Fn() -> (Duration, usize),
         keep_waiting: impl Fn() -> bool,
     ) -> Result<Acquired<'_, C>, CallError> {
-        let (mut state, mut wait, mut checked) = (self.state.lock(), None, None);
+        let mut state = self.state.lock();
+        let mut wait = None;
+        let mut checked = None;
         loop {
             if let Some(at) = state.idle.iter().rposition(|it| *it.address == *address) {
                 let Pooled { connection, idle_since, .. } = state.idle.remove(at);
@@ -144,10 +146,12 @@ impl<C> Pool<C> {
             }
             drop(state);
             if !keep_waiting() {
-                let (peer, source) = (address.to_owned(), io::ErrorKind::TimedOut.into());
+                let peer = address.to_owned();
+                let source = io::ErrorKind::TimedOut.into();
                 return Err(TransportError::Io { action: "connect to", peer, source }.into());
             }
-            (state, checked) = (self.state.lock(), Some(now));
+            state = self.state.lock();
+            checked = Some(now);
         }
     }
 

@@ -22,7 +22,8 @@ pub(crate) struct DirectoryQuota {
 impl MasterClient {
     /// Returns the handler of pushed notices.
     pub(crate) fn quota_listener(&self) -> impl Fn(Bytes) + use<> {
-        let (credits, clock) = (Arc::clone(&self.credits), Arc::clone(&self.clock));
+        let credits = Arc::clone(&self.credits);
+        let clock = Arc::clone(&self.clock);
         move |body| {
             if let Ok(notice) = pb::QuotaNotice::decode(body) {
                 credits.lock().hear(notice.parse(), clock.unsuspended());

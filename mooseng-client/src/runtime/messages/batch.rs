@@ -87,7 +87,8 @@ pub fn distribute<S: Borrow<Slot>>(
     mut end: impl FnMut(SmallFile<S>, Result<Attributes>),
 ) -> (Vec<OpResult>, Vec<SmallFile<S>>) {
     let mut answers = answers.into_iter();
-    let (mut results, mut unanswered) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut unanswered = Vec::new();
     for item in batch {
         match item {
             Item::Op(_) => results.extend(answers.next().map(op_result)),

@@ -36,7 +36,8 @@ pub fn request(job: &Job) -> LockRequest {
                 Query::Wait => pb::LockQuery::Wait,
                 Query::Cancel => pb::LockQuery::Cancel,
             };
-            let (lock, action) = (Some(lock.into()), action.into());
+            let lock = Some(lock.into());
+            let action = action.into();
             LockRequest::Query(pb::QueryLockRequest {
                 session: 0,
                 inode,

@@ -122,7 +122,8 @@ pub fn delegated_op(op: &DelegatedOp) -> pb::BatchChange {
         OpKind::Move { replaced: Some(replaced), .. } => Some(replaced.raw()),
         _ => None,
     };
-    let (made_ns, inode) = (Some(op.made.raw()), Some(op.inode.raw()));
+    let made_ns = Some(op.made.raw());
+    let inode = Some(op.inode.raw());
     pb::BatchChange {
         change: Some(change),
         made_ns,

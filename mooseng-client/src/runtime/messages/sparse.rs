@@ -12,7 +12,8 @@ use crate::pure::file::{CommitJob, DataMap, WriteJob};
 pub fn commit(meta: pb::RequestMeta, inode: InodeId, job: &CommitJob) -> pb::CommitWriteRequest {
     let mut request = super::commit(meta, inode, &job.commit);
     for (chunk, blocks) in request.chunks.iter_mut().zip(&job.blocks) {
-        let (written, punched) = (ranges_to_wire(&blocks.written), ranges_to_wire(&blocks.punched));
+        let written = ranges_to_wire(&blocks.written);
+        let punched = ranges_to_wire(&blocks.punched);
         chunk.blocks = Some(pb::BlockChanges { written, punched });
         chunk.opens_tail = job.tail.is_some_and(|(key, _)| key.index.raw() == chunk.index);
     }

@@ -82,7 +82,8 @@ impl SharedOpQueue {
         if files.is_empty() {
             return;
         }
-        let (mut state, now) = (self.state.lock(), self.meta_cache.now());
+        let mut state = self.state.lock();
+        let now = self.meta_cache.now();
         for file in files {
             state.changes.stored(file.inode, file.logged_bytes(), now);
             state.ready.insert(file.inode, file);

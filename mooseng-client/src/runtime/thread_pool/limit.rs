@@ -34,7 +34,8 @@ impl Limit {
 
     /// Adds spare threads if all threads are busy, and have begun at most one job each since the last review.
     pub(super) fn review(&mut self, busy: usize, has_stalls: bool) {
-        let (threads, begun) = (self.get(), std::mem::take(&mut self.begun));
+        let threads = self.get();
+        let begun = std::mem::take(&mut self.begun);
         if !has_stalls {
             self.spares = 0;
         } else if busy >= threads && begun <= threads && threads <= SPARES_MAX {

@@ -38,7 +38,8 @@ pub(super) fn should_stop(groups: &Groups, group: &Group, now: Duration) -> Opti
         return Some(Stop { why: "the cell was removed".into(), is_final: true });
     }
     let report = groups.reports().fresh(group.cell(), now)?;
-    let (epoch, is_listed) = (group.members().epoch, report.lists(own_number(groups)));
+    let epoch = group.members().epoch;
+    let is_listed = report.lists(own_number(groups));
     let why = if group.is_outside() {
         let is_expected =
             is_listed || map.cell(group.cell()).is_some_and(|cell| is_initial_voter(groups, cell));
@@ -80,7 +81,8 @@ pub(super) fn assignment(
     now: Duration,
 ) -> (Assignment, Vec<Peer>) {
     *was_current = *was_current || is_map_current(groups, now);
-    let (root, report) = (groups.root(), groups.reports().latest(cell));
+    let root = groups.root();
+    let report = groups.reports().latest(cell);
     let row = root.state().cell_map().cell(cell);
     let is_creating = row.is_some_and(|row| row.phase == CellPhase::Creating);
     let peers: Vec<Peer> = match report.filter(|_| !is_creating) {

@@ -178,8 +178,9 @@ impl Job {
         let with = |holding| -> Vec<ServerId> {
             servers.iter().copied().filter(|server| view.holding(*server, chunk) == holding).collect()
         };
-        let (present, mut absent, unknown) =
-            (with(Holding::Present), with(Holding::Absent), with(Holding::Unknown));
+        let present = with(Holding::Present);
+        let mut absent = with(Holding::Absent);
+        let unknown = with(Holding::Unknown);
         absent.retain(|server| !self.avoid.contains(server));
         if !present.is_empty() {
             self.account(now, link, true);
@@ -213,7 +214,9 @@ impl Job {
 
     fn allocate(&mut self, now: Duration, view: &mut impl ImportView, link: &mut Link, plan: &mut Plan) {
         self.stop(now, link);
-        (self.chunk, self.copying_since, self.comparison) = (None, None, Comparison::Due);
+        self.chunk = None;
+        self.copying_since = None;
+        self.comparison = Comparison::Due;
         match view.place(&self.wanted, &self.avoid) {
             Ok(servers) => {
                 self.problem.take_if(|problem| *problem == ImportProblem::NoServer || self.failures == 0);
@@ -251,8 +254,8 @@ impl Job {
             let Some((source, rate)) = self.choose_source(now, view, link) else { return };
             let source = ExtentSource { length: self.wanted.valid_length, ..source };
             let source = source.rotated(self.failures as usize);
-            (self.running, self.resend_at) =
-                (Some(Running { server, source, rate, since: now, received: None }), now);
+            self.running = Some(Running { server, source, rate, since: now, received: None });
+            self.resend_at = now;
         }
         let Some(Running { server, source, rate, since, .. }) = &self.running else { return };
         let limited_s = self.length().checked_div(rate.unwrap_or(0)).unwrap_or(0);
@@ -262,7 +265,10 @@ impl Job {
             self.avoid_server(server);
         } else if self.resend_at <= now {
             let (scope, base) = self.scope(view, rate.is_some());
-            let (server, source, rate, base) = (*server, source.clone(), *rate, base.map(Box::new));
+            let server = *server;
+            let source = source.clone();
+            let rate = *rate;
+            let base = base.map(Box::new);
             self.resend_at = now + RESEND;
             self.targets = vec![server];
             plan.transfers.push(Transfer::Clone { server, chunk, source, rate, base, scope });
@@ -292,8 +298,8 @@ impl Job {
             return;
         };
         if matches!(self.comparison, Comparison::Due) {
-            (self.location, self.comparison) =
-                (Some(running.source.clone()), Comparison::Reported(changes.clone()));
+            self.location = Some(running.source.clone());
+            self.comparison = Comparison::Reported(changes.clone());
             self.targets.clear();
             self.account(now, link, false);
         }
@@ -337,7 +343,8 @@ impl Job {
         absent: &[ServerId],
         plan: &mut Plan,
     ) {
-        (self.problem, self.locate_at) = (None, None);
+        self.problem = None;
+        self.locate_at = None;
         if self.copying_since.is_none() {
             self.resend_at = now;
         }
@@ -366,7 +373,8 @@ impl Job {
     /// that is as much as it can have transferred.
     fn account(&mut self, now: Duration, link: &mut Link, is_complete: bool) {
         let Some(Running { since, rate: Some(_), received, .. }) = self.running.take() else { return };
-        let (known, charged) = (received.or(is_complete.then_some(self.length())), i128::from(self.length()));
+        let known = received.or(is_complete.then_some(self.length()));
+        let charged = i128::from(self.length());
         let possible = link.budget.bytes_in(now.saturating_sub(since)).min(charged);
         link.budget.charge(now, known.map_or(possible, i128::from) - charged);
         link.fetched_bytes = link.fetched_bytes.saturating_add(known.unwrap_or(0));

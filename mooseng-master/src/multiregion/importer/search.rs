@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn every_cell_is_asked_for_every_chunk_although_none_is_found() {
-        let (mut search, mut asked) = (Search::default(), BTreeSet::new());
+        let mut search = Search::default();
+        let mut asked = BTreeSet::new();
         for turn in 0..40 {
             let missing = |after| (0..600).map(ChunkId::from_raw).filter(move |it| Some(*it) > after);
             let batch = search.next_batch(BATCH_EVERY * turn, missing);
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn writer_waits_only_while_the_chunk_may_be_found() {
-        let (mut search, at) = (Search::default(), (InodeId::from_raw(2), ChunkIndex::from_raw(0)));
+        let mut search = Search::default();
+        let at = (InodeId::from_raw(2), ChunkIndex::from_raw(0));
         for _ in 0..MISSES_MAX {
             assert!(search.has_hope(at));
             search.asked_all(at);

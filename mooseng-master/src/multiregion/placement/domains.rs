@@ -141,9 +141,11 @@ pub(super) fn crowded(
         let enough = chosen.len().div_ceil(known.max(1));
         for there in having.values() {
             let domain = there.first().map_or("", |server| level.of(&servers[*server]));
-            let (copies, of) = (there.len(), chosen.len());
+            let copies = there.len();
+            let of = chosen.len();
             if copies > 1 && (copies > enough || copies == of) && !domain.is_empty() {
-                let (domain, usable) = (domain.to_owned(), usable.len());
+                let domain = domain.to_owned();
+                let usable = usable.len();
                 found.push(Crowded { level, domain, copies, of, known, usable });
             }
         }

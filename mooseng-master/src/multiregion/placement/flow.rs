@@ -67,7 +67,8 @@ impl Flow {
                 let arc = &self.arcs[index];
                 let cost = costs[node] + arc.cost;
                 if arc.is_free && cost < costs[arc.to] {
-                    (costs[arc.to], by[arc.to]) = (cost, index);
+                    costs[arc.to] = cost;
+                    by[arc.to] = index;
                     if !is_queued[arc.to] {
                         is_queued[arc.to] = true;
                         queue.push_back(arc.to);

@@ -104,8 +104,10 @@ impl Problem<'_> {
     /// Returns the best plan that includes the `fixed` pairs, which must match. Ties go to the server that is earlier
     /// in `order`.
     pub(super) fn solve(&self, fixed: &[(usize, usize)], order: &[usize]) -> Plan {
-        let (copies, servers) = (self.copies.len(), self.servers.len());
-        let (source, first_server) = (copies, copies + 1);
+        let copies = self.copies.len();
+        let servers = self.servers.len();
+        let source = copies;
+        let first_server = copies + 1;
         let domains = first_server + servers;
         let sink = domains + servers.max(self.topology.counts.iter().sum::<usize>());
         let mut flow = Flow::new(sink + 1 + servers);

@@ -34,7 +34,8 @@ pub fn check_goal(goal: &Goal, regions: &Regions) -> Result<(), String> {
     };
     let (data, parity) = goal.copies().split_at(code.data().into());
     for shards in [goal.copies(), data, parity] {
-        let (open, most) = (open_to(shards), usize::from(code.parity()));
+        let open = open_to(shards);
+        let most = usize::from(code.parity());
         if open * most < shards.len() {
             return Err(format!(
                 "code {code} survives the loss of {most} shards, but {} shards over {open} regions put more into \
@@ -101,7 +102,8 @@ fn widen(request: &PlacementRequest<'_>, rule: Protection<'_>, choice: &mut Choi
     let is_new = |it: &&Candidate<'_>| rule.layout.holds_data(it.region) && !covered.contains(&it.region);
     let others: Vec<Candidate<'_>> = request.candidates.iter().filter(is_new).copied().collect();
     let first_for = |goal: &Goal| {
-        let (candidates, strictness) = (&others, Strictness::Loose);
+        let candidates = &others;
+        let strictness = Strictness::Loose;
         let found = choose(&PlacementRequest { goal, strictness, candidates, taken: &[], ..*request });
         found.placed.into_iter().min_by_key(|placed| !placed.is_right)
     };

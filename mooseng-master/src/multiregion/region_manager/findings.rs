@@ -75,8 +75,8 @@ impl Survey<'_> {
     fn lost(&self) -> impl Iterator<Item = Finding> {
         let layout = &self.regions.layout;
         self.names().filter_map(move |name| {
-            let (nodes, holds_data) =
-                (self.census.of(name), layout.protects_data() && layout.holds_data(name));
+            let nodes = self.census.of(name);
+            let holds_data = layout.protects_data() && layout.holds_data(name);
             let message = match () {
                 () if self.is_silent(name) => format!("region {name} is lost: none of its nodes responds"),
                 () if holds_data && nodes.servers > 0 && nodes.servers_up == 0 => {
@@ -192,7 +192,8 @@ impl Survey<'_> {
     }
 
     fn latency(&self) -> Option<Finding> {
-        let (measured, allowed) = (self.census.rtt.as_millis(), self.rtt_max.as_millis());
+        let measured = self.census.rtt.as_millis();
+        let allowed = self.rtt_max.as_millis();
         self.census.exceeds(self.rtt_max).then(|| {
             let message = format!("masters are {measured}ms apart, but timers allow for {allowed}ms");
             warning(
@@ -207,8 +208,8 @@ impl Survey<'_> {
         let skews = self.manager.skews(now, wall).into_iter().filter(|skew| skew.is_excessive());
         let skewed = skews.map(|skew| {
             let name = self.names.get(&skew.master).copied().unwrap_or("a master");
-            let (seconds, way) =
-                (skew.ns.unsigned_abs() as f64 / 1e9, if skew.ns > 0 { "ahead of" } else { "behind" });
+            let seconds = skew.ns.unsigned_abs() as f64 / 1e9;
+            let way = if skew.ns > 0 { "ahead of" } else { "behind" };
             let message = format!("the clock of {name} is {seconds:.1}s {way} the other masters");
             warning("clock_skew", message, "run NTP on it; file times depend on the clocks of the masters")
         });

@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn cut_waits_once_and_briefly() {
-        let (mut it, rtt) = (Gathering::default(), Duration::from_secs(9));
+        let mut it = Gathering::default();
+        let rtt = Duration::from_secs(9);
         let steps = [0, 100, 350, 400].map(|ms| it.poll(Duration::from_millis(ms), rtt, || true));
         assert_eq!(steps, [Gather::Prompt, Gather::Wait, Gather::Cut, Gather::Cut]);
         let mut it = Gathering::default();

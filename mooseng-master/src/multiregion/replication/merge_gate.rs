@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn waiting_entry_holds_up_no_other_but_a_pending_one_does() {
-        let (mut gate, now) = (MergeGate::default(), Duration::ZERO);
+        let mut gate = MergeGate::default();
+        let now = Duration::ZERO;
         assert!(!gate.admits(ROUND, true, now) && !gate.is_due(ROUND, now));
         assert!(gate.is_due(Subject::Names, now) && gate.admits(Subject::Names, false, now));
         assert!(!gate.is_due(ROUND, CHECK_EVERY));

@@ -31,11 +31,14 @@ pub struct Peers {
 /// Returns the peers of `cell`, whose own state is `state`; `None` if this copy of the map does not have the cell.
 #[must_use]
 pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
-    let (junction, settings, own) = (map.junction_of(cell)?, map.cell(cell)?.settings, state.role());
+    let junction = map.junction_of(cell)?;
+    let settings = map.cell(cell)?.settings;
+    let own = state.role();
     let mut peers = Peers::default();
     if let Some(members) = state.members() {
         // A new member would pass a partial tree off as the directory, and one that leaves must stop changing.
-        let (interval, bandwidth_limit) = (settings.interval, settings.bandwidth_limit);
+        let interval = settings.interval;
+        let bandwidth_limit = settings.bandwidth_limit;
         let sources = members.peers.iter().filter(|_| own.stage != RoleStage::Frozen);
         peers.sources.extend(sources.map(|&cell| Source { cell, interval, bandwidth_limit }));
         peers.subscribers.extend(members.peers.iter().filter(|_| own.is_complete));
@@ -51,7 +54,8 @@ pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
         let others = map.cells_of(junction.id).filter(|it| it.id != cell && it.phase != CellPhase::Creating);
         peers.subscribers.extend(others.map(|it| it.id));
     } else if !own.awaits_base(cell) {
-        let (interval, bandwidth_limit) = (settings.interval, settings.bandwidth_limit);
+        let interval = settings.interval;
+        let bandwidth_limit = settings.bandwidth_limit;
         peers.sources.push(Source { cell: own.role.primary, interval, bandwidth_limit });
     }
     Some(peers)

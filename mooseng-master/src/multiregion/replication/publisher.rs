@@ -62,7 +62,9 @@ impl Publisher {
     pub fn asked(&mut self, mut ask: Ask, epoch: u64, now: Duration) {
         if ask.source_epoch != epoch {
             // Forced recovery may have given these numbers to other snapshots.
-            (ask.base, ask.unusable, ask.missing_base) = (0, 0, 0);
+            ask.base = 0;
+            ask.unusable = 0;
+            ask.missing_base = 0;
         }
         if self.latest < Some(ask.id) {
             self.latest = Some(ask.id);
@@ -120,8 +122,11 @@ impl Publisher {
         };
         let is_last = cursor.is_none();
         let end: Position = read.start.after(&records, cursor.unwrap_or_default());
-        let (number, checksum) = (read.first, Page::checksum_of(&end, is_last));
-        (read.first, read.start, self.is_stream_finished) = (number + 1, end.clone(), is_last);
+        let number = read.first;
+        let checksum = Page::checksum_of(&end, is_last);
+        read.first = number + 1;
+        read.start = end.clone();
+        self.is_stream_finished = is_last;
         Some(Page { stream: read.stream, snapshot: open, number, records, end, is_last, checksum })
     }
 }

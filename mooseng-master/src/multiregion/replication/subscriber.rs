@@ -149,8 +149,12 @@ impl Subscriber {
     pub fn hears_epoch(&mut self, epoch: u64) -> bool {
         if epoch > self.epoch {
             self.epoch = epoch;
-            (self.answer, self.window) = (None, None);
-            (self.unusable, self.missing_base, self.wanted, self.acknowledged) = (0, 0, 0, 0);
+            self.answer = None;
+            self.window = None;
+            self.unusable = 0;
+            self.missing_base = 0;
+            self.wanted = 0;
+            self.acknowledged = 0;
         }
         epoch == self.epoch
     }
@@ -163,7 +167,9 @@ impl Subscriber {
         if let Some(window) = &mut self.window {
             window.sample(now.saturating_sub(answer.to.sent));
         }
-        (self.floor, self.unanswered_since, self.answer) = (answer.to.sent, None, Some(answer));
+        self.floor = answer.to.sent;
+        self.unanswered_since = None;
+        self.answer = Some(answer);
     }
 
     /// Accepts a page.
@@ -185,7 +191,9 @@ impl Subscriber {
 
     /// Reports that the current round cannot be completed. The source is asked to abandon it.
     pub fn give_up(&mut self, snapshot: u64, why: String) {
-        (self.unusable, self.problem, self.asked_at) = (snapshot, why, None);
+        self.unusable = snapshot;
+        self.problem = why;
+        self.asked_at = None;
     }
 
     /// Reports that this cell does not equal the source's snapshot `base` after all, so that it needs a full round.
@@ -201,7 +209,9 @@ impl Subscriber {
 
     /// Reports that a step was not applied.
     pub fn refused(&mut self, why: String, now: Duration) {
-        (self.window, self.problem, self.paused_until) = (None, why, now + RETRY_AFTER);
+        self.window = None;
+        self.problem = why;
+        self.paused_until = now + RETRY_AFTER;
     }
 
     /// Returns the age of the recovery point, given the last published round.
@@ -290,7 +300,8 @@ impl Subscriber {
                 if self.missing_base != held.base {
                     self.forget_asks(now);
                 }
-                (self.missing_base, self.due) = (held.base, now);
+                self.missing_base = held.base;
+                self.due = now;
             } else if held.open != 0 && held.open != self.unusable && held.open != own {
                 self.incoming = Some(point(held.open, held.open_age));
                 self.due = (sent + inputs.interval).saturating_sub(held.open_age);
@@ -300,7 +311,9 @@ impl Subscriber {
                 return out.steps.push(Step::Begin { cut, base: held.base });
             } else if held.is_unchanged && held.open == 0 && own != 0 {
                 self.confirmed = Some(point(own, Duration::ZERO));
-                (self.due, self.wanted, self.asked_at) = (sent + inputs.interval, 0, None);
+                self.due = sent + inputs.interval;
+                self.wanted = 0;
+                self.asked_at = None;
                 self.problem.clear();
             } else if held.base == 0 {
                 // The source has nothing to be acknowledged.
@@ -313,7 +326,8 @@ impl Subscriber {
         if self.is_asking || self.acknowledged != own || self.unusable != 0 {
             out.ask = self.ask(inputs, self.is_asking, ASK_EVERY, now);
         } else {
-            (self.asked_at, self.unanswered_since) = (None, None);
+            self.asked_at = None;
+            self.unanswered_since = None;
         }
     }
 
@@ -364,7 +378,10 @@ impl Subscriber {
 
     /// Ignores the answers to all earlier asks, and lets the next ask go out at once.
     fn forget_asks(&mut self, now: Duration) {
-        (self.floor, self.answer, self.asked_at, self.unanswered_since) = (now, None, None, None);
+        self.floor = now;
+        self.answer = None;
+        self.asked_at = None;
+        self.unanswered_since = None;
     }
 
     /// Returns the published snapshot, if it is of the source's current epoch.
@@ -378,7 +395,8 @@ impl Subscriber {
         }
         self.asked_at = Some(now);
         self.unanswered_since.get_or_insert(now);
-        let (id, base) = (AskId { term: self.term, sent: now }, self.base(inputs));
+        let id = AskId { term: self.term, sent: now };
+        let base = self.base(inputs);
         // The round may have been given up while its Publish was pending.
         let unusable = if self.unusable == base { 0 } else { self.unusable };
         Some(Ask {

@@ -85,9 +85,12 @@ impl Window {
             return Err(BadPage);
         }
         self.read.first += 1;
-        (self.is_finished, self.progress_at, self.stall_limit) = (page.is_last, now, STALL_MIN);
+        self.is_finished = page.is_last;
+        self.progress_at = now;
+        self.stall_limit = STALL_MIN;
         if self.growth > 0 {
-            (self.size, self.growth) = ((self.size + 1).min(WINDOW_MAX), self.growth - 1);
+            self.size = (self.size + 1).min(WINDOW_MAX);
+            self.growth = self.growth - 1;
         }
         Ok(Some((std::mem::replace(&mut self.read.start, page.end.clone()), page)))
     }
@@ -117,7 +120,8 @@ impl Window {
         self.read.stream = stream_id(next.term, now).max(next);
         self.read.limit = self.read.first;
         self.arrived.clear();
-        (self.size, self.progress_at) = (WINDOW_MIN, now);
+        self.size = WINDOW_MIN;
+        self.progress_at = now;
     }
 }
 

@@ -119,7 +119,8 @@ impl SegmentHeader {
         }
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&bytes[16..32]);
-        let (cluster, master) = (ClusterId::from_bytes(cluster), MasterId::from_raw(long(bytes, 32)));
+        let cluster = ClusterId::from_bytes(cluster);
+        let master = MasterId::from_raw(long(bytes, 32));
         if cluster != owner.cluster {
             return Err(LogFormatError::OtherCluster(cluster));
         }
@@ -199,7 +200,8 @@ pub(super) struct Found {
 /// arbitrary bytes, and a checksum over a bogus length can be slow.
 fn head_of(bytes: &[u8]) -> Option<(usize, u64)> {
     let head = bytes.get(..RECORD_HEAD)?;
-    let (length, batch) = (usize::try_from(word(head, 0)).ok()?, long(head, 8));
+    let length = usize::try_from(word(head, 0)).ok()?;
+    let batch = long(head, 8);
     let is_one = matches!((head[4], length), (1, 17..=CONTENT_MAX) | (2, 24) | (3 | 4, 16))
         && head[5] <= 1
         && batch <= BATCH_MAX;
@@ -268,7 +270,8 @@ mod tests {
             (Content::Entry(entry), 9, 0x0102_0304, 48)
         );
         assert_eq!(decode(&out, 8), None, "of another segment");
-        let (mut other, cell) = (Vec::new(), CellId::from_raw(0x0201));
+        let mut other = Vec::new();
+        let cell = CellId::from_raw(0x0201);
         let place = Place { cell, segment: 7, batch: 9, last: true };
         encode(&mut other, &Content::Mark { index: 1, term: 1 }, place, &mut chain);
         assert_eq!((&other[..8], decode(&other, 7).unwrap().cell), (&[16, 0, 0, 0, 3, 1, 1, 2][..], cell));

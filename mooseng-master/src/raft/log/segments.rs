@@ -138,13 +138,15 @@ impl Segments {
         if by_cell.is_empty() {
             return Ok(());
         }
-        let (mut contents, mut restarted) = (Vec::new(), Vec::new());
+        let mut contents = Vec::new();
+        let mut restarted = Vec::new();
         for (cell, batches) in by_cell {
             let group = self.groups.entry(cell).or_default();
             for batch in batches {
                 if let Some((index, term)) = batch.snapshot {
                     contents.push((cell, Content::Restart { index, term }));
-                    (group.purged, group.highest) = ((index, term), index);
+                    group.purged = (index, term);
+                    group.highest = index;
                     restarted.push(cell);
                 }
                 contents.extend(batch.entries.iter().cloned().map(|entry| (cell, Content::Entry(entry))));
@@ -293,7 +295,8 @@ impl Segments {
             self.tail.offset = HEADER_SIZE;
             chain = self.encode(&contents, batch);
             let needed = (HEADER_SIZE + self.buffer.len()) as u64;
-            let (mut spare, bytes) = (self.spares.take(), needed.max(self.options.segment_bytes));
+            let mut spare = self.spares.take();
+            let bytes = needed.max(self.options.segment_bytes);
             self.current = self.with_space(|| {
                 // A partial segment would take the space that the store needs to release others.
                 make(&*self.disk, &self.options, spare.take(), &self.tail, bytes)

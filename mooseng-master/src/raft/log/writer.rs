@@ -99,7 +99,8 @@ impl LogWriter {
     ) -> io::Result<Self> {
         segments.waits_for_space = true;
         let (queue, work) = sync_channel(QUEUE_MAX);
-        let (waiting, quick) = (AtomicUsize::new(0), AtomicU32::new(0));
+        let waiting = AtomicUsize::new(0);
+        let quick = AtomicU32::new(0);
         let log = Arc::new(Log {
             segments: Mutex::new(segments),
             full_max,
@@ -193,7 +194,8 @@ impl Log {
         let mut resets = Vec::new();
         while let Ok(first) = work.recv() {
             let mut segments = self.segments.lock();
-            let (mut written, mut taken) = (Written::default(), 0);
+            let mut written = Written::default();
+            let mut taken = 0;
             for (cell, item) in std::iter::once(first).chain(work.try_iter()) {
                 taken += 1;
                 match item {

@@ -89,7 +89,8 @@ impl Node {
             return std::mem::take(&mut self.backlog.work);
         }
         self.forget_former_backlog();
-        let (purged, progresses) = (self.raw.store().purged().0, self.raw.raft.prs());
+        let purged = self.raw.store().purged().0;
+        let progresses = self.raw.raft.prs();
         let Backlog { members, work, is_stored, .. } = &mut self.backlog;
         members.retain(|id, member| {
             let Some(progress) = progresses.get(*id) else { return false };
@@ -201,7 +202,9 @@ impl Node {
 
 /// Splits the entries that follow the entry `after`.
 fn blocks(after: (u64, u64), entries: &[eraftpb::Entry]) -> Vec<Block> {
-    let (mut blocks, mut block, mut bytes) = (Vec::new(), Block { after, entries: Vec::new() }, 0);
+    let mut blocks = Vec::new();
+    let mut block = Block { after, entries: Vec::new() };
+    let mut bytes = 0;
     for entry in entries {
         let size = crate::raft::memory_log::message_bytes(entry);
         if bytes + size > MESSAGE_MAX && bytes > 0 {

@@ -9,8 +9,11 @@ use crate::raft::Message;
 
 impl Validate for Node {
     fn validate(&self) -> Result<(), Violation> {
-        let (raft, purged) = (&self.raw.raft, self.raw.store().purged().0);
-        let (applied, commit, last) = (raft.raft_log.applied, self.commit_index(), self.last_index());
+        let raft = &self.raw.raft;
+        let purged = self.raw.store().purged().0;
+        let applied = raft.raft_log.applied;
+        let commit = self.commit_index();
+        let last = self.last_index();
         invariant!(commit <= last, "entry {commit} is committed, but the log ends at {last}");
         invariant!(
             applied.max(purged) <= commit,
@@ -58,7 +61,8 @@ mod tests {
 
     #[test]
     fn vote_before_the_sync_is_detected() {
-        let (mut node, vote) = (node(3), [from(1, MessageType::MsgRequestVoteResponse, 1)]);
+        let mut node = node(3);
+        let vote = [from(1, MessageType::MsgRequestVoteResponse, 1)];
         assert_eq!(node.validate_immediate(&vote), Ok(()));
         node.submitted += 1;
         assert_violates(node.validate_immediate(&vote), "before the log is durable");

@@ -84,7 +84,8 @@ impl Lease {
 
     pub(super) fn set_length(&mut self, length: Duration) {
         let until = self.last_contact.map_or(Duration::ZERO, |last_contact| last_contact + self.length);
-        (self.promised_until, self.length) = (self.promised_until.max(until), length);
+        self.promised_until = self.promised_until.max(until);
+        self.length = length;
     }
 
     pub(super) fn record_leader_contact(&mut self, now: Duration) {
@@ -190,7 +191,8 @@ impl Node {
             return;
         }
         let beat = now.as_nanos() / self.timers.heartbeat.as_nanos().max(1);
-        let (term, may_ask) = (self.term(), self.raw.raft.commit_to_current_term());
+        let term = self.term();
+        let may_ask = self.raw.raft.commit_to_current_term();
         let is_first = may_ask && self.lease.asked_in != term;
         if !is_first && self.lease.beat == beat {
             return;

@@ -28,7 +28,9 @@ impl Node {
     /// Returns a leader's pulses for all members, or a follower's for its leader. There are none before the term is
     /// durable.
     pub(crate) fn pulses(&self) -> impl Iterator<Item = Pulse> {
-        let (from, term, leader) = (self.raw.raft.id, self.term(), self.raw.raft.leader_id);
+        let from = self.raw.raft.id;
+        let term = self.term();
+        let leader = self.raw.raft.leader_id;
         let leads = self.role() == Role::Leader;
         let kind = if leads { MessageType::MsgHeartbeat } else { MessageType::MsgHeartbeatResponse };
         let may_send = self.term_submitted.0 == term
@@ -75,7 +77,8 @@ mod tests {
         let beats: Vec<Pulse> = leader.pulses().collect();
         assert_eq!(beats.iter().map(|it| it.to).collect::<Vec<_>>(), [1, 3]);
 
-        let (mut follower, beat) = (node(3), Pulse { from: 1, to: 2, ..beats[0] });
+        let mut follower = node(3);
+        let beat = Pulse { from: 1, to: 2, ..beats[0] };
         follower.step(NOW, beat.message());
         assert_eq!(follower.pulses().count(), 0, "the term is not durable");
         receive(&mut follower, beat);

@@ -11,7 +11,8 @@ impl Node {
         // The entries after an in-flight snapshot are needed as soon as it arrives. Without a backlog, more stay in memory.
         let progress = self.raw.raft.prs().iter();
         let in_flight = progress.map(|(_, p)| p.pending_snapshot).filter(|index| *index > 0).min();
-        let (in_flight, after) = (in_flight.filter(|_| !self.keeps_backlog()), self.raw.store().purged());
+        let in_flight = in_flight.filter(|_| !self.keeps_backlog());
+        let after = self.raw.store().purged();
         let purged = self.raw.mut_store().purge(durable, all_have, in_flight);
         self.extend_backlog(after, &purged);
         self.raw.store().purged()

@@ -47,7 +47,8 @@ pub(super) struct QuorumFirst {
 impl Node {
     /// Defers the messages for masters that the majority does not need, and returns the rest.
     pub(super) fn defer_unneeded(&mut self, mut messages: Vec<eraftpb::Message>) -> Vec<eraftpb::Message> {
-        let (term, leads) = (self.term(), self.role() == Role::Leader);
+        let term = self.term();
+        let leads = self.role() == Role::Leader;
         if !leads || self.quorum_first.term != term {
             self.quorum_first = QuorumFirst { term, ..QuorumFirst::default() };
         }

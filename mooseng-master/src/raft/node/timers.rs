@@ -26,7 +26,8 @@ impl Timers {
     /// Returns the timers of masters on one local network.
     #[must_use]
     pub fn local(heartbeat: Duration, election: Duration, keep_bytes: usize) -> Self {
-        let (stagger, round) = (Duration::from_millis(20), Duration::from_millis(80));
+        let stagger = Duration::from_millis(20);
+        let round = Duration::from_millis(80);
         Self { heartbeat, election, stagger, round, keep_bytes, is_distant: false }
     }
 

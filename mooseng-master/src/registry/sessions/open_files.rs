@@ -152,7 +152,8 @@ mod tests {
                 }
             }
             for raw in 0..INODES {
-                let (is, should) = (files.is_open(inode(raw)), end.contains(&raw));
+                let is = files.is_open(inode(raw));
+                let should = end.contains(&raw);
                 // An open that arrives after a list covering its release may count until the next list.
                 prop_assert!(is == should || (is && lists), "{raw}: {is}");
             }

@@ -67,7 +67,8 @@ impl Jobs {
 
     /// Returns a build without the sources that have failed, as far as it has others.
     fn with_sources(&self, chunk: ChunkId, target: ServerId, build: &Build) -> Build {
-        let (mut build, needed) = (build.clone(), build.code.data().into());
+        let needed = build.code.data().into();
+        let mut build = build.clone();
         match &mut build.origin {
             Origin::Copies(copies) => {
                 self.attempts.retain_sources(chunk, target, copies, 1, |server| *server)

@@ -87,7 +87,8 @@ mod tests {
     #[test]
     fn shard_salvage_needs_enough_intact_rows() {
         let of = |shards: &[Damaged<'_>]| summary(&Salvage::of_shards(shards, COMMITTED, &[4, 5, 6], 4));
-        let (one, two) = (damaged(1, 1, 3, &[1, 5]), damaged(2, 2, 3, &[5]));
+        let one = damaged(1, 1, 3, &[1, 5]);
+        let two = damaged(2, 2, 3, &[5]);
         assert_eq!(of(&[one, two, damaged(3, 3, 3, &[1])]), (vec![1, 2, 3], None));
         assert_eq!(of(&[one, two, damaged(3, 3, 3, &[5])]), (vec![], Some(5)));
         assert_eq!(of(&[one, two, damaged(3, 3, 5, &[]), damaged(7, 4, 3, &[])]), (vec![], Some(5)));

@@ -32,9 +32,10 @@ mooseng_types::define_metrics! {
 /// Adds nothing for a cluster that has only the root cell.
 pub(super) fn export(map: &pb::CellMap, led: &[CellId], samples: &mut Samples) {
     for cell in map.cells.iter().filter(|_| map.cells.len() > 1) {
-        let (id, path) = (&cell.cell.to_string(), String::from_utf8_lossy(health::cell_path(map, cell)));
-        let (report, leads) =
-            (health::leading_report(cell), led.iter().any(|it| u32::from(it.raw()) == cell.cell));
+        let id = &cell.cell.to_string();
+        let path = String::from_utf8_lossy(health::cell_path(map, cell));
+        let report = health::leading_report(cell);
+        let leads = led.iter().any(|it| u32::from(it.raw()) == cell.cell);
         samples.set(&INFO, &[id, &path, &cell.region], true);
         samples.set(&HAS_LEADER, &[id], report.is_some());
         samples.set(&IS_LEADER, &[id], leads);

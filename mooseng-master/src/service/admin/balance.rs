@@ -27,7 +27,8 @@ pub(crate) fn status(
     let after = fills.balanced(percent);
     let status = |((server, now), (_, after)): ((ServerId, Fill), (_, Fill))| {
         let name = view.cluster.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
-        let (used_bytes, total_bytes) = (now.used_bytes, now.total_bytes);
+        let used_bytes = now.used_bytes;
+        let total_bytes = now.total_bytes;
         pb::ServerFill {
             server: server.raw(),
             name,

@@ -52,7 +52,8 @@ fn create(
     now: Now,
     it: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
-    let (root, state) = (groups.root(), groups.root().state());
+    let root = groups.root();
+    let state = groups.root().state();
     root.must_serve_reads(now.mono)?;
     require_version(state, FormatVersion::CELLS, "cells")?;
     if !it.shared && (it.regions.len() > 1 || it.interval_ms.or(it.bandwidth_limit).is_some()) {
@@ -60,7 +61,8 @@ fn create(
             "only a shared directory has several regions, an interval or a bandwidth limit".into(),
         );
     }
-    let (region, names) = (it.regions.first().map_or("", String::as_str), parse_path(&it.path)?);
+    let region = it.regions.first().map_or("", String::as_str);
+    let names = parse_path(&it.path)?;
     let mut access = Access::new(leases, state, None, now);
     let found = resolve(state, &names, &mut access);
     if access.must_wait() {
@@ -85,7 +87,8 @@ fn create(
     let mut notes = check_region(cluster, state, region)?;
     let choice = voters::choose(&candidates(root, now.mono), region, &it.masters).or_else(rejected)?;
     notes.extend(choice.notes);
-    let (region, voters) = (region.to_owned(), choice.voters);
+    let region = region.to_owned();
+    let voters = choice.voters;
     if it.dry_run {
         let cell = Cell {
             id,
@@ -102,8 +105,8 @@ fn create(
 }
 
 fn propose(command: CellCommand, cells: Vec<pb::CellInfo>, notes: Vec<String>) -> Action {
-    let (command, context) =
-        (Box::new(command.into()), Context::Cells(pb::ChangeCellsReply { cells, notes }));
+    let command = Box::new(command.into());
+    let context = Context::Cells(pb::ChangeCellsReply { cells, notes });
     Action::Propose { cell: CellId::ROOT, request: None, command, context }
 }
 
@@ -157,7 +160,9 @@ fn resolve<'a>(
     names: &[FileName],
     access: &mut Access<'_>,
 ) -> Result<Found<'a>, CallError> {
-    let (mut at, mut path, mut text) = (InodeId::ROOT, Path::new(), String::new());
+    let mut at = InodeId::ROOT;
+    let mut path = Path::new();
+    let mut text = String::new();
     access.entries(at);
     for name in names {
         if let Some(junction) = state.cell_map().junction_at(at) {
@@ -230,7 +235,8 @@ fn candidates(root: &Group, now: Duration) -> Vec<Candidate<'_>> {
 
 fn remove(groups: &Groups, now: Now, it: &pb::RemoveCellRequest) -> Result<Action, CallError> {
     groups.root().must_serve_reads(now.mono)?;
-    let (map, number) = (groups.root().state().cell_map(), it.cell);
+    let map = groups.root().state().cell_map();
+    let number = it.cell;
     let id = u16::try_from(number).ok().map(CellId::from_raw);
     let cell = match id.and_then(|id| map.cell(id)) {
         Some(cell) => cell,
@@ -254,8 +260,8 @@ fn remove(groups: &Groups, now: Now, it: &pb::RemoveCellRequest) -> Result<Actio
             Vec::new(),
         ));
     }
-    let (report, is_creating) =
-        (groups.reports().fresh(cell.id, now.mono), cell.phase == CellPhase::Creating);
+    let report = groups.reports().fresh(cell.id, now.mono);
+    let is_creating = cell.phase == CellPhase::Creating;
     if !it.force && !is_creating && report.is_none() {
         return rejected(format!(
             "cell {number} has no leader, so it may have files: start its masters, or destroy it with --force"
@@ -311,8 +317,8 @@ pub(crate) fn describe(state: &MetaState, command: &CellCommand) -> Option<(Stri
     let map = state.cell_map();
     match command {
         CellCommand::CreateShared { path, sites, .. } => {
-            let (path, regions) =
-                (text(path), Vec::from_iter(sites.iter().map(|it| it.region.as_str())).join(", "));
+            let path = text(path);
+            let regions = Vec::from_iter(sites.iter().map(|it| it.region.as_str())).join(", ");
             Some((path.clone(), format!("a shared directory was created at {path} in the regions {regions}")))
         }
         CellCommand::BeginRemoval { cell } if map.siblings(*cell).next().is_some() => {
@@ -325,7 +331,8 @@ pub(crate) fn describe(state: &MetaState, command: &CellCommand) -> Option<(Stri
         }
         CellCommand::AddMirror { junction, region, .. } => {
             let junction = map.junctions.get(junction)?;
-            let (path, kind) = (shown(&junction.path()), junction.primary.map_or("member", |_| "mirror"));
+            let path = shown(&junction.path());
+            let kind = junction.primary.map_or("member", |_| "mirror");
             Some((path.clone(), format!("a {kind} of {path} was added in region {region}")))
         }
         CellCommand::SetMirror { cell, .. } => of(cell, "got new mirror settings"),

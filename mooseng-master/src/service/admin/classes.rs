@@ -255,7 +255,8 @@ fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
 
 /// Creates a derived class at its first use. The caller then repeats its request.
 fn derive(group: &Group, class: StorageClass, it: &pb::SetClassRequest) -> Result<Action, CallError> {
-    let (state, name) = (group.state(), &class.name);
+    let state = group.state();
+    let name = &class.name;
     require_version(state, FormatVersion::RESILIENCE, "derived classes")?;
     if group.cell() != mooseng_types::CellId::ROOT {
         return rejected(format!(

@@ -45,7 +45,8 @@ pub(crate) fn list(group: &Group, now: Duration, it: &pb::ListConflictsRequest) 
 }
 
 fn page(state: &MetaState, it: &pb::ListConflictsRequest) -> Result<pb::ListConflictsReply, BadMessage> {
-    let (mut reply, named) = (pb::ListConflictsReply::default(), state.key_at(&it.path));
+    let mut reply = pb::ListConflictsReply::default();
+    let named = state.key_at(&it.path);
     if it.exact {
         reply.conflicts.extend(named.and_then(|key| state.conflict(&key)).map(to_wire));
         return Ok(reply);

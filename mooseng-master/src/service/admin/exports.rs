@@ -193,8 +193,8 @@ pub(crate) fn not_applied(error: FsError, name: &str) -> CallError {
 pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(String, String)> {
     let (name, done) = match command {
         ExportCommand::SetS3Key { key, is_valid } => {
-            let (name, done) =
-                (mooseng_protocol::s3::access_key(key.id), if *is_valid { "created" } else { "revoked" });
+            let name = mooseng_protocol::s3::access_key(key.id);
+            let done = if *is_valid { "created" } else { "revoked" };
             return Some((name.clone(), format!("S3 key {name} of user {} was {done}", key.uid)));
         }
         ExportCommand::SetRateLimit(change) => {
@@ -209,7 +209,8 @@ pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(St
                 [only] => only.to_string(),
                 several => format!("{} networks", several.len()),
             };
-            let (squash, path) = (export.squash.name(), shown(&export.path));
+            let squash = export.squash.name();
+            let path = shown(&export.path);
             (&export.name, format!("{done}: {access}, squash {squash}, from {networks}, at {path}"))
         }
     };

@@ -32,7 +32,8 @@ pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Resul
 /// Returns health totals over a cell's chunks.
 pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Result<Action, CallError> {
     let overdue_snapshots = super::snapshots::overdue(group.state(), now.wall);
-    let (quotas, now) = (super::quotas::near_limit(group, now), now.mono);
+    let quotas = super::quotas::near_limit(group, now);
+    let now = now.mono;
     // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
     let all_up = view.cluster.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
@@ -130,10 +131,13 @@ pub(crate) fn list_chunks(
     let limit = if it.limit == 0 { LIST_MAX } else { it.limit.min(LIST_MAX) } as usize;
     let condition = Condition::ALL.into_iter().find(|&condition| named(condition) == it.condition());
     let condition = condition.ok_or_else(|| CallError::Rejected { message: "no such condition".into() })?;
-    let (only, after) = (ChunkId::from_raw(it.only), ChunkId::from_raw(it.after));
-    let (cell, inode) = (led(view, group, now.mono)?, InodeId::from_raw(it.inode));
+    let only = ChunkId::from_raw(it.only);
+    let after = ChunkId::from_raw(it.after);
+    let cell = led(view, group, now.mono)?;
+    let inode = InodeId::from_raw(it.inode);
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
-    let (state, mut indexes) = (group.state(), Vec::new());
+    let state = group.state();
+    let mut indexes = Vec::new();
     let wanted: Vec<ChunkId> = match () {
         () if it.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
         () if it.only != 0 => vec![only],
@@ -144,15 +148,16 @@ pub(crate) fn list_chunks(
         }
         () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
     };
-    let (named, inspector) =
-        (wanted.len(), Inspector::new(state, &view.cluster.registry, &cell.ledger, now.wall, now.mono));
+    let named = wanted.len();
+    let inspector = Inspector::new(state, &view.cluster.registry, &cell.ledger, now.wall, now.mono);
     let placed = |(position, chunk): (usize, ChunkId)| {
         let mut status = status(inspector, chunk)?;
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
             let at = indexes
                 .get(position)
                 .map_or_else(|| state.shown_position(chunk, &row), |(index, _)| (inode, *index));
-            (status.inode, status.index) = (at.0.raw(), at.1.raw());
+            status.inode = at.0.raw();
+            status.index = at.1.raw();
         }
         if it.inode != 0 {
             keep_own_copies(&mut status, inspector, inode);
@@ -217,7 +222,8 @@ fn status(inspector: Inspector<'_>, chunk: ChunkId) -> Option<pb::ChunkStatus> {
     let mut listed = copies(&view.listed, true);
     for copy in listed.iter_mut().filter(|copy| view.unreported.contains(&ServerId::from_raw(copy.server))) {
         let reported = inspector.registry.copy(ServerId::from_raw(copy.server), ReplicaId::full_copy(chunk));
-        (copy.state, copy.version) = ("unreported".into(), reported.map_or(0, |it| it.version.raw()));
+        copy.state = "unreported".into();
+        copy.version = reported.map_or(0, |it| it.version.raw());
     }
     let tally = assess(&view).map(|(tally, _)| tally);
     Some(pb::ChunkStatus {

@@ -186,6 +186,7 @@ fn joining(group: &Group, now: Duration, master: &str) -> Result<Member, CallErr
             "no master called {master} has asked to join: start it with an empty data directory, this cluster's id and key, and `peers` that name a master of this cluster"
         ));
     };
-    let (name, address) = (request.name.clone(), request.address.clone());
+    let name = request.name.clone();
+    let address = request.address.clone();
     Ok(Member { id: request.id, name, address, voter: false, wants_vote: false })
 }

@@ -82,7 +82,9 @@ fn reply(
     now: Now,
     accounts: impl Iterator<Item = Account>,
 ) -> Result<Action, CallError> {
-    let (state, now, mut reply) = (group.state(), group.steady_time(now), schema::QuotasReply::default());
+    let state = group.state();
+    let now = group.steady_time(now);
+    let mut reply = schema::QuotasReply::default();
     let found: Vec<_> = accounts.filter_map(|it| Some((it, status(state, it, now)?))).take(PAGE).collect();
     let counts_unlinked = state.format_version() >= FormatVersion::INTEGRITY;
     let files = unlinked::charges(state, sessions, |account| {
@@ -192,8 +194,8 @@ pub(crate) fn set_for(
     if it.dry_run || old == new.as_ref() {
         return respond(&reply);
     }
-    let (command, context) =
-        (Box::new(QuotaCommand::Set(account, new).into()), Context::Prepared(reply.encode_to_vec()));
+    let command = Box::new(QuotaCommand::Set(account, new).into());
+    let context = Context::Prepared(reply.encode_to_vec());
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 

@@ -48,8 +48,10 @@ fn change(
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::REGIONS, "regions")?;
-    let (old, census) = (group.state().regions(), census(cluster, group, now.mono));
-    let (change, generation) = (read_change(&it)?, old.generation);
+    let old = group.state().regions();
+    let census = census(cluster, group, now.mono);
+    let change = read_change(&it)?;
+    let generation = old.generation;
     let set_state = |state: Result<RegionState, Refusal>, note: String| {
         let state = state.map_err(refused)?;
         let new = Regions { state: state.clone(), ..old.clone() };
@@ -81,7 +83,8 @@ fn change(
         let notes = if is_same { Vec::new() } else { notes };
         return respond(&pb::RegionsReply { notes, ..status(cluster, ledger, group, now, &new) });
     }
-    let (command, context) = (Box::new(command.into()), Context::Regions(notes));
+    let command = Box::new(command.into());
+    let context = Context::Regions(notes);
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 
@@ -211,7 +214,9 @@ fn status(
     now: Now,
     regions: &Regions,
 ) -> pb::RegionsReply {
-    let (layout, manager, members) = (&regions.layout, group.region_manager(), &group.members().members);
+    let layout = &regions.layout;
+    let manager = group.region_manager();
+    let members = &group.members().members;
     let census = census(cluster, group, now.mono);
     let names: BTreeMap<u64, &str> = members.iter().map(|it| (it.id.number(), it.name.as_str())).collect();
     let rtt_max = layout.rtt_max.max(group.config().rtt_max);
@@ -254,7 +259,8 @@ fn status(
 }
 
 fn links(group: &Group, now: Now, regions: &Regions) -> Vec<pb::LinkStatus> {
-    let (manager, all) = (group.region_manager(), &regions.layout.regions);
+    let manager = group.region_manager();
+    let all = &regions.layout.regions;
     let pairs = all.iter().flat_map(|from| all.iter().map(move |to| (from.name.as_str(), to.name.as_str())));
     let link = |(from, to): (&str, &str)| {
         let health = match manager.link(from, to, now.mono) {

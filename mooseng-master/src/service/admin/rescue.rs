@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn stale_copy_does_not_replace_that_of_a_replica() {
-        let (server, version) = (ServerId::from_raw(1), ChunkVersion::from_raw(2));
+        let server = ServerId::from_raw(1);
+        let version = ChunkVersion::from_raw(2);
         assert!(
             defer_to_replicas(Ok((server, CopyState::Stale { version }))).unwrap_err().contains("--force")
         );
@@ -208,12 +209,11 @@ mod tests {
     #[test]
     fn rescue_picks_most_complete_copy() {
         let version = ChunkVersion::from_raw;
-        let (doubt, good) = (
-            CopyState::InDoubt { version: version(3), verified: false },
-            CopyState::Good { version: version(3), verified: false },
-        );
+        let doubt = CopyState::InDoubt { version: version(3), verified: false };
+        let good = CopyState::Good { version: version(3), verified: false };
         let stale = |raw| CopyState::Stale { version: version(raw) };
-        let (lost, away) = (CopyState::Lost, CopyState::Away(Availability::Gone));
+        let lost = CopyState::Lost;
+        let away = CopyState::Away(Availability::Gone);
         let chosen = |listed: &[CopyState], force| {
             let listed = (1..).map(ServerId::from_raw).zip(listed.iter().copied()).collect();
             let view = ChunkView {

@@ -24,7 +24,8 @@ pub(crate) fn dispatch(
     body: Bytes,
 ) -> Result<Action, CallError> {
     root.must_serve_reads(now.mono)?;
-    let (state, cluster_key) = (root.state(), cluster.registry.credentials.cluster_key());
+    let state = root.state();
+    let cluster_key = cluster.registry.credentials.cluster_key();
     require_version(state, FormatVersion::RESILIENCE, "S3 gateways")?;
     let Some(cluster_key) = cluster_key else { return rejected("this master has no cluster key".into()) };
     let keys = state.s3_keys();

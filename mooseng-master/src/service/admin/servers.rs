@@ -90,7 +90,8 @@ fn cells_that_need(
     server: ServerId,
     known: &KnownServer,
 ) -> Vec<String> {
-    let (state, region) = (groups.root().state(), known.place.region.as_str());
+    let state = groups.root().state();
+    let region = known.place.region.as_str();
     let mut found = Vec::new();
     for cell in state.cell_map().cells.values().filter(|cell| cell.region.is_empty() || cell.region == region)
     {
@@ -106,8 +107,8 @@ fn cells_that_need(
         for class in in_use.filter_map(|id| state.class(id)) {
             let goal =
                 if cell.region.is_empty() { class.keep.clone() } else { class.keep.clone().within(region) };
-            let (before, after) =
-                (Fit::of(&goal, class.strictness, &all), Fit::of(&goal, class.strictness, &others));
+            let before = Fit::of(&goal, class.strictness, &all);
+            let after = Fit::of(&goal, class.strictness, &others);
             if (before.is_met() && !after.is_met()) || (before.placed > 0 && after.placed == 0) {
                 found.push(format!("class {} ({goal}) needs it in cell {}", class.name, cell.id.raw()));
             }

@@ -47,7 +47,8 @@ fn status(
     SessionRow { session, name, client }: SessionRow,
     with_inodes: bool,
 ) -> schema::SessionStatus {
-    let (conn, sessions) = (cell.sessions.conn(session), &cell.sessions);
+    let conn = cell.sessions.conn(session);
+    let sessions = &cell.sessions;
     let address = conn.and_then(|conn| cluster.versions.address(conn)).or(sessions.last_address(session));
     let chunks = state.write_leases_of(session, LIST_MAX);
     let listed = if with_inodes { LIST_MAX } else { 0 };

@@ -74,8 +74,9 @@ pub(crate) fn dispatch(
             let mut reply =
                 schema::GetOriginalReply { mode: mode.into(), capabilities, inode, ..Default::default() };
             if let Some(class) = state.class_for(attr.inode) {
-                (reply.class, reply.keep, reply.trash_retention_s) =
-                    (class.name.to_string(), class.keep.to_string(), class.trash_retention_s);
+                reply.class = class.name.to_string();
+                reply.keep = class.keep.to_string();
+                reply.trash_retention_s = class.trash_retention_s;
             }
             respond(&reply)
         }
@@ -199,7 +200,8 @@ fn hold(
     now: Now,
     it: pb::HoldSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let (state, new) = (group.state(), temporary(inode(it.inode), it.token)?);
+    let state = group.state();
+    let new = temporary(inode(it.inode), it.token)?;
     let taken =
         state.snapshot_named(new.root, &new.name).filter(|(_, taken)| taken.wanted == new && !it.dry_run);
     if it.release {
@@ -260,7 +262,8 @@ fn set_schedule(
     root: InodeId,
     it: &pb::SetScheduleRequest,
 ) -> Result<Action, CallError> {
-    let (schedules, mut new) = (state.snapshot_schedules(), None);
+    let schedules = state.snapshot_schedules();
+    let mut new = None;
     if let Some(pb::SnapshotSchedule {
         every_s,
         keep_last,

@@ -63,11 +63,13 @@ pub(crate) fn restore_batch(
     let state = group.state();
     require_version(state, FormatVersion::INTEGRITY, "batches of restores")?;
     at_most(it.objects.len(), BATCH_MAX, "objects")?;
-    let (mut known, mut commands) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut commands = Vec::new();
     // The plan for a name that occurs again depends on the result of this batch.
     let mut names = BTreeSet::new();
     for object in it.objects.iter().take_while(|object| names.insert((object.parent, &object.name))) {
-        let (inode, name) = (InodeId::from_raw(object.inode), FileName::parse(&object.name));
+        let inode = InodeId::from_raw(object.inode);
+        let name = FileName::parse(&object.name);
         let there = name.and_then(|name| state.attributes_at(InodeId::from_raw(object.parent), &name));
         known.push(match (plan(state, object), there) {
             (Err(error), _) => Some(result(Err(error))),

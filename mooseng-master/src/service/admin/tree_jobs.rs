@@ -45,7 +45,8 @@ pub(crate) fn serve(
     it: &schema::TreeJobRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    let (state, user) = (group.state(), user(it, client_name(group.state(), from))?);
+    let state = group.state();
+    let user = user(it, client_name(group.state(), from))?;
     let result = match (state.job(it.token), it.action()) {
         (Some(job), action) => follow(cell, state, now, job, (inode(it.directory), &user), action),
         (None, TreeJobAction::Check | TreeJobAction::Start) => begin(cell, group, now, it, user),
@@ -194,7 +195,8 @@ fn parse(
         }
         other => other?,
     }
-    let (directory, mut to_freeze) = (inode(it.directory), None);
+    let directory = inode(it.directory);
+    let mut to_freeze = None;
     access.entries(directory);
     state.check_search(&user, directory)?;
     let task = match it.task.as_ref().ok_or(BadMessage { field: "task" })? {
@@ -364,7 +366,8 @@ fn check(state: &MetaState, job: &NewJob, now: TimeNs) -> Result<(), CallError> 
 
 /// Returns the subject and the message of a job's event.
 pub(super) fn describe(job: &NewJob) -> (String, String) {
-    let (directory, uid) = (job.directory, job.user.uid);
+    let directory = job.directory;
+    let uid = job.user.uid;
     let message = match &job.task {
         Task::Clone { name, .. } => {
             format!("user {uid} started the clone {} in {directory}", name.as_bytes().escape_ascii())

@@ -45,7 +45,8 @@ pub(crate) fn dispatch(
 
 fn get(group: &Group, now: Duration, it: pb::GetUsageRequest) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
-    let (state, inode) = (group.state(), InodeId::from_raw(it.inode));
+    let state = group.state();
+    let inode = InodeId::from_raw(it.inode);
     require_totals(state, "directory totals")?;
     let usage = state.usage(inode)?;
     respond(&pb::GetUsageReply {

@@ -32,7 +32,8 @@ impl Bursts {
         let (senders_max, mut recorded_max) = if is_admin { ADMINS } else { CLIENTS };
         let mut key = (is_admin, kind, actor.to_owned());
         if !self.0.contains_key(&key) && self.0.keys().filter(|it| it.0 == is_admin).count() >= senders_max {
-            (key.2, recorded_max) = (format!("{role} (several)"), 0);
+            key.2 = format!("{role} (several)");
+            recorded_max = 0;
         }
         let window = self.0.entry(key).or_insert(Window { began: now, recorded: 0, counted: 0 });
         let is_recorded = window.recorded < recorded_max;

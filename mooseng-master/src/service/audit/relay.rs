@@ -72,7 +72,8 @@ impl AuditState {
         if instance == 0 || self.restarts.len() >= RESTARTS_MAX {
             return out.restart(conn, header, instance);
         }
-        let (subject, actor) = (root.config().name.clone(), audit::actor(from));
+        let subject = root.config().name.clone();
+        let actor = audit::actor(from);
         let message = format!("a restart of {subject} was requested");
         self.relay(root, pb::AdminAction { subject, message, actor });
         self.restarts.push_back((conn, header, instance, now.mono + RESTART_DELAY_MAX));

@@ -108,7 +108,8 @@ fn clone_source(tokens: &Tokens, now: Now, source: ExtentSource) -> schema::Copy
             command.fallbacks = addresses.collect();
         }
         SourceReplicas::Shards { code, shards } => {
-            (command.data_parts, command.parity_parts) = (code.data().into(), code.parity().into());
+            command.data_parts = code.data().into();
+            command.parity_parts = code.parity().into();
             command.parts = shards.into_iter().map(part_source).collect();
         }
     }

@@ -50,9 +50,11 @@ pub(in crate::service) fn register(
         return Ok(Action::Reply(registered(&mut cluster.registry, group, now, conn, &it, row.server)));
     }
     group.must_lead()?;
-    let (name, address) = (it.name.clone(), it.address.clone());
+    let name = it.name.clone();
+    let address = it.address.clone();
     let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
-    let (command, context) = (Box::new(command), Context::Registered(Box::new(it)));
+    let command = Box::new(command);
+    let context = Context::Registered(Box::new(it));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 
@@ -69,7 +71,8 @@ fn refusal(
     row: &ServerRow,
     it: &schema::RegisterServerRequest,
 ) -> Result<Option<String>, CallError> {
-    let (is_young, ServerRow { name, address, .. }) = (cluster.is_young(now), row);
+    let is_young = cluster.is_young(now);
+    let ServerRow { name, address, .. } = row;
     let Some(server) = cluster.registry.get_mut(row.server) else { return Ok(None) };
     let undecided = || CallError::Unavailable { message: format!("{name} may still run at {address}") };
     let is_unheard = is_young && server.heard.is_none() && *address != it.address;

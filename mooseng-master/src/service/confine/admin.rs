@@ -50,7 +50,8 @@ pub(super) fn list_cells(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action
     map.cells.retain(|cell| cell.junction == 0 || reached.contains(&cell.junction));
     for report in map.cells.iter_mut().filter_map(|cell| cell.report.as_mut()) {
         // These name other clients, whose names are their mount points.
-        (report.chunk_health, report.dependencies) = (None, None);
+        report.chunk_health = None;
+        report.dependencies = None;
         // An export inside a cell shows no junction, and may not include the cell's root.
         report.root.take_if(|_| export.cell != CellId::ROOT);
     }

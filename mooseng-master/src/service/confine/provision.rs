@@ -21,7 +21,8 @@ impl GuestCall<'_> {
     fn directory_at(&mut self, path: &[u8]) -> Result<Result<InodeId, Action>, CallError> {
         self.leader()?;
         let Envelope { cell, now, .. } = self.envelope;
-        let (state, top) = (self.groups.of(cell)?.state(), self.guest.confinement.root);
+        let state = self.groups.of(cell)?.state();
+        let top = self.guest.confinement.root;
         state.attributes(top)?;
         quotas::directory_at(&mut self.service.cell(cell).leases, state, now, top, path)
     }

@@ -50,7 +50,8 @@ impl Screen<'_> {
 
     /// Whether the session may hold the delegation of an object, which makes other clients wait for it.
     pub(in crate::service) fn may_buffer(&self, raw: u64) -> bool {
-        let (view, inode) = (&self.view, inode(raw));
+        let view = &self.view;
+        let inode = inode(raw);
         match self.state.attributes(inode) {
             Ok(attr) if attr.kind == FileKind::Directory => view.check_entries(inode).is_ok(),
             Ok(_) => view.check_owner(inode).is_ok(),

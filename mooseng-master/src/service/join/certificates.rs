@@ -33,8 +33,8 @@ pub(super) fn certify(
     if export != 0 && state.export_by_id(ExportId::from_raw(export)).is_none() {
         return rejected(format!("the token's export was removed: {}", super::REMEDY));
     }
-    let (authority, lifetime) =
-        (security::issuer(cluster, state)?, security::certificate_lifetime(cluster, state));
+    let authority = security::issuer(cluster, state)?;
+    let lifetime = security::certificate_lifetime(cluster, state);
     let failed = |error: PkiError| CallError::Rejected { message: error.to_string() };
     let mut issued = Vec::new();
     for (role, request) in application.certified() {

@@ -88,7 +88,8 @@ impl Delegator<'_> {
     /// Whether a chunkserver of the class is up and has space for all reservations.
     fn has_space(&mut self, state: &MetaState, class: ClassId, now: Duration) -> bool {
         let reservations = &mut *self.reservations;
-        let (needed, recent) = (reservations.needed_bytes(now), reservations.checked(class, now));
+        let needed = reservations.needed_bytes(now);
+        let recent = reservations.checked(class, now);
         let fits = |server: &KnownServer| {
             let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
             server.is_up(now) && server.mode == ServerMode::Normal && server.free_bytes() >= needed + headroom

@@ -29,7 +29,9 @@ pub(in crate::service) fn redirect(
     request: &schema::LocateRequest,
     locations: &mut [pb::ChunkLocation],
 ) -> Result<(), CallError> {
-    let (groups, id, now) = (call.groups, state.cell(), call.now.mono);
+    let groups = call.groups;
+    let id = state.cell();
+    let now = call.now.mono;
     let siblings = || groups.root().state().cell_map().siblings(id);
     // Earlier chunkservers would serve a newer version. After a restore, an absent server may have the newest bytes.
     if siblings().next().is_none()
@@ -39,7 +41,8 @@ pub(in crate::service) fn redirect(
         return Ok(());
     }
     for location in locations {
-        let (cell, at) = (call.cells.state(id), (inode(request.inode), ChunkIndex::from_raw(location.index)));
+        let cell = call.cells.state(id);
+        let at = (inode(request.inode), ChunkIndex::from_raw(location.index));
         let has_failed = request.unreadable && location.index == request.first_index;
         let is_unreadable = has_failed
             || cell.rounds.remote_reads.has_failed(at, now)

@@ -100,7 +100,8 @@ pub(crate) fn break_locks(
     now: Duration,
     it: &pb::BreakLocksRequest,
 ) -> Result<Action, CallError> {
-    let (holder, file) = (session(it.session), inode(it.inode));
+    let holder = session(it.session);
+    let file = inode(it.inode);
     let group = groups.of_session(holder)?;
     group.must_serve_reads(now)?;
     require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
@@ -129,7 +130,8 @@ impl Operation for pb::ReportLocksRequest {
             handler.probe_answered(session, probe);
             return respond(&pb::Empty {});
         }
-        let (mut reported, mut room) = (Reported::new(), REPORTED_MAX);
+        let mut reported = Reported::new();
+        let mut room = REPORTED_MAX;
         for file in
             self.files.iter().filter(|file| state.locks().delegate(inode(file.inode)) == Some(session))
         {

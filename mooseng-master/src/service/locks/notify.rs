@@ -76,7 +76,8 @@ impl LockHandler<'_> {
         may_propose: bool,
         now: Duration,
     ) -> Vec<LockCommand> {
-        let (mut notices, mut revocations) = (BTreeMap::<SessionId, pb::LockNotice>::new(), Vec::new());
+        let mut notices = BTreeMap::<SessionId, pb::LockNotice>::new();
+        let mut revocations = Vec::new();
         let arbiter = &mut *self.arbiter;
         for inode in inodes {
             for (session, signal) in arbiter.poll(state, inode, may_propose, now) {
@@ -145,7 +146,9 @@ fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
     if state.locks().revoked(session).nth(1).is_some() {
         return;
     }
-    let (name, id, inode) = (client_name(state, session), session.raw(), inode.raw());
+    let name = client_name(state, session);
+    let id = session.raw();
+    let inode = inode.raw();
     let message = format!("session {id} of {name} timed out, and its locks on inode {inode} were revoked");
     if let Some(command) = audit::command(state, Event::new("session", &name, &message)) {
         group.enqueue(Proposal::own(command, Ticket::UNAWAITED));

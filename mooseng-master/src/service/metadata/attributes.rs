@@ -90,7 +90,8 @@ impl Change for pb::SetAclRequest {
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         let kind = if self.is_default { AclKind::Default } else { AclKind::Access };
-        let (value, clears_set_gid) = (self.value, self.clear_set_gid);
+        let value = self.value;
+        let clears_set_gid = self.clear_set_gid;
         let command = AttrCommand::SetAcl { inode: inode(self.inode), kind, value, clears_set_gid };
         Ok(ChangeRequest::new(self.meta, command, Context::Attr))
     }

@@ -52,7 +52,8 @@ impl Change for pb::BatchRequest {
     /// Ignores the request identity in the individual changes; that of the batch applies.
     fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         at_most(self.changes.len(), LARGE_BATCH_MAX, "changes")?;
-        let (mut commands, mut contexts) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut contexts = Vec::new();
         for change in self.changes {
             let meta = self.meta;
             let ChangeRequest { command, mut context, .. } =

@@ -44,7 +44,8 @@ impl<'a> Call<'a> {
 
     /// Starts an access to a state, on behalf of this session if the caller may use it.
     pub(in crate::service) fn access<'b>(&'b mut self, state: &'b MetaState, session: u64) -> Access<'b> {
-        let (cell, session) = (state.cell(), changes::session(session));
+        let cell = state.cell();
+        let session = changes::session(session);
         let may = state.format_version() >= FormatVersion::LEASES
             && session.cell() == cell
             && self.may_use(session).is_ok();
@@ -54,9 +55,10 @@ impl<'a> Call<'a> {
     /// Whether a session must get an object's true length. That of a tail whose servers do not answer matters only to those
     /// that have the file open. All others get the committed one without a lease, so that they can list and remove it.
     pub(in crate::service) fn needs_length(&self, session: u64, object: InodeId) -> bool {
-        let (Some(cell), session) = (self.cells.get(object.cell()), changes::session(session)) else {
+        let Some(cell) = self.cells.get(object.cell()) else {
             return true;
         };
+        let session = changes::session(session);
         !cell.leases.tails.is_stalled(object)
             || (session.raw() != 0
                 && cell.sessions.may_have_open(session, object)
@@ -92,7 +94,8 @@ impl<'a> Call<'a> {
     }
 
     pub(in crate::service) fn locator<'b>(&'b mut self, state: &'b MetaState, session: u64) -> Locator<'b> {
-        let (ledger, session) = (&self.cells.state(state.cell()).ledger, changes::session(session));
+        let ledger = &self.cells.state(state.cell()).ledger;
+        let session = changes::session(session);
         Locator { cluster: self.cluster, ledger, state, now: self.now, session }
     }
 }

@@ -31,7 +31,8 @@ pub(in crate::service) fn notice(
 }
 
 fn parse(it: &schema::TakeCreditRequest) -> Result<CreditRequest, CallError> {
-    let (account, need) = (quota::account(it.account)?, quota::amount(it.need));
+    let account = quota::account(it.account)?;
+    let need = quota::amount(it.need);
     Ok(CreditRequest {
         session: session_of(it.meta),
         account,
@@ -66,7 +67,8 @@ fn assess(
     if state.format_version() < FormatVersion::INTEGRITY {
         return state.assess_credit(request, now);
     }
-    let (mono, cell) = (call.now.mono, call.cells.state(state.cell()));
+    let mono = call.now.mono;
+    let cell = call.cells.state(state.cell());
     let mut files = unlinked::charges(state, &cell.sessions, |account| account == request.account);
     files.retain(|file| file.inode != request.inode);
     // A new entry of a directory needs bytes only if it names one of these files, which must not count twice.

@@ -22,7 +22,8 @@ impl Operation for pb::DescribeNamesRequest {
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         at_most(self.names.len(), s3::NAMES_MAX, "names")?;
         at_most(self.xattr.len(), mooseng_types::NAME_MAX, "xattr")?;
-        let (state, parent) = (call.state_of(self.parent)?, inode(self.parent));
+        let state = call.state_of(self.parent)?;
+        let parent = inode(self.parent);
         let mut access = Access::new(&mut call.cells.state(state.cell()).leases, state, None, call.now);
         access.entries(parent);
         let mut describe = |name: &[u8]| {
@@ -45,7 +46,8 @@ impl Operation for schema::ChangedNamesRequest {
     const SINCE: FormatVersion = FormatVersion::INTEGRITY;
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
-        let (state, parent) = (call.state_of(self.parent)?, inode(self.parent));
+        let state = call.state_of(self.parent)?;
+        let parent = inode(self.parent);
         let cell = call.cells.state(state.cell());
         let end = cell.recent.names.watch(parent, call.now.wall);
         let since = self.since.map(|it| Cursor { log: TimeNs::from_raw(it.log), position: it.position });
@@ -76,7 +78,8 @@ impl Operation for schema::GetGrowthRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
-        let (attr, cell) = (state.attributes(inode(self.inode))?, call.cells.state(state.cell()));
+        let attr = state.attributes(inode(self.inode))?;
+        let cell = call.cells.state(state.cell());
         let since_version = cell.recent.growth.since(&attr);
         let mut access = Access::new(&mut cell.leases, state, None, call.now);
         access.listed(&attr);

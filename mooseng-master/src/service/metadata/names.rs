@@ -33,7 +33,8 @@ impl Change for pb::CreateRequest {
 }
 
 pub(super) fn create(it: pb::CreateRequest) -> Result<ChangeRequest, CallError> {
-    let (kind, parent) = (kind_of(it.kind)?, inode(it.parent));
+    let kind = kind_of(it.kind)?;
+    let parent = inode(it.parent);
     let open = (it.open && kind == FileKind::File).then_some(it.open_number);
     let made = Creation {
         session: session_of(it.meta),
@@ -82,7 +83,10 @@ impl Change for schema::CreateUnnamedRequest {
             wants_entries: false,
             wants_locks: false,
         };
-        let (mode, umasked, uid, gid) = (mode(self.mode)?, mode(self.umasked)?, self.uid, self.gid);
+        let mode = mode(self.mode)?;
+        let umasked = mode(self.umasked)?;
+        let uid = self.uid;
+        let gid = self.gid;
         let command =
             if self.prepaid && self.linkable && call.supports(parent.cell(), FormatVersion::INTEGRITY) {
                 NameCommand::CreatePrepaid { parent, mode, umasked, uid, gid }
@@ -107,7 +111,8 @@ impl Change for pb::LinkRequest {
     }
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
-        let (new_parent, new_name) = (inode(self.new_parent), FileName::parse(&self.new_name)?);
+        let new_parent = inode(self.new_parent);
+        let new_name = FileName::parse(&self.new_name)?;
         let command = NameCommand::Link { inode: inode(self.inode), new_parent, new_name };
         Ok(ChangeRequest::new(self.meta, command, Context::Linked(new_parent)))
     }
@@ -126,7 +131,8 @@ impl Change for pb::ReplaceRequest {
     }
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
-        let (parent, name) = (inode(self.parent), FileName::parse(&self.name)?);
+        let parent = inode(self.parent);
+        let name = FileName::parse(&self.name)?;
         let expected = self.expected_inode.map(|it| (inode(it), self.expected_version));
         let new = self.inode.map(|it| (inode(it), self.xattr, self.value));
         let command = NameCommand::Replace(Box::new(Replacement { parent, name, expected, new }));
@@ -151,7 +157,8 @@ impl Change for pb::UnlinkRequest {
     }
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
-        let (parent, name) = (inode(self.parent), FileName::parse(&self.name)?);
+        let parent = inode(self.parent);
+        let name = FileName::parse(&self.name)?;
         let names = EntryChange {
             directories: [parent; 2],
             delegate_to: delegation_requester(self.meta, self.delegate_names),
@@ -176,7 +183,8 @@ impl Change for pb::RmdirRequest {
     }
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
-        let (parent, name) = (inode(self.parent), FileName::parse(&self.name)?);
+        let parent = inode(self.parent);
+        let name = FileName::parse(&self.name)?;
         let names = EntryChange {
             directories: [parent; 2],
             delegate_to: delegation_requester(self.meta, self.delegate_names),
@@ -208,7 +216,8 @@ impl Change for pb::RenameRequest {
             (false, true) => RenameMode::Exchange,
             (true, true) => return Err(FsError::Invalid.into()),
         };
-        let (parent, new_parent) = (inode(self.parent), inode(self.new_parent));
+        let parent = inode(self.parent);
+        let new_parent = inode(self.new_parent);
         let command = NameCommand::Rename {
             parent,
             name: FileName::parse(&self.name)?,
@@ -243,7 +252,9 @@ impl Change for pb::WhiteoutRequest {
             Command::Name(NameCommand::Rename { parent, name, new_parent, new_name, mode })
                 if mode != RenameMode::Exchange =>
             {
-                let (no_replace, uid, gid) = (mode == RenameMode::NoReplace, self.uid, self.gid);
+                let no_replace = mode == RenameMode::NoReplace;
+                let uid = self.uid;
+                let gid = self.gid;
                 let command =
                     NameCommand::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid };
                 Ok(ChangeRequest { command: command.into(), ..plain })

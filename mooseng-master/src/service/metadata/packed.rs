@@ -133,7 +133,8 @@ pub(in crate::service) fn reply(
 
 /// Converts a commit in a batch.
 pub(super) fn commit(meta: Option<pb::RequestMeta>, it: pb::CommitPackedRequest) -> ChangeRequest {
-    let (session, chunk) = (session_of(meta), ChunkId::from_raw(it.chunk));
+    let session = session_of(meta);
+    let chunk = ChunkId::from_raw(it.chunk);
     let command = ContentCommand::CommitPacked { session, inode: inode(it.inode), chunk, length: it.length };
     ChangeRequest::new(meta, command, Context::Attr)
 }

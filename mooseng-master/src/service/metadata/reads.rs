@@ -284,7 +284,8 @@ impl Operation for schema::OpenRequest {
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
         call.may_use(session(self.session))?;
-        let (id, target) = (session(self.session), inode(self.inode));
+        let id = session(self.session);
+        let target = inode(self.inode);
         if !state.session_is_active(id) {
             return Err(FsError::SessionExpired.into());
         }
@@ -384,7 +385,9 @@ impl Operation for pb::LocateFilesRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         at_most(self.inodes.len(), GROUP_FILES_MAX, "inodes")?;
-        let (by, conn, now) = (session(self.session), call.conn, call.now.mono);
+        let by = session(self.session);
+        let conn = call.conn;
+        let now = call.now.mono;
         let state = call.state_in(by.cell())?;
         call.may_use(by)?;
         let leases = &call.cells.state(state.cell()).leases;

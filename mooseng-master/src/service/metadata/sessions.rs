@@ -312,7 +312,9 @@ mod tests {
             let from = Principal { client: Some([client; 16]), ..principal(Role::Client) };
             let crate::service::Service { cluster, cells, pending, out, metrics, .. } =
                 &mut leader.core.service;
-            let (groups, conn, now) = (&leader.core.groups, framed(1), leader.now);
+            let groups = &leader.core.groups;
+            let conn = framed(1);
+            let now = leader.now;
             let mut call = Call { cluster, cells, pending, out, metrics, groups, from: &from, conn, now };
             open_session(&mut call, request(client)).unwrap();
             leader.pass(Duration::from_secs(3));

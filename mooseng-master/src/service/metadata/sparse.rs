@@ -28,7 +28,8 @@ impl Change for pb::FallocateRequest {
     fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         call.state_to_change(self.inode)?;
         let pb::FallocateRequest { offset, length, keep_size, punch, .. } = self;
-        let (session, inode) = (session_of(self.meta), inode(self.inode));
+        let session = session_of(self.meta);
+        let inode = inode(self.inode);
         let first = ChunkIndex::of_offset(offset).ok_or(FsError::FileTooLarge)?;
         let command =
             ContentCommand::Fallocate(Fallocate { session, inode, offset, length, keep_size, punch });

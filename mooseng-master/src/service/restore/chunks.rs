@@ -43,7 +43,8 @@ pub(crate) fn check_grant(
     };
     let placed = state.was_restored().then(|| state.placed_chunk((inode, index))).flatten();
     let Some((top, view)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
-    let (registry, is_unconfirmed) = (&cluster.registry, state.timeline().holds_deletions);
+    let registry = &cluster.registry;
+    let is_unconfirmed = state.timeline().holds_deletions;
     let inspector = Inspector::new(state, registry, ledger, now.wall, now.mono);
     let will_report = |(id, _)| {
         registry.get(id).is_some_and(|it| {

@@ -21,7 +21,8 @@ const DISMISSED_MAX: usize = 256;
 /// Returns the record of the current policy; `None` if this master cannot make one.
 pub(crate) fn record(cluster: &Cluster, root: &MetaState, now: TimeNs) -> Option<Bytes> {
     let credentials = &cluster.registry.credentials;
-    let (key, issuer) = (credentials.cluster_key()?, credentials.issuer(root.security()).transpose().ok()?);
+    let key = credentials.cluster_key()?;
+    let issuer = credentials.issuer(root.security()).transpose().ok()?;
     tls::record::seal(root.policy_rows().encode().into(), cluster.config.cluster, key, issuer.as_ref(), now)
         .inspect_err(
             |error| tracing::warn!(%error, "failed to sign the security policy; a restore would lose it"),

@@ -31,7 +31,9 @@ pub(crate) fn page(
     now: Duration,
     it: &RestoreReportRequest,
 ) -> Result<Action, CallError> {
-    let (ledger, registry, state) = (&led(view, group, now)?.ledger, &view.cluster.registry, group.state());
+    let ledger = &led(view, group, now)?.ledger;
+    let registry = &view.cluster.registry;
+    let state = group.state();
     if view.timelines.awaits_timeline(group, now) {
         return Err(super::just_started());
     }
@@ -75,7 +77,8 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) ->
         let may_repeat = may_repeat || files.len() > 1;
         page.files.extend(files.into_iter().map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat }));
         if page.files.len() >= PAGE_MAX || !next_holder.is_empty() {
-            (page.next, page.next_holder) = (chunk.raw(), next_holder.into());
+            page.next = chunk.raw();
+            page.next_holder = next_holder.into();
             break;
         }
     }

@@ -30,11 +30,14 @@ impl Point {
 
 /// Adds the recovery point, and what is known of the changes after it.
 pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut pb::PromoteReply) {
-    let (own, reports, map) = (state.role(), groups.reports(), groups.root().state().cell_map());
+    let own = state.role();
+    let reports = groups.reports();
+    let map = groups.root().state().cell_map();
     let point = describe_point(&state.sources(), now, reply);
     if reply.notes.is_empty() && point.is_none() {
         if let Some(at) = state.handed_over_at().filter(|_| own.awaits_base(state.cell())) {
-            (reply.recovery_point_ns, reply.recovery_point_age_ms) = (Some(at.raw()), Some(age_ms(at, now)));
+            reply.recovery_point_ns = Some(at.raw());
+            reply.recovery_point_age_ms = Some(age_ms(at, now));
         } else if !own.is_complete {
             reply.notes.push("this former primary has no round from its successor: it has its own old files, and the changed ones are in lost+found".into());
         }
@@ -54,7 +57,8 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
         });
     reply.notes.extend(later_mirror(point, others));
     if let (Some(report), Some(age)) = (reports.latest(primary), reports.age(primary, now.mono)) {
-        let (age, totals) = (time::show(Duration::from_secs(age.as_secs())), state.totals());
+        let age = time::show(Duration::from_secs(age.as_secs()));
+        let totals = state.totals();
         reply.notes.push(format!(
             "the primary last reported {age} ago, with {} objects and {}; the mirror has {} objects and {}",
             report.inodes,
@@ -87,14 +91,16 @@ fn describe_point(sources: &[(CellId, Source)], now: Now, reply: &mut pb::Promot
         return None;
     };
     let age_ms = age_ms(cut.time, now);
-    (reply.recovery_point_ns, reply.recovery_point_age_ms) = (Some(cut.time.raw()), Some(age_ms));
+    reply.recovery_point_ns = Some(cut.time.raw());
+    reply.recovery_point_age_ms = Some(age_ms);
     Some(Point { source: source.raw().into(), snapshot: cut.snapshot, age_ms })
 }
 
 /// Warns unless the cell has all its data. Without that, a cut is no recovery point.
 fn describe_data(data: Completeness, reply: &mut pb::PromoteReply) {
     if data.is_lacking() {
-        (reply.recovery_point_ns, reply.recovery_point_age_ms) = (None, None);
+        reply.recovery_point_ns = None;
+        reply.recovery_point_age_ms = None;
         reply.notes.push(format!("the mirror lacks data: {data}; see `mooseng mirror status`"));
     } else if !data.is_complete() {
         reply.notes.push(format!("the mirror may lack data: {data}"));
@@ -145,7 +151,8 @@ mod tests {
             let status = pb::SourceStatus { source, snapshot, recovery_point_age_ms, ..Default::default() };
             (region, status, Duration::from_secs(1))
         };
-        let (same, empty) = (other("a", 2, 7, Some(1000)), other("b", 2, 0, None));
+        let same = other("a", 2, 7, Some(1000));
+        let empty = other("b", 2, 0, None);
         assert_eq!(later_mirror(own, [same.clone(), empty.clone()].into_iter()), None);
         assert!(later_mirror(None, [empty, same].into_iter()).unwrap().ends_with("--region a"));
         let ahead =

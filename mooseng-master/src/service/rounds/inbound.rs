@@ -271,7 +271,8 @@ impl SubscriberHandler<'_> {
         self.follow_log(inbound, source.cell, &logged, now.mono);
         let importer = self.imports.of(source.cell);
         importer.set_rate(source.bandwidth_limit);
-        let (mut is_fetched, mut locate) = (false, None);
+        let mut is_fetched = false;
+        let mut locate = None;
         if let (Some(round), Some(progress)) = (&logged.round, &mut inbound.round) {
             if matches!(round.phase, InboundPhase::Staging | InboundPhase::Staged) {
                 let extents = StagedExtents {

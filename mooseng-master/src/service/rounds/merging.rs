@@ -60,7 +60,8 @@ impl MemberHandler<'_> {
         if !gate.is_due(subject, now.mono) || group.state().is_moving_paths() {
             return false;
         }
-        let (cell, inodes) = (group.cell(), touches(group.state()));
+        let cell = group.cell();
+        let inodes = touches(group.state());
         let must_wait = self.invalidator.leases.recall_all(&inodes, now.mono);
         self.invalidator.send_invalidations(now.mono);
         if !gate.admits(subject, must_wait, now.mono) {
@@ -85,7 +86,8 @@ impl MemberHandler<'_> {
         now: Now,
     ) {
         if group.state().is_moving_paths() {
-            let (gate, has_room) = (&mut rounds.merging.gate, may_log(group) && !group.refuses_growth());
+            let gate = &mut rounds.merging.gate;
+            let has_room = may_log(group) && !group.refuses_growth();
             if has_room
                 && gate.is_due(Subject::Names, now.mono)
                 && gate.admits(Subject::Names, false, now.mono)
@@ -145,7 +147,8 @@ impl MemberHandler<'_> {
             state.tombstone_paths(after, limit).into_iter().map(tombstone).collect()
         });
         if !paths.is_empty() {
-            (it.is_collecting, it.collect_at) = (true, now);
+            it.is_collecting = true;
+            it.collect_at = now;
             propose_for_round(self.pending, group, Purpose::Collect, MergeCommand::Collect { stable, paths });
         }
     }
@@ -162,7 +165,8 @@ pub(in crate::service) fn shared_status(
     reports: &CellReports,
     now: Now,
 ) -> Option<pb::SharedStatus> {
-    let (peers, counts) = (&state.members()?.peers, state.shared_counts());
+    let peers = &state.members()?.peers;
+    let counts = state.shared_counts();
     let stamps =
         peers.iter().filter_map(|&cell| Some((cell, TimeNs::from_raw(reported(reports, cell)?.clock_ns))));
     let skew = largest_skew(stamps, now.wall).map(|it| pb::ClockSkew {

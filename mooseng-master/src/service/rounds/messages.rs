@@ -19,7 +19,8 @@ const LOCATED_BYTES_MAX: usize = 512 << 10;
 
 /// Splits located extents into lists that each fit into a message. The location of patches can take 40 KiB.
 pub(super) fn in_batches<T: prost::Message>(extents: Vec<T>) -> Vec<Vec<T>> {
-    let (mut batches, mut bytes): (Vec<Vec<T>>, usize) = (Vec::new(), 0);
+    let mut batches: Vec<Vec<T>> = Vec::new();
+    let mut bytes: usize = 0;
     for extent in extents {
         let length = extent.encoded_len();
         match batches.last_mut().filter(|_| bytes + length <= LOCATED_BYTES_MAX) {
@@ -60,7 +61,9 @@ pub(super) fn read_ask(ask: pb::RoundAsk, source_epoch: u64) -> Ask {
 pub(super) fn answer(Answer { to, held }: Answer) -> Body {
     let refused = held.is_none();
     let Held { base, open, open_age, is_unchanged: unchanged, problem } = held.unwrap_or_default();
-    let (term, sent_us, open_age_us) = (to.term, micros(to.sent), micros(open_age));
+    let term = to.term;
+    let sent_us = micros(to.sent);
+    let open_age_us = micros(open_age);
     Body::Answer(pb::RoundAnswer { term, sent_us, base, open, open_age_us, unchanged, problem, refused })
 }
 
@@ -81,24 +84,28 @@ fn read_round_position(position: Option<pb::RoundPosition>) -> Position {
 }
 
 pub(super) fn read(Read { stream, snapshot, base, first, start, limit }: Read) -> Body {
-    let (StreamId { term, number: stream }, start) = (stream, Some(round_position(start)));
+    let StreamId { term, number: stream } = stream;
+    let start = Some(round_position(start));
     Body::Read(pb::RoundRead { snapshot, base, term, stream, first, start, pages: limit })
 }
 
 pub(super) fn read_read(read: pb::RoundRead) -> Read {
     let pb::RoundRead { snapshot, base, term, stream, first, start, pages } = read;
-    let (stream, start) = (StreamId { term, number: stream }, read_round_position(start));
+    let stream = StreamId { term, number: stream };
+    let start = read_round_position(start);
     Read { stream, snapshot, base, first, start, limit: pages }
 }
 
 pub(super) fn page(Page { stream, snapshot, number, records, end, is_last, checksum }: Page) -> Body {
-    let (StreamId { term, number: stream }, end) = (stream, Some(round_position(end)));
+    let StreamId { term, number: stream } = stream;
+    let end = Some(round_position(end));
     Body::Page(pb::RoundPage { snapshot, term, stream, number, records, end, last: is_last, checksum })
 }
 
 pub(super) fn read_page(page: pb::RoundPage) -> Page {
     let pb::RoundPage { snapshot, term, stream, number, records, end, last, checksum } = page;
-    let (stream, end) = (StreamId { term, number: stream }, read_round_position(end));
+    let stream = StreamId { term, number: stream };
+    let end = read_round_position(end);
     Page { stream, snapshot, number, records, end, is_last: last, checksum }
 }
 
@@ -163,7 +170,8 @@ pub(super) fn read_extent_source(source: schema::ExtentSource) -> Option<ExtentS
         upper_patches,
     } = source;
     let read_patch = |it: pb::ExtentPatch| {
-        let (chunk, version) = (ChunkId::from_raw(it.chunk), ChunkVersion::from_raw(it.version));
+        let chunk = ChunkId::from_raw(it.chunk);
+        let version = ChunkVersion::from_raw(it.version);
         let patched = convert::ranges(&it.patched).ok()?;
         Some(Patch { chunk, version, addresses: it.addresses, patched, below_length: it.below_length })
     };

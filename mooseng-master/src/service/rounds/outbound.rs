@@ -66,7 +66,8 @@ pub(super) struct SourceHandler<'a> {
 impl SourceHandler<'_> {
     pub(super) fn tick_outbound(&mut self, rounds: &mut Rounds, group: &mut Group, map: &CellMap, now: Now) {
         rounds.outbound.retain(|cell, _| rounds.peers.subscribers.contains(cell));
-        let (mut releases, mut asking) = (Vec::new(), Vec::new());
+        let mut releases = Vec::new();
+        let mut asking = Vec::new();
         for &subscriber in &rounds.peers.subscribers {
             let it = rounds.outbound.entry(subscriber).or_insert_with(|| Outbound::new(0, now.mono));
             if it.publisher.is_asked() {
@@ -94,7 +95,8 @@ impl SourceHandler<'_> {
         if rounds.releases > 0 {
             return;
         }
-        let (snapshots, members) = (group.state().snapshots(), group.state().members());
+        let snapshots = group.state().snapshots();
+        let members = group.state().members();
         let silence_max = members.map_or(SILENCE_MAX, |_| MEMBER_SILENCE_MAX);
         for (&subscriber, logged) in &snapshots.subscribers {
             let is_heard =
@@ -240,7 +242,8 @@ impl SourceHandler<'_> {
         }
         extents.truncate(EXTENTS_MAX);
         let SnapshotHandler { cluster, ledger, .. } = &self.snapshots;
-        let (state, id) = (group.state(), SnapshotId::from_raw(snapshot));
+        let state = group.state();
+        let id = SnapshotId::from_raw(snapshot);
         // Without any server no other file would get through either, and the subscriber had better stay at its cut.
         let has_servers =
             cluster.registry.iter().any(|(_, it)| it.is_up(now) && state.stores_in(&it.place.region));

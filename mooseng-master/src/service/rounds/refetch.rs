@@ -96,7 +96,8 @@ impl Refetcher<'_> {
         reports: &CellReports,
         now: Duration,
     ) {
-        let (id, state) = (group.cell(), group.state());
+        let id = group.cell();
+        let state = group.state();
         let Self { ledger, imports, parked, .. } = self;
         // After a restore, an absent server may have newer bytes than any other cell.
         if ledger.count(Condition::Missing) == 0
@@ -113,7 +114,8 @@ impl Refetcher<'_> {
         if !search.take_turn(now) {
             return;
         }
-        let (siblings, importer) = (map.siblings(id).collect::<Vec<_>>(), imports.of(id));
+        let siblings = map.siblings(id).collect::<Vec<_>>();
+        let importer = imports.of(id);
         importer.drop_unlocated();
         let has_room = importer.room() >= ROOM_MIN;
         let batch =
@@ -136,7 +138,8 @@ impl Refetcher<'_> {
                 awaited.insert(at);
             }
         }
-        let (batch, awaited) = (self.lost_among(state, batch, now), self.lost_among(state, awaited, now));
+        let batch = self.lost_among(state, batch, now);
+        let awaited = self.lost_among(state, awaited, now);
         if siblings.iter().all(|it| reports.fresh(it.id, now).is_some()) {
             awaited.iter().for_each(|it| search.asked_all(it.position()));
         }

@@ -51,7 +51,8 @@ pub(super) struct Census<'a> {
 
 impl<'a> Census<'a> {
     pub(super) fn new(cluster: &'a Cluster, root: &'a Group, now: Now) -> Self {
-        let (state, peers) = (root.state(), cluster.registry.credentials.peers.values());
+        let state = root.state();
+        let peers = cluster.registry.credentials.peers.values();
         let mut connected: BTreeSet<NodeId> = peers.clone().filter_map(Principal::node_id).collect();
         // A node stays on the connection over which it enrolled. Of several with its name, it is the newest.
         let by_key = peers.filter(|peer| peer.node_id().is_none());
@@ -129,7 +130,9 @@ impl<'a> Census<'a> {
 
     /// Returns the masters and chunkservers that are not known to have the current policy.
     pub(super) fn outdated_servers(&self) -> BTreeSet<String> {
-        let (root, registry, version) = (self.root, &self.cluster.registry, self.state.policy_version());
+        let root = self.root;
+        let registry = &self.cluster.registry;
+        let version = self.state.policy_version();
         let index = match self.cluster.security.applied {
             (applied, index) if applied == version => index,
             _ => self.state.applied_index(),

@@ -76,7 +76,8 @@ fn switch_off(census: &Census<'_>) -> Result<(), String> {
 }
 
 fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(), String> {
-    let (name, security) = (key.name(), census.state.security());
+    let name = key.name();
+    let security = census.state.security();
     let uses_key = |peer: &Principal| key_from_wire(peer.credential.shared_key) == Some(key);
     match key {
         _ if security.revoked_keys.contains(&key) => Ok(()),
@@ -104,7 +105,8 @@ fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(
 }
 
 fn known_region(census: &Census<'_>, region: &str) -> Result<(), String> {
-    let (state, regions) = (census.state, census.state.regions());
+    let state = census.state;
+    let regions = census.state.regions();
     let masters = census.root.members().members.iter().map(|it| regions.of_master(it.id.number()).to_owned());
     let mut known: Vec<String> = regions.layout.regions.iter().map(|it| it.name.to_string()).collect();
     known.extend(masters.chain(state.servers().into_iter().map(|it| it.place.region)));

@@ -55,7 +55,8 @@ pub(crate) fn dispatch(
 }
 
 fn propose(command: SecurityCommand, reply: SecurityReply) -> Result<Action, CallError> {
-    let (command, context) = (Box::new(command.into()), Context::Security(Box::new(reply)));
+    let command = Box::new(command.into());
+    let context = Context::Security(Box::new(reply));
     Ok(Action::Propose { cell: CellId::ROOT, request: None, command, context })
 }
 
@@ -145,7 +146,9 @@ fn new_authority(
     new: &pb::NewAuthority,
     force: bool,
 ) -> Result<SecurityCommand, CallError> {
-    let (cluster, security, now) = (census.cluster, census.state.security(), census.now.wall);
+    let cluster = census.cluster;
+    let security = census.state.security();
+    let now = census.now.wall;
     if security.authorities.len() >= AUTHORITIES_MAX {
         return rejected(format!(
             "{AUTHORITIES_MAX} certificate authorities are trusted already: retire the old ones first"
@@ -198,7 +201,8 @@ fn preview(security: &Security, command: &SecurityCommand) -> Security {
 }
 
 fn issue(census: &Census<'_>, it: pb::IssueCertificateRequest) -> Result<Action, CallError> {
-    let (cluster, state) = (census.cluster, census.state);
+    let cluster = census.cluster;
+    let state = census.state;
     let role = match convert::role_named(&it.role) {
         Some(Role::Master) => return rejected("a master issues its own certificate".into()),
         Some(role) => role,
@@ -227,7 +231,8 @@ fn issue(census: &Census<'_>, it: pb::IssueCertificateRequest) -> Result<Action,
     }
     let request = tls::Request::parse(&it.request.unwrap_or_default()).map_err(unusable)?;
     must_be_issuable(state, request.node().as_bytes(), role, it.export)?;
-    let (cluster, enrolled_with) = (cluster.config.cluster, pb::SharedKey::None);
+    let cluster = cluster.config.cluster;
+    let enrolled_with = pb::SharedKey::None;
     let subject = Subject { cluster, role, name: it.name, export: it.export, enrolled_with };
     let chain = super::issuer(census.cluster, state)?
         .issue(&request, &subject, lifetime, census.now.wall)
@@ -260,7 +265,8 @@ fn revoke(
     it: &pb::RevokeCertificateRequest,
 ) -> Result<Action, CallError> {
     let node = id16(&it.node, "node")?;
-    let (command, revoked) = (SecurityCommand::RevokeNode(node), &census.state.security().revoked_nodes);
+    let command = SecurityCommand::RevokeNode(node);
+    let revoked = &census.state.security().revoked_nodes;
     if revoked.contains_key(&node) {
         return respond(&status::revoked(census, &node));
     }

@@ -51,7 +51,8 @@ pub(crate) fn reply(cluster: &Cluster, root: &Group, now: Now, wanted: SecurityR
 pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -> pb::SecurityStatus {
     let tuning = census.cluster.tuning(census.state);
     let authority = |certificate: &Bytes| {
-        let (fingerprint, info) = (tls::fingerprint(certificate), AuthorityInfo::of(certificate).ok());
+        let fingerprint = tls::fingerprint(certificate);
+        let info = AuthorityInfo::of(certificate).ok();
         let is_its = |it: &&NodeCertificate| it.authority == fingerprint && census.validity(it).is_accepted();
         pb::AuthorityStatus {
             expires_ns: info.as_ref().map_or(0, |it| it.expires.raw()),
@@ -81,7 +82,8 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
 /// Returns the part of the cluster status from which health and metrics follow; `None` without a policy.
 pub(crate) fn summary(cluster: &Cluster, root: &Group, now: Now) -> Option<pb::SecuritySummary> {
     root.state().policy_version()?;
-    let (census, security) = (Census::new(cluster, root, now), root.state().security());
+    let census = Census::new(cluster, root, now);
+    let security = root.state().security();
     let needed = needed(&census);
     let those = |validity| {
         let census = &census;
@@ -109,14 +111,16 @@ fn needed<'a>(census: &Census<'a>) -> Vec<&'a NodeCertificate> {
 }
 
 fn certificate(census: &Census<'_>, it: &NodeCertificate) -> pb::CertificateStatus {
-    let (state, connected) = (census.validity(it).name().into(), census.is_connected(&it.node));
+    let state = census.validity(it).name().into();
+    let connected = census.is_connected(&it.node);
     pb::CertificateStatus { state, connected, ..convert::to_status(it) }
 }
 
 /// Returns the state of a node once it is revoked. It need not have a record.
 pub(super) fn revoked(census: &Census<'_>, node: &NodeId) -> pb::CertificateStatus {
     let known = census.state.node_certificates().get(node).map(|it| certificate(census, it));
-    let (node, state) = (Bytes::copy_from_slice(node), Validity::Revoked.name().into());
+    let node = Bytes::copy_from_slice(node);
+    let state = Validity::Revoked.name().into();
     pb::CertificateStatus { node, state, ..known.unwrap_or_default() }
 }
 
@@ -127,7 +131,8 @@ pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertific
         Err(_) if after.is_empty() => Unbounded,
         Err(_) => return rejected("`after` must be the `next` of the previous page".into()),
     };
-    let (records, revocations) = (census.state.node_certificates(), &census.state.security().revoked_nodes);
+    let records = census.state.node_certificates();
+    let revocations = &census.state.security().revoked_nodes;
     let mut nodes: Vec<&NodeId> =
         records.range((from, Unbounded)).map(|it| it.0).take(PAGE_MAX + 1).collect();
     nodes.extend(revocations.range((from, Unbounded)).map(|it| it.0).filter(|it| !records.contains_key(*it)));

@@ -131,7 +131,8 @@ impl SnapshotHandler<'_> {
 
     /// Starts private copies for the parked writers of full stacks, and advances those and the stand-ins.
     pub(super) fn poll_copies(&mut self, group: &mut Group, now: Now) {
-        let (state, copier) = (group.state(), &mut self.work.copier);
+        let state = group.state();
+        let copier = &mut self.work.copier;
         let parked = self.parked.requests.iter().filter(|request| request.lease.holder == NO_SESSION);
         parked
             .map(|request| (request.lease.inode, request.lease.index))
@@ -143,7 +144,8 @@ impl SnapshotHandler<'_> {
 
     /// Starts clones for the parked writers of pinned extents, and advances those in progress.
     pub(super) fn poll_clones(&mut self, group: &mut Group, now: Now) {
-        let (state, work) = (group.state(), &mut *self.work);
+        let state = group.state();
+        let work = &mut *self.work;
         if state.snapshots().open().next().is_some() {
             // A holder that retries an unreadable chunk gains nothing from the end of the round. Each retry postpones
             // the verdict on the copies, so it waits for that too.

@@ -75,7 +75,8 @@ impl JobWork {
 
 impl SnapshotHandler<'_> {
     pub(super) fn poll_jobs(&mut self, group: &mut Group, now: Duration) {
-        let (state, work) = (group.state(), &mut self.work.jobs);
+        let state = group.state();
+        let work = &mut self.work.jobs;
         if now < work.busy_until {
             return;
         }
@@ -85,7 +86,8 @@ impl SnapshotHandler<'_> {
         let Some(job) = in_turn.find(|job| work.is_ready(state, self.leases, &job.wanted, now)) else {
             return;
         };
-        (work.last, work.busy_until) = (job.wanted.token, now + REPEAT_AFTER);
+        work.last = job.wanted.token;
+        work.busy_until = now + REPEAT_AFTER;
         work.quota_generation = state.quota_summary().generation;
         let command = match group.refuses_growth() && job.is_growing() {
             true => TreeCommand::StopJob(work.last, Some(FsError::NoSpace)),

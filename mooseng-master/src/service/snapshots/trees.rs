@@ -113,7 +113,8 @@ impl SnapshotHandler<'_> {
     }
 
     fn request_scheduled(&mut self, state: &MetaState, now: Now) {
-        let (cuts, mut started) = (&mut self.parked.tree_cuts, 0);
+        let cuts = &mut self.parked.tree_cuts;
+        let mut started = 0;
         for (&root, schedule) in state.snapshot_schedules().iter().filter(|(_, it)| it.is_due(now.wall)) {
             let running = cuts.wanted().find(|it| it.root == root && it.origin == Origin::Scheduled).cloned();
             let start = || {

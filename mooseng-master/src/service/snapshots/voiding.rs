@@ -25,7 +25,8 @@ pub(super) fn has_shared(command: &Command, response: &Reply) -> bool {
 }
 
 fn command(state: &MetaState, since_unix_s: u64, ended: Vec<EndedLease>) -> VoidTokens {
-    let (cell, expiring_before_unix_s) = (state.cell().raw().into(), since_unix_s + TOKEN_SECONDS);
+    let cell = state.cell().raw().into();
+    let expiring_before_unix_s = since_unix_s + TOKEN_SECONDS;
     VoidTokens { cell, expiring_before_unix_s, since_unix_s, ended }
 }
 

@@ -81,7 +81,8 @@ impl Placer<'_> {
     /// Remembers the server before a failed one that is up. If it cannot reach its peers, it would otherwise have every copy
     /// dropped that repair adds behind it.
     fn note_broken_link(&mut self, it: Leased<'_>, now: Duration) {
-        let (Ok(listed), registry) = (it.row.layout.copies(), &mut self.cluster.registry) else { return };
+        let Ok(listed) = it.row.layout.copies() else { return };
+        let registry = &mut self.cluster.registry;
         let chain = registry.chain("", it.chunk, listed, now);
         let failed = chain.iter().position(|(id, _)| it.request.failed_servers.contains(&id.raw()));
         let failed = failed.filter(|at| registry.get(chain[*at].0).is_some_and(|server| server.is_up(now)));
@@ -92,7 +93,8 @@ impl Placer<'_> {
 
     /// Takes back a server that left the chain but has missed nothing, once no other one works.
     fn rejoin(&self, it: Leased<'_>, now: Duration) -> Option<Remedy> {
-        let (listed, from) = (it.row.layout.copies().ok()?, it.complete_from()?);
+        let listed = it.row.layout.copies().ok()?;
+        let from = it.complete_from()?;
         let has_failed = |server: &ServerId| it.request.failed_servers.contains(&server.raw());
         let up = self.cluster.registry.up_with(it.chunk, !it.row.is_uncommitted(), listed, now);
         if it.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
@@ -108,7 +110,9 @@ impl Placer<'_> {
         full: (ServerId, ReplicaId),
         now: Now,
     ) -> Result<Remedy, FsError> {
-        let (state, at, listed) = (it.state, (it.row.inode, it.row.index), it.servers());
+        let state = it.state;
+        let at = (it.row.inode, it.row.index);
+        let listed = it.servers();
         let wait = *self.space_wait(state, at, now.mono);
         if now.mono >= wait.since + MOVE_MAX {
             return Err(FsError::NoSpace);
@@ -164,7 +168,8 @@ impl Placer<'_> {
         staying: &[ServerId],
         now: Now,
     ) -> (Vec<ServerId>, usize) {
-        let (registry, listed) = (&self.cluster.registry, it.servers());
+        let registry = &self.cluster.registry;
+        let listed = it.servers();
         let (goal, strictness) =
             it.state.goal_for(it.row, now.wall).unwrap_or_else(|| (Goal::any(1), Strictness::default()));
         let is_shard = !replica.is_full_copy() && goal.code().is_some();
@@ -180,8 +185,10 @@ impl Placer<'_> {
         candidates.iter_mut().for_each(|other| other.is_overloaded = false);
         let taken = staying.iter().filter(|_| is_shard || replica.is_full_copy());
         let taken: Vec<_> = taken.filter_map(|id| Some(registry.get(*id)?.candidate(*id))).collect();
-        let (goal, candidates, taken, seed) =
-            (&goal, &candidates[..], &taken[..], self.cluster.entropy.next_u64());
+        let goal = &goal;
+        let candidates = &candidates[..];
+        let taken = &taken[..];
+        let seed = self.cluster.entropy.next_u64();
         let choice = choose(&PlacementRequest { goal, strictness, candidates, taken, writer: None, seed });
         (choice.servers(), COPIES_KEPT.min(listed.len()).min(goal.copies().len()))
     }
@@ -198,7 +205,10 @@ impl Placer<'_> {
     ) -> Result<Option<Remedy>, FsError> {
         let at = (it.row.inode, it.row.index);
         let wait = *self.space_wait(it.state, at, now.mono);
-        let (Some(from), Some(source)) = (it.complete_from(), self.cluster.registry.get(full)) else {
+        let Some(from) = it.complete_from() else {
+            return Ok(None);
+        };
+        let Some(source) = self.cluster.registry.get(full) else {
             return Ok(None);
         };
         // The full disk may have refused to create the copy.
@@ -254,7 +264,8 @@ impl Placer<'_> {
         send_command(self.cluster, self.recaller.out, now, ServerCommand::Fetch(target, fetch));
         self.cluster.registry.record_assignment(target);
         let wait = self.space_wait(it.state, at, now.mono);
-        (wait.fetch, wait.moving) = (Some((target, now.mono)), (target != full).then_some(it.chunk));
+        wait.fetch = Some((target, now.mono));
+        wait.moving = (target != full).then_some(it.chunk);
         Err(FsError::LeaseHeld)
     }
 }

@@ -50,7 +50,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
 
     /// Returns what decides the place of a chunk's next full copy.
     pub(super) fn needs(&self, chunk: ChunkId) -> Option<Needs> {
-        let (inspector, row) = (self.round.inspector(), self.round.state().chunk(chunk)?);
+        let inspector = self.round.inspector();
+        let row = self.round.state().chunk(chunk)?;
         let demand = inspector.demand(chunk, &row);
         let ChunkState::Known { row, view, .. } =
             inspector.chunk_state_of(chunk, Some(row), Some(&demand.goals))
@@ -134,7 +135,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
         candidates: &[Candidate<'_>],
         taken: &[Candidate<'_>],
     ) -> Option<ServerId> {
-        let (Needs { goals, staying, leaving, .. }, registry) = (needs, &*self.round.registry);
+        let Needs { goals, staying, leaving, .. } = needs;
+        let registry = &*self.round.registry;
         let home = self.round.state().home_region();
         if leaving.is_empty()
             || needs.only_matching

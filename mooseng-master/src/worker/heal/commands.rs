@@ -16,7 +16,8 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
     plan.stale.into_iter().for_each(|chunk| round.ledger.mark(chunk, round.now));
     let mut server_commands = CommandBatches::default();
     for (chunk, job) in plan.jobs {
-        let (replica, replica_at) = (ReplicaId::full_copy(chunk), |index| ReplicaId::new(chunk, index));
+        let replica = ReplicaId::full_copy(chunk);
+        let replica_at = |index| ReplicaId::new(chunk, index);
         match job {
             Job::Add { server, version } => {
                 round.propose(RepairCommand::AddReplica { chunk, version, server });
@@ -45,7 +46,8 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
                 ));
             }
             Job::Build { server, index, build, others } => {
-                let (version, replace) = (build.version, build.replaces);
+                let version = build.version;
+                let replace = build.replaces;
                 let awaited = round.ledger.is_decode_wanted(chunk);
                 let priority = priority(round.ledger, chunk, awaited);
                 let source = source(round, chunk, server, index, build, &others);

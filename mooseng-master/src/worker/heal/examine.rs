@@ -99,8 +99,8 @@ impl Examiner<'_, '_> {
     /// Returns the goals of a chunk unless it has the common one, and follows what its holders need.
     fn own_goals(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) -> Option<Vec<Goal>> {
         let row = row.filter(|row| self.goal.is_none() || row.is_detached() || row.is_shared());
-        let (demand, ledger) =
-            (row.map(|row| self.round.inspector().demand(chunk, row)), &mut *self.round.ledger);
+        let demand = row.map(|row| self.round.inspector().demand(chunk, row));
+        let ledger = &mut *self.round.ledger;
         match &demand {
             Some(demand) if demand.is_mixed => ledger.mixed.insert(chunk),
             _ => ledger.mixed.remove(chunk),

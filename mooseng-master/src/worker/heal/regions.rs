@@ -50,7 +50,8 @@ pub(super) fn note_dependence(
         round.ledger.dependent.remove(chunk);
         return;
     };
-    let (registry, lag) = (&*round.registry, round.limits.report_lag);
+    let registry = &*round.registry;
+    let lag = round.limits.report_lag;
     let check = |has_copy: &dyn Fn(ServerId, Option<ChunkVersion>) -> bool| {
         is_dependent(rule, registry, |server| round.ledger.availabilities.of(server), chunk, row, has_copy)
     };

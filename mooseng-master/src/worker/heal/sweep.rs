@@ -46,7 +46,8 @@ impl Examiner<'_, '_> {
     /// Examines about `limit` of a sweep's next chunks. Returns the chunk at which it goes on.
     pub(super) fn sweep(&mut self, sweep: &Sweep, limit: usize) -> ChunkId {
         let mut batch = Batch { covered: sweep.chunks.clone(), chunks: BTreeMap::new(), limit };
-        let (from, ledger) = (sweep.chunks.start, &*self.round.ledger);
+        let from = sweep.chunks.start;
+        let ledger = &*self.round.ledger;
         match sweep.scope {
             Scope::All | Scope::Ageing => {
                 let rows = self.round.state().chunks(from, limit);
@@ -97,7 +98,8 @@ impl Examiner<'_, '_> {
 
     /// Adds the chunks that a server, or any server, has reported.
     fn add_reported(&self, batch: &mut Batch, server: Option<ServerId>) {
-        let (cell, Range { start, end }) = (self.round.group.cell(), batch.covered.clone());
+        let cell = self.round.group.cell();
+        let Range { start, end } = batch.covered.clone();
         // The root cell is also responsible for the chunks of removed cells.
         let ours = match self.round.state().cell_map().removed.is_empty() {
             true => chunk_ids(cell),

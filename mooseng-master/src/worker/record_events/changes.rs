@@ -56,7 +56,8 @@ impl Changes {
         limit: usize,
     ) -> Vec<EventRecord> {
         self.full_at.retain(|_, full_at| *full_at > now);
-        let (earlier, mut records) = (std::mem::take(&mut self.differs_since), Vec::new());
+        let earlier = std::mem::take(&mut self.differs_since);
+        let mut records = Vec::new();
         for Observation { subject, mut event, settle } in seen {
             if recorded.get(&subject.key).map_or("", String::as_str) == subject.state {
                 continue;
@@ -87,7 +88,9 @@ mod tests {
 
     /// Observes one subject every second, and returns the recorded messages with their times.
     fn run(seconds: u64, settle_s: u64, is_down: impl Fn(u64) -> bool) -> Vec<(u64, String)> {
-        let (mut changes, mut recorded, mut log) = (Changes::default(), BTreeMap::new(), Vec::new());
+        let mut changes = Changes::default();
+        let mut recorded = BTreeMap::new();
+        let mut log = Vec::new();
         for second in 0..seconds {
             let (state, settle_s) = if is_down(second) { ("down", settle_s) } else { ("", 0) };
             let seen = Observation::new("k".into(), state, Event::new("", "", state));

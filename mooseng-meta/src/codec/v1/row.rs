@@ -141,7 +141,8 @@ impl RowValue for InodeRow {
             allocated: None,
         };
         if format == INODE_WITH_EXTRA {
-            (row.flags, row.allocated) = (InodeFlags::from_raw(r.u8()?), r.option(Reader::var)?);
+            row.flags = InodeFlags::from_raw(r.u8()?);
+            row.allocated = r.option(Reader::var)?;
             if !row.has_extra() {
                 return Err(CodecError::Value("extra attributes"));
             }
@@ -250,7 +251,10 @@ impl RowValue for ServerRow {
         if !matches!(format, FORMAT | SERVER_WITH_PLACE) {
             return Err(CodecError::Format(format));
         }
-        let (server, uuid, name, address) = (r.server()?, r.array()?, r.text()?, r.text()?);
+        let server = r.server()?;
+        let uuid = r.array()?;
+        let name = r.text()?;
+        let address = r.text()?;
         let (place, mode) = match format {
             SERVER_WITH_PLACE => (r.place()?, r.mode()?),
             _ => (ServerPlace::default(), ServerMode::Normal),

@@ -86,7 +86,8 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
         }
     }
     if let Some((pass, resume)) = batch.next.filter(|_| !is_over) {
-        (run.round.pass, run.round.resume) = (pass, resume.into());
+        run.round.pass = pass;
+        run.round.resume = resume.into();
         run.t.put_source(run.source, installed, Some(run.round));
         return Ok(());
     }

@@ -95,7 +95,8 @@ pub(super) fn link_all(run: &mut Run<'_>) -> Progress {
 
 /// Whether the namespace is still a tree of live objects with this link.
 fn may_link(t: &Tables, parent: InodeId, target: InodeId) -> bool {
-    let (Ok(dir), Some(row)) = (t.need_dir(parent), t.inode(target)) else { return false };
+    let Ok(dir) = t.need_dir(parent) else { return false };
+    let Some(row) = t.inode(target) else { return false };
     if dir.nlink == 0 {
         return false;
     }

@@ -54,7 +54,8 @@ fn parts_of(run: &Run<'_>, record: &ObjectRecord) -> Parts {
 }
 
 fn install(run: &mut Run<'_>, stamp: TimeNs, record: &ObjectRecord) {
-    let (inode, parts) = (record.object.in_cell(run.t.cell), parts_of(run, record));
+    let inode = record.object.in_cell(run.t.cell);
+    let parts = parts_of(run, record);
     run.spend(parts.xattrs.len() + parts.extents.len());
     let has_data = |extent: &Extent| {
         chunk_with(run.t, inode, extent).is_some()

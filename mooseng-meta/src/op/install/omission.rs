@@ -66,7 +66,8 @@ pub(super) fn finish(run: &mut Run<'_>, base: Option<SourceCut>) {
         // The cell has everything that the source can read, so it may serve mounts.
         run.t.round_installed();
     }
-    (run.round.pass, run.round.resume) = (Pass::Prune, Bytes::new());
+    run.round.pass = Pass::Prune;
+    run.round.resume = Bytes::new();
     run.t.put_source_row(run.source, &Source { installed: base, omitted, ..Source::default() });
 }
 

@@ -32,7 +32,10 @@ impl Want {
 impl RowValue for Want {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
-        let (inode, index, tag, valid_length) = (r.inode()?, r.index()?, r.content_tag()?, r.narrow()?);
+        let inode = r.inode()?;
+        let index = r.index()?;
+        let tag = r.content_tag()?;
+        let valid_length = r.narrow()?;
         let class = ClassId::from_raw(r.narrow()?);
         r.finish(Self(WantedExtent { inode, index, tag, valid_length, class }))
     }
@@ -112,7 +115,8 @@ fn validate(
 pub(super) fn store(t: &mut Tables, source: CellId, first: u64, records: &[Record]) -> Result<(), FsError> {
     let objects = validate(t, source, records)?;
     for (number, record) in (first..).zip(records) {
-        let (object, count) = (record.object(), record.object().count());
+        let object = record.object();
+        let count = record.object().count();
         let key = match record {
             // An object goes with its last name, which has a record of its own.
             Record::Gone { .. } if !t.is_trash_mirrored() || t.trashed(object.in_cell(t.cell)).is_none() => {

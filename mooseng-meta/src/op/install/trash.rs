@@ -45,7 +45,8 @@ pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
         return false;
     };
     let due = run.t.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);
-    let (offset_ns, parent) = (end.raw().saturating_sub(due.raw()), parent.in_cell(run.t.cell));
+    let offset_ns = end.raw().saturating_sub(due.raw());
+    let parent = parent.in_cell(run.t.cell);
     trash::enter(
         run.t,
         inode,

@@ -39,7 +39,8 @@ impl Extended {
 
     fn of(t: &Tables, inode: InodeId, row: &InodeRow) -> Self {
         let acl = |kind: AclKind| row.flags.has(kind.flag()).then(|| t.rows.get(&key::acl(inode, kind)))?;
-        let (class, restrictions) = (row.class, row.flags.restrictions());
+        let class = row.class;
+        let restrictions = row.flags.restrictions();
         Self { class, restrictions, acls: ACL_KINDS.map(acl), xattrs: xattrs_of(t, inode, row) }
     }
 
@@ -78,7 +79,8 @@ impl Extended {
 
 /// Returns an object's extended attributes, by name.
 pub(super) fn xattrs_of(t: &Tables, inode: InodeId, row: &InodeRow) -> Vec<(Bytes, Bytes)> {
-    let (prefix, limit) = (key::xattrs(inode), if row.xattr_names == 0 { 0 } else { usize::MAX });
+    let prefix = key::xattrs(inode);
+    let limit = if row.xattr_names == 0 { 0 } else { usize::MAX };
     t.rows.collect(&prefix, &[], limit, |key, value| {
         (Bytes::copy_from_slice(&key[prefix.len()..]), Bytes::copy_from_slice(value))
     })
@@ -100,7 +102,10 @@ pub(crate) fn apply_attributes(t: &mut Tables, inode: InodeId, attributes: &Attr
     if new.is_none() && (row.mode, row.uid, row.gid, row.mtime) == (mode, uid, gid, mtime) {
         return;
     }
-    (row.mode, row.uid, row.gid, row.mtime) = (mode & 0o7777, uid, gid, mtime);
+    row.mode = mode & 0o7777;
+    row.uid = uid;
+    row.gid = gid;
+    row.mtime = mtime;
     if let Some(new) = new {
         set_extended(t, inode, &mut row, &old, new);
     }

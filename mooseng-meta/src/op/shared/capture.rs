@@ -69,7 +69,8 @@ fn record_file(t: &mut Tables, inode: InodeId, row: &InodeRow, is_edit: bool) {
 /// A directory's modification time follows its entries in each member. It is a change only if it was set.
 fn record_directory(t: &mut Tables, inode: InodeId, row: &InodeRow, is_time_set: bool) {
     let Some(key) = t.path_of(inode) else { return };
-    let (mut path, new) = (t.path_row(&key), attributes_of(t, inode, row));
+    let mut path = t.path_row(&key);
+    let new = attributes_of(t, inode, row);
     let differs = |old: &Attributes| Attributes { mtime: new.mtime, ..old.clone() } != new;
     if !is_time_set && !path.entry.directory_attributes().is_none_or(differs) {
         return;
@@ -96,7 +97,8 @@ struct Descendant {
 fn record_names(t: &mut Tables, names: &[ChangedName]) {
     let is_vacated = |it: &&ChangedName| t.dentry(it.directory, &it.name).is_none();
     let vacated: Vec<_> = names.iter().filter(is_vacated).filter_map(|it| t.path_of(it.before?)).collect();
-    let (mut moved, mut has_scheduled) = (Vec::new(), false);
+    let mut moved = Vec::new();
+    let mut has_scheduled = false;
     for inode in
         names.iter().filter(|it| !is_saved_over(t, it)).filter_map(|it| it.before).collect::<Vec<_>>()
     {
@@ -159,14 +161,16 @@ fn replace_version(t: &mut Tables, old: InodeId, new: InodeId) {
 /// Returns everything in a directory, parents first. The versions of a path come in ascending rank, so that they keep
 /// their order when they are added.
 fn descendants(t: &Tables, top: InodeId) -> Vec<Descendant> {
-    let (mut all, mut directories) = (Vec::new(), vec![top]);
+    let mut all = Vec::new();
+    let mut directories = vec![top];
     while let Some(parent) = directories.pop() {
         if t.inode(parent).is_none_or(|row| !row.is_dir() || row.size == 0) {
             continue;
         }
         let mut ranked = Vec::new();
         for (name, dentry) in links::entries(t, parent, usize::MAX) {
-            let (inode, Some(key)) = (dentry.inode, t.path_of(dentry.inode)) else { continue };
+            let inode = dentry.inode;
+            let Some(key) = t.path_of(dentry.inode) else { continue };
             let path = t.path_row(&key);
             let rank = path.held_by(inode).and_then(|file| path.entry.version(file.dot)).map(|it| it.rank);
             let conflict_name = Some(name).filter(|name| *name != key.name);
@@ -182,7 +186,8 @@ fn descendants(t: &Tables, top: InodeId) -> Vec<Descendant> {
 /// Removes the version that an inode holds.
 pub(super) fn remove(t: &mut Tables, inode: InodeId) {
     let Some(key) = t.path_of(inode) else { return };
-    let (mut path, dot) = (t.path_row(&key), t.next_change().dot);
+    let mut path = t.path_row(&key);
+    let dot = t.next_change().dot;
     if let Some(at) = path.files.iter().position(|file| file.inode == inode) {
         path.entry.remove(path.files.remove(at).dot, dot);
     } else {

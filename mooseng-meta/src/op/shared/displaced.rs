@@ -17,7 +17,8 @@ const PRIVATE_MODE: u16 = 0o700;
 impl Tables {
     /// Records the path of a file that a merge makes an orphan. The rows of the directories above it must still exist.
     pub(crate) fn displace(&mut self, inode: InodeId, key: &PathKey) {
-        let (mut directories, mut parent) = (Vec::new(), key.parent);
+        let mut directories = Vec::new();
+        let mut parent = key.parent;
         while let Some(above) = (parent != PathHash::ROOT).then(|| self.path_by_hash(parent)).flatten() {
             let attributes = self.path_row(&above).entry.directory_attributes().cloned();
             let private = Attributes { mode: PRIVATE_MODE, ..Attributes::default() };
@@ -56,7 +57,8 @@ pub(crate) fn make_directory(
     name: &FileName,
     attributes: &Attributes,
 ) -> Result<InodeId, FsError> {
-    let (inode, &Attributes { mode, uid, gid, .. }) = (t.new_inode()?, attributes);
+    let inode = t.new_inode()?;
+    let &Attributes { mode, uid, gid, .. } = attributes;
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
     t.join_class(class::DEFAULT);
     t.put_inode(
@@ -73,15 +75,18 @@ pub(crate) fn make_directory(
 pub(super) fn relink(t: &mut Tables, inode: InodeId) {
     let Some(Displaced { directories, name }) = t.row(&keys::displaced(inode)) else { return };
     let Some(mut row) = t.inode(inode) else { return };
-    let (mut directory, mut parent) = (t.cell.root(), PathHash::ROOT);
+    let mut directory = t.cell.root();
+    let mut parent = PathHash::ROOT;
     for (name, attributes) in directories {
         let key = PathKey { parent, name };
         // Without a free inode number, the file goes to the deepest directory that exists.
         let Ok(next) = find_or_make(t, directory, &key, &attributes) else { break };
-        (directory, parent) = (next, key.path_hash());
+        directory = next;
+        parent = key.path_hash();
     }
 
-    let (key, change) = (PathKey { parent, name }, t.next_change());
+    let key = PathKey { parent, name };
+    let change = t.next_change();
     let name = conflict_name(&key.name, change.dot);
     t.undisplace(inode);
     links::revive(t, inode, &mut row);

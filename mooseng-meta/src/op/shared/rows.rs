@@ -42,7 +42,8 @@ impl Tables {
     /// Replaces a path's row and updates the indexes. The default row deletes it.
     pub(crate) fn put_path_row(&mut self, key: &PathKey, row: &PathRow) {
         let place = keys::path(keys::PATHS, key);
-        let (old, new) = (self.row::<PathRow>(&place), Some(row).filter(|row| **row != PathRow::default()));
+        let old = self.row::<PathRow>(&place);
+        let new = Some(row).filter(|row| **row != PathRow::default());
         if old.as_ref() == new {
             return;
         }

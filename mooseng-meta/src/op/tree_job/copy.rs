@@ -201,7 +201,8 @@ impl Walk<'_> {
         next: ChunkIndex,
         content: u64,
     ) -> Result<(), Halt> {
-        let (source, copy) = (self.t.need(frame.source)?, self.t.need(frame.target)?);
+        let source = self.t.need(frame.source)?;
+        let copy = self.t.need(frame.target)?;
         if source.content != content || source.size != copy.size || !copy.flags.has(InodeFlags::IMMUTABLE) {
             return Err(FsError::Stale.into());
         }

@@ -35,7 +35,8 @@ impl Walk<'_> {
 
     fn count_entry(&mut self, directory: InodeId, kind: FileKind, change: i32) {
         let subdirs = if kind == FileKind::Directory { change } else { 0 };
-        let (stamp, change) = (self.stamp, DirChange { entries: change.into(), subdirs });
+        let stamp = self.stamp;
+        let change = DirChange { entries: change.into(), subdirs };
         self.keeping_mark(directory, |t| change_dir(t, stamp, directory, change));
     }
 
@@ -50,7 +51,8 @@ impl Walk<'_> {
         let Some(mut row) = self.t.inode(inode) else { return };
         self.spend(CHANGE_COST);
         places::linked(self.t, inode, &row, place.dir, place.name);
-        (row.nlink, row.ctime) = (row.nlink + 1, self.stamp);
+        row.nlink = row.nlink + 1;
+        row.ctime = self.stamp;
         row.place_in(place.dir, self.t.format_version);
         self.t.put_inode(inode, &row);
         self.add_first_name(place, Dentry { inode, kind: row.kind });

@@ -82,8 +82,11 @@ impl Original {
         if let Some(umask) = style.umask {
             let is_link = row.kind == mooseng_types::FileKind::Symlink;
             row.mode &= 0o777 & if is_link { u16::MAX } else { !umask };
-            (row.uid, row.gid, row.atime, row.mtime, row.flags) =
-                (user.uid, gid, stamp, stamp, InodeFlags::NONE);
+            row.uid = user.uid;
+            row.gid = gid;
+            row.atime = stamp;
+            row.mtime = stamp;
+            row.flags = InodeFlags::NONE;
             return Self { xattrs: BTreeMap::new(), acls: [None, None], ..self };
         }
         if !user.is_privileged {
@@ -92,7 +95,8 @@ impl Original {
             if !row.is_dir() && (row.uid != user.uid || !is_member) {
                 row.mode &= !(SET_UID | SET_GID);
             }
-            (row.uid, row.gid) = (user.uid, if is_member { row.gid } else { gid });
+            row.uid = user.uid;
+            row.gid = if is_member { row.gid } else { gid };
             self.xattrs.retain(|name, _| !is_trusted_attribute(name) && !name.starts_with(b"security."));
         }
         self
@@ -106,7 +110,8 @@ impl Original {
 
     /// Gives a live object of the same type these attributes.
     pub(super) fn apply_to(&self, t: &mut Tables, stamp: TimeNs, target: InodeId) -> Result<(), FsError> {
-        let (present, old) = (Self::read(t, target)?, t.need(target)?);
+        let present = Self::read(t, target)?;
+        let old = t.need(target)?;
         for name in present.xattrs.keys().filter(|name| !self.xattrs.contains_key(*name)) {
             t.rows.delete(&key::xattr(target, name));
         }

@@ -21,7 +21,9 @@ impl Walk<'_> {
 
     /// Makes the checks of `unlink(2)` and `rmdir(2)`, apart from the type and the entries.
     pub(super) fn check_unlink(&self, parent: InodeId, inode: InodeId) -> Result<(), FsError> {
-        let (user, directory, row) = (&self.job.wanted.user, self.t.need(parent)?, self.t.need(inode)?);
+        let user = &self.job.wanted.user;
+        let directory = self.t.need(parent)?;
+        let row = self.t.need(inode)?;
         self.t.check_user(user, (parent, &directory), WRITE | SEARCH)?;
         user.actor().map_or(Ok(()), |actor| actor.check_sticky(&directory.attr(parent), &row.attr(inode)))?;
         directory.flags.check_unrestricted().and(row.check_removable())
@@ -111,7 +113,10 @@ impl Walk<'_> {
 
     /// Removes the object of the innermost frame, after its entries.
     pub(super) fn remove_emptied(&mut self, frame: &Frame) {
-        let (Some((parent, name)), Some(row)) = (self.place_of_frame(), self.t.inode(frame.target)) else {
+        let Some((parent, name)) = self.place_of_frame() else {
+            return;
+        };
+        let Some(row) = self.t.inode(frame.target) else {
             return;
         };
         if !row.is_dir() || row.size == 0 {

@@ -118,8 +118,8 @@ impl Walk<'_> {
     }
 
     pub(super) fn restore_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
-        let (place, present) =
-            (Place { dir: frame.target, name: &entry.name }, self.t.dentry(frame.target, &entry.name));
+        let place = Place { dir: frame.target, name: &entry.name };
+        let present = self.t.dentry(frame.target, &entry.name);
         self.spend(2);
         if entry.is_dir() {
             return self.restore_directory(place, entry.inode, present);
@@ -175,7 +175,8 @@ impl Walk<'_> {
 
     /// Returns the place of a renamed directory that can move into another.
     fn renamed(&mut self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
-        let (Note::Name(name), row) = (self.note(directory)?, self.t.inode(directory)?) else { return None };
+        let Note::Name(name) = self.note(directory)? else { return None };
+        let row = self.t.inode(directory)?;
         let is_there = self.t.dentry(row.parent, &name).is_some_and(|it| it.inode == directory);
         let can_move = !row.flags.has(InodeFlags::PINNED) && self.t.ancestors(into).all(|at| at != directory);
         (is_there && can_move && self.is_in_tree(directory)).then_some((row.parent, name))
@@ -218,8 +219,8 @@ impl Walk<'_> {
 
     /// Gives a directory without a quota that of the one which it replaces.
     fn restore_quota(&mut self, (number, original): (u64, InodeId), directory: InodeId) {
-        let (key, account) =
-            (key::usage::quota(self.t.cell, Account::Directory(original)), Account::Directory(directory));
+        let key = key::usage::quota(self.t.cell, Account::Directory(original));
+        let account = Account::Directory(directory);
         if let Some(value) =
             self.t.rows.get_in(number, &key).filter(|_| !self.t.quotas.limits.contains_key(&account))
         {

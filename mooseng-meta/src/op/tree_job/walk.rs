@@ -108,12 +108,14 @@ impl<'a> Walk<'a> {
     }
 
     pub(super) fn begin(&mut self, phase: Phase) {
-        let (directory, source) = (self.job.wanted.directory, self.job.wanted.task.source());
+        let directory = self.job.wanted.directory;
+        let source = self.job.wanted.task.source();
         let kind = if self.is_restore() { FrameKind::Existing } else { FrameKind::Top };
         let walks = !matches!(phase, Phase::FindChanges | Phase::Forget | Phase::Ended);
         self.job.stack =
             Vec::from_iter(walks.then(|| Frame::new(kind, source.unwrap_or(directory), directory)));
-        (self.job.phase, self.job.cursor) = (phase, Vec::new());
+        self.job.phase = phase;
+        self.job.cursor = Vec::new();
     }
 
     fn next_phase(&self) -> Phase {
@@ -144,7 +146,8 @@ impl<'a> Walk<'a> {
     }
 
     fn is_in_place(&self, level: usize) -> bool {
-        let (parent, frame) = (&self.job.stack[level - 1], &self.job.stack[level]);
+        let parent = &self.job.stack[level - 1];
+        let frame = &self.job.stack[level];
         let name = if frame.is_staged() { self.temporary_name().ok() } else { parent.last.clone() };
         name.and_then(|name| self.t.dentry(parent.target, &name)).is_some_and(|it| it.inode == frame.target)
     }
@@ -168,7 +171,8 @@ impl<'a> Walk<'a> {
         let Some(level) = self.job.stack.iter().position(Frame::is_staged) else {
             return self.begin(Phase::Forget);
         };
-        let (parent, stage) = (self.job.stack[level - 1].target, self.job.stack[level].target);
+        let parent = self.job.stack[level - 1].target;
+        let stage = self.job.stack[level].target;
         let top = Frame { last: self.temporary_name().ok(), ..Frame::new(FrameKind::Top, parent, parent) };
         self.job.stack = vec![top, Frame::new(FrameKind::Removed { is_intact: false }, stage, stage)];
         self.job.phase = Phase::Discard;

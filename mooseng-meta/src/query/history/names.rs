@@ -88,7 +88,9 @@ impl NameCache {
         search: &mut Search,
         object: InodeId,
     ) -> Option<FileName> {
-        let (from, mut found, mut rows) = (std::mem::take(&mut search.from), None, 0);
+        let from = std::mem::take(&mut search.from);
+        let mut found = None;
+        let mut rows = 0;
         t.rows.scan(prefix, &from, &mut |key, value| {
             let inode = decode::<Dentry>(key, value).inode;
             let name = FileName::parse(key::dentry_name(key)).ok();

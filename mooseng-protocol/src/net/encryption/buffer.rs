@@ -59,7 +59,8 @@ impl Buffer {
 
     /// Moves the filled bytes to the start of a slice of at least `size` bytes, or [`LARGE`] if that is less.
     pub(super) fn reserve(&mut self, size: usize) {
-        let (filled, length) = (self.start..self.end, self.len());
+        let filled = self.start..self.end;
+        let length = self.len();
         if let Some(borrowed) = &mut self.borrowed {
             borrowed.copy_within(filled, 0);
         } else if size <= self.own.len() {
@@ -74,7 +75,8 @@ impl Buffer {
             borrowed[..length].copy_from_slice(&self.own[filled]);
             self.borrowed = Some(borrowed);
         }
-        (self.start, self.end) = (0, length);
+        self.start = 0;
+        self.end = length;
     }
 
     /// Keeps only as much memory as the filled bytes need, or [`SMALL`].
@@ -86,7 +88,8 @@ impl Buffer {
                 Some(own) => own.copy_from_slice(filled),
                 None => self.own = filled.into(),
             }
-            (self.start, self.end) = (0, length);
+            self.start = 0;
+            self.end = length;
             let mut pool = POOL.lock();
             if pool.len() < POOLED_MAX {
                 pool.push(borrowed);

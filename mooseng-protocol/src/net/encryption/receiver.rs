@@ -219,7 +219,9 @@ impl Receiver {
         }
         if content_type == DATA && length > 0 {
             self.input.consume(HEADER);
-            (self.decrypted, self.trailer, self.without_data) = (length, total - HEADER - length, 0);
+            self.decrypted = length;
+            self.trailer = total - HEADER - length;
+            self.without_data = 0;
             return Ok(true);
         }
         self.without_data += 1;

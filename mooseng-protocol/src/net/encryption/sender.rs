@@ -39,7 +39,8 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn new(key: TrafficKey) -> Self {
-        let (records_per_key, output) = (RECORDS_PER_KEY, Buffer::default());
+        let records_per_key = RECORDS_PER_KEY;
+        let output = Buffer::default();
         Self { key, records_per_key, output, unreported: 0, expected: [0; COMPARED], closed: false }
     }
 

@@ -79,7 +79,8 @@ fn line(text: &str) -> Option<Class> {
 fn paragraph(text: &str) -> Option<Class> {
     let mut lines = text.lines();
     let name = lines.next()?.strip_prefix("name: ")?;
-    let (mut fields, mut description) = (Vec::new(), "");
+    let mut fields = Vec::new();
+    let mut description = "";
     for line in lines {
         // A description may look like fields.
         match line.strip_prefix("\tdescription: ") {

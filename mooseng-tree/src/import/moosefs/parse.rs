@@ -69,14 +69,18 @@ pub(super) fn quota(text: &str) -> Option<Quota> {
         // MooseFS 4 adds percentages.
         let (["", used, soft, hard, ""] | ["", used, soft, _, hard, _, ""]) = cells[..] else { return None };
         let limit = |cell: &str| (cell != "-").then(|| cell.parse()).transpose().ok();
-        (quota.used[at], quota.soft[at], quota.hard[at]) = (used.parse().ok()?, limit(soft)?, limit(hard)?);
+        quota.used[at] = used.parse().ok()?;
+        quota.soft[at] = limit(soft)?;
+        quota.hard[at] = limit(hard)?;
     }
     Some(quota)
 }
 
 /// Returns the one value in a recursive answer about a tree of this many objects.
 pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
-    let (mut only, mut total, mut are_flags) = (None, 0, false);
+    let mut only = None;
+    let mut total = 0;
+    let mut are_flags = false;
     let mut lines = text.lines().skip(1);
     while let Some(line) = lines.next() {
         let line = line.split_once(" with ")?.1;
@@ -93,7 +97,8 @@ pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
         if count > 0 && *only.get_or_insert(value) != value {
             return None;
         }
-        (total, are_flags) = (total + count, label.starts_with("attribute"));
+        total = total + count;
+        are_flags = label.starts_with("attribute");
     }
     if are_flags && total != objects { (total == 0).then_some("-") } else { only }.map(str::to_owned)
 }

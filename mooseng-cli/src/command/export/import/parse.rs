@@ -102,8 +102,10 @@ pub(super) fn parse(
     accounts: &mut dyn Accounts,
 ) -> Result<(Vec<Line>, Vec<Remark>), Vec<Remark>> {
     let mut parser = Parser { accounts, passwords: BTreeMap::new(), is_secret: false, warnings: Vec::new() };
-    let (mut defaults, mut lines, mut warnings, mut errors) =
-        (Options::DEFAULT, Vec::new(), Vec::new(), Vec::new());
+    let mut defaults = Options::DEFAULT;
+    let mut lines = Vec::new();
+    let mut warnings = Vec::new();
+    let mut errors = Vec::new();
     let content = (1..).zip(text.lines().map(without_comment)).filter(|(_, line)| !line.trim().is_empty());
     if let Some((line, _)) = content.clone().nth(LINES_MAX) {
         let message = format!("more than {LINES_MAX} lines: combine addresses into networks");
@@ -146,7 +148,8 @@ impl Parser<'_> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words[0].eq_ignore_ascii_case("defaults") {
             let rest = &words[if words.get(1).is_some_and(|word| *word == "/") { 2 } else { 1 }..];
-            let (alone, warned) = (self.options(rest, Options::DEFAULT)?, self.warnings.len());
+            let alone = self.options(rest, Options::DEFAULT)?;
+            let warned = self.warnings.len();
             *defaults = self.options(rest, defaults.clone())?;
             self.warnings.truncate(warned);
             if *defaults != alone {
@@ -285,7 +288,8 @@ fn split_addresses<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
         word.starts_with(|c: char| c.is_ascii_digit())
             && word.bytes().all(|b| b.is_ascii_digit() || b == b'.')
     };
-    let (mut addresses, mut rest) = (words[0].to_owned(), &words[1..]);
+    let mut addresses = words[0].to_owned();
+    let mut rest = &words[1..];
     loop {
         // A `/` starts the directory, unless a prefix length and then a directory follow it.
         let continues = match rest {

@@ -122,7 +122,8 @@ pub(super) fn name(
             stem = if export.path == b"/" { "root" } else { "export" }.into();
         }
         let base = format!("{stem}-{}", if export.read_only { "ro" } else { "rw" });
-        let (mut name, mut number) = (base.clone(), 1);
+        let mut name = base.clone();
+        let mut number = 1;
         while !taken.insert(name.clone()) {
             number += 1;
             name = format!("{base}-{number}");

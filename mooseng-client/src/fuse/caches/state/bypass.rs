@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn reader_uses_the_cache_and_ends_the_bypass_until_the_last_close() {
-        let (mut bypass, file) = (Bypass::default(), InodeId::ROOT);
+        let mut bypass = Bypass::default();
+        let file = InodeId::ROOT;
         assert!(bypass.open(file, true) && bypass.open(file, true) && bypass.is_bypassed(file));
         assert!(!bypass.open(file, false) && !bypass.open(file, true));
         for _ in 0..4 {

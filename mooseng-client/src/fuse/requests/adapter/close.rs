@@ -20,7 +20,8 @@ impl Adapter {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let (inode, owner) = (self.0.current_root().inode(ino), locks::owner(owner, false));
+        let inode = self.0.current_root().inode(ino);
+        let owner = locks::owner(owner, false);
         let mut unlocking = None;
         if !self.0.succession.is_restoring(inode.cell()) {
             unlocking = self.0.lock_users(inode.cell()).map(|users| users.flush(inode, fh, owner));
@@ -46,8 +47,8 @@ impl Adapter {
         flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        let (inode, request) =
-            (self.0.current_root().inode(ino), self.on(req, Plain("release"), Kind::Release, ino));
+        let inode = self.0.current_root().inode(ino);
+        let request = self.on(req, Plain("release"), Kind::Release, ino);
         if self.0.succession.is_restoring(inode.cell()) {
             return self.0.serve(request, reply, [], move |fs, call, []| {
                 fs.lock_users.release(inode, fh);

@@ -77,7 +77,8 @@ impl FuseFs {
     /// never meet its fence.
     fn serves_former_holder(&self, request: &Request) -> bool {
         let holders = self.client.locks.inspect(Locks::forfeited_processes);
-        let (processes, now) = (&self.lock_users.processes, self.client.clock.monotonic());
+        let processes = &self.lock_users.processes;
+        let now = self.client.clock.monotonic();
         !holders.is_empty() && processes.ancestors(request.thread, now).any(|it| holders.contains(&it))
     }
 

@@ -69,7 +69,8 @@ fn posix_lock_call(line: &str) -> Option<u64> {
     let mut words = line.split_whitespace();
     let is_fcntl = words.next()?.parse() == Ok(libc::SYS_fcntl);
     let mut arguments = words.map(|word| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok());
-    let (descriptor, command) = (arguments.next()??, arguments.next()?? as i32);
+    let descriptor = arguments.next()??;
+    let command = arguments.next()?? as i32;
     (is_fcntl && matches!(command, libc::F_SETLK | libc::F_SETLKW))
         .then_some(descriptor & u64::from(u32::MAX))
 }

@@ -10,12 +10,16 @@ use crate::common::ledger::{Ledger, LockUse, Record, Records};
 
 impl Use {
     pub(super) fn new(owner: LockOwner, handle: FileHandle, closes_silently: bool) -> Self {
-        let (descriptor, siblings, records) = (None, Vec::new(), Records::default());
+        let descriptor = None;
+        let siblings = Vec::new();
+        let records = Records::default();
         Self { owner, handle, descriptor, siblings, is_flushed: false, call: 0, closes_silently, records }
     }
 
     pub(super) fn record(&mut self, inode: InodeId, ledger: &Ledger) {
-        let (owner, handle, closes_silently) = (self.owner, self.handle.0, self.closes_silently);
+        let owner = self.owner;
+        let handle = self.handle.0;
+        let closes_silently = self.closes_silently;
         let own = self.descriptor.as_ref().map(|it| (it.encode(), true));
         let watched = self.siblings.iter().map(|it| Some((it.encode(), false))).chain([own]);
         let record = |watched| Record::LockUse(LockUse { inode, owner, handle, closes_silently, watched });

@@ -34,7 +34,8 @@ pub(super) struct Confined {
 impl Confined {
     /// Returns the state for a new client, if it is confined.
     pub(super) fn of(resources: &Resources) -> Option<Self> {
-        let (shared, identity) = (Arc::clone(resources.export.get()?), resources.identity.clone());
+        let shared = Arc::clone(resources.export.get()?);
+        let identity = resources.identity.clone();
         Some(Self {
             read: Mutex::new((identity.credentials.node().policy_version(), resources.clock.monotonic())),
             cached_for: AtomicU64::new(shared.export().generation),
@@ -98,8 +99,8 @@ impl Admission {
     pub(crate) fn follow_export(self: &Arc<Self>, now: Duration) {
         let Some(confined) = &self.confined else { return };
         self.apply_export(confined);
-        let (policy, mut read) =
-            (confined.identity.credentials.node().policy_version(), confined.read.lock());
+        let policy = confined.identity.credentials.node().policy_version();
+        let mut read = confined.read.lock();
         if read.0 == policy && now.saturating_sub(read.1) < READ_INTERVAL {
             return;
         }

@@ -64,7 +64,8 @@ fn call(
 ) -> std::result::Result<schema::ResumeSessionReply, CallError> {
     let (sender, receiver) = sync_channel(1);
     let timeout = masters.timers().keep_alive();
-    let (metrics, link) = (masters.metrics(), Link::to(mux.peer()));
+    let metrics = masters.metrics();
+    let link = Link::to(mux.peer());
     let mut trace = metrics.enter::<schema::ResumeSessionRequest>(link);
     mux.start(request, &[], move |reply| {
         // An error means that the caller has stopped waiting.
@@ -161,10 +162,12 @@ impl Control {
             return;
         }
         self.retry_at = now + masters.jittered(RECONNECT * (1 << self.refusals));
-        let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
+        let address = self.address.clone();
+        let masters = Arc::clone(masters);
+        let events = events.clone();
         let channel = AckChannel::new(Arc::clone(masters.metrics()), Arc::clone(masters.failure()));
-        let (meta_cache, dirty_files) =
-            (Arc::clone(&client.meta_cache), Arc::clone(&client.queues.dirty_files));
+        let meta_cache = Arc::clone(&client.meta_cache);
+        let dirty_files = Arc::clone(&client.queues.dirty_files);
         let due = events.clone();
         let on_commit_due: Wake = Arc::new(move || due.push(Event::CommitDue));
         let commits = Arc::clone(&client.queues.deferred_commits);
@@ -202,7 +205,8 @@ fn connect(
     locks: Arc<LockService>,
     channel: &AckChannel,
 ) -> Attempted {
-    let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
+    let events = events.clone();
+    let watch = Arc::clone(masters.watch());
     let hear_quotas = masters.quota_listener();
     // The reader's thread owns `on_push`, so any panic there drops the guard.
     let guard = PanicGuard::new(Arc::clone(masters.failure()));

@@ -32,7 +32,8 @@ impl LockService {
         if !self.may_be_closed(inode, Some(wanted)) {
             return call();
         }
-        let (service, until) = (Arc::clone(self), self.clock.monotonic() + POLL);
+        let service = Arc::clone(self);
+        let until = self.clock.monotonic() + POLL;
         self.close_waiters.submit_or_run(move || {
             service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, Some(wanted)));
             call();
@@ -42,7 +43,8 @@ impl LockService {
     /// Answers a probe once the masters have only those locks of the file that programs still hold. The leader repeats a
     /// probe that gets no answer.
     pub(super) fn answer_probe(self: &Arc<Self>, inode: InodeId, ticket: u64) {
-        let (service, until) = (Arc::clone(self), self.clock.monotonic() + POLL);
+        let service = Arc::clone(self);
+        let until = self.clock.monotonic() + POLL;
         self.close_waiters.try_submit(move || {
             service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, None));
             if service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)))

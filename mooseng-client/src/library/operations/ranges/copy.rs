@@ -129,9 +129,11 @@ impl Transfer<'_> {
 
     /// Has the masters share the chunks with which `range` begins. Returns their end, or `None` if they cannot.
     fn share(&self, range: Range<u64>) -> Result<Option<u64>> {
-        let (ranges, source, target) = (self.ranges, &self.source.inode, &self.target.inode);
-        let (from, wanted) =
-            (range.start.wrapping_add(self.shift), snapshot::SHARED_BYTES_MAX.min(range.end - range.start));
+        let ranges = self.ranges;
+        let source = &self.source.inode;
+        let target = &self.target.inode;
+        let from = range.start.wrapping_add(self.shift);
+        let wanted = snapshot::SHARED_BYTES_MAX.min(range.end - range.start);
         let [source_size, target_size] = [source, target].map(|it| it.lock().file.size());
         let ends_both = from + wanted == source_size && range.start + wanted >= target_size;
         let length = if ends_both { wanted } else { wanted - wanted % CHUNK_SIZE };
@@ -178,7 +180,8 @@ impl Transfer<'_> {
 
     /// Makes a range of the target read as zeros without storing any. After the last one, no data extends the file.
     fn make_hole(&self, hole: Range<u64>, is_last: bool) -> Result<()> {
-        let (ranges, target) = (self.ranges, self.target);
+        let ranges = self.ranges;
+        let target = self.target;
         ranges.attrs.revalidate(&target.inode);
         if ranges.reader.seek_data(target, hole.start)?.is_some_and(|data| data < hole.end) {
             return ranges.punch_hole(target, hole.start, hole.end - hole.start, !is_last);
@@ -187,10 +190,12 @@ impl Transfer<'_> {
     }
 
     fn copy_segment(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
-        let (ranges, pieces) = (self.ranges, ((range.end - range.start) / PIECE_SIZE) as usize);
-        let (starts_chunk, ends_chunk) =
-            (range.start.is_multiple_of(CHUNK_SIZE), range.end.is_multiple_of(CHUNK_SIZE));
-        let (start, failure) = (range.start, ranges.masters.failure());
+        let ranges = self.ranges;
+        let pieces = ((range.end - range.start) / PIECE_SIZE) as usize;
+        let starts_chunk = range.start.is_multiple_of(CHUNK_SIZE);
+        let ends_chunk = range.end.is_multiple_of(CHUNK_SIZE);
+        let start = range.start;
+        let failure = ranges.masters.failure();
         let segment =
             Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
         let wanted = pieces.min(ranges.masters.timers().smallest_window()).saturating_sub(1);
@@ -248,7 +253,8 @@ impl Transfer<'_> {
 
     /// Returns `false` if the piece is unchanged, and the client must copy it.
     fn copy_on_servers(&self, segment: &Segment, offset: u64) -> Result<bool> {
-        let (ranges, inode) = (self.ranges, &self.target.inode);
+        let ranges = self.ranges;
+        let inode = &self.target.inode;
         let spans = ranges
             .reader
             .plan_read(&self.source.inode, offset.wrapping_add(self.shift), PIECE_SIZE)?
@@ -284,7 +290,8 @@ impl Transfer<'_> {
 
     /// Writes a piece that only some copies may have. Like a write in flight, this outlasts an interrupt.
     fn redo(&self, job: CopyJob) -> Result<()> {
-        let (ranges, offset) = (self.ranges, job.write.piece.offset);
+        let ranges = self.ranges;
+        let offset = job.write.piece.offset;
         let data = interrupt::masked(|| self.read(offset..offset + PIECE_SIZE));
         let mut core = self.target.inode.lock();
         let mut data = match data {

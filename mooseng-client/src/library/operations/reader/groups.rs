@@ -87,7 +87,8 @@ impl Fetch {
             reader.fetchers.workers.try_submit(move || {
                 let Self { reader, .. } = &part;
                 let read = reader.chunks.read_group(&server, &members, READ_AHEAD_TIMEOUT);
-                let (mut contents, now) = (reader.masters.contents.lock(), reader.clock.monotonic());
+                let mut contents = reader.masters.contents.lock();
+                let now = reader.clock.monotonic();
                 for (member, data) in members.into_iter().zip(read).filter(|(_, data)| data.is_some()) {
                     // A reader that has stopped waiting has taken the location.
                     if contents.get(member.content.0.attr.inode).is_some() {

@@ -27,7 +27,8 @@ impl Reader {
 
     /// Returns the bytes of a range that are not holes, including those that are not written back yet.
     pub(crate) fn data_bytes(&self, inode: &Inode, range: Range<u64>) -> Result<u64> {
-        let (mut at, mut bytes) = (range.start, 0);
+        let mut at = range.start;
+        let mut bytes = 0;
         while at < range.end
             && let Some(data) = self.seek_as_known(inode, at, Whence::Data)?.filter(|data| *data < range.end)
             && let Some(hole) = self.seek_as_known(inode, data, Whence::Hole)?

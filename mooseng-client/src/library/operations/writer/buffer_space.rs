@@ -72,7 +72,8 @@ impl Writer {
                 core.file.buffered() > 0 && !core.file.is_stalled()
             };
             if can_drain && !inode.is_draining.swap(true, Ordering::AcqRel) {
-                let (this, drained) = (Arc::clone(self), Arc::clone(&inode));
+                let this = Arc::clone(self);
+                let drained = Arc::clone(&inode);
                 let drain = move || {
                     this.send_all(&drained, growing);
                     drained.is_draining.store(false, Ordering::Release);

@@ -29,7 +29,8 @@ pub(crate) struct Patch {
 impl Patch {
     /// Creates the patch from the masters' state.
     pub(crate) fn new(below: PatchBase) -> Self {
-        let (synced, confirmed) = (ByteRanges::new(), ByteRanges::new());
+        let synced = ByteRanges::new();
+        let confirmed = ByteRanges::new();
         Self { below: below.chunk, may_have_moved: false, committed: below.patched, synced, confirmed }
     }
 
@@ -135,9 +136,11 @@ fn spans(extent: ChunkExtent, patched: &ByteRanges, patch: &Source, below: &Loca
         (from < to).then(|| ChunkExtent { offset: from.into(), length: (to - from).into(), ..extent })
     };
     let beneath = |from, to| part(from, to).into_iter().flat_map(|gap| located_spans(gap, below));
-    let (mut spans, mut at) = (Vec::new(), within.start);
+    let mut spans = Vec::new();
+    let mut at = within.start;
     for range in patched.overlapping(within.clone()) {
-        let (from, to) = (range.start.max(at), range.end.min(within.end));
+        let from = range.start.max(at);
+        let to = range.end.min(within.end);
         spans.extend(beneath(at, from));
         spans.extend(part(from, to).map(|extent| Span::Copies(extent, patch.clone())));
         at = to;
@@ -235,7 +238,9 @@ mod tests {
             ops in prop::collection::vec(ops(), 0..60),
         ) {
             let below = PatchBase { chunk: Arc::new(located(1)), patched: ByteRanges::new() };
-            let (mut patch, mut bytes, mut sync) = (Patch::new(below), [State::PatchBase; LENGTH], None);
+            let mut patch = Patch::new(below);
+            let mut bytes = [State::PatchBase; LENGTH];
+            let mut sync = None;
             for op in ops {
                 match op {
                     Op::Confirm(from, length) => {

@@ -99,7 +99,8 @@ impl Holder {
 /// Maps a range of the chunk to the range in a zero-based data shard.
 fn shard_range(code: Code, shard: u64, (offset, end): Range) -> Range {
     let data = u64::from(code.data());
-    let (first, last) = (offset / BLOCK_SIZE, (end - 1) / BLOCK_SIZE);
+    let first = offset / BLOCK_SIZE;
+    let last = (end - 1) / BLOCK_SIZE;
     // The shard's first block at or after `first`, and its last one at or before `last`.
     let from = first + (shard + data - first % data) % data;
     let Some(to) = last.checked_sub((last % data + data - shard) % data).filter(|to| from <= *to) else {
@@ -359,7 +360,8 @@ mod tests {
             let rows = length.div_ceil(code.row_bytes() as usize);
             let mut data = vec![vec![0; rows * block]; code.data().into()];
             for (number, bytes) in bytes.chunks(block).enumerate() {
-                let (shard, row) = (number % data.len(), number / data.len());
+                let shard = number % data.len();
+                let row = number / data.len();
                 data[shard][row * block..row * block + bytes.len()].copy_from_slice(bytes);
             }
             let mut parity = vec![vec![0; rows * block]; code.parity().into()];
@@ -375,7 +377,8 @@ mod tests {
 
         fn source(&self) -> Source {
             let server = |raw| Placement { server: ServerId::from_raw(raw), address: format!("s{raw}") };
-            let (chunk, version) = (ChunkId::from_raw(1), ChunkVersion::from_raw(1));
+            let chunk = ChunkId::from_raw(1);
+            let version = ChunkVersion::from_raw(1);
             Source {
                 chunk: ChunkRef { chunk, version, token: Bytes::new() },
                 servers: (1..=self.code.shards().into()).map(server).collect(),
@@ -390,7 +393,8 @@ mod tests {
         fn reply(&self, request: ReadRequest) -> ReadReply {
             assert_eq!(usize::from(request.index), request.place + 1);
             let shard = &self.shards[request.place];
-            let (from, to) = (request.offset as usize, (request.offset + request.length) as usize);
+            let from = request.offset as usize;
+            let to = (request.offset + request.length) as usize;
             let bytes = Bytes::copy_from_slice(&shard[from.min(shard.len())..to.min(shard.len())]);
             ReadReply::Bytes {
                 offset: request.offset,
@@ -409,7 +413,9 @@ mod tests {
         dead: &[usize],
         silent: &[usize],
     ) -> (Option<Bytes>, usize) {
-        let (mut hedging, mut now, mut requested) = (HedgePolicy::default(), Duration::ZERO, 0);
+        let mut hedging = HedgePolicy::default();
+        let mut now = Duration::ZERO;
+        let mut requested = 0;
         let pool = BufferPool::new(4 << 20);
         pool.take_unbounded(length as usize).fill(0xa5);
         let mut read =

@@ -139,8 +139,8 @@ impl Stream {
 
     fn advance(&mut self, read: &Range<u64>) {
         let from = read.start.max(self.next);
-        let (new, filled) =
-            (read.end.saturating_sub(from), (from.min(read.end) - read.start).min(self.skipped));
+        let new = read.end.saturating_sub(from);
+        let filled = (from.min(read.end) - read.start).min(self.skipped);
         self.skipped = (self.skipped - filled).saturating_sub(new / DENSITY) + (from - self.next);
         self.read += new + filled;
         self.next = self.next.max(read.end);
@@ -203,7 +203,9 @@ mod tests {
 
     /// Returns the bytes that reads of this length prefetch, and how many of them were not prefetched.
     fn replay(length: u64, offsets: impl IntoIterator<Item = u64>) -> (u64, usize) {
-        let (mut ahead, mut fetched, mut misses) = (ReadAhead::default(), Vec::<Range<u64>>::new(), 0);
+        let mut ahead = ReadAhead::default();
+        let mut fetched = Vec::<Range<u64>>::new();
+        let mut misses = 0;
         for at in offsets {
             ahead.on_read(at..at + length, SIZE, Timing::default(), |range, _| {
                 assert_eq!(range.start / MIB, (range.end - 1) / MIB);
@@ -281,7 +283,9 @@ mod tests {
 
     #[test]
     fn window_follows_read_rate_and_fetch_time() {
-        let (mut ahead, mut at, mut now) = (ReadAhead::default(), 0, Duration::ZERO);
+        let mut ahead = ReadAhead::default();
+        let mut at = 0;
+        let mut now = Duration::ZERO;
         for (ms_per_mib, fetch_ms, window_mib) in
             [(1, 3, 24), (1, 50, 400), (1, 100, 512), (10, 50, 40), (1000, 50, 4), (4000, 32_000, 4)]
         {

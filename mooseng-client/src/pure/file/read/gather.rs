@@ -11,8 +11,8 @@ const GAP_MAX: u64 = 2 * BLOCK_SIZE;
 
 /// Extends a range of a source over its following spans that are near, up to the end of the piece.
 pub(crate) fn gathered(first: ChunkExtent, source: &Source, later: &[Span]) -> ChunkExtent {
-    let (mut end, limit) =
-        (first.offset + first.length, first.offset - first.offset % PIECE_SIZE + PIECE_SIZE);
+    let mut end = first.offset + first.length;
+    let limit = first.offset - first.offset % PIECE_SIZE + PIECE_SIZE;
     for span in later {
         let Span::Copies(next, other) = span else { break };
         if next.index != first.index || next.offset >= limit || next.offset > end + GAP_MAX {
@@ -33,7 +33,8 @@ mod tests {
     use crate::pure::chunk::ChunkRef;
 
     fn source(chunk: u64) -> Source {
-        let (chunk, version) = (ChunkId::from_raw(chunk), ChunkVersion::from_raw(1));
+        let chunk = ChunkId::from_raw(chunk);
+        let version = ChunkVersion::from_raw(1);
         Source {
             chunk: ChunkRef { chunk, version, token: bytes::Bytes::new() },
             servers: Vec::new(),

@@ -17,7 +17,8 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn of(content: Content) -> Option<Self> {
-        let ([chunk], size) = (&content.1[..], content.0.attr.size) else { return None };
+        let [chunk] = &content.1[..] else { return None };
+        let size = content.0.attr.size;
         let is_plain =
             chunk.code.is_none() && chunk.below.is_none() && !chunk.differs && content.0.inline.is_none();
         let source = (is_plain && size <= chunk.valid_length.min(SMALL_BYTES)).then(|| Source::of(chunk))?;

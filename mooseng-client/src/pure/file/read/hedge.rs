@@ -311,7 +311,8 @@ mod tests {
 
     #[test]
     fn lost_server_comes_last_and_is_probed_by_one_read() {
-        let (mut hedging, source) = (HedgePolicy::default(), source(3));
+        let mut hedging = HedgePolicy::default();
+        let source = source(3);
         assert_eq!(hedging.order(&source, ms(0)), [0, 1, 2]);
         hedging.lost(ONE, ms(0));
         assert_eq!(hedging.order(&source, ms(1999)), [1, 2, 0]);

@@ -178,11 +178,15 @@ impl RangeRead {
             |position: usize| Some(Holder { position, server: source.servers.get(position)?.server });
         self.queue = order.into_iter().rev().filter_map(holder).collect();
         self.outstanding.clear();
-        (self.at_once, self.more_at) = (1, None);
+        self.at_once = 1;
+        self.more_at = None;
         self.may_hedge = !source.in_order;
         self.doubtful.clear();
         self.last_resort = false;
-        (self.may_recover, self.busy, self.moved, self.found_damage) = (false, false, false, false);
+        self.may_recover = false;
+        self.busy = false;
+        self.moved = false;
+        self.found_damage = false;
         self.lost = None;
         let range = block.map_or((self.offset, self.length), |(from, to)| (from, to - from));
         let code = source.code.filter(|_| !self.missing.is_empty());
@@ -226,7 +230,8 @@ impl RangeRead {
             // These copies may differ, so try them one at a time in the masters' order.
             self.doubtful.sort_by_key(|holder| std::cmp::Reverse(holder.position));
             self.queue.append(&mut self.doubtful);
-            (self.last_resort, self.at_once) = (true, 1);
+            self.last_resort = true;
+            self.at_once = 1;
         }
         if let Some(holder) = self.queue.pop() {
             self.outstanding.push(Outstanding { holder, since: now, overdue: false });
@@ -253,7 +258,8 @@ impl RangeRead {
         hedging: &mut HedgePolicy,
         now: Duration,
     ) -> Result<RangeStep, ClientError> {
-        (self.failed_layout, self.pause) = (None, PAUSE);
+        self.failed_layout = None;
+        self.pause = PAUSE;
         match self.block.take() {
             _ if self.missing.is_empty() => Ok(RangeStep::Done(self.take())),
             Some((_, source)) if is_idle => {

@@ -46,8 +46,10 @@ impl Append {
     /// Begins to append `data`, at most a piece of 1 MiB.
     #[must_use]
     pub fn new(file: &File, data: Bytes, mtime: TimeNs, now: Duration) -> Self {
-        let (until, given_up) = (now + file.options.patience, file.given_up.0);
-        let (before, request_number) = (None, None);
+        let until = now + file.options.patience;
+        let given_up = file.given_up.0;
+        let before = None;
+        let request_number = None;
         Self { data, mtime, until, before, request_number, given_up, has_located: false, rest_wait: None }
     }
 
@@ -96,7 +98,8 @@ impl Append {
         if file.changing || file.resizing || !file.is_small() || !file.is_clean() {
             return Step::Wait(Some(self.until));
         }
-        (file.changing, file.writing_inline) = (true, true);
+        file.changing = true;
+        file.writing_inline = true;
         file.appends += 1;
         self.request_number = Some(file.appends);
         let piece = Piece::loose(file.size, self.data.clone());
@@ -148,7 +151,9 @@ impl Operation for Append {
                 Step::Done(Err(gave_up("append to a file", file.options.patience)))
             }
             Progress::Ready => {
-                let (offset, data, mtime) = (file.size, self.data.clone(), self.mtime);
+                let offset = file.size;
+                let data = self.data.clone();
+                let mtime = self.mtime;
                 let full = file.accept(offset, &data, mtime, true);
                 file.mark_dirty(offset, length, now);
                 file.rest_due = self.rest_wait.map(|wait| now + wait);

@@ -153,7 +153,8 @@ impl WriteBuffer {
     pub(crate) fn write(&mut self, offset: u64, data: &[u8], appended: bool) -> bool {
         self.writes += 1;
         let mut full = false;
-        let (mut at, mut rest) = (offset, data);
+        let mut at = offset;
+        let mut rest = data;
         while !rest.is_empty() {
             let space = usize::try_from(PIECE_SIZE - at % PIECE_SIZE).unwrap_or(usize::MAX);
             let (slice, tail) = rest.split_at(space.min(rest.len()));
@@ -363,14 +364,16 @@ impl WriteBuffer {
 
     /// Whether a chunk has unacknowledged writes up to number `write`.
     pub(crate) fn holds_of_chunk(&self, index: ChunkIndex, write: u64) -> bool {
-        let (from, to) = (index.start(), index.start() + mooseng_types::CHUNK_SIZE);
+        let from = index.start();
+        let to = index.start() + mooseng_types::CHUNK_SIZE;
         self.dirty.range(from..to).any(|(_, extent)| extent.since <= write)
             || self.in_flight.range(from..to).any(|(_, extent)| extent.since <= write)
     }
 
     /// Whether the chunk has unsent data from writes up to number `write`, or more than `sending` pieces in flight.
     pub(crate) fn holds_other(&self, sending: usize, index: ChunkIndex, write: u64) -> bool {
-        let (from, to) = (index.start(), index.start() + mooseng_types::CHUNK_SIZE);
+        let from = index.start();
+        let to = index.start() + mooseng_types::CHUNK_SIZE;
         self.dirty.range(from..to).any(|(_, extent)| extent.since <= write)
             || self.in_flight.range(from..to).count() > sending
     }
@@ -505,11 +508,12 @@ impl Validate for WriteBuffer {
         if self.dirty.len() + self.in_flight.len() > VALIDATED_MAX {
             return Ok(());
         }
-        let (mut bytes, mut end) =
-            (self.in_flight.values().map(|extent| extent.data.len()).sum::<usize>(), 0);
+        let mut bytes = self.in_flight.values().map(|extent| extent.data.len()).sum::<usize>();
+        let mut end = 0;
         for (at, extent) in &self.dirty {
             invariant!(end <= *at, "dirty extents overlap at {at}");
-            (bytes, end) = (bytes + extent.data.len(), at + extent.data.len() as u64);
+            bytes = bytes + extent.data.len();
+            end = at + extent.data.len() as u64;
             invariant!(end <= (at + 1).next_multiple_of(PIECE_SIZE), "the extent at {at} exceeds its piece");
         }
         invariant!(bytes == self.bytes, "{bytes} bytes are buffered, but {} counted", self.bytes);

@@ -44,7 +44,8 @@ impl Plan {
         if self.length != PIECE_SIZE || !self.over.is_empty() {
             return None;
         }
-        let (mut spans, mut position) = (Vec::new(), 0);
+        let mut spans = Vec::new();
+        let mut position = 0;
         for span in &self.base {
             position += match span {
                 Span::Zeros(length) => *length,
@@ -134,7 +135,8 @@ impl Operation for BeginCopy {
             }
             Progress::Wait(until) => return Step::Wait(Some(until.unwrap_or(self.until).min(self.until))),
         }
-        let (lease, offset) = (file.lease_of(self.index), self.offset - self.index.start());
+        let lease = file.lease_of(self.index);
+        let offset = self.offset - self.index.start();
         if lease.writable(offset, PIECE_SIZE as usize) != Writable::Now {
             return Step::Done(Ok(None));
         }

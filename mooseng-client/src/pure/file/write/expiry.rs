@@ -21,7 +21,9 @@ impl File {
 
     /// When the oldest data that is not yet committed and synced was written.
     pub fn dirty_since(&mut self) -> Option<Duration> {
-        let (buffer, leases, durable) = (&self.buffer, &self.leases, self.options.durable);
+        let buffer = &self.buffer;
+        let leases = &self.leases;
+        let durable = self.options.durable;
         self.dirty_since.retain(|index, _| {
             let lease = leases.get(index);
             buffer.holds_of_chunk(*index, u64::MAX)

@@ -50,7 +50,8 @@ impl FailureHistory {
             _ => {
                 self.waiting_for = Some((server, now, grace));
                 // The backoff for another server does not carry over.
-                (self.pause, self.not_before) = (PAUSE_FIRST, now + PAUSE_FIRST);
+                self.pause = PAUSE_FIRST;
+                self.not_before = now + PAUSE_FIRST;
                 false
             }
         }
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn backoff_restarts_for_each_failing_server() {
-        let (mut failures, cause) = (FailureHistory::default(), ChunkCause::Unreachable);
+        let mut failures = FailureHistory::default();
+        let cause = ChunkCause::Unreachable;
         let [first, second] = [1, 2].map(ServerId::from_raw);
         let mut now = Duration::ZERO;
         while !failures.grace_is_over(first, cause, now, Timers::default()) {

@@ -269,7 +269,8 @@ impl WriteLease {
     /// Starts a grant request and returns its parameters.
     pub(crate) fn begin_grant(&mut self) -> GrantParams {
         self.report_full();
-        (self.phase, self.may_be_outdated) = (Phase::Granting, false);
+        self.phase = Phase::Granting;
+        self.may_be_outdated = false;
         let nothing_written = self.confirmed == 0 && self.adopted.is_none();
         let params = std::mem::take(&mut self.params);
         GrantParams { nothing_written, renew: params.renew || self.copies == Copies::Ending, ..params }
@@ -294,7 +295,8 @@ impl WriteLease {
     pub(crate) fn granted(&mut self, granted: Granted<Attributes>) -> GrantEffect {
         let Granted { mut grant, valid_length, inline, fresh, below, .. } = granted;
         let continues = self.grant.as_ref().is_some_and(|last| {
-            let (last, new) = (&last.chunk, &grant.chunk);
+            let last = &last.chunk;
+            let new = &grant.chunk;
             // Each lease increments the version, so a gap means that another client may have had the chunk.
             last.chunk == new.chunk && (new.version == last.version || new.version == last.version.next())
         });
@@ -309,9 +311,16 @@ impl WriteLease {
             GrantEffect::Continues
         } else {
             let lost = self.is_at_risk();
-            (self.deferred, self.last_commit, self.is_commit_outdated) = (0, None, true);
-            (self.confirmed, self.synced, self.committed, self.acked_end) = (0, 0, 0, 0);
-            (self.adopted, self.prepared, self.pieces) = (None, false, Pieces::default());
+            self.deferred = 0;
+            self.last_commit = None;
+            self.is_commit_outdated = true;
+            self.confirmed = 0;
+            self.synced = 0;
+            self.committed = 0;
+            self.acked_end = 0;
+            self.adopted = None;
+            self.prepared = false;
+            self.pieces = Pieces::default();
             self.interrupted.clear();
             self.given_up.clear();
             self.blocks.drop_punches();

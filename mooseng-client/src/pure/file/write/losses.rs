@@ -54,7 +54,8 @@ impl KeptLosses {
 
     /// Keeps a loss of an earlier process, which the caller logs and reports for the mount.
     pub(crate) fn inherit(&mut self, inode: InodeId, is_unreported: bool, is_damaged: bool) {
-        let (last, carried) = (Some(Loss::Restarted.into()), u64::from(!is_unreported));
+        let last = Some(Loss::Restarted.into());
+        let carried = u64::from(!is_unreported);
         self.0.insert(
             inode,
             Losses { last, count: 1, carried, reported: 1, is_damaged, logged: 1, logged_at: None },

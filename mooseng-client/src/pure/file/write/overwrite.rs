@@ -157,7 +157,8 @@ impl File {
             return false;
         }
         let is_dense = self.content.attr().is_some_and(|attr| attr.allocated().is_none());
-        let (state, extends) = (&mut self.overwrites, self.size > size);
+        let state = &mut self.overwrites;
+        let extends = self.size > size;
         // A long write needs parallel requests more than it needs to save the commit.
         let is_short = self.size.saturating_sub(std::mem::replace(&mut state.last_size, self.size).max(size))
             <= PIECE_SIZE;

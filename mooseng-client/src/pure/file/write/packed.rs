@@ -68,7 +68,8 @@ impl File {
     pub fn begin_packed(&mut self) -> Option<PackedJob> {
         self.small_kind().filter(|kind| *kind == SmallKind::Packed)?;
         let piece = self.buffer.take(Take::UpTo(self.buffer.last_write()), |_, _, _| true)?;
-        (self.changing, self.writing_inline) = (true, true);
+        self.changing = true;
+        self.writing_inline = true;
         Some(PackedJob { piece })
     }
 
@@ -100,7 +101,9 @@ impl File {
     }
 
     fn end_small(&mut self) {
-        (self.changing, self.writing_inline, self.wakeup) = (false, false, true);
+        self.changing = false;
+        self.writing_inline = false;
+        self.wakeup = true;
         self.apply_deferred_reply();
     }
 }

@@ -52,7 +52,8 @@ impl Operation for PauseWrites {
             if matches!(self.stage, Stage::Flushing(_)) {
                 self.stage = Stage::Releasing(LeaseRelease::new(file, None, now));
             } else if file.leases.is_empty() && !file.changing && !file.resizing {
-                (file.changing, file.resizing) = (true, true);
+                file.changing = true;
+                file.resizing = true;
                 return step;
             } else {
                 // Another program got a lease meanwhile, or is changing the file.
@@ -157,7 +158,9 @@ impl File {
         hole: Range<u64>,
         at: EventTime,
     ) -> Result<(), ClientError> {
-        (self.changing, self.resizing, self.wakeup) = (false, false, true);
+        self.changing = false;
+        self.resizing = false;
+        self.wakeup = true;
         let outcome = result.map(|attr| {
             self.content.invalidate_locations();
             self.content.touch();

@@ -108,7 +108,8 @@ impl LeaseRelease {
                 other => return other,
             }
             let Some(lease) = file.lease(key) else { return Progress::Ready };
-            (lease.copies, lease.phase) = (Copies::Ending, Phase::Wanted);
+            lease.copies = Copies::Ending;
+            lease.phase = Phase::Wanted;
         }
         file.advance_lease(key.index, true, now)
     }
@@ -135,7 +136,8 @@ impl LeaseRelease {
         match file.commit_step(Some(&indexes), true, now) {
             Progress::Ready => {
                 // Prevents a second release of the same leases.
-                (file.changing, file.releasing) = (true, true);
+                file.changing = true;
+                file.releasing = true;
                 leases.truncate(INDEXES_MAX);
                 Progress::Do(Action::ReleaseLeases(ReleaseJob { leases, held: true }))
             }

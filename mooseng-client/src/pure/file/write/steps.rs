@@ -220,7 +220,8 @@ impl File {
         }
         let grant = lease.grant.clone().unwrap_or_else(|| unreachable!("a lease that is held has a grant"));
         let key = LeaseKey { index, number: lease.number };
-        let (continues, exists) = (lease.is_unsynced(), lease.confirmed > 0);
+        let continues = lease.is_unsynced();
+        let exists = lease.confirmed > 0;
         let follows = lease.confirmed;
         WriteJob {
             lease: key,
@@ -301,7 +302,8 @@ impl File {
         lease.syncing = true;
         lease.users += 1;
         let key = LeaseKey { index, number: lease.number };
-        let (continues, covers) = (lease.is_unsynced(), lease.confirmed);
+        let continues = lease.is_unsynced();
+        let covers = lease.confirmed;
         let durable = matches!(need, Need::Disks { .. });
         let sync = durable && lease.is_adopted();
         let exists = covers > 0;
@@ -409,8 +411,10 @@ impl File {
         }
         // A partial commit extends the file only as far as its own chunks.
         let end = if is_final { u64::MAX } else { self.acked_end_of(batch) };
-        (job.commit.size_at_least, job.commit.mtime) = (size_at_least.min(end), self.mtime);
-        (self.changing, self.releasing) = (true, release);
+        job.commit.size_at_least = size_at_least.min(end);
+        job.commit.mtime = self.mtime;
+        self.changing = true;
+        self.releasing = release;
         let is_synced = |key: &LeaseKey| self.leases.get(&key.index).is_some_and(|lease| lease.synced > 0);
         // Before its first sync, a copy could regain what an earlier writer has left beyond the end.
         let last =
@@ -445,7 +449,8 @@ impl File {
         }
         match self.buffer.take(Take::UpTo(mark), |_, _, _| true) {
             Some(piece) => {
-                (self.changing, self.writing_inline) = (true, true);
+                self.changing = true;
+                self.writing_inline = true;
                 Progress::Do(Action::WriteInline(InlineJob { piece, append: None }))
             }
             None => Progress::Ready,

@@ -52,7 +52,8 @@ impl Truncate {
     /// Continues after all leases have been released.
     fn released(&mut self, file: &mut File, now: Duration) -> Option<Step<()>> {
         if file.leases.is_empty() && !file.changing && !file.resizing {
-            (file.changing, file.resizing) = (true, true);
+            file.changing = true;
+            file.resizing = true;
             self.stage = Stage::Sent;
             return Some(Step::Do(Action::SetSize(self.change)));
         }
@@ -118,7 +119,8 @@ impl File {
     /// Returns the parts of that data within a range.
     pub(crate) fn cut_off_in(&self, range: Range<u64>) -> impl Iterator<Item = Piece> {
         self.cut_off.iter().filter_map(move |piece| {
-            let (from, to) = (range.start.max(piece.offset), range.end.min(piece.end()));
+            let from = range.start.max(piece.offset);
+            let to = range.end.min(piece.end());
             let inside = || (from - piece.offset) as usize..(to - piece.offset) as usize;
             (from < to).then(|| Piece::loose(from, piece.data.slice(inside())))
         })

@@ -122,7 +122,9 @@ impl Contents {
         let is_taken = |content: &&mut Content| content.stage == Stage::Queued && Some(content.inode) != kept;
         let queued = self.all.iter_mut().filter(is_taken);
         let take = |content: &mut Content| {
-            (content.stage, content.taken, content.waited_from) = (Stage::Storing, now, now);
+            content.stage = Stage::Storing;
+            content.taken = now;
+            content.waited_from = now;
             content.inode
         };
         queued.map(take).collect()
@@ -145,7 +147,8 @@ impl Contents {
         };
         for (inode, is_removed) in [(moved, false), (removed, true)] {
             if let Some(content) = inode.and_then(|inode| self.get_mut(inode)) {
-                (content.renamed, content.is_removed) = (Some(op.made), is_removed);
+                content.renamed = Some(op.made);
+                content.is_removed = is_removed;
             }
         }
     }
@@ -232,7 +235,8 @@ impl<T> OpQueue<T> {
     pub fn stored(&mut self, inode: InodeId, logged_bytes: usize, now: Duration) {
         self.contents.progressed(inode, now);
         if let Some(content) = self.contents.get_mut(inode) {
-            (content.stage, content.logged_bytes) = (Stage::Ready, logged_bytes);
+            content.stage = Stage::Ready;
+            content.logged_bytes = logged_bytes;
         }
     }
 

@@ -134,14 +134,16 @@ impl<T> OpQueue<T> {
         if self.is_reached(goal, now) {
             return Step::Done;
         }
-        let (sent, retry) = (self.sent, self.next_retry(now).filter(|_| goal == Goal::Due));
+        let sent = self.sent;
+        let retry = self.next_retry(now).filter(|_| goal == Goal::Due);
         // An earlier start would occupy a thread that the contents ahead of it may need.
         let startable = |content: &&mut Content| {
             content.stage == Stage::Refused && content.after <= sent
                 || retry.is_some_and(|(inode, at)| inode == content.inode && at <= now)
         };
         let start = |content: &mut Content| {
-            (content.stage, content.retry_at) = (Stage::Flushing, now + RETRY_INTERVAL);
+            content.stage = Stage::Flushing;
+            content.retry_at = now + RETRY_INTERVAL;
             content.inode
         };
         let fallen: Vec<InodeId> = self.contents.all.iter_mut().filter(startable).map(start).collect();
@@ -287,10 +289,14 @@ impl<T> OpQueue<T> {
         let mut ops = (self.sent..end).zip(&self.waiting).map(|(_, op)| op);
         let is_ready = |content: &&mut Content| content.stage == Stage::Ready;
         let mut contents = self.contents.all.iter_mut().filter(is_ready).peekable();
-        let (mut batch, mut index, mut changes, mut bytes) = (Vec::new(), self.sent, 0, 0);
+        let mut batch = Vec::new();
+        let mut index = self.sent;
+        let mut changes = 0;
+        let mut bytes = 0;
         let mut fits = |more_changes, more_bytes| {
             let is_first = changes == 0;
-            (changes, bytes) = (changes + more_changes, bytes + more_bytes);
+            changes = changes + more_changes;
+            bytes = bytes + more_bytes;
             is_first || changes <= LARGE_BATCH_MAX && bytes <= LARGE_BATCH_BYTES
         };
         loop {

@@ -38,7 +38,8 @@ impl Promotion {
 
     /// Returns the step of a departure that is due. [`Self::failure`] explains a refusal.
     pub fn next_departure(&mut self, now: Duration, view: &Departure<'_>) -> Option<Command> {
-        let (own, waited) = (view.own, self.time_in_stage(view.own, now));
+        let own = view.own;
+        let waited = self.time_in_stage(view.own, now);
         let Some(attempt) = view.attempt else {
             // This master's map may lag, or forced recovery has lost the attempt.
             return (own.stage != RoleStage::Steady && waited >= FLUSH_TIMEOUT)
@@ -83,8 +84,8 @@ mod tests {
     #[test]
     fn member_does_not_stay_read_only() {
         for (attempt, step) in [(Some(9), MemberCommand::Answer(9)), (None, MemberCommand::Stay)] {
-            let (mut it, view) =
-                (Promotion::default(), Departure { attempt, ..view(RoleStage::Frozen, false) });
+            let mut it = Promotion::default();
+            let view = Departure { attempt, ..view(RoleStage::Frozen, false) };
             assert_eq!(it.next_departure(Duration::ZERO, &view), None);
             assert_eq!(it.next_departure(LAST_ROUND_TIMEOUT.max(FLUSH_TIMEOUT), &view), Some(step.into()));
             assert_eq!(it.failure().is_empty(), attempt.is_none());

@@ -25,7 +25,8 @@ pub(crate) fn list(
     now: Now,
     it: &pb::ListCellsRequest,
 ) -> Result<Action, CallError> {
-    let (root, state) = (groups.root(), groups.root().state());
+    let root = groups.root();
+    let state = groups.root().state();
     if it.current {
         root.must_serve_reads(now.mono)?;
     }

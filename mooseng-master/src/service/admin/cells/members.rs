@@ -25,7 +25,8 @@ pub(super) fn create(
     path: Path,
     it: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
-    let (root, state) = (groups.root(), groups.root().state());
+    let root = groups.root();
+    let state = groups.root().state();
     let count = it.regions.len();
     if !(2..=MEMBERS_MAX).contains(&count) || it.regions.iter().any(String::is_empty) {
         return rejected(format!(
@@ -58,7 +59,8 @@ pub(super) fn create(
     else {
         return rejected("all cell numbers have been used, and none is used twice".into());
     };
-    let (mut sites, mut notes) = (Vec::new(), Vec::new());
+    let mut sites = Vec::new();
+    let mut notes = Vec::new();
     for region in &it.regions {
         notes.extend(check_region(cluster, state, region)?);
         let choice = voters::choose(&candidates(root, now), region, &[]).or_else(rejected)?;
@@ -124,7 +126,9 @@ pub(super) fn remove(
     cell: &Cell,
     it: &pb::RemoveCellRequest,
 ) -> Result<Action, CallError> {
-    let (cells, reports, region) = (groups.root().state().cell_map(), groups.reports(), &cell.region);
+    let cells = groups.root().state().cell_map();
+    let reports = groups.reports();
+    let region = &cell.region;
     let others = || cells.siblings(cell.id).filter(|other| other.phase != CellPhase::Creating);
     let may_be_complete = |other: &Cell| reports.latest(other.id).is_none_or(|it| it.role.state.is_complete);
     let answers = |other: &Cell| reports.fresh(other.id, now).is_some();

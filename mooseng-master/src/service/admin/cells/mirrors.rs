@@ -20,12 +20,14 @@ pub(super) fn add(
     now: Now,
     it: &pb::AddMirrorRequest,
 ) -> Result<Action, CallError> {
-    let (root, state) = (groups.root(), groups.root().state());
+    let root = groups.root();
+    let state = groups.root().state();
     root.must_serve_reads(now.mono)?;
     require_version(state, FormatVersion::CELLS, "mirrors")?;
     let cells = state.cell_map();
     let junction = junction_for(cells, it)?;
-    let (path, region) = (shown(&junction.path()), it.region.clone());
+    let path = shown(&junction.path());
+    let region = it.region.clone();
     let peer = cells.cells_of(junction.id).next().filter(|_| it.member);
     let settings =
         changed(peer.map(|cell| cell.settings).unwrap_or_default(), it.bandwidth_limit, it.interval_ms)?;
@@ -63,7 +65,8 @@ pub(super) fn add(
     };
     let choice = voters::choose(&candidates(root, now.mono), &region, &it.masters).or_else(rejected)?;
     notes.extend(choice.notes);
-    let (junction, voters) = (junction.id, choice.voters);
+    let junction = junction.id;
+    let voters = choice.voters;
     let cell = Cell { id, junction, slot, region, voters, phase: CellPhase::Creating, settings };
     if it.dry_run {
         return respond(&pb::ChangeCellsReply { cells: vec![map::unreported(state, &cell)], notes });
@@ -138,11 +141,13 @@ pub(super) fn check_removal(
 ) -> Option<Result<(), CallError>> {
     let cells = groups.root().state().cell_map();
     let junction = cells.junction_of(cell.id).filter(|it| cells.cells_of(it.id).count() > 1)?;
-    let (role, path) = (groups.reports().greatest_role(cells, junction)?, shown(&junction.path()));
+    let role = groups.reports().greatest_role(cells, junction)?;
+    let path = shown(&junction.path());
     let reported = |cell| groups.reports().fresh(cell, now).map(|report| report.role.state);
     let own = reported(cell.id);
     let objects = |cell| groups.reports().latest(cell).map(|report| report.inodes);
-    let (number, region) = (cell.id.raw(), &cell.region);
+    let number = cell.id.raw();
+    let region = &cell.region;
     let refusal = if role.primary == cell.id {
         format!(
             "cell {number} is the primary of {path}: remove its mirrors first with `mooseng mirror remove DIR --region REGION`, or promote one with `mooseng mirror promote DIR --region REGION`"

@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn default_voters_are_the_least_loaded_that_respond() {
         let mut all = masters(&["a", "a", "a", "a", "a", "b"]);
-        (all[0].cells, all[1].responds) = (1, false);
+        all[0].cells = 1;
+        all[1].responds = false;
         let choice = choose(&all, "a", &[]).unwrap();
         assert_eq!((choice.voters, choice.notes), (vec![3, 4, 5], Vec::new()));
         assert_eq!(choose(&all, "", &[]).unwrap().voters, [3, 4, 5]);

@@ -28,7 +28,8 @@ impl<'a> RoundView<'a, '_> {
                 candidates.iter().filter(|it| (targets.occupancy)(it.server) == occupancy).copied(),
             )
         };
-        let (free, busy) = (with(Occupancy::Free), with(Occupancy::Busy));
+        let free = with(Occupancy::Free);
+        let busy = with(Occupancy::Busy);
         let now = place(&free);
         if now.is_empty() || busy.is_empty() {
             return now;

@@ -38,7 +38,8 @@ impl<'a> RoundView<'a, '_> {
             _ => return Vec::new(),
         };
         let demand = self.round.inspector().demand(chunk, &row);
-        let (goal, strictness) = (demand.goal(), demand.strictness);
+        let goal = demand.goal();
+        let strictness = demand.strictness;
         let is_shard = |index: u8| index > 0;
         let builds_shards = indexes.iter().copied().any(is_shard);
         // A server holds at most one shard, and may also hold a full copy.
@@ -72,7 +73,8 @@ impl<'a> RoundView<'a, '_> {
         };
         let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
         if !builds_shards {
-            let (goal, taken) = (goal.while_written(), self.known(staying.iter().copied()));
+            let goal = goal.while_written();
+            let taken = self.known(staying.iter().copied());
             return self.place_or_wait(&candidates, &staying, targets, |among| {
                 let placed = self.choose(chunk, &goal, strictness, among, &taken).placed;
                 indexes.iter().copied().zip(placed.iter().map(|placed| placed.server)).collect()
@@ -119,8 +121,8 @@ impl<'a> RoundView<'a, '_> {
     fn place_together(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Places {
         let Shards { chunk, goal, strictness, indexes, staying, mislabelled } = shards;
         let place = |ignored: &[ServerId]| {
-            let (taken, seed) =
-                (&self.known(staying.iter().copied().filter(|it| !ignored.contains(it))), self.seed(chunk));
+            let taken = &self.known(staying.iter().copied().filter(|it| !ignored.contains(it)));
+            let seed = self.seed(chunk);
             choose_shards(
                 &PlacementRequest { goal, strictness, candidates, taken, writer: None, seed },
                 indexes,
@@ -141,12 +143,14 @@ impl<'a> RoundView<'a, '_> {
     ) -> Places {
         let Shards { chunk, goal, strictness, indexes, staying, .. } = shards;
         let Some(rule) = self.round.state().regions().protection() else { return Vec::new() };
-        let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
+        let mut room = ShardRoom::new(rule, code);
+        let mut taken = self.known(staying.iter().copied());
         for shard in &taken {
             room.take(shard.region);
         }
         let open: Vec<_> = free.iter().filter(|it| room.has(it.region)).copied().collect();
-        let (together, mut left) = (self.place_together(shards, &open), room.clone());
+        let together = self.place_together(shards, &open);
+        let mut left = room.clone();
         if together.len() == indexes.len()
             && together.iter().all(|(_, id)| left.take(self.round.registry.region_of(*id)))
         {

@@ -62,7 +62,9 @@ impl Reader<'_> {
         match self.u8()? {
             tag::COPIES => self.list(Reader::server).map(Layout::Copies),
             tag::STRIPED => {
-                let (k, m, servers) = (self.u8()?, self.u8()?, self.list(Reader::server)?);
+                let k = self.u8()?;
+                let m = self.u8()?;
+                let servers = self.list(Reader::server)?;
                 Stripe::new(k, m, servers).map(Layout::Striped).ok_or(CodecError::Value("stripe"))
             }
             _ => Err(CodecError::Value("layout")),

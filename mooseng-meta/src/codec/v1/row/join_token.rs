@@ -34,7 +34,8 @@ impl Writer {
 
 impl Reader<'_> {
     pub(crate) fn join_token(&mut self) -> Result<JoinToken, CodecError> {
-        let (id, roles) = (self.var()?, self.u8()?);
+        let id = self.var()?;
+        let roles = self.u8()?;
         let export = if roles & HAS_EXPORT == 0 { 0 } else { self.narrow()? };
         if roles & HAS_EXPORT != 0 && export == 0 {
             return Err(CodecError::Value("export"));

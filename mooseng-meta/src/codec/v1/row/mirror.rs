@@ -54,11 +54,13 @@ impl Reader<'_> {
     }
 
     fn inbound_round(&mut self) -> Result<InboundRound, CodecError> {
-        let (cut, base) = (self.source_cut()?, self.option(Self::var)?);
+        let cut = self.source_cut()?;
+        let base = self.option(Self::var)?;
         let phase = *PHASES.get(usize::from(self.u8()?)).ok_or(CodecError::Value("phase"))?;
         let position = self.stage_position()?;
         let pass = *Pass::ALL.get(usize::from(self.u8()?)).ok_or(CodecError::Value("pass"))?;
-        let (resume, (has_conflict, omitted)) = (self.bytes()?, self.gaps()?);
+        let resume = self.bytes()?;
+        let (has_conflict, omitted) = self.gaps()?;
         Ok(InboundRound { cut, base, phase, position, pass, resume, has_conflict, omitted })
     }
 
@@ -86,7 +88,8 @@ impl Source {
 impl RowValue for Source {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
-        let (installed, round) = (r.option(Reader::source_cut)?, r.option(Reader::inbound_round)?);
+        let installed = r.option(Reader::source_cut)?;
+        let round = r.option(Reader::inbound_round)?;
         let (has_skipped, omitted) = r.gaps()?;
         r.finish(Self { installed, round, has_skipped, omitted })
     }

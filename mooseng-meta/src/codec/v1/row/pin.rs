@@ -66,7 +66,8 @@ impl Pin {
 }
 
 fn extent(r: &mut Reader<'_>) -> Result<PinnedExtent, CodecError> {
-    let (chunk, valid_length) = (r.chunk()?, r.narrow()?);
+    let chunk = r.chunk()?;
+    let valid_length = r.narrow()?;
     let below = r.option(|r| Ok((PatchBase { chunk: r.chunk()?, patched: r.ranges()? }, r.narrow()?)))?;
     Ok(PinnedExtent { chunk, valid_length, below })
 }

@@ -72,7 +72,9 @@ impl Regions {
 impl RowValue for Regions {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
-        let (layout, state, generation) = (r.region_layout()?, r.region_state()?, r.var()?);
+        let layout = r.region_layout()?;
+        let state = r.region_state()?;
+        let generation = r.var()?;
         layout.check().map_err(|_| CodecError::Value("regions"))?;
         let masters = r.list(|r| Ok((r.var()?, r.text()?)))?;
         // Only the canonical encoding is accepted.

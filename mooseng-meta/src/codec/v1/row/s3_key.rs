@@ -21,7 +21,8 @@ impl Writer {
 
 impl Reader<'_> {
     pub(crate) fn s3_key(&mut self) -> Result<S3Key, CodecError> {
-        let (id, export) = (self.var()?, self.option(|r| r.narrow().map(ExportId::from_raw))?);
+        let id = self.var()?;
+        let export = self.option(|r| r.narrow().map(ExportId::from_raw))?;
         Ok(S3Key {
             id,
             export,

@@ -110,7 +110,10 @@ impl RowValue for Displaced {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
         let directories = r.list(|r| {
-            let (name, mode, uid, gid) = (r.name()?, r.narrow()?, r.narrow()?, r.narrow()?);
+            let name = r.name()?;
+            let mode = r.narrow()?;
+            let uid = r.narrow()?;
+            let gid = r.narrow()?;
             Ok((name, Attributes { mode, uid, gid, mtime: r.time()?, extended: r.bytes()? }))
         })?;
         let row = Self { directories, name: r.name()? };

@@ -38,7 +38,8 @@ impl Snapshots {
 }
 
 fn snapshot(r: &mut Reader<'_>) -> Result<(SnapshotId, Snapshot), CodecError> {
-    let (id, cut_at) = (r.snapshot()?, r.time()?);
+    let id = r.snapshot()?;
+    let cut_at = r.time()?;
     let phase = *PHASES.get(usize::from(r.u8()?)).ok_or(CodecError::Value("phase"))?;
     Ok((id, Snapshot { cut_at, phase, changes: r.var()?, merge_from: r.slice()?.to_vec() }))
 }

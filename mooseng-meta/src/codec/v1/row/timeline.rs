@@ -71,8 +71,11 @@ impl Mark {
     /// Decodes a mark, and refuses counters that a rollback could not exceed.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
-        let (timeline, timeline_id, index) = (r.var()?, r.var()?, r.var()?);
-        let (generation, mut issued) = (r.narrow::<u32>()?.into(), Issued::default());
+        let timeline = r.var()?;
+        let timeline_id = r.var()?;
+        let index = r.var()?;
+        let generation = r.narrow::<u32>()?.into();
+        let mut issued = Issued::default();
         for (counter, max) in issued.iter_mut().zip(ISSUED_MAX) {
             *counter = Some(r.var()?).filter(|it| *it <= max).ok_or(CodecError::Value("counter"))?;
         }
@@ -97,7 +100,8 @@ impl PolicyRows {
     /// Reverses [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
-        let (mark, security) = (Mark::decode(r.slice()?)?, Security::decode(r.slice()?)?);
+        let mark = Mark::decode(r.slice()?)?;
+        let security = Security::decode(r.slice()?)?;
         let exports = r.list(Reader::export)?;
         let s3_keys = if r.is_at_end() { Vec::new() } else { r.list(Reader::s3_key)? };
         r.finish(Self { mark, security, exports, s3_keys })

@@ -45,7 +45,10 @@ impl RowValue for TrashRow {
         if !matches!(format, FORMAT | WITH_OFFSET | WITH_DELETER) {
             return Err(CodecError::Format(format));
         }
-        let (deleted, end, parent, name) = (r.time()?, r.time()?, r.inode()?, r.name()?);
+        let deleted = r.time()?;
+        let end = r.time()?;
+        let parent = r.inode()?;
+        let name = r.name()?;
         let offset_ns = if format >= WITH_OFFSET { r.i64()? } else { 0 };
         let deleter = if format == WITH_DELETER {
             Author { client: r.text()?.into(), user: r.user()? }

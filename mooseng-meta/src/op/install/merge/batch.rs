@@ -26,7 +26,8 @@ pub(super) struct Batch {
 }
 
 pub(super) fn next(t: &Tables, remote: &Remote, round: &InboundRound, mut budget: usize) -> Batch {
-    let (mut paths, mut from) = (Vec::new(), &round.resume[..]);
+    let mut paths = Vec::new();
+    let mut from = &round.resume[..];
     let copy = |key: &[u8], _: &[u8]| key.to_vec();
     if round.pass == Pass::Merge {
         for row in t.rows.collect(&keys::queue(remote.source), from, budget / ROWS_PER_PATH + 2, copy) {
@@ -75,7 +76,9 @@ pub(crate) fn touched_by_next(t: &Tables, source: CellId, budget: usize) -> Vec<
         let local = t.path_row(key).entry;
         remote.merged(t, key, &local) != local
     });
-    let (mut inodes, mut visited, mut parents) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut inodes = BTreeSet::new();
+    let mut visited = BTreeSet::new();
+    let mut parents = BTreeSet::new();
     while let Some(key) = pending.pop() {
         if !visited.insert(key.clone()) {
             continue;

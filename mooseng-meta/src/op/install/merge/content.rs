@@ -30,8 +30,8 @@ impl Content {
         };
         // A scan costs many times as much as a read, and most files are small.
         let has_extents = t.rows.get(&key::install::needed(source, count)) == Some(HAS_EXTENTS);
-        let (prefix, first) =
-            (key::install::object(source, count), key::install::object_record(source, count, 1));
+        let prefix = key::install::object(source, count);
+        let first = key::install::object_record(source, count, 1);
         let records = t.rows.collect(&prefix, &first, if has_extents { usize::MAX } else { 0 }, decode);
         let extents = records.into_iter().flat_map(|record| match record {
             Record::Extents { extents, .. } => extents,

@@ -87,7 +87,8 @@ fn plan(
     leased: &BTreeSet<InodeId>,
     first: &PathKey,
 ) -> Result<BTreeMap<PathKey, Planned>, Skip> {
-    let (mut group, mut pending) = (BTreeMap::new(), vec![(first.clone(), false)]);
+    let mut group = BTreeMap::new();
+    let mut pending = vec![(first.clone(), false)];
     let mut new_inodes = 0;
     while let Some((key, is_ancestor)) = pending.pop() {
         if group.contains_key(&key) {

@@ -117,7 +117,8 @@ pub(in crate::op::install) fn store(
 
 /// Queues a staged entry, and records the objects that it needs and the inodes that it releases.
 fn note_entry(t: &mut Tables, remote: &Remote, EntryRecord { key, entry, objects }: &EntryRecord) {
-    let (source, row) = (remote.source, t.path_row(key));
+    let source = remote.source;
+    let row = t.path_row(key);
     let merged = remote.merged(t, key, &row.entry);
     let is_new = |dot| merged.version(dot).is_some() && row.entry.version(dot).is_none();
     let is_addition = merged.versions().iter().any(|version| is_new(version.dot));

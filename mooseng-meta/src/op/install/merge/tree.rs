@@ -41,7 +41,8 @@ pub(crate) fn materialize(t: &mut Tables, key: &PathKey) {
 
 /// Returns the inodes that [`materialize`] may change for a path that has all its inodes.
 pub(crate) fn touched_by(t: &Tables, key: &PathKey) -> Vec<InodeId> {
-    let (mut inodes, mut at) = (t.path_row(key).inodes().collect::<Vec<_>>(), key.clone());
+    let mut inodes = t.path_row(key).inodes().collect::<Vec<_>>();
+    let mut at = key.clone();
     // Only a path without versions can leave its directory empty.
     while let Some(parent) = t.path_by_hash(at.parent) {
         inodes.extend(t.path_row(&parent).directory);
@@ -89,7 +90,8 @@ fn arrange(t: &mut Tables, key: &PathKey, gets_child: bool) {
     }
     for (at, name) in moves {
         // Only a damaged source sends one tag for two paths.
-        let (name, file) = (local::free_name(t, parent, &name), &mut row.files[at]);
+        let name = local::free_name(t, parent, &name);
+        let file = &mut row.files[at];
         links::link(t, parent, &name, file.inode);
         file.conflict_name = Some(name).filter(|name| *name != key.name);
     }
@@ -126,7 +128,8 @@ fn touch(t: &mut Tables, directory: InodeId) {
 
 /// Deletes a tombstone that `stable` covers and that has no row below it, and then such tombstones above it.
 pub(crate) fn collect(t: &mut Tables, stable: &VersionVector, key: &PathKey) {
-    let (stable, mut next) = (stable.meet(&t.known_vector()), Some(key.clone()));
+    let stable = stable.meet(&t.known_vector());
+    let mut next = Some(key.clone());
     while let Some(key) = next {
         let row = t.path_row(&key);
         if row.directory.is_some() || !row.entry.is_collectable(&stable) || t.has_rows_below(key.path_hash())

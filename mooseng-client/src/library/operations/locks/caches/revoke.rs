@@ -16,7 +16,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 impl LockCaches {
     /// Enables locks. Returns the body of the thread that handles revocations until the client is closed.
     pub(crate) fn start_locks(self: &Arc<Self>, is_deferred: IsDeferred) -> impl FnOnce() + Send + use<> {
-        let (weak, masters) = (Arc::downgrade(self), Arc::clone(&self.masters));
+        let weak = Arc::downgrade(self);
+        let masters = Arc::clone(&self.masters);
         self.locks.mount.get_or_init(|| (Weak::clone(&weak), is_deferred));
         masters.revocations.serve(true);
         let mut sessions_lost = masters.sessions_lost();

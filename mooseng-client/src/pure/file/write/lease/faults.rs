@@ -125,7 +125,8 @@ impl WriteLease {
         } else if others.len() > 1 {
             interrupted.into_iter().for_each(|at| self.exclude(at));
         } else {
-            (self.params.renew, self.phase) = (true, Phase::Wanted);
+            self.params.renew = true;
+            self.phase = Phase::Wanted;
         }
     }
 
@@ -137,7 +138,8 @@ impl WriteLease {
                 return Verdict::Again;
             }
             ChunkCause::Interrupted if !self.is_unsynced() => {
-                (self.params.renew, self.phase) = (true, Phase::Wanted);
+                self.params.renew = true;
+                self.phase = Phase::Wanted;
                 return Verdict::Again;
             }
             ChunkCause::Busy
@@ -171,7 +173,8 @@ impl WriteLease {
         }
         self.must_fence = true;
         if self.phase != Phase::Granting {
-            (self.params.renew, self.phase) = (true, Phase::Wanted);
+            self.params.renew = true;
+            self.phase = Phase::Wanted;
         }
     }
 
@@ -220,8 +223,11 @@ impl WriteLease {
     /// failure history is kept, so that the next request does not repeat the same wait.
     pub(crate) fn reset(&mut self) -> bool {
         let lost = self.is_at_risk();
-        let (number, failures) = (self.number, std::mem::take(&mut self.failures));
-        let (users, closing, syncing) = (self.users, self.closing, self.syncing);
+        let number = self.number;
+        let failures = std::mem::take(&mut self.failures);
+        let users = self.users;
+        let closing = self.closing;
+        let syncing = self.syncing;
         // The copies may still have the written blocks.
         let mut blocks = std::mem::take(&mut self.blocks);
         blocks.drop_punches();

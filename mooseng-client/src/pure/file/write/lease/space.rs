@@ -57,7 +57,8 @@ impl WriteLease {
             return false;
         }
         self.note_full(server);
-        (self.shortage, self.phase) = (Shortage::Found, Phase::Wanted);
+        self.shortage = Shortage::Found;
+        self.phase = Phase::Wanted;
         true
     }
 
@@ -104,6 +105,7 @@ impl WriteLease {
     /// comes first: an attempt whose reply was lost may have raised the version.
     pub(crate) fn space_refused(&mut self) {
         self.full.clear();
-        (self.shortage, self.phase) = (Shortage::Refused(None), Phase::Wanted);
+        self.shortage = Shortage::Refused(None);
+        self.phase = Phase::Wanted;
     }
 }
