@@ -38,9 +38,9 @@ fn main() -> anyhow::Result<()> {
         .collect::<anyhow::Result<Vec<_>>>()?;
     let chain: Vec<_> = (2u32..)
         .zip(servers.iter().skip(1))
-        .map(|(server, it)| pb::ServerAddress {
+        .map(|(server, target)| pb::ServerAddress {
             server,
-            address: it.address().to_string(),
+            address: target.address().to_string(),
             region: String::new(),
         })
         .collect();

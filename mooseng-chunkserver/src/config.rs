@@ -132,7 +132,10 @@ impl Config {
         self.disks.iter().try_for_each(|disk| config::check_directory("disks", disk))?;
         config::check_local("listen", &self.listen)?;
         config::warn_if_unreachable(&self.listen, &self.advertise);
-        config::warn_of_unknown_hosts("advertise", Some(&self.advertise).filter(|it| !it.is_empty()));
+        config::warn_of_unknown_hosts(
+            "advertise",
+            Some(&self.advertise).filter(|address| !address.is_empty()),
+        );
         config::warn_of_unknown_hosts("masters", &self.masters);
         Ok(())
     }

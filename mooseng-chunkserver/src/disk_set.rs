@@ -104,8 +104,8 @@ impl DiskSet {
     fn open_disk(&self, entropy: &dyn Entropy, root: &Path) -> Result<DiskState, StartError> {
         let id = read_disk_id(&*self.disk, root);
         // A disk with a different id is a replacement, not an empty mount point.
-        let is_removed = |it: &DiskRecord| {
-            it.state == DiskState::Removed && it.root == root && id.is_none_or(|id| id == it.disk)
+        let is_removed = |record: &DiskRecord| {
+            record.state == DiskState::Removed && record.root == root && id.is_none_or(|id| id == record.disk)
         };
         if self.inner.lock().records.iter().any(is_removed) {
             return Ok(DiskState::Removed);
@@ -141,13 +141,14 @@ impl DiskSet {
 
     fn state_of(&self, id: Option<ClusterId>) -> DiskState {
         let inner = self.inner.lock();
-        let known = inner.records.iter().find(|it| Some(it.disk) == id && it.state != DiskState::Removed);
-        known.map_or(DiskState::ReadWrite, |it| it.state)
+        let known =
+            inner.records.iter().find(|record| Some(record.disk) == id && record.state != DiskState::Removed);
+        known.map_or(DiskState::ReadWrite, |record| record.state)
     }
 
     /// Returns why the server has started without this disk.
     pub(crate) fn why_missing(&self, root: &Path) -> Option<String> {
-        self.inner.lock().missing.get(root).map(|it| it.reason.clone())
+        self.inner.lock().missing.get(root).map(|disk| disk.reason.clone())
     }
 
     /// Returns the state of a missing disk that is now mounted; once per mount, since a scan that fails is not cheap.
@@ -238,10 +239,10 @@ impl DiskSet {
         let id = read_disk_id(&*self.disk, root);
         let mut inner = self.inner.lock();
         inner.missing.remove(root);
-        let earlier = inner.records.iter().find(|it| it.root == root).map(|it| it.disk);
+        let earlier = inner.records.iter().find(|record| record.root == root).map(|record| record.disk);
         let id = id.or(earlier);
         let mut records = inner.records.clone();
-        records.retain(|it| it.root != root && Some(it.disk) != id);
+        records.retain(|record| record.root != root && Some(record.disk) != id);
         if state != DiskState::ReadWrite {
             // A failed disk's id may be unreadable; no disk has the zero id.
             let disk = id.unwrap_or(ClusterId::from_bytes([0; 16]));
@@ -254,9 +255,10 @@ impl DiskSet {
 }
 
 fn encode(records: &[DiskRecord]) -> String {
-    let word = |state| STATE_NAMES.iter().find(|(it, _)| *it == state).map_or("", |(_, word)| word);
-    let line = |it: &DiskRecord| format!("{} {} {}\n", it.disk, word(it.state), it.root.display());
-    records.iter().fold(format!("{FIRST_LINE}\n"), |text, it| text + &line(it))
+    let word = |state| STATE_NAMES.iter().find(|(known, _)| *known == state).map_or("", |(_, word)| word);
+    let line =
+        |record: &DiskRecord| format!("{} {} {}\n", record.disk, word(record.state), record.root.display());
+    records.iter().fold(format!("{FIRST_LINE}\n"), |text, record| text + &line(record))
 }
 
 fn decode(text: &str) -> Option<Vec<DiskRecord>> {
@@ -266,7 +268,7 @@ fn decode(text: &str) -> Option<Vec<DiskRecord>> {
         let mut fields = line.splitn(3, ' ');
         let disk = ClusterId::parse(fields.next()?)?;
         let word = fields.next()?;
-        let (state, _) = STATE_NAMES.iter().find(|(_, it)| *it == word)?;
+        let (state, _) = STATE_NAMES.iter().find(|(_, name)| *name == word)?;
         Some(DiskRecord { disk, state: *state, root: fields.next()?.into() })
     };
     lines.map(records).collect()

@@ -62,12 +62,12 @@ fn read_mapped<T>(
     compiler_fence(SeqCst);
     // Past the end of a file, the rest of its last page reads as zeros without a fault.
     let size = u64::try_from(rustix::fs::fstat(file).ok()?.st_size).ok()?;
-    (size >= offset + length as u64 && !HAS_FAULTED.with(|it| it.load(SeqCst))).then_some(result)
+    (size >= offset + length as u64 && !HAS_FAULTED.with(|faulted| faulted.load(SeqCst))).then_some(result)
 }
 
 impl Mapping {
     fn of(file: BorrowedFd<'_>, offset: u64, length: usize) -> Option<Self> {
-        if !*IS_GUARDED || LENGTH.with(|it| it.load(SeqCst)) > 0 {
+        if !*IS_GUARDED || LENGTH.with(|guarded_length| guarded_length.load(SeqCst)) > 0 {
             return None;
         }
         let flags = libc::MAP_SHARED | libc::MAP_POPULATE;
@@ -79,16 +79,16 @@ impl Mapping {
         if start == libc::MAP_FAILED {
             return None;
         }
-        HAS_FAULTED.with(|it| it.store(false, SeqCst));
-        START.with(|it| it.store(start.addr(), SeqCst));
-        LENGTH.with(|it| it.store(length, SeqCst));
+        HAS_FAULTED.with(|faulted| faulted.store(false, SeqCst));
+        START.with(|guarded_start| guarded_start.store(start.addr(), SeqCst));
+        LENGTH.with(|guarded_length| guarded_length.store(length, SeqCst));
         Some(Self { start, length })
     }
 }
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        LENGTH.with(|it| it.store(0, SeqCst));
+        LENGTH.with(|guarded_length| guarded_length.store(0, SeqCst));
         // SAFETY: `of` has mapped these pages, and nothing refers to them any more.
         unsafe { libc::munmap(self.start, self.length) };
     }
@@ -105,8 +105,8 @@ fn install_handler() -> bool {
 
 /// Records a fault in this thread's mapping. Any other fault terminates the process, as it would without a handler.
 extern "C" fn on_bus_error(signal: c_int, info: &libc::siginfo_t, _context: *mut c_void) {
-    let start = START.with(|it| it.load(SeqCst));
-    let length = LENGTH.with(|it| it.load(SeqCst));
+    let start = START.with(|guarded_start| guarded_start.load(SeqCst));
+    let length = LENGTH.with(|guarded_length| guarded_length.load(SeqCst));
     // SAFETY: the kernel fills in the address for `SIGBUS` (`sigaction(2)`).
     let at = unsafe { info.si_addr() };
     if at.addr().wrapping_sub(start) < length {
@@ -115,7 +115,7 @@ extern "C" fn on_bus_error(signal: c_int, info: &libc::siginfo_t, _context: *mut
         if unsafe { libc::mmap(at.with_addr(start), length, libc::PROT_READ, flags, -1, 0) }
             != libc::MAP_FAILED
         {
-            return HAS_FAULTED.with(|it| it.store(true, SeqCst));
+            return HAS_FAULTED.with(|faulted| faulted.store(true, SeqCst));
         }
     }
     if signal_hook::low_level::emulate_default_handler(signal).is_err() {

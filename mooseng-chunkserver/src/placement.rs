@@ -159,7 +159,7 @@ mod tests {
             let mut disks: Vec<_> = disks.into_iter().enumerate()
                 .map(|(disk, (chunks, share))| space(disk, chunks * CHUNK_SIZE / 100 * share, chunks * CHUNK_SIZE)).collect();
             let bytes = bytes.max(CHUNK_SIZE / 8);
-            let imbalance = |disks: &[Space]| -> f64 { disks.iter().map(|it| (it.used_bytes as f64).powi(2) / it.total_bytes as f64).sum() };
+            let imbalance = |disks: &[Space]| -> f64 { disks.iter().map(|disk| (disk.used_bytes as f64).powi(2) / disk.total_bytes as f64).sum() };
             let mut rounds = 0;
             while let Some(Surplus { disk, copies }) = surplus(&disks, percent) {
                 let to = choose_target(disk, &disks).unwrap();

@@ -22,7 +22,7 @@ pub(crate) fn find(database: &str, key: &str) -> Option<Vec<String>> {
         Err(_) => std::fs::read_to_string(format!("/etc/{database}")).ok()?,
     };
     let mut entries = text.lines().map(|line| line.split(':').map(str::to_owned).collect::<Vec<_>>());
-    entries.find(|it| it.len() > 2 && (it[0].eq_ignore_ascii_case(key) || it[2] == key))
+    entries.find(|entry| entry.len() > 2 && (entry[0].eq_ignore_ascii_case(key) || entry[2] == key))
 }
 
 impl System {

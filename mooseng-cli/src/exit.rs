@@ -89,7 +89,8 @@ pub(crate) fn parse<T: clap::FromArgMatches>(
     let wants_json = args.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     WANTS_JSON.store(wants_json, Ordering::Relaxed);
     let matches = command.try_get_matches_from_mut(&args);
-    let parsed = matches.and_then(|it| T::from_arg_matches(&it).map_err(|error| error.format(&mut command)));
+    let parsed =
+        matches.and_then(|matches| T::from_arg_matches(&matches).map_err(|error| error.format(&mut command)));
     parsed.map_err(|error| {
         let whole = error.to_string();
         let has_lines = args.iter().any(|word| word.as_encoded_bytes().contains(&b'\n'));

@@ -31,7 +31,7 @@ Counts, sizes and periods take units and words: 5M, 10GiB, 90s, '2 days', daily.
 pub(crate) fn lay_out(mooseng: Command) -> Command {
     let header = *mooseng.get_styles().get_header();
     let names: Vec<String> =
-        globals(&mooseng).filter_map(Arg::get_long).map(|it| format!("--{it}")).collect();
+        globals(&mooseng).filter_map(Arg::get_long).map(|long| format!("--{long}")).collect();
     let pointer = format!("{header}Global options:{header:#}\n  {}; see `mooseng --help`", names.join(", "));
     let overview = overview(&mooseng, header);
     mooseng
@@ -64,7 +64,7 @@ fn section(title: &str, header: Style, lines: impl Iterator<Item = String>) -> O
 fn overview(mooseng: &Command, header: Style) -> String {
     let literal = mooseng.get_styles().get_literal();
     let row = |name: &str, width: usize, text: &str| format!("  {literal}{name:width$}{literal:#}  {text}");
-    let width = mooseng.get_subcommands().map(|it| it.get_name().len()).max().unwrap_or(0);
+    let width = mooseng.get_subcommands().map(|subcommand| subcommand.get_name().len()).max().unwrap_or(0);
     let command =
         |name: &&str| Some(row(name, width, &mooseng.find_subcommand(name)?.get_about()?.to_string()));
     let groups = GROUPS.iter().map(|(title, names)| section(title, header, names.iter().filter_map(command)));
@@ -83,7 +83,8 @@ fn overview(mooseng: &Command, header: Style) -> String {
 
 /// Returns an option with its value, and its description.
 fn describe(option: &Arg) -> (String, String) {
-    let choices: Vec<String> = option.get_possible_values().iter().map(|it| it.get_name().into()).collect();
+    let choices: Vec<String> =
+        option.get_possible_values().iter().map(|value| value.get_name().into()).collect();
     let value = match option.get_value_names() {
         Some([name, ..]) if choices.is_empty() => name.to_string(),
         _ => choices.join("|"),
@@ -107,8 +108,11 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group() {
         let mooseng = Cli::command();
-        let mut commands: Vec<&str> =
-            mooseng.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name).collect();
+        let mut commands: Vec<&str> = mooseng
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set())
+            .map(Command::get_name)
+            .collect();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         commands.sort_unstable();
         grouped.sort_unstable();

@@ -244,7 +244,7 @@ impl State {
     fn has_files_at_risk(&self) -> bool {
         let chunks = self.sources.status().and_then(|status| status.overview.chunks.as_ref());
         chunks.is_some_and(|chunks| {
-            files::CONDITIONS.iter().any(|it| chunks.count(admin::condition_name(*it)) > 0)
+            files::CONDITIONS.iter().any(|condition| chunks.count(admin::condition_name(*condition)) > 0)
         })
     }
 
@@ -259,7 +259,7 @@ impl State {
                 let sessions = sessions.as_ref().and_then(|sessions| sessions.as_ref().ok());
                 sampler.record_clients(
                     now,
-                    sessions.map(|all| all.iter().map(|it| (it.id, it.traffic)).collect()),
+                    sessions.map(|all| all.iter().map(|session| (session.id, session.traffic)).collect()),
                 );
                 sampler.record_backlog(now, overview.chunks.as_ref().map(|chunks| chunks.todo));
             }

@@ -215,7 +215,7 @@ fn wait<T>(
 /// Says how safe the data of a cluster with a leader is, and why. Of the `total` chunks, the newest are not counted yet.
 fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option<&str>) -> (Safety, String) {
     let with_goal = |is_meant: fn(u32) -> bool| -> u64 {
-        chunks.matrix.iter().filter(|it| is_meant(it.wanted)).map(|it| it.chunks).sum()
+        chunks.matrix.iter().filter(|count| is_meant(count.wanted)).map(|count| count.chunks).sum()
     };
     let counted = with_goal(|_| true);
     let single = with_goal(|wanted| wanted == 1);
@@ -265,7 +265,7 @@ fn activity(
             add("repair", repair::describe(chunks.todo, repair_left_s));
         }
         // A cell without a leader also leaves the totals incomplete.
-        if !chunks.complete && cells.iter().all(|it| it.state != "no-leader") {
+        if !chunks.complete && cells.iter().all(|cell| cell.state != "no-leader") {
             add("counting", "the leader is checking every chunk's copies".to_owned());
         }
     }

@@ -399,7 +399,8 @@ fn announce(
         output::line(&format!("  web view with paths {}", web.link));
     }
     s3.iter().for_each(|url| output::line(&format!("  S3 gateway {url}")));
-    let examples = layout.regions.as_ref().map(|it| examples::describe(masters, it)).unwrap_or_default();
+    let examples =
+        layout.regions.as_ref().map(|regions| examples::describe(masters, regions)).unwrap_or_default();
     if !examples.is_empty() {
         output::line("example directories in every mount (all others are stretched over the regions):");
         examples.iter().for_each(|line| output::line(&format!("  {line}")));

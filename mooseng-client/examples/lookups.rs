@@ -62,7 +62,8 @@ fn main() -> anyhow::Result<()> {
         None => Query::Attributes,
     };
     let [key, masters, callers, first, count, seconds] = arguments.as_slice() else { anyhow::bail!(USAGE) };
-    let [callers, first, count, seconds] = [callers, first, count, seconds].map(|it| it.parse::<u64>());
+    let [callers, first, count, seconds] =
+        [callers, first, count, seconds].map(|argument| argument.parse::<u64>());
     let first = first.context(USAGE)?;
     let count = count.context(USAGE)?.max(1);
     let mut hello = pb::Hello::new(pb::Role::Client, "lookups", None, SUPPORTED);

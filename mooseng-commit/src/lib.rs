@@ -33,7 +33,7 @@ fn commit(package: &Path) -> Option<String> {
 }
 
 fn abbreviate(hash: &str) -> Option<String> {
-    hash.get(..DIGITS).filter(|start| start.bytes().all(|it| it.is_ascii_hexdigit())).map(str::to_owned)
+    hash.get(..DIGITS).filter(|start| start.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
 }
 
 /// Returns the files of which one changes when `HEAD` moves.
@@ -71,7 +71,7 @@ mod tests {
         run("init");
         let [first, second] = [(); 2].map(|()| {
             run("-c user.name=a -c user.email=a@b commit --allow-empty --no-gpg-sign -m a");
-            let watched: Vec<_> = head_files(&package).iter().map(|it| fs::read(it).unwrap()).collect();
+            let watched: Vec<_> = head_files(&package).iter().map(|file| fs::read(file).unwrap()).collect();
             (commit(&package).unwrap(), watched)
         });
         assert!(first.0 != second.0 && first.1 != second.1);

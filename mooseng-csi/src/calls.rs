@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn calls_are_exclusive_and_bounded() {
         let calls = Calls::default();
-        let code = |object: &str| calls.begin(object.into()).err().map(|it| it.code());
-        let running: Vec<_> = (0..CALLS_MAX).map(|it| calls.begin(it.to_string()).unwrap()).collect();
+        let code = |object: &str| calls.begin(object.into()).err().map(|error| error.code());
+        let running: Vec<_> = (0..CALLS_MAX).map(|number| calls.begin(number.to_string()).unwrap()).collect();
         assert_eq!([code("0"), code("other")], [Some(Code::Aborted), Some(Code::Unavailable)]);
         drop(running);
         assert_eq!(code("0"), None);

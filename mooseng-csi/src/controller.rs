@@ -32,8 +32,8 @@ impl Controller {
     }
 }
 
-fn source(it: &wire::ContentSource) -> Result<Source, Status> {
-    match (&it.snapshot, &it.volume) {
+fn source(content_source: &wire::ContentSource) -> Result<Source, Status> {
+    match (&content_source.snapshot, &content_source.volume) {
         (Some(snapshot), None) => snapshot_id(&snapshot.snapshot_id)?
             .map(Source::Snapshot)
             .ok_or_else(|| Status::not_found("no snapshot has this id")),
@@ -62,29 +62,32 @@ impl wire::controller_server::Controller for Controller {
         Ok(Response::new(wire::ServiceCapabilities::of(calls)))
     }
 
-    async fn create_volume(&self, it: Request<wire::CreateVolumeRequest>) -> Reply<wire::CreateVolumeReply> {
-        let it = it.into_inner();
-        let label = Label::of(&it.name)?;
-        request::require_some(&it.volume_capabilities)?;
-        request::check_all(&it.volume_capabilities)?;
-        request::refuse_unknown(&it.mutable_parameters, "a volume has no mutable parameters")?;
+    async fn create_volume(
+        &self,
+        volume_request: Request<wire::CreateVolumeRequest>,
+    ) -> Reply<wire::CreateVolumeReply> {
+        let request = volume_request.into_inner();
+        let label = Label::of(&request.name)?;
+        request::require_some(&request.volume_capabilities)?;
+        request::check_all(&request.volume_capabilities)?;
+        request::refuse_unknown(&request.mutable_parameters, "a volume has no mutable parameters")?;
         let new = NewVolume {
-            capacity: Capacity::of(it.capacity_range.unwrap_or_default())?,
-            class: request::class(it.parameters)?,
-            source: it.volume_content_source.as_ref().map(source).transpose()?,
+            capacity: Capacity::of(request.capacity_range.unwrap_or_default())?,
+            class: request::class(request.parameters)?,
+            source: request.volume_content_source.as_ref().map(source).transpose()?,
         };
         self.run(format!("volume {label}"), move |store| {
             let (id, bytes) = store.create_volume(label, &new)?;
             let volume_id = id.to_string();
-            let content_source = it.volume_content_source;
+            let content_source = request.volume_content_source;
             let volume = wire::Volume { capacity_bytes: signed(bytes), volume_id, content_source };
             Ok(wire::CreateVolumeReply { volume: Some(volume) })
         })
         .await
     }
 
-    async fn delete_volume(&self, it: Request<wire::DeleteVolumeRequest>) -> Reply<Empty> {
-        let id = match Volume::parse(&it.get_ref().volume_id)? {
+    async fn delete_volume(&self, request: Request<wire::DeleteVolumeRequest>) -> Reply<Empty> {
+        let id = match Volume::parse(&request.get_ref().volume_id)? {
             Volume::Unknown => return Ok(Response::new(Empty {})),
             volume => volume.dynamic()?,
         };
@@ -96,9 +99,9 @@ impl wire::controller_server::Controller for Controller {
 
     async fn validate_volume_capabilities(
         &self,
-        it: Request<wire::ValidateRequest>,
+        request: Request<wire::ValidateRequest>,
     ) -> Reply<wire::ValidateReply> {
-        let wire::ValidateRequest { volume_id, volume_capabilities } = it.into_inner();
+        let wire::ValidateRequest { volume_id, volume_capabilities } = request.into_inner();
         request::require_some(&volume_capabilities)?;
         let path = Volume::parse(&volume_id)?.data()?;
         self.run(format!("the check of {path:?}"), move |store| {
@@ -114,9 +117,12 @@ impl wire::controller_server::Controller for Controller {
         .await
     }
 
-    async fn controller_expand_volume(&self, it: Request<wire::ExpandRequest>) -> Reply<wire::ExpandReply> {
-        let wire::ExpandRequest { volume_id, capacity_range } = it.into_inner();
-        let range = capacity_range.filter(|it| *it != wire::CapacityRange::default());
+    async fn controller_expand_volume(
+        &self,
+        request: Request<wire::ExpandRequest>,
+    ) -> Reply<wire::ExpandReply> {
+        let wire::ExpandRequest { volume_id, capacity_range } = request.into_inner();
+        let range = capacity_range.filter(|range| *range != wire::CapacityRange::default());
         let capacity = Capacity::of(range.ok_or_else(|| Status::invalid_argument("the size is missing"))?)?;
         let id = Volume::parse(&volume_id)?.dynamic()?;
         self.run(format!("volume {}", id.label), move |store| {
@@ -127,9 +133,9 @@ impl wire::controller_server::Controller for Controller {
 
     async fn create_snapshot(
         &self,
-        it: Request<wire::CreateSnapshotRequest>,
+        request: Request<wire::CreateSnapshotRequest>,
     ) -> Reply<wire::CreateSnapshotReply> {
-        let wire::CreateSnapshotRequest { source_volume_id, name, parameters } = it.into_inner();
+        let wire::CreateSnapshotRequest { source_volume_id, name, parameters } = request.into_inner();
         let label = Label::of(&name)?;
         request::refuse_unknown(&parameters, "a snapshot has none")?;
         let volume = Volume::parse(&source_volume_id)?.dynamic()?;
@@ -148,8 +154,10 @@ impl wire::controller_server::Controller for Controller {
         .await
     }
 
-    async fn delete_snapshot(&self, it: Request<wire::DeleteSnapshotRequest>) -> Reply<Empty> {
-        let Some(id) = snapshot_id(&it.get_ref().snapshot_id)? else { return Ok(Response::new(Empty {})) };
+    async fn delete_snapshot(&self, request: Request<wire::DeleteSnapshotRequest>) -> Reply<Empty> {
+        let Some(id) = snapshot_id(&request.get_ref().snapshot_id)? else {
+            return Ok(Response::new(Empty {}));
+        };
         let object = format!("snapshot {}", id.own.label);
         self.run(object, move |store| store.delete_snapshot(&id).map(|()| Empty {}).map_err(again_if_missing))
             .await

@@ -78,7 +78,7 @@ impl Driver {
     /// Stops at once. The callers repeat the calls that were in progress.
     pub fn stop(self) {
         self.runtime.shutdown_background();
-        self.connection.inspect(|it| it.close());
+        self.connection.inspect(|connection| connection.close());
     }
 
     fn start_controller(&mut self, config: &Arc<Config>) -> Result<Controller> {

@@ -27,7 +27,7 @@ pub(crate) struct Label(String);
 
 impl Label {
     pub(crate) fn of(name: &str) -> Result<Self, Status> {
-        let is_banned = |it: char| it.is_control() && !matches!(it, '\t' | '\n' | '\r');
+        let is_banned = |character: char| character.is_control() && !matches!(character, '\t' | '\n' | '\r');
         if name.is_empty() || name.len() > NAME_MAX || name.contains(is_banned) {
             return Err(Status::invalid_argument(format!(
                 "a name has 1 to {NAME_MAX} bytes, and no control characters"
@@ -40,7 +40,7 @@ impl Label {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let is_plain = text.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'-' | b'_'));
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
         (is_plain && (1..=LABEL_MAX).contains(&text.len())).then(|| Self(text.to_owned()))
     }
 }

@@ -29,7 +29,7 @@ impl Node {
 }
 
 fn target(text: String) -> Result<PathBuf, Status> {
-    let path = Some(PathBuf::from(text)).filter(|it| it.is_absolute() && it.file_name().is_some());
+    let path = Some(PathBuf::from(text)).filter(|path| path.is_absolute() && path.file_name().is_some());
     path.ok_or_else(|| Status::invalid_argument("the target is missing, or no absolute path"))
 }
 
@@ -43,8 +43,9 @@ impl wire::node_server::Node for Node {
         Ok(Response::new(wire::NodeInfo { node_id: self.config.node_id.clone() }))
     }
 
-    async fn node_publish_volume(&self, it: Request<wire::PublishRequest>) -> Reply<Empty> {
-        let wire::PublishRequest { volume_id, target_path, volume_capability, readonly } = it.into_inner();
+    async fn node_publish_volume(&self, request: Request<wire::PublishRequest>) -> Reply<Empty> {
+        let wire::PublishRequest { volume_id, target_path, volume_capability, readonly } =
+            request.into_inner();
         let volume = Volume::parse(&volume_id)?;
         let target = target(target_path)?;
         let capability = volume_capability
@@ -59,8 +60,8 @@ impl wire::node_server::Node for Node {
             .await
     }
 
-    async fn node_unpublish_volume(&self, it: Request<wire::UnpublishRequest>) -> Reply<Empty> {
-        let wire::UnpublishRequest { volume_id, target_path } = it.into_inner();
+    async fn node_unpublish_volume(&self, request: Request<wire::UnpublishRequest>) -> Reply<Empty> {
+        let wire::UnpublishRequest { volume_id, target_path } = request.into_inner();
         if volume_id.is_empty() {
             return Err(Status::invalid_argument("the volume's id is missing"));
         }
@@ -68,8 +69,8 @@ impl wire::node_server::Node for Node {
         self.changes.run(format!("{target:?}"), move || bind::unpublish(&target).map(|()| Empty {})).await
     }
 
-    async fn node_get_volume_stats(&self, it: Request<wire::StatsRequest>) -> Reply<wire::StatsReply> {
-        let wire::StatsRequest { volume_id, volume_path } = it.into_inner();
+    async fn node_get_volume_stats(&self, request: Request<wire::StatsRequest>) -> Reply<wire::StatsReply> {
+        let wire::StatsRequest { volume_id, volume_path } = request.into_inner();
         if volume_path.is_empty() {
             return Err(Status::invalid_argument("the volume's path is missing"));
         }

@@ -23,9 +23,9 @@ pub(crate) struct Capacity {
 
 impl Capacity {
     pub(crate) fn of(range: wire::CapacityRange) -> Result<Self, Status> {
-        let bytes = |it| u64::try_from(it).map_err(|_| Status::invalid_argument("a size is negative"));
+        let bytes = |count| u64::try_from(count).map_err(|_| Status::invalid_argument("a size is negative"));
         let least = bytes(range.required_bytes)?;
-        let limit = Some(bytes(range.limit_bytes)?).filter(|it| *it > 0);
+        let limit = Some(bytes(range.limit_bytes)?).filter(|limit| *limit > 0);
         let wanted = if least > 0 { least } else { limit.unwrap_or(DEFAULT_BYTES) };
         let most = limit.unwrap_or(u64::MAX);
         if least > most {
@@ -57,7 +57,7 @@ impl Restrictions {
             Mode::SingleNodeWriter | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter => false,
         };
         let mut found = Self { read_only, no_exec: false };
-        for flag in mount.mount_flags.iter().flat_map(|it| it.split(',')).map(str::trim) {
+        for flag in mount.mount_flags.iter().flat_map(|mount_flag| mount_flag.split(',')).map(str::trim) {
             match flag.to_ascii_lowercase().as_str() {
                 "ro" => found.read_only = true,
                 "noexec" => found.no_exec = true,
@@ -82,14 +82,15 @@ pub(crate) fn require_some(capabilities: &[wire::VolumeCapability]) -> Result<()
 }
 
 pub(crate) fn check_all(capabilities: &[wire::VolumeCapability]) -> Result<(), Status> {
-    capabilities.iter().try_for_each(|it| Restrictions::of(it).map(drop))
+    capabilities.iter().try_for_each(|capability| Restrictions::of(capability).map(drop))
 }
 
 /// Returns the storage class that a volume's parameters name.
 pub(crate) fn class(mut parameters: BTreeMap<String, String>) -> Result<Option<String>, Status> {
-    let class = parameters.remove(CLASS).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+    let class =
+        parameters.remove(CLASS).map(|class| class.trim().to_owned()).filter(|class| !class.is_empty());
     refuse_unknown(&parameters, "the only one is class")?;
-    let is_name = |it: &str| it.len() <= 255 && it.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_name = |name: &str| name.len() <= 255 && name.bytes().all(|byte| byte.is_ascii_graphic());
     if class.as_deref().is_none_or(is_name) {
         Ok(class)
     } else {
@@ -111,7 +112,9 @@ mod tests {
     #[test]
     fn size_is_the_required_one_or_else_the_limit() {
         let wanted = |required_bytes, limit_bytes| {
-            Capacity::of(wire::CapacityRange { required_bytes, limit_bytes }).ok().map(|it| it.wanted)
+            Capacity::of(wire::CapacityRange { required_bytes, limit_bytes })
+                .ok()
+                .map(|capacity| capacity.wanted)
         };
         assert_eq!([wanted(5, 9), wanted(0, 9), wanted(0, 0)], [5, 9, DEFAULT_BYTES].map(Some));
         assert_eq!([wanted(9, 5), wanted(-1, 0), wanted(0, -1)], [None; 3]);
@@ -123,7 +126,7 @@ mod tests {
             let mount = Some(wire::MountVolume { mount_flags: vec![flags.into()], ..Default::default() });
             let access_mode = Some(wire::AccessMode { mode: mode.into() });
             let found = Restrictions::of(&wire::VolumeCapability { block: None, mount, access_mode });
-            found.ok().map(|it| (it.read_only, it.no_exec))
+            found.ok().map(|restrictions| (restrictions.read_only, restrictions.no_exec))
         };
         assert_eq!(of(Mode::MultiNodeReaderOnly, "rw"), Some((true, false)));
         assert_eq!(of(Mode::MultiNodeMultiWriter, "nodev"), Some((false, false)));

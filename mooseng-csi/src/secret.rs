@@ -47,7 +47,9 @@ pub(crate) fn masters(config: &Config) -> Result<Vec<String>> {
     let path = config.secret.join(MASTERS);
     let read = || {
         let text = mooseng_env::text::read(&path, MASTERS_BYTES_MAX)?;
-        let words = text.split(|it: char| it == ',' || it.is_whitespace()).filter(|it| !it.is_empty());
+        let words = text
+            .split(|character: char| character == ',' || character.is_whitespace())
+            .filter(|address| !address.is_empty());
         let words: Vec<String> = words.map(Into::into).collect();
         ensure!(!words.is_empty(), "it names no master");
         Ok(parse_list(&words, MASTER_PORT)?)
@@ -106,9 +108,9 @@ impl Certificate {
             "{} is not the {role} certificate of an export: {REMEDY}",
             path.display()
         );
-        let export = |it: &Identity| (it.subject.cluster, it.subject.export);
+        let export = |identity: &Identity| (identity.subject.cluster, identity.subject.export);
         let old = load(&copy).ok().map(|(_, old)| old);
-        if [Some(&new), old.as_ref()].into_iter().flatten().all(|it| it.is_expired(tls::now())) {
+        if [Some(&new), old.as_ref()].into_iter().flatten().all(|identity| identity.is_expired(tls::now())) {
             bail!("{} has expired: {REMEDY}", path.display());
         }
         match old {

@@ -43,14 +43,17 @@ pub fn run_mount(config: &Config, options: &[String]) -> Result<Infallible> {
     fs::create_dir(config.mount_point()).ok();
     allow_programs(&config.state)?;
     // The image of this pod may be older than the driver's, and too old for the cluster.
-    let runs =
-        Command::new(&program).arg("--version").stdout(Stdio::null()).status().is_ok_and(|it| it.success());
+    let runs = Command::new(&program)
+        .arg("--version")
+        .stdout(Stdio::null())
+        .status()
+        .is_ok_and(|status| status.success());
     if !runs {
         install(config, "mount")?;
     }
     let mut mount = Command::new(&program);
     mount.args(["daemon", "mount", "--config"]).arg(file).arg(AWAIT_PODS);
-    mount.args(options.iter().map(|it| format!("--options={it}"))).arg(config.mount_point());
+    mount.args(options.iter().map(|option| format!("--options={option}"))).arg(config.mount_point());
     Err(mount.exec()).with_context(|| format!("run {}", program.display()))
 }
 

@@ -77,7 +77,7 @@ impl Connection {
 
     /// Ends the session, so that its leases do not delay the next controller.
     pub(crate) fn close(&self) {
-        if let Some(fs) = self.fs.try_lock().and_then(|mut it| it.take()) {
+        if let Some(fs) = self.fs.try_lock().and_then(|mut guard| guard.take()) {
             fs.with_timeout(Duration::from_secs(2)).close().ok();
         }
     }
@@ -119,7 +119,7 @@ impl Store {
     fn find(&self, path: &str) -> Result<Option<InodeId>, Status> {
         let found = unless(&[ErrorKind::NotFound], self.fs.metadata(path))
             .during(format_args!("look up {path:?}"))?;
-        Ok(found.filter(|it| it.is_dir()).map(|it| it.inode))
+        Ok(found.filter(|metadata| metadata.is_dir()).map(|metadata| metadata.inode))
     }
 
     /// Creates a directory unless it exists.

@@ -42,8 +42,8 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let limits =
-            ["0::/a/b\n", "3:cpu:/a\n2:memory:/c\n0::/\n", "0::/\n"].map(|it| lowest_limit(root.path(), it));
+        let limits = ["0::/a/b\n", "3:cpu:/a\n2:memory:/c\n0::/\n", "0::/\n"]
+            .map(|cgroups| lowest_limit(root.path(), cgroups));
         assert_eq!(limits, [Some(700), Some(500), None]);
     }
 }

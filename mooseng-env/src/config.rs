@@ -169,7 +169,8 @@ pub fn show(config: &impl Serialize) -> String {
     };
     let mut text = String::new();
     for (key, value) in &table {
-        let number = value.as_integer().and_then(|number| u64::try_from(number).ok()).filter(|it| *it > 0);
+        let number =
+            value.as_integer().and_then(|number| u64::try_from(number).ok()).filter(|number| *number > 0);
         let quantity = number.zip(Unit::of(key)).and_then(|(number, (_, unit))| unit.show(number));
         let comment = quantity.map_or_else(String::new, |quantity| format!("  # {quantity}"));
         // Writing to a string cannot fail.

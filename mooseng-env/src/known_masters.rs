@@ -39,7 +39,7 @@ impl KnownMasters {
     pub fn update(&self, disk: &dyn Disk, configured: &[String], current: &[String]) -> io::Result<()> {
         let stored = self.read(disk);
         let current = usable(current.iter().map(String::as_str));
-        let is_needless = stored.is_empty() && current.iter().all(|it| configured.contains(it));
+        let is_needless = stored.is_empty() && current.iter().all(|master| configured.contains(master));
         if is_needless || current.is_empty() || current == stored {
             return Ok(());
         }
@@ -75,7 +75,9 @@ pub fn extend(masters: &mut Vec<String>, mut remembered: Vec<String>) -> bool {
 }
 
 fn usable<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let is_usable = |line: &&str| Address::parse(line, 0).is_ok_and(|it| it.port() > 0 && !it.is_wildcard());
+    let is_usable = |line: &&str| {
+        Address::parse(line, 0).is_ok_and(|address| address.port() > 0 && !address.is_wildcard())
+    };
     let mut addresses: Vec<String> = lines.filter(is_usable).take(MASTERS_MAX).map(str::to_owned).collect();
     addresses.sort();
     addresses.dedup();
@@ -90,7 +92,7 @@ mod tests {
     fn file_begins_with_an_unconfigured_master_and_then_follows() {
         let dir = tempfile::tempdir().unwrap();
         let file = KnownMasters::in_data(dir.path());
-        let [a, b] = ["a:1", "b:1"].map(|it| vec![it.to_owned()]);
+        let [a, b] = ["a:1", "b:1"].map(|master| vec![master.to_owned()]);
         for (current, stored) in [(&a, &vec![]), (&b, &b), (&vec![], &b), (&a, &a)] {
             file.update(&FsDisk, &a, current).unwrap();
             assert_eq!(file.read(&FsDisk), *stored);

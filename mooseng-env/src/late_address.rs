@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn only_an_unusable_address_is_waited_for() {
-        let wait_for = |first: &'static str| wait(first, |it| it, || Ok::<_, ()>("127.0.0.1:2"));
+        let wait_for = |first: &'static str| wait(first, |address| address, || Ok::<_, ()>("127.0.0.1:2"));
         assert_eq!(wait_for("127.0.0.1:1"), "127.0.0.1:1");
         assert_eq!(wait_for("unresolvable"), "127.0.0.1:2");
     }

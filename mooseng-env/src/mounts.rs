@@ -91,7 +91,7 @@ mod tests {
     fn own_file_system_is_recognized() {
         let mounts = Mounts::new(&[entry("/bay", "fuse.mooseng"), entry("/bay/1", "xfs")], b"");
         assert_eq!(
-            ["/bay/x", "/bay/1/x", "/x"].map(|it| mounts.is_mooseng(Path::new(it))),
+            ["/bay/x", "/bay/1/x", "/x"].map(|path| mounts.is_mooseng(Path::new(path))),
             [true, false, false]
         );
     }

@@ -109,8 +109,10 @@ pub fn wait_for_shutdown(signals: impl IntoIterator<Item = i32>) -> bool {
 /// Replaces the process if it has shut down for a restart, and received no stop request meanwhile.
 pub fn finish() -> io::Result<()> {
     match PROCESS.get() {
-        Some(it) if it.restarting.load(Ordering::SeqCst) && !it.terminated.load(Ordering::SeqCst) => {
-            Err(it.command().exec())
+        Some(process)
+            if process.restarting.load(Ordering::SeqCst) && !process.terminated.load(Ordering::SeqCst) =>
+        {
+            Err(process.command().exec())
         }
         _ => Ok(()),
     }
@@ -141,8 +143,9 @@ pub fn immediately() -> ! {
 /// [`immediately`].
 #[doc(hidden)]
 pub fn pause_before_retry(pause: Duration) {
-    let is_ending =
-        |it: &Process| it.terminated.load(Ordering::SeqCst) || it.restarting.load(Ordering::SeqCst);
+    let is_ending = |process: &Process| {
+        process.terminated.load(Ordering::SeqCst) || process.restarting.load(Ordering::SeqCst)
+    };
     SystemClock::default().sleep(pause);
     if PROCESS.get().is_some_and(is_ending) {
         immediately();

@@ -178,7 +178,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for (mode, warns) in [(0o600, false), (0o640, false), (0o644, true)] {
             std::fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
-            assert_eq!(exposure(file.path()).is_some_and(|it| it.contains("chmod 600")), warns, "{mode:o}");
+            assert_eq!(
+                exposure(file.path()).is_some_and(|warning| warning.contains("chmod 600")),
+                warns,
+                "{mode:o}"
+            );
         }
     }
 

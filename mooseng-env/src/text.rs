@@ -36,11 +36,12 @@ pub fn encode_like(old: &[u8], text: &str) -> Vec<u8> {
     }
     // Comments in another character set get their bytes back.
     let comments = old.split(|byte| b"#\r\n".contains(byte));
-    let mut foreign: Vec<_> = comments.filter(|it| str::from_utf8(it).is_err()).collect();
-    let mut restore = |piece: &str| match foreign.iter().position(|it| String::from_utf8_lossy(it) == piece) {
-        Some(at) => foreign.remove(at).to_vec(),
-        None => piece.as_bytes().to_vec(),
-    };
+    let mut foreign: Vec<_> = comments.filter(|comment| str::from_utf8(comment).is_err()).collect();
+    let mut restore =
+        |piece: &str| match foreign.iter().position(|comment| String::from_utf8_lossy(comment) == piece) {
+            Some(at) => foreign.remove(at).to_vec(),
+            None => piece.as_bytes().to_vec(),
+        };
     let lines =
         text.split('\n').map(|line| line.split('#').map(&mut restore).collect::<Vec<_>>().join(&b'#'));
     [mark, &lines.collect::<Vec<_>>().join(end.as_bytes())].concat()

@@ -185,7 +185,7 @@ mod tests {
                 prop_assert_eq!(table.get(ChunkId::from_raw(raw)).collect::<Vec<_>>(), new.clone());
                 prop_assert_eq!(old, model.insert(raw, new).unwrap_or_default());
             }
-            let flat = |(raw, values): (&u64, &Vec<Value>)| values.iter().map(|it| (*raw, it[0])).collect::<Vec<_>>();
+            let flat = |(raw, values): (&u64, &Vec<Value>)| values.iter().map(|value| (*raw, value[0])).collect::<Vec<_>>();
             let listed = table.iter_from(ChunkId::from_raw(from)).map(|(chunk, it)| (chunk.raw(), it[0]));
             prop_assert_eq!(listed.collect::<Vec<_>>(), model.range(from..).flat_map(flat).collect::<Vec<_>>());
             prop_assert_eq!(table.len(), model.values().map(Vec::len).sum::<usize>());

@@ -225,7 +225,13 @@ mod tests {
         let part = |raw| Part::full_copy(ChunkId::from_raw(raw));
         let mut report = |full, last, has, lost| {
             registry.report(server, Report { full, last, copies: vec![(part(has), copy)], lost });
-            registry.get(server).unwrap().copies.keys().map(|it| it.chunk().raw()).collect::<Vec<_>>()
+            registry
+                .get(server)
+                .unwrap()
+                .copies
+                .keys()
+                .map(|replica| replica.chunk().raw())
+                .collect::<Vec<_>>()
         };
         assert_eq!([report(true, false, 1, vec![]), report(true, true, 2, vec![])], [vec![], vec![1, 2]]);
         assert_eq!(

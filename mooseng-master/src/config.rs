@@ -206,7 +206,10 @@ impl Config {
     pub(crate) fn announced_host(&self) -> String {
         let own = self.peers.iter().find(|peer| peer.id == u64::from(self.number));
         let address = own.and_then(|own| Address::parse(&own.address, 0).ok());
-        address.filter(|it| !it.is_wildcard()).map(|it| it.host().to_owned()).unwrap_or_default()
+        address
+            .filter(|address| !address.is_wildcard())
+            .map(|address| address.host().to_owned())
+            .unwrap_or_default()
     }
 
     /// Returns the core's configuration. `lost_group` means that this master belonged to a group whose state it has

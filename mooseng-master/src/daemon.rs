@@ -62,7 +62,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return fail(&error.into(), 2),
     };
     start_logging(config.json_logs);
-    let config = late_address::wait(config, |it| &it.listen, || Config::load(&args.config));
+    let config = late_address::wait(config, |config| &config.listen, || Config::load(&args.config));
     config.warn_of_addresses();
     let further = match FurtherAddresses::read(&args.config, &config.listen) {
         Ok(further) => further,

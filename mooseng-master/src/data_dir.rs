@@ -331,7 +331,9 @@ fn reset_directory(data: &Path) -> io::Result<()> {
 
 fn has_moved_aside(data: &Path) -> io::Result<bool> {
     let mut names = FsDisk.list(data)?.into_iter();
-    Ok(names.any(|path| path.file_name().and_then(|it| it.to_str()).is_some_and(|it| it.starts_with(ASIDE))))
+    Ok(names.any(|path| {
+        path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(ASIDE))
+    }))
 }
 
 /// Moves all files of this incarnation aside. Nothing is deleted.

@@ -142,7 +142,7 @@ fn read_plan(config: &Config, opened: &Opened, cell: CellId) -> anyhow::Result<P
             change_group(&mut group, entry)?;
         }
     }
-    let left_out = group.members.iter().filter(|it| it.voter && it.id != *id).cloned().collect();
+    let left_out = group.members.iter().filter(|member| member.voter && member.id != *id).cloned().collect();
     let mut unapplied = entries.iter().filter(|entry| entry.index > state.applied_index());
     let keeps_members =
         cell == CellId::ROOT && (!state.cell_map().is_empty() || unapplied.any(changes_cells));
@@ -221,8 +221,11 @@ fn write_new_group(
     };
     let (index, term) = plan.base();
     let mut membership = Membership { epoch: plan.next_epoch(), members: vec![member] };
-    for other in
-        plan.group.members.iter().filter(|it| plan.keeps_members && it.id.number() != plan.id.number())
+    for other in plan
+        .group
+        .members
+        .iter()
+        .filter(|member| plan.keeps_members && member.id.number() != plan.id.number())
     {
         membership.put(Member { voter: false, ..other.clone() });
     }

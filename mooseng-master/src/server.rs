@@ -255,7 +255,7 @@ impl Server {
             hot,
             data: config.data.clone(),
             maintenance: Maintenance::start(threads, config.data.clone())?,
-            storeless: damaged.iter().map(|it| it.cell).collect(),
+            storeless: damaged.iter().map(|damage| damage.cell).collect(),
             incoming: BTreeMap::new(),
             inbox,
             threads: Arc::clone(threads),

@@ -107,32 +107,32 @@ fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
         all_have,
         digest_index,
         digest,
-        differs: differs.map(|it| pb::DigestDiffers {
-            index: it.index,
-            yours: it.theirs,
-            ours: it.majority,
-            member: it.member.raw(),
+        differs: differs.map(|notice| pb::DigestDiffers {
+            index: notice.index,
+            yours: notice.theirs,
+            ours: notice.majority,
+            member: notice.member.raw(),
         }),
-        join: join.map(|it| pb::JoinRequest {
-            id: it.id.raw(),
-            name: it.name,
-            address: it.address,
-            lost_group: it.lost_group,
+        join: join.map(|join| pb::JoinRequest {
+            id: join.id.raw(),
+            name: join.name,
+            address: join.address,
+            lost_group: join.lost_group,
         }),
-        group: view.map(|it| pb::GroupView {
-            epoch: it.epoch,
-            index: it.index,
-            members: it.members.into_iter().map(member_to_wire).collect(),
+        group: view.map(|view| pb::GroupView {
+            epoch: view.epoch,
+            index: view.index,
+            members: view.members.into_iter().map(member_to_wire).collect(),
         }),
         epoch,
         cell: cell.raw().into(),
         cell_message,
         promise_ms: promise.map_or(0, |promise| u32::try_from(promise.as_millis()).unwrap_or(u32::MAX)),
         probe: probe.map(|probe| probe::to_wire(*probe)),
-        read_index: read_index.map(|it| pb::ReadIndex {
-            from: it.from.raw(),
-            number: it.number,
-            index: it.index,
+        read_index: read_index.map(|read| pb::ReadIndex {
+            from: read.from.raw(),
+            number: read.number,
+            index: read.index,
         }),
     }
 }
@@ -164,30 +164,30 @@ fn read_group(batch: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
         cell_message: batch.cell_message,
         promise: (batch.promise_ms > 0).then(|| Duration::from_millis(batch.promise_ms.into())),
         probe: batch.probe.map(probe::read).transpose()?.map(Box::new),
-        read_index: read_index.map(|it| ReadIndex {
-            from: MasterId::from_raw(it.from),
-            number: it.number,
-            index: it.index,
+        read_index: read_index.map(|read| ReadIndex {
+            from: MasterId::from_raw(read.from),
+            number: read.number,
+            index: read.index,
         }),
         messages: messages.into_iter().map(read_message).collect::<Result<_, _>>()?,
         all_have,
         digest: (digest_index != 0).then_some((digest_index, digest)),
-        differs: differs.map(|it| DivergenceNotice {
-            index: it.index,
-            theirs: it.yours,
-            majority: it.ours,
-            member: MasterId::from_raw(it.member),
+        differs: differs.map(|notice| DivergenceNotice {
+            index: notice.index,
+            theirs: notice.yours,
+            majority: notice.ours,
+            member: MasterId::from_raw(notice.member),
         }),
-        join: join.map(|it| Join {
-            id: MasterId::from_raw(it.id),
-            name: it.name,
-            address: it.address,
-            lost_group: it.lost_group,
+        join: join.map(|join| Join {
+            id: MasterId::from_raw(join.id),
+            name: join.name,
+            address: join.address,
+            lost_group: join.lost_group,
         }),
-        view: group.map(|it| View {
-            epoch: it.epoch,
-            index: it.index,
-            members: it.members.into_iter().map(member_from_wire).collect(),
+        view: group.map(|group| View {
+            epoch: group.epoch,
+            index: group.index,
+            members: group.members.into_iter().map(member_from_wire).collect(),
         }),
         epoch,
     })
@@ -226,11 +226,11 @@ pub fn message_to_wire(message: Message) -> pb::RaftMessage {
         context: message.context,
         priority: message.priority,
         request_snapshot: message.request_snapshot,
-        snapshot: message.snapshot.map(|it| pb::RaftSnapshot {
-            index: it.index,
-            term: it.term,
-            voters: it.voters,
-            learners: it.learners,
+        snapshot: message.snapshot.map(|snapshot| pb::RaftSnapshot {
+            index: snapshot.index,
+            term: snapshot.term,
+            voters: snapshot.voters,
+            learners: snapshot.learners,
         }),
     }
 }
@@ -252,11 +252,11 @@ pub fn read_message(message: pb::RaftMessage) -> Result<Message, BadMessage> {
         context: message.context,
         priority: message.priority,
         request_snapshot: message.request_snapshot,
-        snapshot: message.snapshot.map(|it| SnapshotMeta {
-            index: it.index,
-            term: it.term,
-            voters: it.voters,
-            learners: it.learners,
+        snapshot: message.snapshot.map(|snapshot| SnapshotMeta {
+            index: snapshot.index,
+            term: snapshot.term,
+            voters: snapshot.voters,
+            learners: snapshot.learners,
         }),
     })
 }
@@ -350,7 +350,7 @@ mod tests {
             assert!(frame.groups.iter().all(|group| group.epoch == 3));
         }
         let groups = frames.iter().flat_map(|frame| &frame.groups);
-        let order: Vec<u64> = groups.flat_map(|group| &group.messages).map(|it| it.index).collect();
+        let order: Vec<u64> = groups.flat_map(|group| &group.messages).map(|message| message.index).collect();
         assert!(order.iter().copied().eq(0..40));
     }
 

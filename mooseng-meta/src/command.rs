@@ -219,10 +219,11 @@ impl Command {
             Self::Attr(command) => command.is_refusable_growth(),
             Self::Lock(command) => command.change().is_some_and(|change| change.is_refusable_growth(t)),
             Self::Batch(batch) => {
-                let is_accepted =
-                    |it: &Self| it.is_delegated() || matches!(it, Self::Late(_) | Self::Content(_));
+                let is_accepted = |command: &Self| {
+                    command.is_delegated() || matches!(command, Self::Late(_) | Self::Content(_))
+                };
                 !batch.changes().iter().any(is_accepted)
-                    && batch.changes().iter().any(|it| it.is_refusable_growth(t))
+                    && batch.changes().iter().any(|change| change.is_refusable_growth(t))
             }
             Self::Content(_)
             | Self::Repair(_)

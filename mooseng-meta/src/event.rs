@@ -67,7 +67,8 @@ impl Event {
 impl EventRecord {
     /// Returns all texts of the record.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &String> {
-        let event = self.event.iter().flat_map(|it| [&it.kind, &it.subject, &it.message, &it.actor]);
-        event.chain(self.subject.iter().flat_map(|it| [&it.key, &it.state]))
+        let event =
+            self.event.iter().flat_map(|event| [&event.kind, &event.subject, &event.message, &event.actor]);
+        event.chain(self.subject.iter().flat_map(|subject| [&subject.key, &subject.state]))
     }
 }

@@ -147,9 +147,9 @@ impl Locks {
     /// Returns how much all sessions hold.
     #[must_use]
     pub fn total(&self) -> LockUsage {
-        self.usage.values().fold(LockUsage::default(), |sum, it| LockUsage {
-            locks: sum.locks + it.locks,
-            delegations: sum.delegations + it.delegations,
+        self.usage.values().fold(LockUsage::default(), |sum, usage| LockUsage {
+            locks: sum.locks + usage.locks,
+            delegations: sum.delegations + usage.delegations,
         })
     }
 

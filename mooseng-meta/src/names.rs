@@ -115,7 +115,7 @@ pub(crate) fn directories_above(
                     .rows
                     .trees
                     .portal_at(directory)
-                    .is_some_and(|it| it.directory == row.parent) =>
+                    .is_some_and(|portal| portal.directory == row.parent) =>
                 {
                     found.insert(directory, (row.parent, mooseng_types::snapshot::DIRECTORY.into()));
                     row.parent
@@ -190,10 +190,11 @@ mod tests {
         let names = names_in_view(world.store.view().into(), CellId::ROOT, &queried).unwrap();
         let found: Vec<_> = names
             .iter()
-            .map(|it| {
-                let mut paths: Vec<_> = it.paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
+            .map(|names| {
+                let mut paths: Vec<_> =
+                    names.paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
                 paths.sort();
-                (it.inode, it.exists, it.links, paths.join(" "))
+                (names.inode, names.exists, names.links, paths.join(" "))
             })
             .collect();
         let wanted = [

@@ -164,8 +164,12 @@ impl Snapshots {
     /// Returns the phase that the subscribers require of a snapshot.
     pub(crate) fn required_phase(&self, id: SnapshotId) -> SnapshotPhase {
         match () {
-            () if self.subscribers.values().any(|it| it.open == Some(id)) => SnapshotPhase::Open,
-            () if self.subscribers.values().any(|it| it.base == Some(id)) => SnapshotPhase::Base,
+            () if self.subscribers.values().any(|subscriber| subscriber.open == Some(id)) => {
+                SnapshotPhase::Open
+            }
+            () if self.subscribers.values().any(|subscriber| subscriber.base == Some(id)) => {
+                SnapshotPhase::Base
+            }
             () => SnapshotPhase::Released,
         }
     }

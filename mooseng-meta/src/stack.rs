@@ -189,8 +189,9 @@ mod tests {
     fn random_pages_cost_less_than_twice_their_blocks() {
         for pages in [1u32, 25, 300] {
             let page = |number: u32| number.wrapping_mul(2_654_435_761) >> 18;
-            let change =
-                |round| (0..pages).flat_map(|it| range(page(round * pages + it) * 4096, 4096)).collect();
+            let change = |round| {
+                (0..pages).flat_map(|offset| range(page(round * pages + offset) * 4096, 4096)).collect()
+            };
             let written = merged_bytes((0..1000).map(change));
             assert!(written < 2 * 1000 * u64::from(pages) * BLOCK_SIZE, "{pages} pages: {written}");
         }
@@ -211,7 +212,8 @@ mod tests {
 
     #[test]
     fn full_patch_in_few_blocks_is_not_merged_with_its_chunk() {
-        let stack = stack(vec![(0..PATCH_RANGES_MAX as u32).map(|it| it * 100..it * 100 + 1).collect()]);
+        let stack =
+            stack(vec![(0..PATCH_RANGES_MAX as u32).map(|number| number * 100..number * 100 + 1).collect()]);
         let merged = stack.merge();
         assert_eq!(merged, MergedPatch { count: 1, ranges: range(0, 2 * BLOCK_SIZE as u32) });
         assert!(stack.prefers(&merged));

@@ -183,11 +183,15 @@ impl Tables {
             self.rows.note_departure(old.inode);
         }
         self.drop_back_reference(directory, name);
-        let is_noted = |it: &ChangedName| it.directory == directory && it.name == *name;
+        let is_noted = |changed: &ChangedName| changed.directory == directory && changed.name == *name;
         if matches!(&self.journal, Journal::Names(names) if !names.iter().any(is_noted))
             && let (before, Journal::Names(names)) = (self.dentry(directory, name), &mut self.journal)
         {
-            names.push(ChangedName { directory, name: name.clone(), before: before.map(|it| it.inode) });
+            names.push(ChangedName {
+                directory,
+                name: name.clone(),
+                before: before.map(|dentry| dentry.inode),
+            });
         }
     }
 

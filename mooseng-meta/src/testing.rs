@@ -37,9 +37,9 @@ pub(crate) fn committed(
 /// Returns a reply as it is replayed: without the flag that indicates no extended attributes.
 pub(crate) fn again(response: &Reply) -> Reply {
     match response {
-        Reply::Attr(attr) => Reply::Attr(attr.with(|it| it.no_xattrs = false)),
+        Reply::Attr(attr) => Reply::Attr(attr.with(|attr| attr.no_xattrs = false)),
         Reply::Grant(grant) => {
-            let attr = grant.attr.with(|it| it.no_xattrs = false);
+            let attr = grant.attr.with(|attr| attr.no_xattrs = false);
             Reply::Grant(WriteGrant { attr, ..grant.clone() })
         }
         Reply::Batch(replies) => Reply::Batch(replies.iter().map(again).collect()),

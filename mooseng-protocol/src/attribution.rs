@@ -23,7 +23,7 @@ impl<R> Attributed<R> {
     pub fn new(request: R, users: &[Option<u32>]) -> Self {
         let needed = match users {
             _ if users.iter().all(Option::is_none) => &[],
-            [first, rest @ ..] if rest.iter().all(|it| it == first) => &users[..1],
+            [first, rest @ ..] if rest.iter().all(|byte| byte == first) => &users[..1],
             _ => users,
         };
         let users = needed.iter().map(|user| user.map_or(UNKNOWN, i64::from)).collect();

@@ -158,9 +158,9 @@ mod tests {
             queue.recorded(id + 1);
             assert_eq!(queue.batch(|| 99), Some(batch.clone()));
             queue.recorded(id);
-            messages.extend(batch.actions.into_iter().map(|it| it.message));
+            messages.extend(batch.actions.into_iter().map(|action| action.message));
         }
         assert_eq!(messages.pop().unwrap(), "5 requests were too many to record; the first: 256");
-        assert_eq!(messages, (0..QUEUE_MAX).map(|it| it.to_string()).collect::<Vec<_>>());
+        assert_eq!(messages, (0..QUEUE_MAX).map(|number| number.to_string()).collect::<Vec<_>>());
     }
 }

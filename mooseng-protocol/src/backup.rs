@@ -54,7 +54,8 @@ impl From<io::Error> for ArchiveError {
 /// Whether this can be the id of an archive, and so a file name.
 #[must_use]
 pub fn is_id(id: &str) -> bool {
-    (1..=ID_MAX).contains(&id.len()) && id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'z' | b'-'))
+    (1..=ID_MAX).contains(&id.len())
+        && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z' | b'-'))
 }
 
 /// Returns the SHA-256 of these bytes.

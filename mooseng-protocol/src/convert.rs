@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(attributes(Some(file.into())), Ok(file));
         let sparse = file.with_allocated(Some(512));
         assert_eq!(pb::Attr::from(sparse).class, 0);
-        assert_eq!(attributes(Some(sparse.into())), Ok(sparse.with(|it| it.class = None)));
+        assert_eq!(attributes(Some(sparse.into())), Ok(sparse.with(|attr| attr.class = None)));
     }
 
     #[test]

@@ -75,8 +75,8 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding with the remedy of its condition. A later release may report a condition that is unknown here.
     fn new(id: &str, severity: Severity, message: String) -> Self {
-        let (action, command) =
-            condition(id).map_or(("", "mooseng cluster status"), |it| (it.remedy, it.command));
+        let (action, command) = condition(id)
+            .map_or(("", "mooseng cluster status"), |condition| (condition.remedy, condition.command));
         Self {
             id: id.to_ascii_uppercase(),
             severity,
@@ -126,10 +126,10 @@ pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthR
         server.state != "up" && server.disks == 0 && replies.chunks.is_some_and(|chunks| chunks.provisional)
     };
     let servers = status.servers.iter().filter(|server| !is_awaited(server));
-    found.extend(servers.flat_map(|it| nodes::server(it, wall_s.unwrap_or(replies.now_unix_s))));
-    found.extend(replies.regions.iter().flat_map(|reply| &reply.findings).map(|it| Finding {
-        action: it.action.clone(),
-        ..Finding::new(&it.id, Severity::error_if(it.is_error), it.message.clone())
+    found.extend(servers.flat_map(|server| nodes::server(server, wall_s.unwrap_or(replies.now_unix_s))));
+    found.extend(replies.regions.iter().flat_map(|reply| &reply.findings).map(|finding| Finding {
+        action: finding.action.clone(),
+        ..Finding::new(&finding.id, Severity::error_if(finding.is_error), finding.message.clone())
     }));
     let classes = replies.classes.filter(|_| !status.servers.iter().any(is_awaited));
     found.extend(classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
@@ -141,10 +141,13 @@ pub fn findings_with(replies: &Replies<'_>, totals: Option<&schema::ChunkHealthR
     found.extend(totals.into_iter().flat_map(unfit::findings));
     found.extend(replies.cells.into_iter().flat_map(cells::cells));
     found.extend(
-        status.security.iter().flat_map(|it| certificates::certificates(it, status.wall_ns.unwrap_or(0))),
+        status
+            .security
+            .iter()
+            .flat_map(|security| certificates::certificates(security, status.wall_ns.unwrap_or(0))),
     );
-    let backup = status.backup.iter().filter(|it| !it.problem.is_empty());
-    found.extend(backup.map(|it| Finding::warning("BACKUP_OVERDUE", it.problem.clone())));
+    let backup = status.backup.iter().filter(|backup| !backup.problem.is_empty());
+    found.extend(backup.map(|backup| Finding::warning("BACKUP_OVERDUE", backup.problem.clone())));
     found.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     found
 }

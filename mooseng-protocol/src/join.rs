@@ -233,7 +233,8 @@ impl<'a> Issuer<'a> {
         let is_certified = grant.policy.is_some();
         let gets_cluster_key = !application.renews
             && if is_certified { wanted.has(Role::Master) } else { wanted.needs_cluster_key() };
-        let is_chunkserver = grant.certificates.iter().any(|it| it.role() == pb::Role::Chunkserver);
+        let is_chunkserver =
+            grant.certificates.iter().any(|certificate| certificate.role() == pb::Role::Chunkserver);
         let key =
             |given: bool, key: &[u8; 32]| if given { Bytes::copy_from_slice(key) } else { Bytes::new() };
         let grant = schema::JoinGrant {

@@ -14,7 +14,7 @@ impl From<Account> for pb::QuotaAccount {
 
 /// Converts an account that must be present.
 pub fn account(wire: Option<pb::QuotaAccount>) -> Result<Account, BadMessage> {
-    wire.and_then(|it| Account::from_raw(it.kind.try_into().ok()?, it.id))
+    wire.and_then(|account| Account::from_raw(account.kind.try_into().ok()?, account.id))
         .ok_or(BadMessage { field: "account" })
 }
 
@@ -27,7 +27,7 @@ impl From<Amount> for pb::QuotaAmount {
 /// Converts an amount; an absent one is zero.
 #[must_use]
 pub fn amount(wire: Option<pb::QuotaAmount>) -> Amount {
-    wire.map_or(Amount::ZERO, |it| Amount { inodes: it.inodes, bytes: it.bytes })
+    wire.map_or(Amount::ZERO, |amount| Amount { inodes: amount.inodes, bytes: amount.bytes })
 }
 
 impl pb::QuotaNotice {
@@ -35,7 +35,7 @@ impl pb::QuotaNotice {
     #[must_use]
     pub fn parse(&self) -> (QuotaSummary, Vec<Account>) {
         let Self { generation, has_directories, has_owners, .. } = *self;
-        let recalled = self.recalled.iter().filter_map(|it| account(Some(*it)).ok()).collect();
+        let recalled = self.recalled.iter().filter_map(|recalled| account(Some(*recalled)).ok()).collect();
         (QuotaSummary { generation, has_directories, has_owners }, recalled)
     }
 }
@@ -62,7 +62,7 @@ impl pb::QuotaStatus {
         let limit = amount(self.soft).zip(amount(self.hard), u64::min);
         [("bytes", used.bytes, limit.bytes), ("inodes", used.inodes, limit.inodes)]
             .into_iter()
-            .filter(|it| it.2 != UNLIMITED)
+            .filter(|resource| resource.2 != UNLIMITED)
     }
 
     /// Whether a limit that is in force is reached.

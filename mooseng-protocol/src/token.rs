@@ -405,9 +405,9 @@ mod tests {
         assert_eq!((earlier[3], later[3]), (0, 1));
         let with_cluster_key = TokenKey::new(&[1; 32]);
         let without = TokenKey::from_derived(master.derived());
-        assert_eq!([earlier, later].map(|it| with_cluster_key.verify(&it, 0)), [Ok(token()); 2]);
+        assert_eq!([earlier, later].map(|token| with_cluster_key.verify(&token, 0)), [Ok(token()); 2]);
         assert_eq!(
-            [earlier, later].map(|it| without.verify(&it, 0)),
+            [earlier, later].map(|token| without.verify(&token, 0)),
             [Err(TokenError::Superseded), Ok(token())]
         );
         assert_eq!(TokenKey::new(&[2; 32]).verify(&later, 0), Err(TokenError::Forged));

@@ -86,7 +86,7 @@ impl Writer {
             lines.push(b'\n');
         }
         let is_rotated =
-            fs::metadata(&self.path).ok().map(|it| it.ino()) != Some(self.file.metadata()?.ino());
+            fs::metadata(&self.path).ok().map(|metadata| metadata.ino()) != Some(self.file.metadata()?.ino());
         if is_rotated {
             self.file = open(&self.path)?;
         }

@@ -40,7 +40,11 @@ pub(crate) fn get(
 ) -> Result<dto::GetObjectAttributesOutput> {
     let object = Opened::of(call, &input.bucket, &input.key)?.object;
     let wants = |name: &str| {
-        input.object_attributes.iter().flat_map(|list| list.as_str().split(',')).any(|it| it.trim() == name)
+        input
+            .object_attributes
+            .iter()
+            .flat_map(|list| list.as_str().split(','))
+            .any(|word| word.trim() == name)
     };
     let checksum = object.label.checksum.clone().filter(|_| wants("Checksum")).map(|stored| {
         let mut shown = dto::Checksum {

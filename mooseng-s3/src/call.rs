@@ -246,7 +246,7 @@ impl Call {
         let host = self.header("host").unwrap_or_default();
         for bucket in self.shared.domains.possible_buckets(host) {
             require!(
-                !if_found(self.fs.metadata(&bucket))?.is_some_and(|it| it.is_dir()),
+                !if_found(self.fs.metadata(&bucket))?.is_some_and(|metadata| metadata.is_dir()),
                 InvalidRequest,
                 "The host may stand for the bucket {bucket}: add the gateway's own name to `domains` in its s3.toml."
             );

@@ -125,7 +125,8 @@ impl Connections {
     }
 
     fn close_idlest(&self, now: Instant) {
-        let idle = self.open().into_iter().filter_map(|it| Some((it.idle_since()?, it)));
+        let idle =
+            self.open().into_iter().filter_map(|connection| Some((connection.idle_since()?, connection)));
         if let Some((_, idlest)) =
             idle.filter(|(since, _)| now >= *since + IDLE_MIN).min_by_key(|(since, _)| *since)
         {
@@ -163,7 +164,7 @@ mod tests {
     fn only_a_connection_that_has_been_idle_gives_way() {
         let connections = Connections::new(3);
         let [busy, served, new] = [(); 3].map(|()| connections.admit().now_or_never().unwrap());
-        let closed = || [&busy, &served, &new].map(|it| it.may_close.lock().is_none());
+        let closed = || [&busy, &served, &new].map(|connection| connection.may_close.lock().is_none());
         let _serving = busy.serve();
         drop(served.serve());
         connections.close_idlest(new.idle_since().unwrap());

@@ -197,7 +197,9 @@ fn begin_with(call: &Call, place: &Place<'_>, create: fn(FileSystem) -> io::Resu
 /// Gives a file the permissions of the one that it will replace, and its owner and group as far as the user may.
 fn inherit_access(place: &Place<'_>, file: &File) -> io::Result<()> {
     let Some(fs) = place.parent()? else { return Ok(()) };
-    let Some(old) = if_found(fs.metadata(place.name))?.filter(|it| it.is_file()) else { return Ok(()) };
+    let Some(old) = if_found(fs.metadata(place.name))?.filter(|metadata| metadata.is_file()) else {
+        return Ok(());
+    };
     let new = file.metadata()?;
     let gives = |uid, gid| match fs.set_owner(file, uid, gid) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
@@ -212,7 +214,7 @@ fn inherit_access(place: &Place<'_>, file: &File) -> io::Result<()> {
     if new.uid != old.uid && !gives(Some(old.uid), None)? {
         mode |= 0o600;
     }
-    let has_acl = [old, new].iter().any(|it| it.flags().has(AclKind::Access.flag()));
+    let has_acl = [old, new].iter().any(|metadata| metadata.flags().has(AclKind::Access.flag()));
     if has_acl {
         fs.set_acl(file, AclKind::Access, if_found(fs.acl(place.name, AclKind::Access))?.flatten().as_ref())?;
     }

@@ -43,7 +43,7 @@ pub(crate) fn delete(
 }
 
 fn parse(value: &[u8]) -> Option<Vec<dto::CORSRule>> {
-    xml::parse::<dto::CORSConfiguration>(value).ok().map(|it| it.cors_rules)
+    xml::parse::<dto::CORSConfiguration>(value).ok().map(|configuration| configuration.cors_rules)
 }
 
 /// Returns the keys in whose exports the bucket may be. A preflight names its key only in a presigned URL.

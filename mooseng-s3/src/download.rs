@@ -169,7 +169,7 @@ impl Download {
     /// Reads a piece only when the connection takes it, so that a stalled client holds no thread.
     fn into_stream(self) -> impl Stream<Item = S3Result<Bytes>> + Send + Sync {
         let next = |mut download: Closing| async move {
-            if download.0.as_ref().is_none_or(|it| it.rest.is_empty()) {
+            if download.0.as_ref().is_none_or(|download| download.rest.is_empty()) {
                 return Ok(None);
             }
             let waiting = Waiting::default();

@@ -48,8 +48,8 @@ impl Part {
         for page in names.chunks(NAMES_MAX) {
             let found =
                 page.iter().zip(Object::describe(&upload.directory, page.iter().map(String::as_str))?);
-            parts.extend(found.map(|(name, it)| {
-                Some(Self { name: name.clone(), object: it.filter(|it| it.stat.is_file())? })
+            parts.extend(found.map(|(name, found)| {
+                Some(Self { name: name.clone(), object: found.filter(|object| object.stat.is_file())? })
             }));
         }
         Ok(parts)
@@ -102,7 +102,7 @@ fn take_slot(upload: &Upload, name: &str, number: u64, length: u64) -> io::Resul
         && number <= upload.plan.stat.size + LEAD_MAX
         && slot_length(upload, number, length)? == Some(length);
     let takes_over =
-        || if_found(upload.directory.remove_file(format!("{VACANT}{name}"))).map(|it| it.is_some());
+        || if_found(upload.directory.remove_file(format!("{VACANT}{name}"))).map(|removed| removed.is_some());
     if !fits || !(claim(upload, name, length)? || takes_over()?) {
         return Ok(None);
     }

@@ -41,7 +41,7 @@ pub(crate) async fn serve(listener: TcpListener, certificate: Option<Arc<Certifi
             continue;
         };
         let connection = front.shared.connections.admit().await;
-        let tls = certificate.as_ref().map(|it| it.acceptor());
+        let tls = certificate.as_ref().map(|certificate| certificate.acceptor());
         let front = front.clone();
         let peer = peer.ip().to_canonical();
         #[expect(

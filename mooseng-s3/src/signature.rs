@@ -111,7 +111,7 @@ pub(crate) mod tests {
         let builder = hyper::Request::builder().method(method).uri(uri);
         headers
             .iter()
-            .fold(builder, |it, (name, value)| it.header(*name, value.as_bytes()))
+            .fold(builder, |request, (name, value)| request.header(*name, value.as_bytes()))
             .body(())
             .unwrap()
             .into_parts()

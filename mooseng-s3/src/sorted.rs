@@ -60,7 +60,8 @@ impl Known {
             (self.stat.ctime, self.stat.mtime, self.stat.size) != (stat.ctime, stat.mtime, stat.size);
         while has_more {
             let page = self.cursor.map(|since| directory.changed_names(Some(since))).transpose()?.flatten();
-            let Some((names, cursor, more)) = page.and_then(|it| Some((it.names?, it.cursor, it.has_more)))
+            let Some((names, cursor, more)) =
+                page.and_then(|page| Some((page.names?, page.cursor, page.has_more)))
             else {
                 return Ok(false);
             };

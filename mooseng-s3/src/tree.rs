@@ -134,8 +134,8 @@ fn vacant_tree(top: Vacant) -> io::Result<Option<Vec<Vacant>>> {
         }
         for page in names.chunks(mooseng_protocol::s3::NAMES_MAX) {
             let objects = page.iter().zip(Object::describe(&directory, page.iter().map(String::as_str))?);
-            found.extend(objects.filter_map(|(name, it)| {
-                Some(Vacant { parent: directory.clone(), name: name.clone(), object: it? })
+            found.extend(objects.filter_map(|(name, object)| {
+                Some(Vacant { parent: directory.clone(), name: name.clone(), object: object? })
             }));
         }
     }
@@ -162,7 +162,10 @@ pub(crate) fn clear(call: &Call, parent: &FileSystem, name: &str) -> bool {
                 return Ok(false);
             }
         }
-        tree.iter().rev().try_for_each(|it| if_found(it.parent.remove_dir(&it.name)).map(drop)).map(|()| true)
+        tree.iter()
+            .rev()
+            .try_for_each(|directory| if_found(directory.parent.remove_dir(&directory.name)).map(drop))
+            .map(|()| true)
     };
     remove().unwrap_or(false)
 }

@@ -65,7 +65,8 @@ impl Upload {
             };
             make(bucket)?;
             if label.depth > 0 {
-                let undo = |_: &_| drop(Self::open(bucket, &id).map(|upload| upload.map(|it| it.discard())));
+                let undo =
+                    |_: &_| drop(Self::open(bucket, &id).map(|upload| upload.map(|upload| upload.discard())));
                 home(bucket, label).and_then(|home| make(&home)).inspect_err(undo)?;
             }
             Ok(id)
@@ -145,8 +146,9 @@ impl Upload {
                     self.remove(entry?.file_name())?;
                 }
             }
-            let remove_own =
-                |home: &FileSystem| if_found(home.with_root(STAGING).and_then(|it| it.remove_dir(&self.id)));
+            let remove_own = |home: &FileSystem| {
+                if_found(home.with_root(STAGING).and_then(|staging| staging.remove_dir(&self.id)))
+            };
             self.homes.iter().try_for_each(|home| remove_own(home).map(drop))
         };
         // A part may still arrive.

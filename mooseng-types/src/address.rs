@@ -240,8 +240,11 @@ mod tests {
         ] {
             assert_eq!(parse(text).unwrap().to_string(), canonical);
         }
-        let kinds =
-            |text| parse(text).map(|it| (it.ip().is_some(), it.is_loopback(), it.is_wildcard())).unwrap();
+        let kinds = |text| {
+            parse(text)
+                .map(|address| (address.ip().is_some(), address.is_loopback(), address.is_wildcard()))
+                .unwrap()
+        };
         assert_eq!(kinds("LOCALHOST"), (false, true, false));
         assert_eq!(kinds("::1"), (true, true, false));
         assert_eq!(kinds("[::]:1"), (true, false, true));

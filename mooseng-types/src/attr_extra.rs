@@ -189,7 +189,7 @@ mod tests {
             let sparse = Attributes::from(file(9)).with_class(class).with_allocated(Some(bytes));
             prop_assert_eq!(sparse.class, Some(class));
             prop_assert_eq!(Attr::from(sparse), file(9).with_allocated(Some(bytes)));
-            prop_assert_eq!(Attributes::from(Attr::from(sparse)), sparse.with(|it| it.class = None));
+            prop_assert_eq!(Attributes::from(Attr::from(sparse)), sparse.with(|attr| attr.class = None));
         }
 
         #[test]

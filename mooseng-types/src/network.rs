@@ -208,7 +208,7 @@ mod tests {
             let address = |bits| IpAddr::from(Ipv4Addr::from_bits(bits));
             let range = Addresses::Range(address(a.min(b)), address(a.max(b)));
             let networks = range.networks().unwrap();
-            for probe in [a, b, other].into_iter().flat_map(|it| [it.wrapping_sub(1), it, it.wrapping_add(1)]) {
+            for probe in [a, b, other].into_iter().flat_map(|edge| [edge.wrapping_sub(1), edge, edge.wrapping_add(1)]) {
                 let count = networks.iter().filter(|network| network.contains(address(probe))).count();
                 prop_assert_eq!(count, usize::from(range.has(address(probe))));
             }

@@ -63,7 +63,8 @@ impl CellEpochs {
 
     /// Records the epochs in a heartbeat reply, and returns them. A failed write is retried at the next heartbeat.
     pub(crate) fn observe(&self, cells: &[pb::CellEpoch]) -> StatedEpochs {
-        let parse = |it: &pb::CellEpoch| Some((CellId::from_raw(it.cell.try_into().ok()?), it.epoch));
+        let parse =
+            |stated: &pb::CellEpoch| Some((CellId::from_raw(stated.cell.try_into().ok()?), stated.epoch));
         let stated: BTreeMap<CellId, u64> = cells.iter().filter_map(parse).collect();
         let mut stored = self.stored.lock();
         let mut highest = self.highest();

@@ -107,7 +107,7 @@ impl Command {
 
     fn decode_describe(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::DescribeShards::decode(body.clone()).map_err(malformed)?;
-        let shards = command.shards.into_iter().filter(|it| it.index > 0).map(ReplicaId::try_from);
+        let shards = command.shards.into_iter().filter(|shard| shard.index > 0).map(ReplicaId::try_from);
         Ok(Self::Describe(shards.collect::<Result<_, _>>()?))
     }
 
@@ -122,7 +122,7 @@ impl Command {
         let cell = CellId::from_raw(cell.try_into().map_err(|_| convert::BadMessage { field: "cell" })?);
         let ended = ended
             .iter()
-            .map(|it| (ChunkId::from_raw(it.chunk), ChunkVersion::from_raw(it.version)))
+            .map(|lease| (ChunkId::from_raw(lease.chunk), ChunkVersion::from_raw(lease.version)))
             .collect();
         Ok(Self::Void(Voiding { cell, expiring_before_unix_s, since_unix_s, ended }))
     }

@@ -76,7 +76,8 @@ impl MarkFile {
     /// Stores changed marks: at once if a timeline has begun, and otherwise at intervals.
     pub(crate) fn update(&mut self, marks: &Marks, now: Duration) {
         let reply = pb::HeartbeatReply { marks: marks.with(&[]), ..Default::default() };
-        let is_new = reply.marks.iter().map(|it| it.timeline).ne(self.stored.iter().map(|it| it.timeline));
+        let is_new =
+            reply.marks.iter().map(|mark| mark.timeline).ne(self.stored.iter().map(|mark| mark.timeline));
         if reply.marks == self.stored || (now < self.next_write && !is_new) {
             return;
         }

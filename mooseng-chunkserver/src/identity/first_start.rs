@@ -144,7 +144,8 @@ fn has_no_copies(disk: &dyn Disk, root: &Path) -> bool {
         Ok(entries) => entries.iter().all(|entry| holds(entry)),
         Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
     };
-    let is_other_file = |file: &Path| file.extension().is_none_or(|it| it != "data" && it != "meta");
+    let is_other_file =
+        |file: &Path| file.extension().is_none_or(|extension| extension != "data" && extension != "meta");
     all(root, &|entry| entry.ends_with("lost+found") || all(entry, &is_other_file))
 }
 

@@ -162,7 +162,8 @@ impl Delta {
     fn plan(&mut self) {
         let is_data = self.phase == Phase::Data;
         let remaining = self.sections.iter().enumerate().skip(self.assembled);
-        let mut places: Vec<_> = remaining.filter_map(|(at, it)| Some((at, self.place_of(it)?))).collect();
+        let mut places: Vec<_> =
+            remaining.filter_map(|(at, section)| Some((at, self.place_of(section)?))).collect();
         if !is_data {
             places.sort_by_key(|(_, place)| place.replica);
         }
@@ -356,7 +357,7 @@ impl Delta {
             return None;
         }
         while self.output.len() < self.row_bytes.max(READ_LENGTH as usize)
-            && let Some(zeros) = self.sections.get(self.assembled).filter(|it| it.source.is_none())
+            && let Some(zeros) = self.sections.get(self.assembled).filter(|section| section.source.is_none())
         {
             self.output.extend_from_slice(&HOLE[..zeros.length as usize]);
             self.assembled += 1;

@@ -166,8 +166,9 @@ impl Fetch {
     /// Creates the files.
     pub(crate) fn open(&mut self) -> Result<(), FetchError> {
         let origin = mooseng_protocol::token::origin(&self.command.token);
-        let incoming = StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|it| it.with_origin(origin));
-        let incoming = incoming.map(|it| it.with_encoding(self.command.encoding.unwrap_or_default()));
+        let incoming =
+            StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|staged| staged.with_origin(origin));
+        let incoming = incoming.map(|staged| staged.with_encoding(self.command.encoding.unwrap_or_default()));
         self.incoming = Some(incoming.map_err(|error| self.report_failure(error.into()))?);
         self.skip_base().map_err(|error| self.report_failure(error))
     }

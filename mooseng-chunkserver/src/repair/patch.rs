@@ -38,7 +38,10 @@ fn within(ranges: &ByteRanges, bounds: Range<u32>) -> ByteRanges {
     if bounds.is_empty() {
         return ByteRanges::new();
     }
-    ranges.overlapping(&bounds).map(|it| it.start.max(bounds.start)..it.end.min(bounds.end)).collect()
+    ranges
+        .overlapping(&bounds)
+        .map(|range| range.start.max(bounds.start)..range.end.min(bounds.end))
+        .collect()
 }
 
 impl Patches {
@@ -61,7 +64,8 @@ impl Patches {
             end = end.max(taken.last().map_or(0, |range| range.end));
             sources.push((source.clone(), taken));
         }
-        let from_base = within(&wanted, 0..command.patch.as_ref().map_or(u32::MAX, |it| it.below_length));
+        let from_base =
+            within(&wanted, 0..command.patch.as_ref().map_or(u32::MAX, |patch| patch.below_length));
         Ok(Some(Self { sources, from_base, end, is_partial, span: None }))
     }
 
@@ -194,7 +198,7 @@ mod tests {
         ) {
             let mut wanted = below.clone();
             wanted.truncate(cut as usize);
-            for (number, range) in (0..).zip(&stack).flat_map(|(it, ranges)| ranges.iter().map(move |range| (it, range))) {
+            for (number, range) in (0..).zip(&stack).flat_map(|(number, ranges)| ranges.iter().map(move |range| (number, range))) {
                 wanted.resize(wanted.len().max(range.end as usize), 0);
                 let range = range.start as usize..range.end as usize;
                 wanted[range.clone()].copy_from_slice(&copy_of(number)[range]);

@@ -135,7 +135,7 @@ impl<O> FetchQueue<O> {
             considered += 1;
             let is_taken = considered == 1
                 || considered <= CONSIDERED_MAX
-                    && self.waiting.get(replica).is_some_and(|it| joins(&batch, it));
+                    && self.waiting.get(replica).is_some_and(|queued| joins(&batch, queued));
             batch.extend(is_taken.then(|| self.waiting.remove_entry(replica)).flatten());
             !is_taken
         });
@@ -201,7 +201,7 @@ impl<O> Validate for FetchQueue<O> {
             "a lane exceeds its bound"
         );
         invariant!(
-            !self.running.iter().any(|it| self.waiting.contains_key(it)),
+            !self.running.iter().any(|replica| self.waiting.contains_key(replica)),
             "a copy would be fetched twice at once"
         );
         Ok(())
@@ -344,7 +344,7 @@ mod tests {
                     }
                 }
                 for disk in 0..3 {
-                    prop_assert!(running.values().filter(|it| **it == disk).count() <= limit);
+                    prop_assert!(running.values().filter(|busy| **busy == disk).count() <= limit);
                 }
             }
             while !(waiting.is_empty() && running.is_empty()) {

@@ -45,8 +45,8 @@ impl AuditLog {
 
     /// Waits briefly until the leader has received all actions.
     pub(crate) fn await_delivery(&self) {
-        let is_pending = |it: &mut State| {
-            it.is_wanted && !it.queue.is_empty() && (it.queue.unsent() > 0 || !it.is_delivered)
+        let is_pending = |state: &mut State| {
+            state.is_wanted && !state.queue.is_empty() && (state.queue.unsent() > 0 || !state.is_delivered)
         };
         self.changed.wait_while_for(&mut self.state.lock(), is_pending, DELIVERY_WAIT_MAX);
     }

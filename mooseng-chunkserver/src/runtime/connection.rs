@@ -267,7 +267,7 @@ impl Connection {
         if let Some(short_circuit) =
             ShortCircuitRequest::admit(frame.header.kind, &frame.body, store, tokens, now)
         {
-            return Ok(short_circuit.and_then(|it| self.open_short_circuit(in_flight, it)));
+            return Ok(short_circuit.and_then(|service| self.open_short_circuit(in_flight, service)));
         }
         let admitted = Request::decode(frame.header.kind, &frame.body).and_then(|mut request| {
             let work = request.admit(store, tokens, now, frame.payload_length)?;

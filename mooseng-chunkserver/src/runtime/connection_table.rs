@@ -68,8 +68,11 @@ impl Open {
     /// Closes up to `count` client connections that have been idle for `timeout`, the longest idle first. With `owner`,
     /// only that principal's.
     fn close_idle(&mut self, now: Duration, timeout: Duration, count: usize, owner: Option<&Principal>) {
-        let is_owned =
-            |id: &u64| owner.is_none_or(|owner| self.principals.get(id).is_some_and(|it| is_same(it, owner)));
+        let is_owned = |id: &u64| {
+            owner.is_none_or(|owner| {
+                self.principals.get(id).is_some_and(|principal| is_same(principal, owner))
+            })
+        };
         let owned = self.clients.iter().filter(|(id, _)| is_owned(id));
         let idle = owned.filter_map(|(id, outbox)| Some((outbox.idle_since()?, *id)));
         let mut idle: Vec<_> = idle.filter(|(since, _)| now.saturating_sub(*since) >= timeout).collect();

@@ -168,7 +168,7 @@ impl Fetcher {
         let state = self.lock();
         let counts = [&state.queue, &state.imports, &state.small_repairs, &state.small_imports]
             .map(FetchQueue::counts);
-        (counts.iter().map(|it| it.0).sum(), counts.iter().map(|it| it.1).sum())
+        (counts.iter().map(|counts| counts.0).sum(), counts.iter().map(|counts| counts.1).sum())
     }
 
     /// Ends the fetches after their current piece.

@@ -181,19 +181,20 @@ impl LocalAdmin {
             ))
         };
         let (found, real) =
-            root.metadata().and_then(|it| Ok((it, root.canonicalize()?))).map_err(unreachable)?;
+            root.metadata().and_then(|metadata| Ok((metadata, root.canonicalize()?))).map_err(unreachable)?;
         if request.seen_as != [found.dev(), found.ino()] {
             return Err(rejection(format!(
                 "the mount of {shown} has not reached the chunkserver's mount namespace: restart the chunkserver, and repeat this command"
             )));
         }
-        let others = self.service().store.disks().iter().filter(|it| !it.is_retired() && it.root() != root);
+        let others =
+            self.service().store.disks().iter().filter(|other| !other.is_retired() && other.root() != root);
         let overlaps = |other: &&Path| {
             [root, &real].iter().any(|path| path.starts_with(other) || other.starts_with(path))
         };
         let data = Some(self.config.data.as_path()).filter(|data| data.starts_with(&real));
         if self.find(root).is_none()
-            && let Some(other) = others.map(|it| it.root()).find(overlaps).or(data)
+            && let Some(other) = others.map(|other| other.root()).find(overlaps).or(data)
         {
             return Err(rejection(format!(
                 "{shown} overlaps {}: give a separate directory",

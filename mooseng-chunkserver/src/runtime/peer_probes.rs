@@ -36,7 +36,7 @@ impl PeerProbes {
     /// Replaces the peers, and keeps the results of those that stay.
     pub(crate) fn set_peers(&self, peers: &[pb::ServerAddress]) {
         let mut known = self.peers.lock();
-        let result = |peer| known.iter().find(|(it, _)| it == peer).map_or(0, |(_, ms)| *ms);
+        let result = |peer| known.iter().find(|(address, _)| address == peer).map_or(0, |(_, ms)| *ms);
         *known = peers.iter().map(|peer| (peer.clone(), result(peer))).collect();
     }
 

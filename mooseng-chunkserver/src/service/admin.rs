@@ -58,9 +58,9 @@ impl Admin {
     }
 
     fn list(request: pb::ListQuarantineRequest) -> Result<Self, CallError> {
-        let key = |it: pb::QuarantinedCopy| {
-            let replica = convert::replica(it.chunk, it.index)?;
-            Ok::<_, CallError>((replica, ChunkVersion::from_raw(it.version), it.until_unix_s, it.disk))
+        let key = |copy: pb::QuarantinedCopy| {
+            let replica = convert::replica(copy.chunk, copy.index)?;
+            Ok::<_, CallError>((replica, ChunkVersion::from_raw(copy.version), copy.until_unix_s, copy.disk))
         };
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(LIST_MAX);
         Ok(Self::List { after: request.after.map(key).transpose()?, limit: limit.min(LIST_MAX) })

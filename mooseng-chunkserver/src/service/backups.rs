@@ -55,9 +55,9 @@ impl<'a> Backups<'a> {
     }
 
     pub(crate) fn list(&self) -> pb::ListBackupsReply {
-        let describe = |it: Archive<'_>| {
-            let header = it.header().unwrap_or_default().1;
-            pb::StoredBackup { header, id: it.id, length_bytes: it.length }
+        let describe = |archive: Archive<'_>| {
+            let header = archive.header().unwrap_or_default().1;
+            pb::StoredBackup { header, id: archive.id, length_bytes: archive.length }
         };
         let servers: BTreeSet<String> = self.0.iter().flat_map(|dir| dir.servers()).collect();
         pb::ListBackupsReply {
@@ -73,7 +73,7 @@ impl<'a> Backups<'a> {
         request: &pb::ReadBackupRequest,
         is_admin: bool,
     ) -> io::Result<pb::ReadBackupReply> {
-        let archive = self.archives().into_iter().find(|it| it.id == request.id);
+        let archive = self.archives().into_iter().find(|archive| archive.id == request.id);
         let archive =
             archive.ok_or_else(|| io::Error::other("this chunkserver does not have that backup"))?;
         if !is_admin && archive.header().is_none_or(|(header, _)| header.secret_hash != hash(&request.secret))
@@ -89,7 +89,9 @@ impl<'a> Backups<'a> {
         if !is_id(id) {
             return Err(io::Error::other("the backup's id is invalid"));
         }
-        if data.is_empty() && self.archives().iter().any(|it| it.id == *id && it.length == *offset) {
+        if data.is_empty()
+            && self.archives().iter().any(|archive| archive.id == *id && archive.length == *offset)
+        {
             return Ok(());
         }
         if *offset == 0 {
@@ -97,8 +99,9 @@ impl<'a> Backups<'a> {
             let dir = self.writable().max_by_key(|dir| dir.0.space_for_new_copies());
             dir.ok_or_else(|| io::Error::other("no disk accepts new data"))?.begin(id)?;
         }
-        let continues =
-            |dir: &BackupDir<'_>| dir.unfinished().iter().any(|it| it.0 == *id && it.1 >= *offset);
+        let continues = |dir: &BackupDir<'_>| {
+            dir.unfinished().iter().any(|upload| upload.0 == *id && upload.1 >= *offset)
+        };
         let dir = self.writable().find(continues);
         let dir = dir.ok_or_else(|| io::Error::other("the earlier part of the backup is gone"))?;
         if data.is_empty() {
@@ -115,11 +118,12 @@ impl<'a> Backups<'a> {
         let mut archives = self.archives();
         let length = request.data.len() as u64;
         loop {
-            let is_over = archives.iter().map(|it| it.length).sum::<u64>() + request.offset + length > limit;
+            let is_over =
+                archives.iter().map(|archive| archive.length).sum::<u64>() + request.offset + length > limit;
             if !is_over && dir.0.free_space() >= length {
                 return Ok(());
             }
-            let helps = |it: &Archive<'_>| is_over || it.dir.0.root() == dir.0.root();
+            let helps = |archive: &Archive<'_>| is_over || archive.dir.0.root() == dir.0.root();
             let Some(at) = archives.iter().rposition(helps).filter(|at| *at > 0) else {
                 let why = if is_over { "two backups exceed backup_space" } else { "its disks are full" };
                 return Err(io::Error::other(why));
@@ -131,8 +135,8 @@ impl<'a> Backups<'a> {
 
     pub(crate) fn prune(&self, request: &pb::PruneBackupsRequest) -> io::Result<()> {
         self.discard_unfinished();
-        let expired = self.archives().into_iter().filter(|it| request.ids.contains(&it.id));
-        let removed = expired.map(|it| it.dir.remove(&it.id));
+        let expired = self.archives().into_iter().filter(|archive| request.ids.contains(&archive.id));
+        let removed = expired.map(|archive| archive.dir.remove(&archive.id));
         // A disk that fails does not hold up the others.
         let results: Vec<_> =
             removed.chain(self.writable().map(|dir| dir.set_servers(&request.servers))).collect();

@@ -46,8 +46,8 @@ impl Change {
     /// Applies the modification. `payload` is the data of a write or a delivery.
     pub(crate) fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
         match self {
-            Self::Copy(it) => it.execute(store, now, payload),
-            Self::Packed(it) => it.execute(store, payload),
+            Self::Copy(change) => change.execute(store, now, payload),
+            Self::Packed(change) => change.execute(store, payload),
         }
     }
 }
@@ -128,9 +128,9 @@ impl CopyChange {
             }
             .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
             ChangeKind::Extents { extents, sync, dependency } => {
-                gathered::split(extents, |it| it.length, payload)
-                    .try_for_each(|(it, bytes)| {
-                        chunk.write(now, token, *dependency, it.offset.into(), bytes, &it.checksums)
+                gathered::split(extents, |extent| extent.length, payload)
+                    .try_for_each(|(extent, bytes)| {
+                        chunk.write(now, token, *dependency, extent.offset.into(), bytes, &extent.checksums)
                     })
                     .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) })
             }

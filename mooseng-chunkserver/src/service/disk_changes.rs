@@ -122,7 +122,10 @@ impl DiskChanges<'_> {
             self.close(disk);
             return Err(rejection(reason));
         }
-        self.scrubbers.get(self.store.number(disk)).into_iter().for_each(|it| it.reload_checkpoint(disk));
+        self.scrubbers
+            .get(self.store.number(disk))
+            .into_iter()
+            .for_each(|scrubber| scrubber.reload_checkpoint(disk));
         self.save_state(disk, state)
     }
 

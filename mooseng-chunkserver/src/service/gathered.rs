@@ -30,13 +30,13 @@ impl PackedWrite {
         request: &pb::WritePackedRequest,
         payload_length: usize,
     ) -> Result<Self, CallError> {
-        let pieces = request.chunks.iter().map(|it| (0, it.length, it.checksums.len()));
+        let pieces = request.chunks.iter().map(|chunk| (0, chunk.length, chunk.checksums.len()));
         check_pieces("chunks", pieces, RESERVED_CHUNKS_MAX as usize, PACKED_BYTES_MAX, payload_length)?;
         if request.version != token.version.raw() {
             let message = "the token does not allow writing this version of the chunks";
             return Err(fault(ChunkCause::TokenInvalid, message));
         }
-        let mut ids: Vec<_> = request.chunks.iter().map(|it| ChunkId::from_raw(it.chunk)).collect();
+        let mut ids: Vec<_> = request.chunks.iter().map(|chunk| ChunkId::from_raw(chunk.chunk)).collect();
         let first = ids.first().copied().unwrap_or(token.first);
         if let Some(other) = ids.iter().find(|id| !token.covers(**id)) {
             let message =
@@ -54,11 +54,11 @@ impl PackedWrite {
 
     /// Stores the copies durably.
     pub(super) fn execute(&self, store: &Store, payload: &[u8]) -> Result<(), CallError> {
-        let copies: Vec<_> = split(&self.chunks, |it| it.length, payload)
-            .map(|(it, bytes)| PackedCopy {
-                chunk: ChunkId::from_raw(it.chunk),
+        let copies: Vec<_> = split(&self.chunks, |chunk| chunk.length, payload)
+            .map(|(chunk, bytes)| PackedCopy {
+                chunk: ChunkId::from_raw(chunk.chunk),
                 bytes,
-                checksums: &it.checksums,
+                checksums: &chunk.checksums,
             })
             .collect();
         Ok(store.write_packed(self.disk, self.version, &copies)?)
@@ -76,10 +76,11 @@ fn no_disk(store: &Store, part: ReplicaId) -> StoreError {
 
 /// Checks the extents of a `WriteExtentsRequest` against the chunk and the payload.
 pub(super) fn check_extents(extents: &[pb::WrittenExtent], payload_length: usize) -> Result<(), CallError> {
-    let pieces = extents.iter().map(|it| (it.offset, it.length, it.checksums.len()));
+    let pieces = extents.iter().map(|extent| (extent.offset, extent.length, extent.checksums.len()));
     check_pieces("extents", pieces, EXTENTS_MAX, EXTENTS_BYTES_MAX, payload_length)?;
-    let bounds =
-        extents.iter().flat_map(|it| [it.offset.into(), u64::from(it.offset) + u64::from(it.length)]);
+    let bounds = extents
+        .iter()
+        .flat_map(|extent| [extent.offset.into(), u64::from(extent.offset) + u64::from(extent.length)]);
     if !bounds.chain([CHUNK_SIZE]).is_sorted() {
         return Err(rejected(
             "the extents of a write must be ascending, disjoint and within the chunk".into(),

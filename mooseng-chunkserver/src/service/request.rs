@@ -72,11 +72,11 @@ impl Request {
     #[must_use]
     pub fn downstream_count(&self) -> usize {
         match self {
-            Self::Write(it) => it.chain.len(),
-            Self::Sync(it) => it.chain.len(),
-            Self::Truncate(it) => it.chain.len(),
-            Self::Extents(it) => it.chain.len(),
-            Self::Packed(it) => it.chain.len(),
+            Self::Write(request) => request.chain.len(),
+            Self::Sync(request) => request.chain.len(),
+            Self::Truncate(request) => request.chain.len(),
+            Self::Extents(request) => request.chain.len(),
+            Self::Packed(request) => request.chain.len(),
             Self::Read(_) | Self::Deliver(_) => 0,
         }
     }
@@ -84,11 +84,11 @@ impl Request {
     /// Removes and returns the next server of the chain.
     pub fn take_next(&mut self) -> Result<Option<pb::ServerAddress>, CallError> {
         let chain = match self {
-            Self::Write(it) => &mut it.chain,
-            Self::Sync(it) => &mut it.chain,
-            Self::Truncate(it) => &mut it.chain,
-            Self::Extents(it) => &mut it.chain,
-            Self::Packed(it) => &mut it.chain,
+            Self::Write(request) => &mut request.chain,
+            Self::Sync(request) => &mut request.chain,
+            Self::Truncate(request) => &mut request.chain,
+            Self::Extents(request) => &mut request.chain,
+            Self::Packed(request) => &mut request.chain,
             Self::Read(_) | Self::Deliver(_) => return Ok(None),
         };
         if chain.len() > CHAIN_MAX {
@@ -108,18 +108,18 @@ impl Request {
         payload_length: usize,
     ) -> Result<Work, CallError> {
         let (token, chunk, index, version) = match self {
-            Self::Write(it) => (&it.token, it.chunk, it.part, it.version),
-            Self::Sync(it) => (&it.token, it.chunk, it.part, it.version),
-            Self::Truncate(it) => (&it.token, it.chunk, it.part, it.version),
-            Self::Read(it) => (&it.token, it.chunk, it.part, it.version),
-            Self::Deliver(it) => (&it.token, it.chunk, it.part, 0),
-            Self::Extents(it) => (&it.token, it.chunk, 0, it.version),
-            Self::Packed(it) => {
-                let token = tokens.check_reservation(&it.token, now_unix_s)?;
+            Self::Write(request) => (&request.token, request.chunk, request.part, request.version),
+            Self::Sync(request) => (&request.token, request.chunk, request.part, request.version),
+            Self::Truncate(request) => (&request.token, request.chunk, request.part, request.version),
+            Self::Read(request) => (&request.token, request.chunk, request.part, request.version),
+            Self::Deliver(request) => (&request.token, request.chunk, request.part, 0),
+            Self::Extents(request) => (&request.token, request.chunk, 0, request.version),
+            Self::Packed(request) => {
+                let token = tokens.check_reservation(&request.token, now_unix_s)?;
                 return Ok(Work::Change(Change::Packed(PackedWrite::admit(
                     store,
                     &token,
-                    it,
+                    request,
                     payload_length,
                 )?)));
             }
@@ -130,32 +130,32 @@ impl Request {
         let origin = mooseng_protocol::token::origin(token_bytes);
         let owner = Owner::of_token(token.session, token_bytes);
         let kind = match self {
-            Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
-            Self::Write(it) => {
+            Self::Read(request) => return admit_read(store, &token, request).map(Work::Read),
+            Self::Write(request) => {
                 // An empty write only makes the copy adopt the token's version.
-                check_payload(payload_length, &it.checksums)?;
-                check_hole(it.hole_length as usize, payload_length)?;
+                check_payload(payload_length, &request.checksums)?;
+                check_hole(request.hole_length as usize, payload_length)?;
                 ChangeKind::Write {
-                    offset: it.offset.into(),
+                    offset: request.offset.into(),
                     length: payload_length,
-                    hole_length: it.hole_length as usize,
-                    checksums: it.checksums.clone(),
-                    sync: it.sync,
-                    dependency: dependency(it.continues, it.exists),
+                    hole_length: request.hole_length as usize,
+                    checksums: request.checksums.clone(),
+                    sync: request.sync,
+                    dependency: dependency(request.continues, request.exists),
                 }
             }
-            Self::Extents(it) => {
-                check_extents(&it.extents, payload_length)?;
-                let dependency = dependency(it.continues, it.exists);
-                ChangeKind::Extents { extents: it.extents.clone(), sync: it.sync, dependency }
+            Self::Extents(request) => {
+                check_extents(&request.extents, payload_length)?;
+                let dependency = dependency(request.continues, request.exists);
+                ChangeKind::Extents { extents: request.extents.clone(), sync: request.sync, dependency }
             }
             Self::Packed(_) => unreachable!("a packed write is admitted with its reservation's token"),
-            Self::Deliver(it) => {
-                check_payload(payload_length, &it.checksums)?;
-                return admit_delivery(store, token, it).map(Work::Change);
+            Self::Deliver(request) => {
+                check_payload(payload_length, &request.checksums)?;
+                return admit_delivery(store, token, request).map(Work::Change);
             }
             Self::Sync(_) => ChangeKind::Sync,
-            Self::Truncate(it) => ChangeKind::Truncate { length: it.length.into() },
+            Self::Truncate(request) => ChangeKind::Truncate { length: request.length.into() },
         };
         // Version 0 means the token's version.
         if !token.write || (version != 0 && version != token.version.raw()) {
@@ -201,19 +201,23 @@ fn check_hole(length: usize, payload_length: usize) -> Result<(), CallError> {
     Ok(())
 }
 
-fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> Result<Change, CallError> {
+fn admit_delivery(
+    store: &Store,
+    token: Token,
+    request: &pb::DeliverPartRequest,
+) -> Result<Change, CallError> {
     if !token.write || !token.create || token.part.is_full_copy() {
         return Err(fault(ChunkCause::TokenInvalid, "the token does not allow creating a shard"));
     }
     let replica = token.part;
-    let chunk = match it.offset {
+    let chunk = match request.offset {
         0 => store.find_or_place_for_fetch(replica)?,
         _ => store.find(replica).ok_or(StoreError::NotFound { part: replica })?,
     };
-    let offset = it.offset.into();
-    let checksums = it.checksums.clone();
-    let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
-    let owner = Owner::of_token(token.session, &it.token);
+    let offset = request.offset.into();
+    let checksums = request.checksums.clone();
+    let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: request.last };
+    let owner = Owner::of_token(token.session, &request.token);
     Ok(Change::Copy(CopyChange { chunk, token, owner, origin: 0, kind: ChangeKind::Deliver(piece) }))
 }
 

@@ -37,27 +37,27 @@ impl ShortCircuitRequest {
         now_unix_s: u64,
     ) -> Option<Result<Self, CallError>> {
         (kind == pb::LendCopyRequest::KIND)
-            .then(|| decode(body).and_then(|it| Self::of(it, store, tokens, now_unix_s)))
+            .then(|| decode(body).and_then(|request| Self::of(request, store, tokens, now_unix_s)))
     }
 
     fn of(
-        it: pb::LendCopyRequest,
+        request: pb::LendCopyRequest,
         store: &Store,
         tokens: &mut Tokens,
         now_unix_s: u64,
     ) -> Result<Self, CallError> {
-        let replica = convert::replica(it.chunk, it.part)?;
-        let token = tokens.check(&it.token, replica, now_unix_s)?;
+        let replica = convert::replica(request.chunk, request.part)?;
+        let token = tokens.check(&request.token, replica, now_unix_s)?;
         if !token.read {
             return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
         }
-        if mooseng_protocol::token::is_exact(&it.token) {
+        if mooseng_protocol::token::is_exact(&request.token) {
             return Err(fault(ChunkCause::Busy, "only the server can check the version of every read"));
         }
         let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
-        let oldest = ChunkVersion::from_raw(it.version).max(token.base_version);
-        let owner = Owner::of_token(token.session, &it.token);
-        Ok(Self { chunk, owner, oldest, not_in_doubt: it.whole, mailbox: it.mailbox })
+        let oldest = ChunkVersion::from_raw(request.version).max(token.base_version);
+        let owner = Owner::of_token(token.session, &request.token);
+        Ok(Self { chunk, owner, oldest, not_in_doubt: request.whole, mailbox: request.mailbox })
     }
 
     /// Sends the descriptor and returns the copy's version, length and checksums.

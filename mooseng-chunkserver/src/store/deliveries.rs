@@ -71,12 +71,13 @@ impl DeliveryReceiver {
         let replica = chunk.id();
         let before = self.0.lock().remove(&replica);
         if piece.offset > 0 {
-            let fits =
-                |it: &PartialDelivery| (it.version, it.incoming.length()) == (piece.version, piece.offset);
+            let fits = |delivery: &PartialDelivery| {
+                (delivery.version, delivery.incoming.length()) == (piece.version, piece.offset)
+            };
             let what = "a delivered piece is out of sequence";
             return before
                 .filter(fits)
-                .map(|it| it.incoming)
+                .map(|delivery| delivery.incoming)
                 .ok_or(StoreError::Invalid { part: replica, what });
         }
         if self.0.lock().len() >= WAITING_MAX {
@@ -87,10 +88,15 @@ impl DeliveryReceiver {
 
     /// Removes a disk's timed-out deliveries, or all if it is out of service, and returns their chunks.
     pub(super) fn expire(&self, now: Duration, disk: &Arc<ChunkDisk>) -> Vec<Arc<Chunk>> {
-        let is_expired = |_: &ReplicaId, it: &mut PartialDelivery| {
-            Arc::ptr_eq(&it.chunk.disk, disk) && (disk.failed() || now >= it.last_piece_at + TIMEOUT)
+        let is_expired = |_: &ReplicaId, delivery: &mut PartialDelivery| {
+            Arc::ptr_eq(&delivery.chunk.disk, disk)
+                && (disk.failed() || now >= delivery.last_piece_at + TIMEOUT)
         };
         let expired: Vec<_> = self.0.lock().extract_if(.., is_expired).collect();
-        expired.into_iter().map(|(_, it)| it.chunk).inspect(|chunk| chunk.cancel_placement()).collect()
+        expired
+            .into_iter()
+            .map(|(_, delivery)| delivery.chunk)
+            .inspect(|chunk| chunk.cancel_placement())
+            .collect()
     }
 }

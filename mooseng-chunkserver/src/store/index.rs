@@ -118,7 +118,7 @@ impl Index {
     /// Returns up to `max` usable copies of all disks after `after`, in order.
     pub(super) fn usable_after(&self, after: Option<ReplicaId>, max: usize) -> Vec<CopyInfo> {
         let mut disks: Vec<_> =
-            (0..self.disks.len()).map(|it| self.usable_on(it, after).peekable()).collect();
+            (0..self.disks.len()).map(|number| self.usable_on(number, after).peekable()).collect();
         let firsts = disks.iter_mut().enumerate();
         let mut next: BinaryHeap<_> =
             firsts.filter_map(|(disk, copies)| Some(Reverse((copies.peek()?.replica, disk)))).collect();

@@ -73,8 +73,10 @@ mod tests {
         };
         assert!(!is_void(0, 999, 100));
         let void = |ended: &[(u64, u32)]| {
-            let ended =
-                ended.iter().map(|it| (ChunkId::from_raw(it.0), ChunkVersion::from_raw(it.1))).collect();
+            let ended = ended
+                .iter()
+                .map(|lease| (ChunkId::from_raw(lease.0), ChunkVersion::from_raw(lease.1)))
+                .collect();
             voided.set(Voiding {
                 cell: CellId::ROOT,
                 expiring_before_unix_s: 1000,

@@ -61,23 +61,23 @@ pub(crate) struct Event {
 }
 
 impl From<schema::SessionStatus> for Session {
-    fn from(it: schema::SessionStatus) -> Self {
+    fn from(status: schema::SessionStatus) -> Self {
         Self {
-            certificate: super::security::hex(&it.certificate),
-            id: it.session,
-            cell: SessionId::from_raw(it.session).cell().raw(),
-            name: it.name,
-            address: it.address,
-            region: it.region,
-            state: it.state,
-            idle_ms: it.idle_ms,
-            operations_per_s: it.operations_per_s.map(|rate| (rate * 10.0).round() / 10.0),
-            open_files: it.open_files,
-            read_leases: it.read_leases,
-            delegations: it.delegations,
-            write_leases: it.write_leases,
-            recent_losses: it.recent_losses,
-            traffic: it.traffic,
+            certificate: super::security::hex(&status.certificate),
+            id: status.session,
+            cell: SessionId::from_raw(status.session).cell().raw(),
+            name: status.name,
+            address: status.address,
+            region: status.region,
+            state: status.state,
+            idle_ms: status.idle_ms,
+            operations_per_s: status.operations_per_s.map(|rate| (rate * 10.0).round() / 10.0),
+            open_files: status.open_files,
+            read_leases: status.read_leases,
+            delegations: status.delegations,
+            write_leases: status.write_leases,
+            recent_losses: status.recent_losses,
+            traffic: status.traffic,
         }
     }
 }
@@ -120,7 +120,7 @@ pub(crate) fn sessions(masters: &Masters) -> anyhow::Result<Vec<Session>> {
 /// Returns one session and its files. Finding their paths takes a scan of all names.
 pub(crate) fn session(masters: &Masters, id: u64) -> anyhow::Result<(Session, Vec<SessionFile>)> {
     let page = call_recent(masters, &schema::ListSessionsRequest { after: 0, only: id })?;
-    let Some(found) = page.sessions.into_iter().find(|it| it.session == id) else {
+    let Some(found) = page.sessions.into_iter().find(|session| session.session == id) else {
         anyhow::bail!("there is no session {id}: see mooseng session list");
     };
     let names =

@@ -26,6 +26,7 @@ impl Nodes for BackupNodes<'_> {
 
 /// Asks all registered chunkservers for their backups.
 pub(crate) fn survey_backups(masters: &Masters) -> anyhow::Result<Survey> {
-    let servers: Vec<String> = cluster_status(masters)?.servers.into_iter().map(|it| it.address).collect();
+    let servers: Vec<String> =
+        cluster_status(masters)?.servers.into_iter().map(|server| server.address).collect();
     Ok(Survey::of(&BackupNodes(masters), &servers))
 }

@@ -121,7 +121,7 @@ impl Cells {
     /// Returns those of the covered cells that can hold anything at or below one of these paths from the root.
     pub(crate) fn covering(&self, paths: &[Vec<u8>]) -> Vec<CellId> {
         let holds = |cell: CellId, path: &[u8]| match self.junction(cell) {
-            Some(it) => is_at_or_below(path, &it.path) || is_at_or_below(&it.path, path),
+            Some(junction) => is_at_or_below(path, &junction.path) || is_at_or_below(&junction.path, path),
             // Its trash may have entries from before a cell was created at that path.
             None => self.junction_at(path).is_none() || self.info(cell).and_then(leading_report).is_some(),
         };

@@ -40,7 +40,7 @@ pub(crate) struct ConditionCount {
 impl ChunkHealth {
     /// Returns the number of chunks in a condition.
     pub(crate) fn count(&self, condition: &str) -> u64 {
-        self.conditions.iter().find(|it| it.condition == condition).map_or(0, |it| it.chunks)
+        self.conditions.iter().find(|count| count.condition == condition).map_or(0, |count| count.chunks)
     }
 }
 
@@ -63,11 +63,15 @@ pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
 
 impl From<pb::ChunkHealthReply> for ChunkHealth {
     fn from(reply: pb::ChunkHealthReply) -> Self {
-        let condition = |it: &pb::ConditionCount| ConditionCount {
-            condition: condition_name(it.condition()),
-            chunks: it.chunks,
+        let condition = |count: &pb::ConditionCount| ConditionCount {
+            condition: condition_name(count.condition()),
+            chunks: count.chunks,
         };
-        let count = |it: &pb::ChunkCount| ChunkCount { wanted: it.wanted, live: it.live, chunks: it.chunks };
+        let count = |counted: &pb::ChunkCount| ChunkCount {
+            wanted: counted.wanted,
+            live: counted.live,
+            chunks: counted.chunks,
+        };
         Self {
             matrix: reply.matrix.iter().map(count).collect(),
             conditions: reply.conditions.iter().map(condition).collect(),

@@ -38,5 +38,5 @@ impl ClientSetup {
 /// Whether the file holds the certificate for the other commands, which the environment may name.
 pub(crate) fn is_for_administrator(path: &Path) -> bool {
     let identity = IdentityFile::load(path).ok().flatten().and_then(|file| Identity::of(&file.chain).ok());
-    identity.is_some_and(|it| it.subject.role == Role::Admin)
+    identity.is_some_and(|identity| identity.subject.role == Role::Admin)
 }

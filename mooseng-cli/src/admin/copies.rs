@@ -49,8 +49,8 @@ pub(crate) struct Copy {
 }
 
 impl Chunk {
-    pub(crate) fn new(it: pb::ChunkStatus, servers: &BTreeMap<u32, String>) -> Self {
-        let conditions = it.conditions().map(condition_name).collect();
+    pub(crate) fn new(status: pb::ChunkStatus, servers: &BTreeMap<u32, String>) -> Self {
+        let conditions = status.conditions().map(condition_name).collect();
         let copy = |copy: pb::CopyPlace| Copy {
             server: copy.server,
             name: servers.get(&copy.server).cloned().unwrap_or_else(|| format!("server {}", copy.server)),
@@ -62,16 +62,16 @@ impl Chunk {
         };
         Self {
             schema: 1,
-            chunk: it.chunk,
-            inode: it.inode,
-            index: it.index,
-            wanted: it.wanted,
-            live: it.live,
-            version: it.version,
-            leased: it.leased,
+            chunk: status.chunk,
+            inode: status.inode,
+            index: status.index,
+            wanted: status.wanted,
+            live: status.live,
+            version: status.version,
+            leased: status.leased,
             conditions,
-            data_shards: it.data_parts,
-            copies: it.copies.into_iter().map(copy).collect(),
+            data_shards: status.data_parts,
+            copies: status.copies.into_iter().map(copy).collect(),
             file: None,
         }
     }
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn surplus_or_misplaced_chunk_is_healthy() {
         let chunk = |version, conditions: &[pb::ChunkCondition]| {
-            let conditions = conditions.iter().map(|it| (*it).into()).collect();
+            let conditions = conditions.iter().map(|condition| (*condition).into()).collect();
             let status = pb::ChunkStatus { version, conditions, ..Default::default() };
             Chunk::new(status, &BTreeMap::new()).is_healthy()
         };

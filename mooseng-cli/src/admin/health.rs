@@ -40,14 +40,14 @@ pub(crate) struct Finding {
 }
 
 impl From<health::Finding> for Finding {
-    fn from(it: health::Finding) -> Self {
-        let severity = match it.severity {
+    fn from(finding: health::Finding) -> Self {
+        let severity = match finding.severity {
             health::Severity::Warning => Severity::Warning,
             health::Severity::Error => Severity::Error,
         };
-        let message = output::name(&it.message);
-        let action = output::name(&it.action);
-        Self { id: output::name(&it.id), severity, message, action, command: it.command }
+        let message = output::name(&finding.message);
+        let action = output::name(&finding.action);
+        Self { id: output::name(&finding.id), severity, message, action, command: finding.command }
     }
 }
 
@@ -72,8 +72,9 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
         }
     } else if has(FormatVersion::REGIONS) {
         let mut reachable = status.masters.iter().filter(|master| master.role != "unreachable");
-        regions = reachable
-            .find_map(|it| masters.call(&it.address, &pb::ListRegionsRequest {}, FOLLOWER_TIMEOUT).ok());
+        regions = reachable.find_map(|master| {
+            masters.call(&master.address, &pb::ListRegionsRequest {}, FOLLOWER_TIMEOUT).ok()
+        });
     }
     // Each master knows its own role best, but one that this machine reaches and the leader does not is of no use.
     let mut reply = status.reply.clone();

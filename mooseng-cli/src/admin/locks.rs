@@ -48,15 +48,15 @@ pub(crate) struct LockDetails {
 }
 
 impl From<pb::Lock> for LockDetails {
-    fn from(it: pb::Lock) -> Self {
-        let kind = match it.kind() {
+    fn from(lock: pb::Lock) -> Self {
+        let kind = match lock.kind() {
             pb::LockKind::Flock => "flock",
             pb::LockKind::Posix => "posix",
             pb::LockKind::OpenFile => "ofd",
         };
-        let mode = if it.exclusive { "write" } else { "read" };
-        let last_byte = Some(it.last).filter(|last| *last < LockRange::END);
-        Self { kind, mode, first_byte: it.first, last_byte, pid: it.pid }
+        let mode = if lock.exclusive { "write" } else { "read" };
+        let last_byte = Some(lock.last).filter(|last| *last < LockRange::END);
+        Self { kind, mode, first_byte: lock.first, last_byte, pid: lock.pid }
     }
 }
 
@@ -88,25 +88,25 @@ pub(crate) fn locks(
     let mut all = Vec::new();
     loop {
         let page = page(masters, &mut request)?;
-        let last = page.locks.last().map(|it| it.inode).filter(|last| !page.end && *last > request.after);
+        let last = page.locks.last().map(|lock| lock.inode).filter(|last| !page.end && *last > request.after);
         all.extend(page.locks);
         let Some(last) = last else { break };
         request.after = last;
     }
-    let names = find_names(masters, all.iter().map(|it| it.inode))?;
-    let lock = |it: pb::LockStatus| Lock {
-        inode: it.inode,
-        session: it.session,
-        client: it.client,
-        state: match it.lock {
+    let names = find_names(masters, all.iter().map(|lock| lock.inode))?;
+    let lock = |lock: pb::LockStatus| Lock {
+        inode: lock.inode,
+        session: lock.session,
+        client: lock.client,
+        state: match lock.lock {
             None => "unknown",
-            Some(_) if it.waiting => "waiting",
+            Some(_) if lock.waiting => "waiting",
             Some(_) => "held",
         },
-        delegated: it.delegated,
-        lapsed: it.lapsed,
-        details: it.lock.map(Into::into),
-        names: names.get(&it.inode).cloned(),
+        delegated: lock.delegated,
+        lapsed: lock.lapsed,
+        details: lock.lock.map(Into::into),
+        names: names.get(&lock.inode).cloned(),
     };
     Ok(all.into_iter().map(lock).collect())
 }

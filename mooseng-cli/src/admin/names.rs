@@ -50,16 +50,16 @@ pub(crate) fn find_names(
         anyhow::ensure!(!reply.objects.is_empty(), "the leader returned no file names");
         // The leader omits the last ones if the reply would be too long.
         remaining = remaining.get(reply.objects.len()..).unwrap_or_default();
-        files.extend(reply.objects.into_iter().map(|it| (it.inode, File::new(masters, &it))));
+        files.extend(reply.objects.into_iter().map(|object| (object.inode, File::new(masters, &object))));
     }
     Ok(files)
 }
 
 impl File {
     /// Converts the names that the leader of this cell has returned.
-    pub(crate) fn new(masters: &Masters, it: &pb::ObjectNames) -> Self {
-        let paths = it.paths.iter().map(|path| output::raw_name(&masters.full_path(path)));
-        Self { paths: paths.collect(), links: it.links, gone: !it.exists }
+    pub(crate) fn new(masters: &Masters, names: &pb::ObjectNames) -> Self {
+        let paths = names.paths.iter().map(|path| output::raw_name(&masters.full_path(path)));
+        Self { paths: paths.collect(), links: names.links, gone: !names.exists }
     }
 }
 
@@ -72,7 +72,11 @@ pub(crate) fn moved_directories(
         return Ok(BTreeMap::new());
     }
     let reply = call_scan(masters, &pb::FindNamesRequest { inodes }, "finding renamed directories")?;
-    Ok(reply.objects.iter().filter_map(|it| Some((it.inode, it.paths.first()?.to_vec()))).collect())
+    Ok(reply
+        .objects
+        .iter()
+        .filter_map(|object| Some((object.inode, object.paths.first()?.to_vec())))
+        .collect())
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ impl Namesake {
 
 /// Fails for `..` in a path from the root. It would undo the name before it even if that is a symbolic link.
 pub(crate) fn refuse_upward(typed: &Path) -> anyhow::Result<()> {
-    let goes_up = rooted(typed).is_some() && typed.components().any(|it| it == Component::ParentDir);
+    let goes_up =
+        rooted(typed).is_some() && typed.components().any(|component| component == Component::ParentDir);
     anyhow::ensure!(!goes_up, "write {} without `..`", output::path(typed));
     Ok(())
 }
@@ -152,7 +153,7 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
     let Some((mount, below)) = split_at_mount(&whole) else {
         return Ok(whole.as_os_str().as_bytes().to_vec());
     };
-    if mooseng_env::mount_table::at(&mount).is_some_and(|it| it.options.starts_with("ro,")) {
+    if mooseng_env::mount_table::at(&mount).is_some_and(|entry| entry.options.starts_with("ro,")) {
         refuse_backup_mount(path, &mount)?;
     }
     let top = mount.metadata().with_context(|| output::path(&mount))?.ino();

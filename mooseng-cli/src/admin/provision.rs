@@ -126,7 +126,7 @@ fn settled_policy(masters: &Masters) -> anyhow::Result<Option<pb::SecurityPolicy
         let policy = admin::call_leader(masters, &pb::GetSecurityRequest {})?.policy;
         let policy = policy.filter(|policy| policy.mode() != pb::TlsMode::Off);
         ensure!(
-            policy.as_ref().is_none_or(|it| !it.authorities.is_empty()),
+            policy.as_ref().is_none_or(|policy| !policy.authorities.is_empty()),
             "the leader has not created a CA"
         );
         Ok(policy)

@@ -97,33 +97,36 @@ impl From<pb::RegionsReply> for RegionStatus {
             pb::LossPolicy::Auto => "auto",
             pb::LossPolicy::Wait => "wait",
         };
-        let region = |it: pb::RegionStatus| Region {
-            name: it.name,
-            holds_data: it.holds_data,
-            masters: it.masters,
-            voters: it.voters,
-            voters_reachable: it.voters_reachable,
-            servers: it.servers,
-            servers_up: it.servers_up,
+        let region = |status: pb::RegionStatus| Region {
+            name: status.name,
+            holds_data: status.holds_data,
+            masters: status.masters,
+            voters: status.voters,
+            voters_reachable: status.voters_reachable,
+            servers: status.servers,
+            servers_up: status.servers_up,
         };
-        let link = |it: pb::LinkStatus| Link {
-            state: match it.health() {
+        let link = |status: pb::LinkStatus| Link {
+            state: match status.health() {
                 pb::LinkHealth::Unknown => "unknown",
                 pb::LinkHealth::Up => "up",
                 pb::LinkHealth::Down => "down",
             },
-            from: it.from,
-            to: it.to,
-            rtt_us: it.rtt_us,
-            clock_skew_us: it.clock_skew_us,
+            from: status.from,
+            to: status.to,
+            rtt_us: status.rtt_us,
+            clock_skew_us: status.clock_skew_us,
         };
-        let clock =
-            |it: pb::ClockStatus| ClockSkew { master: it.master, skew_us: it.skew_us, error_us: it.error_us };
-        let finding = |it: pb::Finding| RegionFinding {
-            id: it.id.to_uppercase(),
-            severity: if it.is_error { "error" } else { "warning" },
-            message: it.message,
-            action: it.action,
+        let clock = |status: pb::ClockStatus| ClockSkew {
+            master: status.master,
+            skew_us: status.skew_us,
+            error_us: status.error_us,
+        };
+        let finding = |finding: pb::Finding| RegionFinding {
+            id: finding.id.to_uppercase(),
+            severity: if finding.is_error { "error" } else { "warning" },
+            message: finding.message,
+            action: finding.action,
         };
         Self {
             state,
@@ -171,7 +174,8 @@ pub(crate) fn region_status(masters: &Masters) -> anyhow::Result<RegionStatus> {
     if let Some(message) = rejection.filter(|_| replies.is_empty()) {
         bail!("the masters do not report regions ({message}): upgrade them, see docs/upgrading.md");
     }
-    let reach = |reply: &pb::RegionsReply| reply.regions.iter().map(|it| it.voters_reachable).sum::<u32>();
+    let reach =
+        |reply: &pb::RegionsReply| reply.regions.iter().map(|region| region.voters_reachable).sum::<u32>();
     let best = replies.into_iter().max_by_key(|reply| (reply.is_leader, reach(reply)));
     Ok(best.context("no master has reported the regions: try again")?.into())
 }

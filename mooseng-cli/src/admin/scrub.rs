@@ -15,7 +15,7 @@ pub(crate) struct Scrub {
 }
 
 impl From<pb::ScrubStatus> for Scrub {
-    fn from(it: pb::ScrubStatus) -> Self {
-        Self { period_s: it.period_s, since_unix_s: it.since_unix_s, complete: it.complete }
+    fn from(status: pb::ScrubStatus) -> Self {
+        Self { period_s: status.period_s, since_unix_s: status.since_unix_s, complete: status.complete }
     }
 }

@@ -78,18 +78,18 @@ pub(crate) fn key_name(key: pb::SharedKey) -> Option<&'static str> {
 }
 
 impl From<pb::CertificateStatus> for Certificate {
-    fn from(it: pb::CertificateStatus) -> Self {
+    fn from(status: pb::CertificateStatus) -> Self {
         Self {
-            id: hex(&it.node),
-            enrolled_with: key_name(it.enrolled_with()),
-            export_id: (it.export != 0).then_some(it.export),
-            authority: hex(&it.authority),
-            name: it.name,
-            role: it.role,
-            issued_ns: it.issued_ns,
-            expires_ns: it.expires_ns,
-            state: it.state,
-            connected: it.connected,
+            id: hex(&status.node),
+            enrolled_with: key_name(status.enrolled_with()),
+            export_id: (status.export != 0).then_some(status.export),
+            authority: hex(&status.authority),
+            name: status.name,
+            role: status.role,
+            issued_ns: status.issued_ns,
+            expires_ns: status.expires_ns,
+            state: status.state,
+            connected: status.connected,
         }
     }
 }
@@ -98,12 +98,12 @@ impl From<pb::SecurityStatus> for Security {
     fn from(status: pb::SecurityStatus) -> Self {
         let is_available = status.policy.is_some();
         let policy = status.policy.unwrap_or_default();
-        let authority = |(index, it): (usize, pb::AuthorityStatus)| Authority {
-            fingerprint: hex(&it.fingerprint),
-            subject: it.subject,
-            expires_ns: it.expires_ns,
+        let authority = |(index, authority): (usize, pb::AuthorityStatus)| Authority {
+            fingerprint: hex(&authority.fingerprint),
+            subject: authority.subject,
+            expires_ns: authority.expires_ns,
             is_issuing: index == 0,
-            certificates: it.certificates,
+            certificates: authority.certificates,
         };
         Self {
             mode: mode_name(policy.mode()),

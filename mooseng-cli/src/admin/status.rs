@@ -179,32 +179,37 @@ impl ClusterStatus {
 
     /// Finds a master by name or number. While one incarnation replaces another, prefers the reachable one.
     pub(crate) fn find(&self, master: &str) -> Option<&Master> {
-        let named = |it: &&Master| is_named(it.id, &it.name, master) && it.role != "removed";
+        let named = |candidate: &&Master| {
+            is_named(candidate.id, &candidate.name, master) && candidate.role != "removed"
+        };
         let mut found: Vec<&Master> = self.masters.iter().filter(named).collect();
-        found.sort_by_key(|it| it.role == "unreachable");
+        found.sort_by_key(|candidate| candidate.role == "unreachable");
         found.first().copied()
     }
 
     /// Finds a joining master by name or number.
     pub(crate) fn find_joining(&self, master: &str) -> Option<&Joining> {
-        self.joining.iter().find(|it| is_named(it.id, &it.name, master))
+        self.joining.iter().find(|candidate| is_named(candidate.id, &candidate.name, master))
     }
 
     /// Finds a chunkserver by name or number, and refuses a word that could mean several.
     pub(crate) fn find_server(&self, word: &str) -> anyhow::Result<&Server> {
         let nodes: Vec<(u64, &str)> =
-            self.servers.iter().map(|it| (it.id.into(), it.name.as_str())).collect();
+            self.servers.iter().map(|server| (server.id.into(), server.name.as_str())).collect();
         let id = select("chunkserver", &nodes, word).map_err(|error| self.in_doubt(error))?;
-        self.servers.iter().find(|it| u64::from(it.id) == id).context("unknown chunkserver")
+        self.servers.iter().find(|server| u64::from(server.id) == id).context("unknown chunkserver")
     }
 
     /// Returns a word by which the leader finds exactly the member or joining master that `word` names. An unknown word
     /// stays as it is, because the leader knows better.
     pub(crate) fn master_word(&self, word: &str) -> anyhow::Result<String> {
-        let members =
-            self.masters.iter().filter(|it| it.role != "removed").map(|it| (it.id, it.name.as_str()));
+        let members = self
+            .masters
+            .iter()
+            .filter(|master| master.role != "removed")
+            .map(|master| (master.id, master.name.as_str()));
         let nodes: Vec<(u64, &str)> =
-            members.chain(self.joining.iter().map(|it| (it.id, it.name.as_str()))).collect();
+            members.chain(self.joining.iter().map(|master| (master.id, master.name.as_str()))).collect();
         if !nodes.iter().any(|(id, name)| is_named(*id, name, word)) {
             return Ok(word.to_owned());
         }
@@ -222,7 +227,7 @@ impl ClusterStatus {
 
     /// Returns the host, release and certificate of a daemon, if it has connected to a master that reports them.
     pub(crate) fn daemon(&self, role: Role, id: u64) -> Option<&pb::DaemonInfo> {
-        self.daemons.iter().find(|it| it.id == id && it.role == role.name())
+        self.daemons.iter().find(|daemon| daemon.id == id && daemon.role == role.name())
     }
 
     /// Returns the addresses of all masters.
@@ -293,7 +298,8 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
     let mut masters: Vec<Master> =
         best.reply.masters.iter().map(|member| describe_member(member, replies, &best.reply)).collect();
     // List a removed master that still runs, so that the operator can stop it.
-    for own in replies.iter().filter(|it| it.has_role("removed")).filter_map(|it| it.own.as_ref()) {
+    for own in replies.iter().filter(|reply| reply.has_role("removed")).filter_map(|reply| reply.own.as_ref())
+    {
         if !masters.iter().any(|master| master.address == own.address) {
             masters.push(Master { voter: false, ..master(own, None) });
         }
@@ -303,32 +309,32 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
     let voters_reachable = masters.iter().filter(reachable).count() as u64;
     let best = &best.reply;
     let members = &best.masters;
-    let joining = best.joining.iter().map(|it| Joining {
-        id: it.id,
-        name: it.name.clone(),
-        address: it.address.clone(),
-        returns: members.iter().any(|member| member.id == it.id),
+    let joining = best.joining.iter().map(|master| Joining {
+        id: master.id,
+        name: master.name.clone(),
+        address: master.address.clone(),
+        returns: members.iter().any(|member| member.id == master.id),
     });
-    let worker = |it: &pb::WorkerStatus| Worker {
-        name: it.name.clone(),
-        in_flight: it.under_way,
-        applied: it.applied,
-        commands_sent: it.ordered,
-        refused: it.refused,
-        last_error: it.trouble.clone(),
+    let worker = |status: &pb::WorkerStatus| Worker {
+        name: status.name.clone(),
+        in_flight: status.under_way,
+        applied: status.applied,
+        commands_sent: status.ordered,
+        refused: status.refused,
+        last_error: status.trouble.clone(),
     };
-    let cell = |it: &pb::CellStatus| Cell {
-        cell: it.cell,
-        leader: it.leader,
-        term: it.term,
-        applied_index: it.applied_index,
-        voters: it.voters,
+    let cell = |status: &pb::CellStatus| Cell {
+        cell: status.cell,
+        leader: status.leader,
+        term: status.term,
+        applied_index: status.applied_index,
+        voters: status.voters,
     };
     let cluster_id = <[u8; 16]>::try_from(&best.cluster_id[..]).map(ClusterId::from_bytes);
     let sum = |of: fn(&pb::ServerStatus) -> u64| best.servers.iter().map(of).fold(0, u64::saturating_add);
     // A master that is still joining has no metadata.
     let known = |figure| (!is_confined(best) && !members.is_empty()).then_some(figure);
-    let has_reports = best.servers.is_empty() || best.servers.iter().any(|it| it.disks > 0);
+    let has_reports = best.servers.is_empty() || best.servers.iter().any(|server| server.disks > 0);
     Some(ClusterStatus {
         cluster_id: cluster_id.map_or_else(|_| String::new(), |id| id.to_string()),
         epoch: best.epoch,
@@ -340,15 +346,16 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
         voters,
         voters_reachable,
         failures_survived: voters_reachable.saturating_sub(voters / 2 + 1),
-        servers: best.servers.iter().map(|it| server(it, is_confined(best))).collect(),
+        servers: best.servers.iter().map(|status| server(status, is_confined(best))).collect(),
         sessions: known(best.sessions),
         inodes: known(best.inodes),
         used_bytes: known(best.used_bytes),
         chunks: known(best.chunks),
         orphans: known(best.orphans),
-        total_bytes: known(best.total_bytes.unwrap_or_else(|| sum(|it| it.total_bytes)))
+        total_bytes: known(best.total_bytes.unwrap_or_else(|| sum(|server| server.total_bytes)))
             .filter(|_| has_reports),
-        free_bytes: known(best.free_bytes.unwrap_or_else(|| sum(|it| it.free_bytes))).filter(|_| has_reports),
+        free_bytes: known(best.free_bytes.unwrap_or_else(|| sum(|server| server.free_bytes)))
+            .filter(|_| has_reports),
         reply: best.clone(),
         daemons: daemons(replies),
     })
@@ -356,9 +363,9 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
 
 /// Prefers an open connection to a closed one, and then a description with a certificate.
 fn daemons(replies: &[MasterReply]) -> Vec<pb::DaemonInfo> {
-    let mut all: Vec<_> = replies.iter().flat_map(|it| &it.reply.daemons).collect();
-    all.sort_by_key(|it| (&it.role, it.id, !it.connected, it.certificate.is_empty()));
-    all.dedup_by_key(|it| (&it.role, it.id));
+    let mut all: Vec<_> = replies.iter().flat_map(|reply| &reply.reply.daemons).collect();
+    all.sort_by_key(|daemon| (&daemon.role, daemon.id, !daemon.connected, daemon.certificate.is_empty()));
+    all.dedup_by_key(|daemon| (&daemon.role, daemon.id));
     all.into_iter().cloned().collect()
 }
 
@@ -409,15 +416,15 @@ fn master(status: &pb::MasterStatus, own: Option<&MasterReply>) -> Master {
     }
 }
 
-fn cached_table(it: &pb::CacheStatus) -> CachedTable {
+fn cached_table(status: &pb::CacheStatus) -> CachedTable {
     CachedTable {
-        table: it.table.clone(),
-        hits: it.hits,
-        misses: it.misses,
-        evictions: it.evictions,
-        bytes: it.bytes,
-        capacity_bytes: it.capacity_bytes,
-        load_us: it.load_us,
+        table: status.table.clone(),
+        hits: status.hits,
+        misses: status.misses,
+        evictions: status.evictions,
+        bytes: status.bytes,
+        capacity_bytes: status.capacity_bytes,
+        load_us: status.load_us,
     }
 }
 

@@ -117,14 +117,14 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
 }
 
 impl From<pb::BalanceStatusReply> for Status {
-    fn from(it: pb::BalanceStatusReply) -> Self {
-        let fill = |it: pb::ServerFill| {
-            let pb::ServerFill { server: id, name, used_bytes, total_bytes, used_after_bytes } = it;
+    fn from(reply: pb::BalanceStatusReply) -> Self {
+        let fill = |usage: pb::ServerFill| {
+            let pb::ServerFill { server: id, name, used_bytes, total_bytes, used_after_bytes } = usage;
             ServerUsage { id, name, used_bytes, total_bytes, used_after_bytes }
         };
-        let mut chunkservers: Vec<ServerUsage> = it.servers.into_iter().map(fill).collect();
+        let mut chunkservers: Vec<ServerUsage> = reply.servers.into_iter().map(fill).collect();
         chunkservers.sort_by(|one, other| one.name.cmp(&other.name));
-        let pb::BalanceStatusReply { on, percent, under_way: copies_in_flight, waits, .. } = it;
+        let pb::BalanceStatusReply { on, percent, under_way: copies_in_flight, waits, .. } = reply;
         Self { schema: 1, on, percent, copies_in_flight, waits, chunkservers }
     }
 }
@@ -144,18 +144,27 @@ impl Status {
         if self.copies_in_flight > 0 {
             output::line(&format!("{} copies are being moved", self.copies_in_flight));
         }
-        let leave: u64 =
-            self.chunkservers.iter().map(|it| it.used_bytes.saturating_sub(it.used_after_bytes)).sum();
+        let leave: u64 = self
+            .chunkservers
+            .iter()
+            .map(|chunkserver| chunkserver.used_bytes.saturating_sub(chunkserver.used_after_bytes))
+            .sum();
         output::line(&match leave {
             0 => format!("no data needs to move for a threshold of {percent}%"),
             bytes => format!("about {} must move for a threshold of {percent}%", output::bytes(bytes)),
         });
         output::line("");
-        let row = |it: &ServerUsage| {
-            let full = |used: u64| format!("{:.1}%", used as f64 * 100.0 / it.total_bytes.max(1) as f64);
-            let used = output::bytes(it.used_bytes);
-            let total = output::bytes(it.total_bytes);
-            vec![output::name(&it.name), used, total, full(it.used_bytes), full(it.used_after_bytes)]
+        let row = |server: &ServerUsage| {
+            let full = |used: u64| format!("{:.1}%", used as f64 * 100.0 / server.total_bytes.max(1) as f64);
+            let used = output::bytes(server.used_bytes);
+            let total = output::bytes(server.total_bytes);
+            vec![
+                output::name(&server.name),
+                used,
+                total,
+                full(server.used_bytes),
+                full(server.used_after_bytes),
+            ]
         };
         let rows: Vec<_> = self.chunkservers.iter().map(row).collect();
         output::table(&["CHUNKSERVER", "USED", "TOTAL", "USAGE", "TARGET"], &rows);

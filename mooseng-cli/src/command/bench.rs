@@ -47,13 +47,13 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(it: &Figure) -> Vec<String> {
-    let [median, p99] = [it.median_us, it.p99_us].map(|us| format!("{:.2} ms", us as f64 / 1000.0));
-    let data = output::bytes_or_dash(Some(it.bytes_per_s).filter(|bytes| *bytes > 0));
+fn row(figure: &Figure) -> Vec<String> {
+    let [median, p99] = [figure.median_us, figure.p99_us].map(|us| format!("{:.2} ms", us as f64 / 1000.0));
+    let data = output::bytes_or_dash(Some(figure.bytes_per_s).filter(|bytes| *bytes > 0));
     vec![
-        it.name.replace('_', " "),
-        it.operations.to_string(),
-        format!("{:.0}", it.operations_per_s),
+        figure.name.replace('_', " "),
+        figure.operations.to_string(),
+        format!("{:.0}", figure.operations_per_s),
         data,
         median,
         p99,

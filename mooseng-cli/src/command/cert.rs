@@ -72,7 +72,7 @@ fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
         print(&certificates, &exports);
         return Ok(());
     }
-    let export = |it: &Certificate| exports.get(&it.export_id?);
+    let export = |certificate: &Certificate| exports.get(&certificate.export_id?);
     let listed = certificates.iter().map(|certificate| Listed { certificate, export: export(certificate) });
     output::json(&Listing { certificates: listed.collect() })
 }
@@ -83,23 +83,23 @@ fn export_names(masters: &Masters) -> anyhow::Result<ExportNames> {
 }
 
 fn exports_of(masters: &Masters, certificates: &[Certificate]) -> anyhow::Result<ExportNames> {
-    let has_exports = certificates.iter().any(|it| it.export_id.is_some());
+    let has_exports = certificates.iter().any(|certificate| certificate.export_id.is_some());
     if has_exports { export_names(masters) } else { Ok(ExportNames::new()) }
 }
 
 fn print(certificates: &[Certificate], exports: &ExportNames) {
     let export =
         |id| exports.get(&id).map_or_else(|| format!("(removed, id {id})"), |name| output::name(name));
-    let row = |it: &Certificate| {
+    let row = |certificate: &Certificate| {
         vec![
-            short(&it.id).to_owned(),
-            output::name(&it.name),
-            output::name(&it.role),
-            it.export_id.map(export).unwrap_or_default(),
-            it.enrolled_with.unwrap_or("-").to_owned(),
-            output::name(&it.state),
-            if it.connected { "yes" } else { "no" }.to_owned(),
-            date(it.expires_ns),
+            short(&certificate.id).to_owned(),
+            output::name(&certificate.name),
+            output::name(&certificate.role),
+            certificate.export_id.map(export).unwrap_or_default(),
+            certificate.enrolled_with.unwrap_or("-").to_owned(),
+            output::name(&certificate.state),
+            if certificate.connected { "yes" } else { "no" }.to_owned(),
+            date(certificate.expires_ns),
         ]
     };
     let head = ["ID", "NAME", "ROLE", "EXPORT", "SHARED KEY", "STATE", "CONNECTED", "EXPIRES"];

@@ -154,7 +154,10 @@ impl Listing {
         if self.found > shown {
             output::note(&format!("{} earlier changes are not shown: use -n 0", self.found - shown));
         }
-        self.past[self.past.len() - shown..].iter().chain(&self.overlap).try_for_each(|it| printer.change(it))
+        self.past[self.past.len() - shown..]
+            .iter()
+            .chain(&self.overlap)
+            .try_for_each(|change| printer.change(change))
     }
 }
 
@@ -181,7 +184,7 @@ fn follow(
                     }
                 }
                 // The cell may have been removed.
-                Err(error) if scope.feeds(since_ns)?.iter_mut().any(|it| it.continue_from(feed)) => {
+                Err(error) if scope.feeds(since_ns)?.iter_mut().any(|known| known.continue_from(feed)) => {
                     return Err(error);
                 }
                 Err(_) => feed.is_unreachable = true,
@@ -214,7 +217,10 @@ fn print_new(feed: &mut Feed, filter: &Filter<'_>, printer: &mut Printer) -> any
     for _ in 0..PAGES_PER_TURN {
         let page = feed.next_page()?;
         page.gap.iter().try_for_each(|gap| printer.gap(gap))?;
-        page.changes.iter().filter(|it| filter.selects(it)).try_for_each(|change| printer.change(change))?;
+        page.changes
+            .iter()
+            .filter(|change| filter.selects(change))
+            .try_for_each(|change| printer.change(change))?;
         if !page.has_more {
             return Ok(false);
         }

@@ -40,7 +40,7 @@ pub(crate) fn run(target: &Target, args: &CloneArgs) -> Result<ExitCode> {
     let objects = match Object::on_mount(&args.source)? {
         Some(_) if paths::rooted(&args.destination).is_some() => {
             // The user may mean a copy to a local directory.
-            let parent = args.destination.parent().filter(|it| it.is_absolute());
+            let parent = args.destination.parent().filter(|parent| parent.is_absolute());
             let checked = parent.map_or(Ok(()), |parent| Namesake::Refuse.check(parent));
             checked.and_then(|()| without_mount(target, args, &terminal))
         }

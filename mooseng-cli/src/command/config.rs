@@ -71,14 +71,14 @@ impl Setting {
     /// Returns the name for people. JSON and the protocol keep the released spelling of a renamed setting.
     fn display_name(&self) -> String {
         mooseng_types::Setting::named(&self.name)
-            .map_or(self.name.as_str(), |it| it.display_name())
+            .map_or(self.name.as_str(), |setting| setting.display_name())
             .to_owned()
     }
 }
 
 /// Returns the spelling that masters of every release accept. The leader judges names that this release lacks.
 fn wire_name(name: &str) -> String {
-    mooseng_types::Setting::named(name).map_or(name, |it| it.name()).to_owned()
+    mooseng_types::Setting::named(name).map_or(name, |setting| setting.name()).to_owned()
 }
 
 /// Returns the canonical form of a value, which masters of every release accept. The leader judges any other value.
@@ -105,8 +105,8 @@ fn canonical<T>(
 }
 
 impl From<pb::SettingStatus> for Setting {
-    fn from(it: pb::SettingStatus) -> Self {
-        let pb::SettingStatus { name, value, default_value, unit, meaning } = it;
+    fn from(status: pb::SettingStatus) -> Self {
+        let pb::SettingStatus { name, value, default_value, unit, meaning } = status;
         Self { name, value, default: default_value, unit, meaning }
     }
 }
@@ -118,7 +118,7 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             if args.json {
                 return json(settings);
             }
-            settings.iter().for_each(|it| output::line(&it.value));
+            settings.iter().for_each(|setting| output::line(&setting.value));
         }
         ConfigCommand::Set(args) => {
             let setting = change(target, &args.name, &args.value)?;
@@ -130,14 +130,14 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
         }
         ConfigCommand::Diff(args) => {
             let mut settings = fetch_settings(target, "")?;
-            settings.retain(|it| it.value != it.default);
+            settings.retain(|setting| setting.value != setting.default);
             if args.json {
                 return json(settings);
             }
             if settings.is_empty() {
                 output::line("all settings have their defaults");
             } else {
-                let row = |it: Setting| vec![it.display_name(), it.value, it.default];
+                let row = |setting: Setting| vec![setting.display_name(), setting.value, setting.default];
                 output::table(
                     &["SETTING", "VALUE", "DEFAULT"],
                     &settings.into_iter().map(row).collect::<Vec<_>>(),
@@ -149,7 +149,9 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             if args.json {
                 return json(settings);
             }
-            let row = |it: Setting| vec![it.display_name(), it.value, it.default, it.unit, it.meaning];
+            let row = |setting: Setting| {
+                vec![setting.display_name(), setting.value, setting.default, setting.unit, setting.meaning]
+            };
             let rows: Vec<Vec<String>> = settings.into_iter().map(row).collect();
             output::table(&["SETTING", "VALUE", "DEFAULT", "UNIT", "DESCRIPTION"], &rows);
         }

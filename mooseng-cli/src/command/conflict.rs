@@ -59,16 +59,16 @@ impl Version {
 
     fn all_of(map: &pb::CellMap, conflict: &pb::Conflict) -> Vec<Self> {
         let own_name = conflict.path.rsplit(|byte| *byte == b'/').next();
-        let version = |it: &pb::ConflictVersion| {
-            let id = it.id.unwrap_or_default();
+        let version = |version: &pb::ConflictVersion| {
+            let id = version.id.unwrap_or_default();
             Self {
                 version: format!("c{}e{}n{}", id.cell, id.epoch, id.counter),
-                name: output::raw_name(&it.name),
-                current: own_name == Some(&it.name[..]),
+                name: output::raw_name(&version.name),
+                current: own_name == Some(&version.name[..]),
                 region: map.cells.iter().find(|cell| cell.cell == id.cell).map(|cell| cell.region.clone()),
-                modified_unix_s: TimeNs::from_raw(it.mtime_ns).timespec().0,
-                length_bytes: it.size,
-                uid: it.uid,
+                modified_unix_s: TimeNs::from_raw(version.mtime_ns).timespec().0,
+                length_bytes: version.size,
+                uid: version.uid,
                 id,
             }
         };
@@ -118,7 +118,12 @@ impl<'a> Located<'a> {
                 Ok(rest) => whole.join(rest),
                 Err(_) => whole,
             };
-        Some(InodeId::from_raw(inside.ancestors().find_map(|it| it.symlink_metadata().ok())?.ino()).cell())
+        Some(
+            InodeId::from_raw(
+                inside.ancestors().find_map(|ancestor| ancestor.symlink_metadata().ok())?.ino(),
+            )
+            .cell(),
+        )
     }
 }
 
@@ -130,17 +135,17 @@ fn member<'a>(
     region: Option<&str>,
     path: Option<&Located<'_>>,
 ) -> anyhow::Result<(CellId, &'a str)> {
-    let members = || cells.map.cells.iter().filter(|it| it.junction == junction.id);
-    let numbered = |cell: CellId| members().find(|it| it.cell == u32::from(cell.raw()));
-    let has_data = |it: &pb::CellReport| it.role.as_ref().is_none_or(|role| role.has_data);
+    let members = || cells.map.cells.iter().filter(|cell| cell.junction == junction.id);
+    let numbered = |cell: CellId| members().find(|member| member.cell == u32::from(cell.raw()));
+    let has_data = |report: &pb::CellReport| report.role.as_ref().is_none_or(|role| role.has_data);
     let found = match region {
-        Some(region) => members().find(|it| it.region == region),
+        Some(region) => members().find(|member| member.region == region),
         None => (cells.selected.and_then(numbered))
             .or_else(|| numbered(path?.mounted_cell(junction)?))
-            .or_else(|| members().min_by_key(|it| !leading_report(it).is_some_and(has_data))),
+            .or_else(|| members().min_by_key(|member| !leading_report(member).is_some_and(has_data))),
     };
     let found = found.with_context(|| {
-        let regions: Vec<&str> = members().map(|it| it.region.as_str()).collect();
+        let regions: Vec<&str> = members().map(|member| member.region.as_str()).collect();
         let path = shown(&junction.path);
         let region = region.unwrap_or_default();
         format!("{path} has no member in region {region:?}; its regions are {}", regions.join(", "))

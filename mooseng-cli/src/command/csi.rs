@@ -76,11 +76,11 @@ fn socket(text: &str) -> Result<PathBuf, String> {
 }
 
 fn object_name(text: &str) -> Result<String, String> {
-    let is_end = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    let is_end = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     let is_valid = text.len() <= 63
         && text.starts_with(is_end)
         && text.ends_with(is_end)
-        && text.chars().all(|it| is_end(it) || matches!(it, '-' | '.'));
+        && text.chars().all(|character| is_end(character) || matches!(character, '-' | '.'));
     let rule = "use up to 63 lower-case letters and digits, with - or . between them";
     if is_valid { Ok(text.into()) } else { Err(rule.into()) }
 }

@@ -52,7 +52,9 @@ pub(crate) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
     let default = [PathBuf::from(if paths::mounted(Path::new(".")).is_some() { "." } else { "/" })];
     for path in if args.paths.is_empty() { &default[..] } else { &args.paths } {
         let access = &report.access;
-        let root = access.object_to_read(path).and_then(|it| Ok((measure(access, &it, args.one_cell)?, it)));
+        let root = access
+            .object_to_read(path)
+            .and_then(|object| Ok((measure(access, &object, args.one_cell)?, object)));
         if let Err(error) = root.and_then(|root| report.add(root, args.depth)) {
             report.fail(error);
         }
@@ -96,8 +98,9 @@ impl Report<'_> {
 }
 
 pub(crate) fn measure(access: &Access<'_>, root: &Object, one_cell: bool) -> anyhow::Result<Totals> {
-    let ask =
-        |it: &Object| access.ask(it, &FileRequest::Usage, &pb::GetUsageRequest { inode: it.stat.ino() });
+    let ask = |object: &Object| {
+        access.ask(object, &FileRequest::Usage, &pb::GetUsageRequest { inode: object.stat.ino() })
+    };
     let own = ask(root)?;
     let below = |junction: &pb::JunctionBelow| {
         ask(&access.below(root, Path::new(OsStr::from_bytes(&junction.path)))?)
@@ -114,13 +117,13 @@ impl Totals {
         };
         Self {
             path,
-            files: sum(|it| it.files),
+            files: sum(|usage| usage.files),
             // A cell's root takes the place of its junction.
-            directories: sum(|it| it.directories).saturating_sub(cells.len() as u64),
-            others: sum(|it| it.others),
-            length_bytes: sum(|it| it.length_bytes),
-            allocated_bytes: sum(|it| it.allocated_bytes),
-            stored_bytes: sum(|it| it.stored_bytes),
+            directories: sum(|usage| usage.directories).saturating_sub(cells.len() as u64),
+            others: sum(|usage| usage.others),
+            length_bytes: sum(|usage| usage.length_bytes),
+            allocated_bytes: sum(|usage| usage.allocated_bytes),
+            stored_bytes: sum(|usage| usage.stored_bytes),
         }
     }
 }

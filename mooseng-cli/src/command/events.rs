@@ -67,8 +67,11 @@ pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode
     if stale {
         // Ask the master with the longest log first.
         let applied = |address: &String| {
-            let own = status.masters.iter().find(|it| it.address == *address && it.role != "unreachable");
-            std::cmp::Reverse(own.map(|it| it.applied_index))
+            let own = status
+                .masters
+                .iter()
+                .find(|master| master.address == *address && master.role != "unreachable");
+            std::cmp::Reverse(own.map(|master| master.applied_index))
         };
         masters.addresses.sort_by_key(applied);
     }

@@ -80,9 +80,9 @@ pub(crate) fn run(target: &Target, args: &HealthArgs) -> anyhow::Result<ExitCode
 /// which change by the second.
 pub(super) fn persistent_findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
     let mut findings = admin::findings(masters, status)?;
-    findings.retain(|it| {
-        !it.id.starts_with("CHUNKS_")
-            && !["MASTER_DOWN", "SERVER_DOWN", "DISK_FAILED"].contains(&it.id.as_str())
+    findings.retain(|finding| {
+        !finding.id.starts_with("CHUNKS_")
+            && !["MASTER_DOWN", "SERVER_DOWN", "DISK_FAILED"].contains(&finding.id.as_str())
     });
     Ok(findings)
 }
@@ -104,7 +104,7 @@ fn explain(id: Option<&str>, json: bool) -> anyhow::Result<ExitCode> {
     let chosen = match id {
         None => CONDITIONS,
         Some(id) => std::slice::from_ref(condition(&id.replace('-', "_")).ok_or_else(|| {
-            let known: Vec<&str> = CONDITIONS.iter().map(|it| it.id).collect();
+            let known: Vec<&str> = CONDITIONS.iter().map(|condition| condition.id).collect();
             Exit::Usage.error(anyhow!(
                 "unknown condition {}; known conditions: {}",
                 output::name(id),
@@ -113,11 +113,11 @@ fn explain(id: Option<&str>, json: bool) -> anyhow::Result<ExitCode> {
         })?),
     };
     if json {
-        let explanation = |it: &Condition| Explanation {
-            id: it.id,
-            meaning: it.meaning,
-            action: it.remedy,
-            command: it.command,
+        let explanation = |condition: &Condition| Explanation {
+            id: condition.id,
+            meaning: condition.meaning,
+            action: condition.remedy,
+            command: condition.command,
         };
         output::json(&Explanations { conditions: chosen.iter().map(explanation).collect() })?;
     } else {

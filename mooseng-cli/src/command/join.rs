@@ -168,7 +168,7 @@ fn join(target: &Target, token: &JoinToken, announced: &[String], args: &JoinArg
 /// A new master's machine admits it as an administrator.
 fn check_can_admit(target: &Target, machine: &Machine, grant: &pb::JoinGrant) -> anyhow::Result<()> {
     let is_revoked =
-        grant.policy.iter().flat_map(|it| it.revoked_keys()).any(|key| key == pb::SharedKey::Admin);
+        grant.policy.iter().flat_map(|policy| policy.revoked_keys()).any(|key| key == pb::SharedKey::Admin);
     ensure!(
         !is_revoked || target.cert_file.is_some() || machine.certificate(Role::Admin).exists(),
         "the admin key is revoked: repeat this command with an administrator's certificate in --cert-file"

@@ -109,7 +109,7 @@ fn wait_for_mounts(data: &Path, reply: &Reply) -> anyhow::Result<()> {
             let regions = links::call(data, &list())?.regions;
             ensure!(
                 clock.monotonic() < MOUNT_TIMEOUT
-                    && regions.iter().any(|it| it.running.contains(&region.mount)),
+                    && regions.iter().any(|known| known.running.contains(&region.mount)),
                 "the links are restored, but {} is not mounted; see {}/log/{}.log",
                 region.mount_point.display(),
                 data.display(),
@@ -134,6 +134,8 @@ fn print(reply: &Reply) {
     output::table(&["FROM", "TO", "STATE", "DELAY"], &reply.links.iter().map(row).collect::<Vec<_>>());
     output::line("");
     let names = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(",") };
-    let row = |it: &links::RegionDaemons| vec![it.name.clone(), names(&it.running), names(&it.stopped)];
+    let row = |region: &links::RegionDaemons| {
+        vec![region.name.clone(), names(&region.running), names(&region.stopped)]
+    };
     output::table(&["REGION", "RUNNING", "STOPPED"], &reply.regions.iter().map(row).collect::<Vec<_>>());
 }

@@ -66,7 +66,7 @@ impl Selection {
     fn locks(&self, access: &Access<'_>, namesake: Namesake) -> anyhow::Result<(Vec<Lock>, Unanswered)> {
         let cells = access.cells()?;
         // A program locks the file that a symbolic link leads to.
-        let resolve = |path| access.follow(access.resolve(path, namesake)?).map(|it| it.stat.ino());
+        let resolve = |path| access.follow(access.resolve(path, namesake)?).map(|object| object.stat.ino());
         let inode = self.path.as_deref().map(resolve).transpose()?.or(self.inode);
         let owner = inode.or(self.session).map(|id| cells.selected.unwrap_or(cells.owner(id).cell()));
         let mut locks = Vec::new();
@@ -99,22 +99,27 @@ pub(crate) fn run(target: &Target, command: &LockCommand) -> anyhow::Result<Exit
 }
 
 fn print(locks: &[Lock]) {
-    let row = |it: &Lock| {
-        let details = it.details.as_ref().map_or_else(
+    let row = |lock: &Lock| {
+        let details = lock.details.as_ref().map_or_else(
             || ["-"; 4].map(String::from),
-            |it| {
-                let last = it.last_byte.map_or_else(|| "end".into(), |last| last.to_string());
-                [it.pid.to_string(), it.kind.into(), it.mode.into(), format!("{}-{last}", it.first_byte)]
+            |details| {
+                let last = details.last_byte.map_or_else(|| "end".into(), |last| last.to_string());
+                [
+                    details.pid.to_string(),
+                    details.kind.into(),
+                    details.mode.into(),
+                    format!("{}-{last}", details.first_byte),
+                ]
             },
         );
-        let state = [it.state, if it.lapsed { ",lapsed" } else { "" }].concat();
-        let file = it.names.as_ref().map(admin::File::describe).unwrap_or_default();
-        let holder = [it.session.to_string(), output::name(&it.client)];
-        holder.into_iter().chain(details).chain([state, it.inode.to_string(), file]).collect()
+        let state = [lock.state, if lock.lapsed { ",lapsed" } else { "" }].concat();
+        let file = lock.names.as_ref().map(admin::File::describe).unwrap_or_default();
+        let holder = [lock.session.to_string(), output::name(&lock.client)];
+        holder.into_iter().chain(details).chain([state, lock.inode.to_string(), file]).collect()
     };
     let head = ["SESSION", "CLIENT", "PID", "KIND", "MODE", "BYTES", "STATE", "INODE", "FILE"];
     output::table(&head, &locks.iter().map(row).collect::<Vec<_>>());
-    if locks.iter().any(|it| it.details.is_none()) {
+    if locks.iter().any(|lock| lock.details.is_none()) {
         output::note(
             "a client that keeps a file's locks itself has not answered; it may hold any lock on it",
         );
@@ -124,12 +129,12 @@ fn print(locks: &[Lock]) {
 fn break_locks(access: &Access<'_>, args: &BreakArgs) -> anyhow::Result<()> {
     let (mut locks, unanswered) = args.selection.locks(access, Namesake::Refuse)?;
     unanswered.require_none()?;
-    locks.retain(|it| it.state != "waiting");
+    locks.retain(|lock| lock.state != "waiting");
     ensure!(!locks.is_empty(), "no such lock is held: see mooseng lock list");
     if !args.selection.json {
         print(&locks);
     }
-    let holders: BTreeSet<(u64, u64)> = locks.iter().map(|it| (it.inode, it.session)).collect();
+    let holders: BTreeSet<(u64, u64)> = locks.iter().map(|lock| (lock.inode, lock.session)).collect();
     if !args.dry_run {
         if !args.yes {
             confirm()?;

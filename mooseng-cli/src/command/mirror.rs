@@ -54,7 +54,7 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn interval_ms(&self) -> Option<u64> {
-        self.interval.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
+        self.interval.map(|interval| u64::try_from(interval.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
@@ -79,7 +79,7 @@ impl Which {
     fn find<'a>(&self, cells: &'a Cells) -> anyhow::Result<(&'a pb::Junction, &'a pb::CellInfo)> {
         let junction = junction_at(cells, &self.path)?;
         let region = self.region.trim();
-        let cell = cells.map.cells.iter().find(|it| it.junction == junction.id && it.region == region);
+        let cell = cells.map.cells.iter().find(|cell| cell.junction == junction.id && cell.region == region);
         let missing =
             || format!("{} has no mirror in region {region:?}: see `mooseng mirror status`", shown(junction));
         Ok((junction, cell.with_context(missing)?))

@@ -35,9 +35,9 @@ fn has_slash(path: &Path) -> bool {
 /// Refuses what `rm -r` refuses, and a symbolic link that is named as a directory.
 fn check_operand(path: &Path, local: Option<&Object>) -> Result<()> {
     let last = path.as_os_str().as_bytes().rsplit(|byte| *byte == b'/').find(|name| !name.is_empty());
-    let is_root = paths::rooted(path).is_some_and(|it| it.parent().is_none());
+    let is_root = paths::rooted(path).is_some_and(|rooted| rooted.parent().is_none());
     ensure!(!matches!(last, None | Some(b"." | b"..")) && !is_root, "give the directory's own name");
-    let is_link = local.is_some_and(|it| it.path.components().as_path().is_symlink());
+    let is_link = local.is_some_and(|local| local.path.components().as_path().is_symlink());
     ensure!(!(is_link && has_slash(path)), "it is a symbolic link: omit the slash to remove the link");
     Ok(())
 }

@@ -95,7 +95,7 @@ fn warn_of_open_secrets(target: &Target, masters: &Masters) {
     let name = S3_OPEN_SECRETS.name();
     let is_open = || {
         let reply = admin::call_leader(masters, &pb::ListSettingsRequest { name: name.into() });
-        reply.is_ok_and(|reply| reply.settings.iter().any(|it| it.value == "on"))
+        reply.is_ok_and(|reply| reply.settings.iter().any(|setting| setting.value == "on"))
     };
     if target.data.is_none() && is_open() {
         output::note(&format!(
@@ -118,7 +118,7 @@ fn create(masters: &Masters, args: &CreateArgs) -> Result<()> {
     let number = |text: &str| text.parse().ok().filter(|id| *id < u32::MAX);
     let (uid, gid) = accounts.user(&args.user).unzip();
     let uid = number(&args.user).or(uid).context("this machine has no such user: give --user a number")?;
-    let gid = args.group.as_deref().map_or(gid, |it| number(it).or_else(|| accounts.group(it)));
+    let gid = args.group.as_deref().map_or(gid, |name| number(name).or_else(|| accounts.group(name)));
     let gid = gid.context("this machine does not know the group: give --group a number")?;
     let request =
         pb::CreateS3KeyRequest { id: SystemEntropy.next_u64(), export: args.export.clone(), uid, gid };
@@ -135,13 +135,13 @@ fn list(masters: &Masters, json: bool) -> Result<()> {
     if json {
         return output::json(&serde_json::json!({ "keys": keys.collect::<Vec<_>>() }));
     }
-    let row = |it: Key| {
+    let row = |key: Key| {
         vec![
-            it.access_key,
-            it.export,
-            it.uid.to_string(),
-            it.gid.to_string(),
-            output::time(TimeNs::from_raw(it.created_ns)),
+            key.access_key,
+            key.export,
+            key.uid.to_string(),
+            key.gid.to_string(),
+            output::time(TimeNs::from_raw(key.created_ns)),
         ]
     };
     output::table(&["ACCESS KEY", "EXPORT", "UID", "GID", "CREATED"], &keys.map(row).collect::<Vec<_>>());
@@ -151,7 +151,7 @@ fn list(masters: &Masters, json: bool) -> Result<()> {
 fn revoke(masters: &Masters, name: &str, json: bool) -> Result<()> {
     let mut keys = admin::call_leader(masters, &pb::ListS3KeysRequest {})?.keys.into_iter();
     let key = keys
-        .find(|it| s3::access_key(it.id) == name)
+        .find(|key| s3::access_key(key.id) == name)
         .context("there is no such key: see `mooseng s3 key list`")?;
     admin::call_leader(masters, &pb::RevokeS3KeyRequest { id: key.id })?;
     if json {

@@ -105,22 +105,22 @@ fn masters_of(cells: &Cells, session: u64) -> admin::Masters {
 }
 
 fn print(cells: &Cells, sessions: &[Session], files: &[SessionFile]) {
-    let row = |it: &Session| {
+    let row = |session: &Session| {
         [
-            it.id.to_string(),
-            output::name(&it.name),
-            if it.address.is_empty() { "-".into() } else { it.address.clone() },
-            output::name(&it.region),
-            it.state.clone(),
-            output::duration(Duration::from_secs(it.idle_ms / 1000)),
-            it.open_files.map_or_else(|| "-".into(), |count| count.to_string()),
-            it.read_leases.to_string(),
-            it.delegations.to_string(),
-            it.write_leases.to_string(),
-            output::or_dash(it.operations_per_s.map(|rate| format!("{rate:.0}"))),
+            session.id.to_string(),
+            output::name(&session.name),
+            if session.address.is_empty() { "-".into() } else { session.address.clone() },
+            output::name(&session.region),
+            session.state.clone(),
+            output::duration(Duration::from_secs(session.idle_ms / 1000)),
+            session.open_files.map_or_else(|| "-".into(), |count| count.to_string()),
+            session.read_leases.to_string(),
+            session.delegations.to_string(),
+            session.write_leases.to_string(),
+            output::or_dash(session.operations_per_s.map(|rate| format!("{rate:.0}"))),
         ]
         .into_iter()
-        .chain(cells.are_several().then(|| output::raw_name(&cells.owner(it.id).full_path(b"/"))))
+        .chain(cells.are_several().then(|| output::raw_name(&cells.owner(session.id).full_path(b"/"))))
         .collect()
     };
     let head = [
@@ -139,11 +139,11 @@ fn print(cells: &Cells, sessions: &[Session], files: &[SessionFile]) {
     let head: Vec<&str> = head.into_iter().chain(cells.are_several().then_some("CELL")).collect();
     output::table_with_optional(&head, "REGION", sessions.iter().map(row).collect());
     if !files.is_empty() {
-        let row = |it: &SessionFile| {
+        let row = |file: &SessionFile| {
             vec![
-                it.inode.to_string(),
-                if it.writing { "writing" } else { "open" }.into(),
-                it.names.describe(),
+                file.inode.to_string(),
+                if file.writing { "writing" } else { "open" }.into(),
+                file.names.describe(),
             ]
         };
         output::line("");

@@ -167,20 +167,24 @@ fn next_step(security: &Security) -> Option<String> {
 }
 
 fn describe(security: &Security) -> String {
-    let regions = security.plaintext_regions.iter().map(|it| format!("between the nodes {}", of_region(it)));
-    let issuer = security
-        .authorities
-        .first()
-        .map(|it| format!("{}, until {}", output::name(&it.subject), super::cert::date(it.expires_ns)));
+    let regions =
+        security.plaintext_regions.iter().map(|region| format!("between the nodes {}", of_region(region)));
+    let issuer = security.authorities.first().map(|authority| {
+        format!("{}, until {}", output::name(&authority.subject), super::cert::date(authority.expires_ns))
+    });
     let lifetime = Some(security.certificate_lifetime_s).filter(|seconds| *seconds > 0);
     let count = |count: usize| if count == 0 { String::new() } else { count.to_string() };
-    let expiring: Vec<String> = security.expiring.iter().map(|it| it.name.clone()).collect();
+    let expiring: Vec<String> =
+        security.expiring.iter().map(|certificate| certificate.name.clone()).collect();
     let rows = [
         ("mode", security.mode.to_owned()),
         ("plaintext", regions.collect::<Vec<_>>().join(", ")),
         ("CA", issuer.unwrap_or_default()),
         ("earlier CAs", count(security.authorities.len().saturating_sub(1))),
-        ("certificate lifetime", lifetime.map(|it| time::show(Duration::from_secs(it))).unwrap_or_default()),
+        (
+            "certificate lifetime",
+            lifetime.map(|seconds| time::show(Duration::from_secs(seconds))).unwrap_or_default(),
+        ),
         ("revoked certificates", count(security.revoked_certificates)),
         ("revoked keys", security.revoked_keys.join(", ")),
         ("connected without TLS", names(&security.plaintext_peers)),

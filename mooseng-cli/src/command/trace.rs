@@ -76,7 +76,7 @@ pub(crate) fn run(args: &TraceArgs) -> anyhow::Result<ExitCode> {
             Some(_) if page.missed > 0 => print_gap(Some(page.missed), args.json)?,
             Some(_) => {}
         }
-        for call in page.calls.iter().filter(|it| u128::from(it.latency_ns) >= shortest_ns) {
+        for call in page.calls.iter().filter(|call| u128::from(call.latency_ns) >= shortest_ns) {
             if args.json {
                 output::json_line(&Call::new(call))?;
             } else {
@@ -116,10 +116,10 @@ fn print_gap(missed: Option<u64>, json: bool) -> anyhow::Result<()> {
 }
 
 impl<'a> Call<'a> {
-    fn new(it: &'a TracedCall) -> Self {
-        let TracedCall { time_ns, latency_ns, thread, user: uid, inode, offset, length, errno, .. } = *it;
-        let names = it.names.iter().map(|name| output::raw_name(name)).collect();
-        Self { call: &it.call, time_ns, latency_ns, thread, uid, inode, names, offset, length, errno }
+    fn new(call: &'a TracedCall) -> Self {
+        let TracedCall { time_ns, latency_ns, thread, user: uid, inode, offset, length, errno, .. } = *call;
+        let names = call.names.iter().map(|name| output::raw_name(name)).collect();
+        Self { call: &call.call, time_ns, latency_ns, thread, uid, inode, names, offset, length, errno }
     }
 
     fn describe(&self, user: &str) -> String {

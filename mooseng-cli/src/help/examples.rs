@@ -72,8 +72,9 @@ pub(super) const ALL: &[Example] = &[
 
 /// Returns the examples of a command, such as `quota` or `quota set`.
 pub(crate) fn of(command: &str) -> impl Iterator<Item = &'static Example> {
-    let is_own =
-        move |line: &&str| line.strip_prefix(command).is_some_and(|it| it.is_empty() || it.starts_with(' '));
+    let is_own = move |line: &&str| {
+        line.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    };
     ALL.iter().filter(move |(_, lines)| lines.first().is_some_and(is_own))
 }
 

@@ -34,8 +34,9 @@ impl Machine {
 
     /// Whether a role has a certificate that has not expired.
     pub(crate) fn has_valid_certificate(&self, role: Role) -> bool {
-        self.stored(role)
-            .is_some_and(|file| Identity::of(&file.chain).is_ok_and(|it| !it.is_expired(tls::now())))
+        self.stored(role).is_some_and(|file| {
+            Identity::of(&file.chain).is_ok_and(|identity| !identity.is_expired(tls::now()))
+        })
     }
 }
 
@@ -122,7 +123,7 @@ impl Setup {
             // A key after a table's header would belong to that table.
             let comments: usize = old
                 .split_inclusive('\n')
-                .take_while(|it| it.starts_with('#') && it.ends_with('\n'))
+                .take_while(|line| line.starts_with('#') && line.ends_with('\n'))
                 .map(str::len)
                 .sum();
             files::replace(&path, &format!("{}{line}{}", &old[..comments], &old[comments..]))?;

@@ -20,7 +20,9 @@ const DEPTH_MAX: u32 = 8;
 /// changes last, so that an interrupted call is repeated.
 pub(crate) fn hand_over(root: &Path, user: Option<Owner>) -> anyhow::Result<()> {
     let is_foreign = |user: &Owner| {
-        [root, &root.join("identity")].iter().any(|path| path.metadata().is_ok_and(|it| it.uid() != user.uid))
+        [root, &root.join("identity")]
+            .iter()
+            .any(|path| path.metadata().is_ok_and(|metadata| metadata.uid() != user.uid))
     };
     if let Some(user) = user.filter(is_foreign) {
         let changed = File::open(root).and_then(|root| {

@@ -39,9 +39,10 @@ impl Location {
     pub(crate) fn with_default_port(text: &str, port: u16) -> anyhow::Result<Self> {
         let file: Addresses = config::parse(text)?;
         let id = file.id.unwrap_or(1);
-        let listen = Address::parse(file.listen.as_ref().map_or("127.0.0.1", |it| it.get_ref()), port)?;
+        let listen =
+            Address::parse(file.listen.as_ref().map_or("127.0.0.1", |listen| listen.get_ref()), port)?;
         let own = file.peers.iter().flat_map(Spanned::get_ref).find(|peer| peer.id == id);
-        let announced = match (own, file.advertise.filter(|it| !it.get_ref().is_empty())) {
+        let announced = match (own, file.advertise.filter(|advertise| !advertise.get_ref().is_empty())) {
             (Some(own), _) => Address::parse(own.address.get_ref(), port)?,
             (None, Some(advertise)) => Address::parse(advertise.get_ref(), listen.port())?,
             (None, None) => listen.clone(),
@@ -119,7 +120,7 @@ pub(crate) fn with_location(text: &str, to: &Location) -> anyhow::Result<String>
 /// Sets `masters`. Comments within the list stay there.
 pub(crate) fn with_masters(text: &str, masters: &[String]) -> anyhow::Result<String> {
     let place = config::parse::<Addresses>(text)?.masters;
-    if place.as_ref().is_some_and(|it| it.get_ref() == masters) {
+    if place.as_ref().is_some_and(|place| place.get_ref() == masters) {
         return Ok(text.to_owned());
     }
     Ok(set_list(text, "masters", place.as_ref(), &Value::from(masters.to_vec()).to_string()))
@@ -137,13 +138,13 @@ pub(crate) fn with_members(
     }
     let place = config::parse::<Addresses>(text)?.peers;
     let (key, list) = master_list(role, members, detours);
-    let has_tables = place.as_ref().is_some_and(|it| text[it.span().start..].starts_with("[["));
+    let has_tables = place.as_ref().is_some_and(|place| text[place.span().start..].starts_with("[["));
     anyhow::ensure!(!has_tables, "`peers` is written as tables");
     Ok(set_list(text, key, place.as_ref(), &list))
 }
 
 fn set_list<T>(text: &str, key: &str, place: Option<&Spanned<T>>, list: &str) -> String {
-    let lines = place.iter().flat_map(|it| text[it.span()].lines());
+    let lines = place.iter().flat_map(|place| text[place.span()].lines());
     let comments: String =
         lines.filter_map(|line| Some(format!("  #{}\n", line.split_once('#')?.1))).collect();
     set(text, key, place, &list.replacen('[', &format!("[{comments}"), 1))
@@ -158,7 +159,7 @@ pub(crate) fn with_peers(text: &str, wanted: &[pb::JoinPeer]) -> anyhow::Result<
         let name = quoted(&peer.name);
         let address = quoted(&peer.address);
         let entry = format!("\n  {{ id = {id}, name = {name}, address = {address} }},");
-        match (&place, place.iter().flat_map(Spanned::get_ref).find(|it| it.id == id)) {
+        match (&place, place.iter().flat_map(Spanned::get_ref).find(|peer| peer.id == id)) {
             (_, Some(known)) => text.replace_range(known.address.span(), &address),
             (Some(list), None) if text[list.span().start..].starts_with("[[") => {
                 text = format!("{text}\n[[peers]]\nid = {id}\nname = {name}\naddress = {address}\n")
@@ -168,17 +169,17 @@ pub(crate) fn with_peers(text: &str, wanted: &[pb::JoinPeer]) -> anyhow::Result<
         }
     }
     let place = config::parse::<Addresses>(&text)?.peers.context("`peers` is missing")?;
-    let is_displaced = |it: &Peer| {
-        let address = mooseng_types::address::master(it.address.get_ref()).unwrap_or_default();
-        wanted.iter().any(|other| other.id != it.id && other.address == address)
+    let is_displaced = |peer: &Peer| {
+        let address = mooseng_types::address::master(peer.address.get_ref()).unwrap_or_default();
+        wanted.iter().any(|other| other.id != peer.id && other.address == address)
     };
     if place.get_ref().iter().any(is_displaced) {
-        let peer = |it: &Peer| pb::JoinPeer {
-            id: it.id,
-            name: it.name.clone(),
-            address: it.address.get_ref().clone(),
+        let peer = |peer: &Peer| pb::JoinPeer {
+            id: peer.id,
+            name: peer.name.clone(),
+            address: peer.address.get_ref().clone(),
         };
-        let kept: Vec<_> = place.get_ref().iter().filter(|it| !is_displaced(it)).map(peer).collect();
+        let kept: Vec<_> = place.get_ref().iter().filter(|peer| !is_displaced(peer)).map(peer).collect();
         text = with_members(&text, Role::Master, &kept, &[])
             .context("another of the `peers` has the new address: remove that entry")?;
     }
@@ -244,7 +245,7 @@ mod tests {
             let new = with_peers(old, &wanted).unwrap();
             let peers = mooseng_master::config::ConfigFile::parse(&new).unwrap().peers;
             assert!(
-                peers.len() == 2 && peers.iter().all(|it| it.address == format!("new:{}", it.id)),
+                peers.len() == 2 && peers.iter().all(|peer| peer.address == format!("new:{}", peer.id)),
                 "{new}"
             );
             assert!(new.contains("# kept"), "{new}");

@@ -85,7 +85,7 @@ impl Setup {
     fn create_gateway_dir(&self) -> Result<()> {
         let state = self.machine.state_dir();
         files::create_dir(&state, 0o750, self.user)?;
-        let opened = fs::metadata(&state).map(|it| it.permissions().mode() | SEARCH_BY_OTHERS);
+        let opened = fs::metadata(&state).map(|metadata| metadata.permissions().mode() | SEARCH_BY_OTHERS);
         opened
             .and_then(|mode| fs::set_permissions(&state, fs::Permissions::from_mode(mode)))
             .with_context(|| output::path(&state))?;

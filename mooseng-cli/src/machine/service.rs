@@ -101,7 +101,8 @@ impl Service {
         let config = machine.daemon_config(role);
         let clock = SystemClock::default();
         let started = started(&machine.run_dir().join(format!("{role}.pid")), &config);
-        let pids = fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok());
+        let pids =
+            fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         for pid in pids
             .filter_map(Pid::from_raw)
             .filter(|pid| is_daemon(*pid, role, &config) || started == Some(*pid))
@@ -205,7 +206,7 @@ fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
         [program, "--config", path] if program.ends_with(&format!("mooseng-{role}")) => path,
         _ => return false,
     };
-    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let base = if path.starts_with('/') { "root" } else { "cwd" };
     identity(config)
         .is_some_and(|own| identity(Path::new(&format!("/proc/{pid}/{base}/{path}"))) == Some(own))

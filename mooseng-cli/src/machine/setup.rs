@@ -319,8 +319,8 @@ pub(crate) fn master_list(
     if role != Role::Master {
         return ("masters", Value::from(master_addresses(masters, detours)).to_string());
     }
-    let peer = |it: &pb::JoinPeer| {
-        format!("  {{ id = {}, name = {}, address = {} }},\n", it.id, text(&it.name), text(&it.address))
+    let peer = |peer: &pb::JoinPeer| {
+        format!("  {{ id = {}, name = {}, address = {} }},\n", peer.id, text(&peer.name), text(&peer.address))
     };
     ("peers", format!("[\n{}]", masters.iter().map(peer).collect::<String>()))
 }

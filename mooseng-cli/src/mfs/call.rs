@@ -40,10 +40,11 @@ impl<'a> Call<'a> {
                     operands.push(operand.into());
                     continue;
                 }
-                Arg::Short(letter) => Some(letter).filter(|it| *it != ':' && known.contains(*it)),
-                Arg::Long(word) => {
-                    LONG_OPTIONS.iter().find(|it| it.0 == word && known.contains('V')).map(|it| it.1)
-                }
+                Arg::Short(letter) => Some(letter).filter(|letter| *letter != ':' && known.contains(*letter)),
+                Arg::Long(word) => LONG_OPTIONS
+                    .iter()
+                    .find(|option| option.0 == word && known.contains('V'))
+                    .map(|option| option.1),
             }
             .ok_or_else(|| arg.unexpected())?;
             options.push((
@@ -51,13 +52,15 @@ impl<'a> Call<'a> {
                 if known.contains(&format!("{letter}:")) { parser.value()?.string()? } else { String::new() },
             ));
         }
-        let numbers =
-            Numbers::choose(options.iter().map(|it| it.0), &std::env::var("MFSHRFORMAT").unwrap_or_default());
+        let numbers = Numbers::choose(
+            options.iter().map(|option| option.0),
+            &std::env::var("MFSHRFORMAT").unwrap_or_default(),
+        );
         Ok(Self { target, access: Access::new(target), options, operands, numbers })
     }
 
     pub(super) fn value(&self, letter: char) -> Option<&str> {
-        self.options.iter().rfind(|it| it.0 == letter).map(|it| it.1.as_str())
+        self.options.iter().rfind(|option| option.0 == letter).map(|option| option.1.as_str())
     }
 
     pub(super) fn has(&self, letter: char) -> bool {
@@ -68,7 +71,7 @@ impl<'a> Call<'a> {
     pub(super) fn refuse(&self, letters: &str, remedy: &str) -> Result<()> {
         letters
             .chars()
-            .find(|it| self.has(*it))
+            .find(|letter| self.has(*letter))
             .map_or(Ok(()), |letter| bail!("MooseNG does not support -{letter}: {remedy}"))
     }
 }
@@ -119,7 +122,7 @@ pub(super) fn describe_lookup(error: &io::Error) -> String {
     ];
     names
         .iter()
-        .find(|it| Some(it.0) == Errno::from_io_error(error))
+        .find(|name| Some(name.0) == Errno::from_io_error(error))
         .map_or_else(|| error.to_string(), |(errno, name)| format!("{name} ({})", strerror(*errno)))
 }
 
@@ -139,7 +142,7 @@ pub(super) fn each(paths: &[PathBuf], act: impl Fn(&Path, &Object) -> Result<()>
     ensure!(!paths.is_empty(), "a path is missing");
     let fails = |path: &&PathBuf| {
         find(path)
-            .and_then(|it| act(path, &it))
+            .and_then(|object| act(path, &object))
             .inspect_err(|error| print("", path, &format!(": {}", describe(error))))
             .is_err()
     };

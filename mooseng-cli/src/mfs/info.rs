@@ -20,21 +20,21 @@ use crate::command::file::objects::Object;
 pub(super) fn directory(call: &Call<'_>) -> Result<ExitCode> {
     call.refuse("p", "use `mooseng file du PATH`, which walks the tree")?;
     call::each(&call.operands, |path, object| {
-        let it = du::measure(&call.access, object, false)?;
+        let usage = du::measure(&call.access, object, false)?;
         // The masters keep no such total.
-        let chunks = it.files.min(it.allocated_bytes).max(it.allocated_bytes.div_ceil(CHUNK_SIZE));
+        let chunks = usage.files.min(usage.allocated_bytes).max(usage.allocated_bytes.div_ceil(CHUNK_SIZE));
         let rows = [
-            ('i', "inodes:", it.files + it.directories + it.others, ""),
-            ('d', " directories:", it.directories, ""),
-            ('f', " files:", it.files, ""),
+            ('i', "inodes:", usage.files + usage.directories + usage.others, ""),
+            ('d', " directories:", usage.directories, ""),
+            ('f', " files:", usage.files, ""),
             ('c', "chunks:", chunks, ""),
-            ('l', "length:", it.length_bytes, "B"),
-            ('s', "size:", it.allocated_bytes, "B"),
-            ('r', "realsize:", it.stored_bytes, "B"),
+            ('l', "length:", usage.length_bytes, "B"),
+            ('s', "size:", usage.allocated_bytes, "B"),
+            ('r', "realsize:", usage.stored_bytes, "B"),
         ];
         let selected: String = rows
             .iter()
-            .filter(|it| call.has(it.0))
+            .filter(|row| call.has(row.0))
             .map(|(_, _, number, unit)| call.numbers.show(*number, unit, 0) + "\t")
             .collect();
         let all = rows.map(|(_, label, number, unit)| {
@@ -52,7 +52,7 @@ pub(super) fn directory(call: &Call<'_>) -> Result<ExitCode> {
 /// Returns the committed chunks of a file.
 fn chunks(call: &Call<'_>, file: &Object) -> Result<Vec<Chunk>> {
     require(file.stat.is_file(), Errno::PERM)?;
-    Ok(call.access.chunks(file)?.into_iter().filter(|it| it.version > 0).collect())
+    Ok(call.access.chunks(file)?.into_iter().filter(|chunk| chunk.version > 0).collect())
 }
 
 /// Returns the number of full copies that would survive as many losses.
@@ -69,7 +69,7 @@ pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
         for chunk in chunks(call, file)? {
             by_index
                 .entry(chunk.index)
-                .and_modify(|it| *it = copies(&chunk).min(*it))
+                .and_modify(|fewest| *fewest = copies(&chunk).min(*fewest))
                 .or_insert(copies(&chunk));
         }
         by_index.values().for_each(|copies| *counts.entry(*copies).or_insert(0) += 1);
@@ -99,7 +99,7 @@ pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
             .servers;
         call::print("", path, ":");
         if chunks.is_empty() {
-            line(if file.stat.local().is_some_and(|it| it.blocks() == 0) {
+            line(if file.stat.local().is_some_and(|local| local.blocks() == 0) {
                 "\tno chunks - empty file"
             } else {
                 "\tno chunks - stored in the metadata"
@@ -111,12 +111,12 @@ pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
                 .for_each(|hole| line(&format!("\tchunk {hole}: empty")));
             line(&format!("\tchunk {index}: {id:016X}_{version:08X} / (id:{id} ver:{version})"));
             for (number, copy) in
-                (1..).zip(chunk.copies.iter().filter(|it| !["away", "lost"].contains(&it.state.as_str())))
+                (1..).zip(chunk.copies.iter().filter(|copy| !["away", "lost"].contains(&copy.state.as_str())))
             {
                 let address = servers
                     .iter()
-                    .find(|it| it.id == copy.server && !it.address.is_empty())
-                    .map_or(&copy.name, |it| &it.address);
+                    .find(|server| server.id == copy.server && !server.address.is_empty())
+                    .map_or(&copy.name, |server| &server.address);
                 line(&format!(
                     "\t\tcopy {number}: {address} (status:{})",
                     if copy.state == "stale" { "WRONG VERSION" } else { "VALID" }

@@ -63,12 +63,12 @@ impl Settings {
             value
                 .parse()
                 .ok()
-                .and_then(|it| Duration::try_from_secs_f64(it).ok())
+                .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
                 .with_context(|| format!("{key} takes seconds"))
         };
         let size = || value.parse::<u32>().with_context(|| format!("{key} takes a number of MiB"));
         match key.as_str() {
-            _ if SATISFIED.iter().any(|it| it.eq_ignore_ascii_case(&option.replace(' ', ""))) => {}
+            _ if SATISFIED.iter().any(|known| known.eq_ignore_ascii_case(&option.replace(' ', ""))) => {}
             _ if TUNING.contains(&key.as_str()) => {}
             "mfsmaster" => self.host = value.into(),
             "mfsport" => self.port = format!(":{value}"),
@@ -157,7 +157,7 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
             ('S', "mfssubfolder="),
             ('s', "threads=1"),
         ];
-        options.extend(keys.iter().filter(|it| it.0 == *letter).map(|(_, key)| format!("{key}{value}")));
+        options.extend(keys.iter().filter(|key| key.0 == *letter).map(|(_, key)| format!("{key}{value}")));
         options.extend(value.split(',').filter(|_| *letter == 'o').map(str::to_owned));
     }
     let (source, point) = match &call.operands[..] {
@@ -167,7 +167,7 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
         _ => bail!("there are too many operands"),
     };
     let args = StartArgs { foreground: call.has('f'), ..translate(source.as_deref(), point, &options)? };
-    if rustix::process::geteuid().is_root() && !args.options.iter().any(|it| it == "allow_other") {
+    if rustix::process::geteuid().is_root() && !args.options.iter().any(|option| option == "allow_other") {
         call.refuse("n", "a mount by root admits all users")?;
     }
     mount_once(call.target, &args)
@@ -176,10 +176,13 @@ pub(super) fn run(call: &Call<'_>) -> Result<ExitCode> {
 /// Returns the arguments of `mooseng mount` for a source, a mount point and single options of MooseFS.
 pub(crate) fn translate(source: Option<&str>, point: Option<&Path>, options: &[String]) -> Result<StartArgs> {
     let mut settings = Settings::default();
-    for file in options.iter().filter_map(|it| it.strip_prefix("mfscfgfile=")) {
+    for file in options.iter().filter_map(|option| option.strip_prefix("mfscfgfile=")) {
         settings.add_file(file.as_ref()).with_context(|| file.to_owned())?;
     }
-    options.iter().filter(|it| !it.starts_with("mfscfgfile=")).try_for_each(|option| settings.add(option))?;
+    options
+        .iter()
+        .filter(|option| !option.starts_with("mfscfgfile="))
+        .try_for_each(|option| settings.add(option))?;
     source.map_or(Ok(()), |source| settings.add_source(source))?;
     let Settings { host, port, subfolder, point: configured, options, warnings } = settings;
     warnings.iter().for_each(|warning| output::note(warning));
@@ -215,9 +218,13 @@ pub(crate) fn mount_once(target: &Target, args: &StartArgs) -> Result<ExitCode> 
 
 /// Whether the options ask for `ro`, and the mount point may be writable.
 fn lacks_read_only(args: &StartArgs) -> bool {
-    let is_wanted =
-        args.options.iter().rfind(|it| matches!(it.as_str(), "ro" | "rw")).is_some_and(|it| it == "ro");
-    is_wanted && !statvfs(&args.mount_point).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
+    let is_wanted = args
+        .options
+        .iter()
+        .rfind(|option| matches!(option.as_str(), "ro" | "rw"))
+        .is_some_and(|option| option == "ro");
+    is_wanted
+        && !statvfs(&args.mount_point).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ impl Property {
 
 impl Value {
     fn of_class(name: &str) -> Self {
-        derived::copies(name).map_or_else(|| Self::Name(name.into()), |it| Self::Number(it.into()))
+        derived::copies(name).map_or_else(|| Self::Name(name.into()), |copies| Self::Number(copies.into()))
     }
 }
 
@@ -77,13 +77,13 @@ fn tally<K: Ord + Send>(
         // The names of one file take turns, so that only the first counts as changed.
         let (linked, single): (Vec<_>, Vec<_>) = batch
             .iter()
-            .filter(|it| it.stat.is_file() || it.stat.is_dir())
-            .partition(|it| it.stat.is_file() && it.stat.nlink() > 1);
+            .filter(|object| object.stat.is_file() || object.stat.is_dir())
+            .partition(|object| object.stat.is_file() && object.stat.nlink() > 1);
         for result in in_parallel(&single, &act).into_iter().chain(linked.into_iter().map(&act)) {
             // The masters refuse the class, whatever the object.
             if result
                 .as_ref()
-                .is_err_and(|it| it.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::INVAL))
+                .is_err_and(|error| error.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::INVAL))
             {
                 return result.map(drop);
             }
@@ -114,7 +114,7 @@ pub(super) fn get(call: &Call<'_>, property: Property) -> Result<ExitCode> {
             };
             format!("\n {label} : {}", call.numbers.count(count))
         };
-        Ok(tally(call, object, |it| Ok((it.stat.is_dir(), property.of(&class_of(it)?))))?
+        Ok(tally(call, object, |object| Ok((object.stat.is_dir(), property.of(&class_of(object)?))))?
             .into_iter()
             .map(line)
             .collect())
@@ -156,7 +156,7 @@ impl Change {
                     .parse::<u32>()
                     .ok()
                     .or_else(|| mooseng_types::time::parse(text).ok()?.as_secs().try_into().ok());
-                let rounded = seconds.and_then(|it| it.checked_next_multiple_of(HOUR_S));
+                let rounded = seconds.and_then(|seconds| seconds.checked_next_multiple_of(HOUR_S));
                 let (seconds, rounded) =
                     seconds.zip(rounded).context("a trash time is a number of seconds, up to 136 years")?;
                 (Value::Number(rounded), format!(" {seconds}"))
@@ -166,7 +166,7 @@ impl Change {
     }
 
     fn apply(&self, call: &Call<'_>, object: &Object) -> Result<Outcome> {
-        if !geteuid().is_root() && object.stat.local().is_none_or(|it| it.uid() != geteuid().as_raw()) {
+        if !geteuid().is_root() && object.stat.local().is_none_or(|local| local.uid() != geteuid().as_raw()) {
             return Ok(Outcome::Denied);
         }
         let class = class_of(object)?;
@@ -188,7 +188,8 @@ impl Change {
         };
         let set = call.access.set_class(object, &name, false);
         require(
-            !set.as_ref().is_err_and(|it| it.root_cause().to_string().starts_with("no class is called")),
+            !set.as_ref()
+                .is_err_and(|error| error.root_cause().to_string().starts_with("no class is called")),
             Errno::INVAL,
         )?;
         Ok(if set? > 0 { Outcome::Changed } else { Outcome::Unchanged })
@@ -209,7 +210,7 @@ pub(super) fn set(call: &Call<'_>, property: Property) -> Result<ExitCode> {
                 change.echo.clone()
             });
         }
-        let counts = tally(call, object, |it| change.apply(call, it))?;
+        let counts = tally(call, object, |object| change.apply(call, object))?;
         let width = if property == Property::TrashTime { 23 } else { 27 };
         let lines = [
             (Outcome::Changed, format!("{label} changed:")),

@@ -25,20 +25,24 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
         FileRequest::DirectoryQuotas.ask(&directory.path),
         &schema::GetQuotasRequest { inode, owners: false },
     )?;
-    let own = reply
-        .quotas
-        .iter()
-        .find(|it| it.account.is_some_and(|it| it.kind() == pb::AccountKind::Directory && it.id == inode));
-    let limits = [own.map(|it| it.soft), own.map(|it| it.hard)].map(|it| it.map(quota::amount));
-    let is_on_size = own.and_then(|it| it.account).is_some_and(|it| reply.counting_allocated.contains(&it));
-    let bytes = |applies: bool| limits.map(|it| it.filter(|_| applies).map(|it| it.bytes));
+    let own = reply.quotas.iter().find(|quota| {
+        quota
+            .account
+            .is_some_and(|account| account.kind() == pb::AccountKind::Directory && account.id == inode)
+    });
+    let limits =
+        [own.map(|quota| quota.soft), own.map(|quota| quota.hard)].map(|limit| limit.map(quota::amount));
+    let is_on_size = own
+        .and_then(|quota| quota.account)
+        .is_some_and(|account| reply.counting_allocated.contains(&account));
+    let bytes = |applies: bool| limits.map(|limit| limit.filter(|_| applies).map(|amount| amount.bytes));
     let used = du::measure(&call.access, directory, true)?;
     let rows = [
         (
             "inodes",
             "",
             (used.files + used.directories + used.others).saturating_sub(1),
-            limits.map(|it| Some(it?.inodes)),
+            limits.map(|limit| Some(limit?.inodes)),
         ),
         ("length", "B", used.length_bytes, bytes(!is_on_size)),
         ("size", "B", used.allocated_bytes, bytes(is_on_size)),
@@ -46,14 +50,16 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
     ];
     let rows = rows.map(|(name, unit, used, limits)| {
         let show = |number| call.numbers.show(number, unit, WIDE);
-        let [soft, hard] = limits.map(|it| {
-            it.filter(|it| *it != UNLIMITED).map_or_else(|| format!("{:>1$}", "-", show(0).len()), show)
+        let [soft, hard] = limits.map(|limit| {
+            limit
+                .filter(|value| *value != UNLIMITED)
+                .map_or_else(|| format!("{:>1$}", "-", show(0).len()), show)
         });
         format!("\n {name:8} | {} | {soft} | {hard} |", show(used))
     });
     let grace = own
-        .filter(|it| it.grace_s != DEFAULT_GRACE_S)
-        .map_or_else(|| "default".into(), |it| format!("{} seconds", it.grace_s));
+        .filter(|quota| quota.grace_s != DEFAULT_GRACE_S)
+        .map_or_else(|| "default".into(), |quota| format!("{} seconds", quota.grace_s));
     Ok(format!(
         " (current values | soft quota | hard quota) ; soft quota grace period: {grace}{}",
         rows.concat()
@@ -61,7 +67,7 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
 }
 
 pub(super) fn get(call: &Call<'_>) -> Result<ExitCode> {
-    call::answer(&call.operands, |it| show(call, it))
+    call::answer(&call.operands, |path| show(call, path))
 }
 
 /// The limits are those of `-i`, `-I`, `-l` and `-L`.
@@ -97,14 +103,19 @@ pub(super) fn set(call: &Call<'_>) -> Result<ExitCode> {
             .transpose()
     };
     let grace_s = number('p')?.map(u32::try_from).transpose().context("-p is too large")?;
-    change(call, [number('i')?, number('I')?, number('l')?, number('L')?], grace_s.filter(|it| *it > 0))
+    change(
+        call,
+        [number('i')?, number('I')?, number('l')?, number('L')?],
+        grace_s.filter(|seconds| *seconds > 0),
+    )
 }
 
 pub(super) fn delete(call: &Call<'_>) -> Result<ExitCode> {
     call.refuse("sSrR", OTHER_LIMITS)?;
     change(
         call,
-        ["ia", "IA", "la", "LA"].map(|letters| letters.chars().any(|it| call.has(it)).then_some(UNLIMITED)),
+        ["ia", "IA", "la", "LA"]
+            .map(|letters| letters.chars().any(|letter| call.has(letter)).then_some(UNLIMITED)),
         None,
     )
 }

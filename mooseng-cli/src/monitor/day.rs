@@ -43,7 +43,7 @@ impl Day {
         let step_ms = milliseconds(range).div_ceil(STEPS_MAX).next_multiple_of(STEP_MS).max(STEP_MS);
         let mut peaks = VecDeque::new();
         for point in
-            self.0.iter().filter(|it| it.unix_ms + STEP_MS > from_unix_ms && it.unix_ms <= to_unix_ms)
+            self.0.iter().filter(|peak| peak.unix_ms + STEP_MS > from_unix_ms && peak.unix_ms <= to_unix_ms)
         {
             add(&mut peaks, *point, step_ms);
         }
@@ -109,8 +109,8 @@ mod tests {
         assert_eq!((step_ms, peaks.len()), (240_000, 360));
         let unusual: Vec<_> = peaks
             .iter()
-            .filter(|it| it.sync.p99_us != Some(5))
-            .map(|it| (it.unix_ms, it.sync.p99_us))
+            .filter(|peak| peak.sync.p99_us != Some(5))
+            .map(|peak| (peak.unix_ms, peak.sync.p99_us))
             .collect();
         assert_eq!(unusual, [(1000 * (2 * DAY_S + 1200), Some(900))]);
         let hour = day.peaks(3000 * DAY_S, Duration::from_hours(1));
@@ -124,7 +124,7 @@ mod tests {
             day.record(point(seconds, None));
         }
         let times: Vec<u64> =
-            day.peaks(620_000, Duration::from_hours(1)).peaks.iter().map(|it| it.unix_ms).collect();
+            day.peaks(620_000, Duration::from_hours(1)).peaks.iter().map(|peak| peak.unix_ms).collect();
         assert_eq!(times, [0, 500_000, 610_000]);
     }
 }

@@ -62,6 +62,6 @@ fn in_cell(masters: &Masters) -> anyhow::Result<Vec<(Ranked, String)>> {
     let names = masters.call_leader_within(&request, SCAN_TIMEOUT)?.objects;
     Ok(names
         .iter()
-        .filter_map(|it| Some((*worst.get(&it.inode)?, File::new(masters, it).describe())))
+        .filter_map(|names| Some((*worst.get(&names.inode)?, File::new(masters, names).describe())))
         .collect())
 }

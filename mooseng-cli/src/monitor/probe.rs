@@ -54,7 +54,7 @@ fn mounts(cells: &Cells) -> anyhow::Result<Vec<Session>> {
     for cell in cells.covered().into_iter().skip(1).filter(|cell| !silent.contains(cell)) {
         // The findings name a cell that has stopped answering.
         for session in admin::sessions(&cells.masters(cell)).unwrap_or_default() {
-            match all.iter_mut().find(|it| it.cell != session.cell && it.name == session.name) {
+            match all.iter_mut().find(|known| known.cell != session.cell && known.name == session.name) {
                 Some(known) => add_session(known, &session),
                 None => all.push(session),
             }

@@ -171,14 +171,15 @@ impl Sources {
             Some(Ok(status)) => status,
         };
         let overview = &status.overview;
-        let mut servers: Vec<Server> = overview.cluster.servers.iter().map(|it| self.server(it)).collect();
-        servers.sort_by_cached_key(|it| (it.urgency(), name_order(&it.name), it.id));
+        let mut servers: Vec<Server> =
+            overview.cluster.servers.iter().map(|server| self.server(server)).collect();
+        servers.sort_by_cached_key(|server| (server.urgency(), name_order(&server.name), server.id));
         let mut masters: Vec<Master> =
-            overview.cluster.masters.iter().map(|it| self.master(it, overview)).collect();
-        masters.sort_by_cached_key(|it| name_order(&it.name));
+            overview.cluster.masters.iter().map(|master| self.master(master, overview)).collect();
+        masters.sort_by_cached_key(|master| name_order(&master.name));
         let sessions = status.sessions.iter().flatten().flatten();
-        let mut clients: Vec<Client> = sessions.map(|it| self.client(it, now)).collect();
-        clients.sort_by_cached_key(|it| (name_order(&it.name), it.session));
+        let mut clients: Vec<Client> = sessions.map(|session| self.client(session, now)).collect();
+        clients.sort_by_cached_key(|client| (name_order(&client.name), client.session));
         View {
             state: state(overview),
             headline: headline(
@@ -205,21 +206,21 @@ impl Sources {
         }
     }
 
-    fn master(&self, it: &admin::Master, overview: &Overview) -> Master {
-        let leader = overview.cluster.leader().filter(|_| it.role != "removed");
+    fn master(&self, given: &admin::Master, overview: &Overview) -> Master {
+        let leader = overview.cluster.leader().filter(|_| given.role != "removed");
         Master {
-            name: it.name.clone(),
-            role: it.role.clone(),
-            region: it.region.clone(),
-            address: it.address.clone(),
-            lag_entries: leader.map(|leader| leader.applied_index.saturating_sub(it.applied_index)),
-            requests: requests(self.sampler.masters.load(it.id)),
+            name: given.name.clone(),
+            role: given.role.clone(),
+            region: given.region.clone(),
+            address: given.address.clone(),
+            lag_entries: leader.map(|leader| leader.applied_index.saturating_sub(given.applied_index)),
+            requests: requests(self.sampler.masters.load(given.id)),
         }
     }
 
-    fn server(&self, it: &admin::Server) -> Server {
-        let reply = self.reports.get(&it.id).map(|report| &report.reply);
-        let load = self.sampler.servers.load(it.id.into());
+    fn server(&self, given: &admin::Server) -> Server {
+        let reply = self.reports.get(&given.id).map(|report| &report.reply);
+        let load = self.sampler.servers.load(given.id.into());
         let listing = reply.and_then(|reply| reply.as_ref().ok());
         let health = listing.map_or(&[][..], |listing| &listing.health);
         let disk = |disk: &pb::DiskStatus| Disk {
@@ -231,40 +232,40 @@ impl Sources {
             health: admin::DiskHealth::new(disk, health),
         };
         Server {
-            id: it.id,
-            name: it.name.clone(),
-            state: match (it.mode, reply) {
-                ("maintenance", _) => it.mode,
-                _ if it.state != "up" => "down",
+            id: given.id,
+            name: given.name.clone(),
+            state: match (given.mode, reply) {
+                ("maintenance", _) => given.mode,
+                _ if given.state != "up" => "down",
                 (_, Some(Err(CallError::Transport(_)))) => "unreachable",
                 ("normal" | "unknown", _) => "up",
                 (mode, _) => mode,
             },
-            region: it.region.clone(),
-            address: it.address.clone(),
-            labels: it.labels.clone(),
-            total_bytes: it.total_bytes,
-            free_bytes: it.usable_bytes(),
-            copies: it.chunks,
-            disks_failed: it.disks_failed,
+            region: given.region.clone(),
+            address: given.address.clone(),
+            labels: given.labels.clone(),
+            total_bytes: given.total_bytes,
+            free_bytes: given.usable_bytes(),
+            copies: given.chunks,
+            disks_failed: given.disks_failed,
             throughput: load.map(Throughput::from).unwrap_or_default(),
             requests: requests(load),
             disks: listing.into_iter().flat_map(|listing| &listing.disks).map(disk).collect(),
         }
     }
 
-    fn client(&self, it: &admin::Session, now: Duration) -> Client {
-        let limited = self.status().and_then(|status| status.limits.clients.get(&it.id));
+    fn client(&self, session: &admin::Session, now: Duration) -> Client {
+        let limited = self.status().and_then(|status| status.limits.clients.get(&session.id));
         Client {
-            session: it.id,
-            name: it.name.clone(),
-            state: it.state.clone(),
-            address: it.address.clone(),
-            open_files: it.open_files,
-            operations_per_s: it.operations_per_s,
+            session: session.id,
+            name: session.name.clone(),
+            state: session.state.clone(),
+            address: session.address.clone(),
+            open_files: session.open_files,
+            operations_per_s: session.operations_per_s,
             limit_state: limited.map_or(LimitState::Unlimited, |client| client.state),
             limits: limited.map(|client| client.limits.clone()).unwrap_or_default(),
-            throughput: self.sampler.client(it.id, now),
+            throughput: self.sampler.client(session.id, now),
         }
     }
 
@@ -316,8 +317,8 @@ fn cluster(overview: &Overview) -> Cluster {
     let capacity = &overview.capacity;
     Cluster {
         id: status.cluster_id.clone(),
-        tls: overview.tls.exceptions().map_or(overview.tls.mode.into(), |it| {
-            format!("{}, {}", overview.tls.mode, crate::output::printable(&it))
+        tls: overview.tls.exceptions().map_or(overview.tls.mode.into(), |exceptions| {
+            format!("{}, {}", overview.tls.mode, crate::output::printable(&exceptions))
         }),
         leader: overview.leader.clone(),
         voters: status.voters,

@@ -35,7 +35,7 @@ impl Backup {
             () => "scheduled",
         };
         let age_s = summary.newest_ns.map(|ns| now.seconds_since(TimeNs::from_raw(ns)));
-        let problem = Some(summary.problem.clone()).filter(|it| !it.is_empty());
+        let problem = Some(summary.problem.clone()).filter(|problem| !problem.is_empty());
         Some(Self {
             age_s,
             created_ns: summary.newest_ns,

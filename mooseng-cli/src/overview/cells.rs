@@ -29,22 +29,22 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    fn new(map: &pb::CellMap, it: &pb::CellInfo) -> Self {
-        let leading = health::leading_report(it);
-        let last = it.report.as_ref();
-        let voters = it.masters.iter().filter(|it| it.voter).count();
-        let missing = health::missing_voters(it).count();
-        let chunks = ChunkHealth::from(health::reported_chunks(it).unwrap_or_default());
+    fn new(map: &pb::CellMap, info: &pb::CellInfo) -> Self {
+        let leading = health::leading_report(info);
+        let last = info.report.as_ref();
+        let voters = info.masters.iter().filter(|master| master.voter).count();
+        let missing = health::missing_voters(info).count();
+        let chunks = ChunkHealth::from(health::reported_chunks(info).unwrap_or_default());
         let lacks_copies = ["missing", "endangered", "undergoal"].iter().any(|name| chunks.count(name) > 0);
         let name = |report: &pb::CellReport| {
-            let leader = it.masters.iter().find(|master| master.address == report.leader_address);
+            let leader = info.masters.iter().find(|master| master.address == report.leader_address);
             leader.map_or_else(|| report.leader_address.clone(), |master| master.name.clone())
         };
         Self {
-            cell: it.cell,
-            path: output::raw_name(health::cell_path(map, it)),
-            region: it.region.clone(),
-            state: match it.phase() {
+            cell: info.cell,
+            path: output::raw_name(health::cell_path(map, info)),
+            region: info.region.clone(),
+            state: match info.phase() {
                 pb::CellPhase::Creating => "creating",
                 pb::CellPhase::Removing => "removing",
                 pb::CellPhase::Active if leading.is_none() => "no-leader",
@@ -57,7 +57,7 @@ impl Cell {
             inodes: last.map(|report| report.inodes),
             chunks: last.map(|report| report.chunks),
             file_bytes: last.map(|report| report.used_bytes),
-            replication: Replication::of(map, it),
+            replication: Replication::of(map, info),
         }
     }
 
@@ -74,21 +74,21 @@ impl Cell {
 /// Returns the cells, those in trouble first; none if there is only the root cell.
 pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
     let mut cells: Vec<Cell> =
-        map.cells.iter().filter(|_| map.cells.len() > 1).map(|it| Cell::new(map, it)).collect();
-    let is_healthy = |it: &Cell| it.replication.as_ref().is_none_or(Replication::is_healthy);
-    cells.sort_by_key(|it| (it.state != "no-leader", it.state == "up", is_healthy(it)));
+        map.cells.iter().filter(|_| map.cells.len() > 1).map(|cell| Cell::new(map, cell)).collect();
+    let is_healthy = |cell: &Cell| cell.replication.as_ref().is_none_or(Replication::is_healthy);
+    cells.sort_by_key(|cell| (cell.state != "no-leader", cell.state == "up", is_healthy(cell)));
     cells
 }
 
 /// Revises the verdict on the root cell's masters and on all chunks by the state of the other cells.
 pub(super) fn judge(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
-    let others = || cells.iter().filter(|it| it.cell != 0);
-    let silent: Vec<&Cell> = others().filter(|it| it.state == "no-leader").collect();
-    let short = others().find(|it| it.voters_reachable.is_some_and(|reachable| reachable < it.voters));
+    let others = || cells.iter().filter(|cell| cell.cell != 0);
+    let silent: Vec<&Cell> = others().filter(|cell| cell.state == "no-leader").collect();
+    let short = others().find(|cell| cell.voters_reachable.is_some_and(|reachable| reachable < cell.voters));
     match (&silent[..], short) {
         _ if cells.is_empty() => verdict,
         _ if !has_leader => {
-            let led = others().filter(|it| it.leader.is_some()).count();
+            let led = others().filter(|cell| cell.leader.is_some()).count();
             let all = others().count();
             (Safety::Unavailable, format!("the root cell has no leader; {led} of {all} other cells have one"))
         }

@@ -33,8 +33,9 @@ impl Replication {
     pub(crate) fn of(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Self> {
         let data = Completeness::of(cell);
         if let Some(member) = Member::of(map, cell) {
-            let counts =
-                member.status().map(|it| SharedCounts { conflicts: it.conflicts, tombstones: it.tombstones });
+            let counts = member
+                .status()
+                .map(|status| SharedCounts { conflicts: status.conflicts, tombstones: status.tombstones });
             let state = member.state();
             let recovery_point_age_ms = member.recovery_point_age_ms().filter(|_| !data.is_lacking());
             return Some(Self {
@@ -45,12 +46,13 @@ impl Replication {
             });
         }
         let mirror = Mirror::of(map, cell);
-        let mut members = map.cells.iter().filter(|it| it.junction == cell.junction);
-        if !members.any(|it| Mirror::of(map, it).is_some()) {
+        let mut members = map.cells.iter().filter(|other| other.junction == cell.junction);
+        if !members.any(|member| Mirror::of(map, member).is_some()) {
             return None;
         }
         let report = leading_report(cell);
-        let stage = report.and_then(|it| it.role.as_ref()).map_or(pb::RoleStage::Steady, pb::CellRole::stage);
+        let stage =
+            report.and_then(|report| report.role.as_ref()).map_or(pb::RoleStage::Steady, pb::CellRole::stage);
         let state = match (stage, mirror) {
             (pb::RoleStage::Yielding | pb::RoleStage::Preserving, _) => "failback",
             (pb::RoleStage::Flushing | pb::RoleStage::Frozen | pb::RoleStage::TakingOver, _) => "switching",
@@ -58,13 +60,13 @@ impl Replication {
             (pb::RoleStage::Steady, None) => report.map_or("unknown", |_| data.state()),
         };
         let recovery_point_age_ms =
-            mirror.and_then(|it| it.recovery_point_age_ms()).filter(|_| !data.is_lacking());
+            mirror.and_then(|mirror| mirror.recovery_point_age_ms()).filter(|_| !data.is_lacking());
         Some(Self { primary: mirror.is_none(), state, recovery_point_age_ms, shared: None })
     }
 
     /// Whether it is up to date and has no conflicts.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.state == "ok" && self.shared.is_none_or(|it| it.conflicts == 0)
+        self.state == "ok" && self.shared.is_none_or(|shared| shared.conflicts == 0)
     }
 
     pub(crate) fn role(&self) -> &'static str {
@@ -84,7 +86,7 @@ impl Replication {
     pub(crate) fn describe(&self) -> String {
         let age = self.age().map(|age| format!(" {age} behind")).unwrap_or_default();
         let state = if self.state == "ok" { String::new() } else { format!(" ({})", self.state) };
-        let conflicts = match self.shared.map_or(0, |it| it.conflicts) {
+        let conflicts = match self.shared.map_or(0, |shared| shared.conflicts) {
             0 => String::new(),
             1 => ", 1 conflict".to_owned(),
             count => format!(", {count} conflicts"),
@@ -115,8 +117,8 @@ mod tests {
             let map = pb::CellMap { junctions, cells, ..Default::default() };
             map.cells
                 .iter()
-                .filter_map(|it| Replication::of(&map, it))
-                .map(|it| it.describe())
+                .filter_map(|cell| Replication::of(&map, cell))
+                .map(|replication| replication.describe())
                 .collect::<Vec<_>>()
         };
         assert!(shown(vec![cell(4, 0)]).is_empty());

@@ -35,13 +35,13 @@ impl Overview {
         lines.extend(self.tls.exceptions().map(|text| row("tls", &text)));
         lines.extend(self.versions.mixture().iter().flat_map(|text| two_rows("versions", text)));
         if let Some(regions) = &self.regions {
-            let names: Vec<&str> = regions.regions.iter().map(|it| it.name.as_str()).collect();
+            let names: Vec<&str> = regions.regions.iter().map(|region| region.name.as_str()).collect();
             lines.push(row("regions", &format!("{}: {}", regions.state, names.join(", "))));
         }
         // The findings name the cells in trouble, and need the rows.
         lines.extend(self.cell_lines(if self.findings.len() > 1 { 0 } else { CELLS_MAX }));
         lines.extend(totals(cluster));
-        lines.extend(self.backup.iter().map(|it| row("backup", &it.describe())));
+        lines.extend(self.backup.iter().map(|backup| row("backup", &backup.describe())));
         lines.extend(self.activity_lines());
         lines.push(String::new());
         lines.extend(self.finding_lines());
@@ -50,17 +50,17 @@ impl Overview {
 
     fn cell_lines(&self, rows: usize) -> Vec<String> {
         let all = self.cells.len();
-        let led = self.cells.iter().filter(|it| it.leader.is_some()).count();
+        let led = self.cells.iter().filter(|cell| cell.leader.is_some()).count();
         let more = if all > rows { "; `mooseng cell list` shows all" } else { "" };
         let shown = &self.cells[..all.min(rows)];
-        let width = shown.iter().map(|it| it.path.chars().count()).max().unwrap_or(0);
-        let line = |it: &Cell| {
-            let region = if it.region.is_empty() { String::new() } else { format!(" in {}", it.region) };
-            let leader = it.leader.as_ref().map(|name| format!("{name} leads"));
+        let width = shown.iter().map(|cell| cell.path.chars().count()).max().unwrap_or(0);
+        let line = |cell: &Cell| {
+            let region = if cell.region.is_empty() { String::new() } else { format!(" in {}", cell.region) };
+            let leader = cell.leader.as_ref().map(|name| format!("{name} leads"));
             // A line has no room for both.
-            let role = it.replication.as_ref().map(Replication::describe).or(leader);
+            let role = cell.replication.as_ref().map(Replication::describe).or(leader);
             let role = role.map(|role| format!(", {role}")).unwrap_or_default();
-            row("", &format!("{:<width$}  {}, {} voters{region}{role}", it.path, it.state, it.votes()))
+            row("", &format!("{:<width$}  {}, {} voters{region}{role}", cell.path, cell.state, cell.votes()))
         };
         let head = (all > 0).then(|| row("cells", &format!("{led} of {all} have a leader{more}")));
         head.into_iter().chain(shown.iter().map(line)).collect()
@@ -69,7 +69,8 @@ impl Overview {
     fn activity_lines(&self) -> Vec<String> {
         let rows = ACTIVITIES_MAX - usize::from(self.tls.exceptions().is_some());
         let shown = self.activity.iter().take(rows);
-        let mut texts: Vec<String> = shown.map(|it| format!("{}: {}", it.kind, it.what)).collect();
+        let mut texts: Vec<String> =
+            shown.map(|activity| format!("{}: {}", activity.kind, activity.what)).collect();
         match self.activity.len() {
             0 if self.chunks.is_none() => texts.push("unknown".into()),
             0 => texts.push("no repair, drain or check".into()),
@@ -86,10 +87,10 @@ impl Overview {
 
     fn finding_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for it in self.findings.iter().take(self.findings_max()) {
-            let severity = if it.severity == Severity::Error { "ERROR" } else { "warning" };
-            lines.extend(two_rows(severity, &format!("{}: {}", it.id, it.message)));
-            lines.push(format!("  next   {}", output::printable(&it.command)));
+        for finding in self.findings.iter().take(self.findings_max()) {
+            let severity = if finding.severity == Severity::Error { "ERROR" } else { "warning" };
+            lines.extend(two_rows(severity, &format!("{}: {}", finding.id, finding.message)));
+            lines.push(format!("  next   {}", output::printable(&finding.command)));
         }
         let more = self.findings.len().saturating_sub(self.findings_max());
         if let Some(why) = &self.incomplete {
@@ -152,7 +153,11 @@ fn masters(cluster: &ClusterStatus) -> String {
     if let Some(leader) = cluster.leader() {
         return format!("{up}, {} more may fail; {} leads", cluster.failures_survived, leader.name);
     }
-    let silent = cluster.masters.iter().filter(|it| it.role == "unreachable").map(|it| it.name.as_str());
+    let silent = cluster
+        .masters
+        .iter()
+        .filter(|master| master.role == "unreachable")
+        .map(|master| master.name.as_str());
     match silent.collect::<Vec<_>>().join(", ") {
         names if names.is_empty() => format!("{up}, electing a leader"),
         names => format!("{up}, {} needed; no answer from {names}", cluster.voters / 2 + 1),
@@ -163,9 +168,10 @@ fn servers(cluster: &ClusterStatus) -> String {
     if !cluster.has_metadata() {
         return "unknown".into();
     }
-    let up = cluster.servers.iter().filter(|it| it.state == "up");
-    let sum =
-        up.clone().try_fold((0, 0), |(all, failed), it| Some((all + it.disks?, failed + it.disks_failed?)));
+    let up = cluster.servers.iter().filter(|server| server.state == "up");
+    let sum = up
+        .clone()
+        .try_fold((0, 0), |(all, failed), server| Some((all + server.disks?, failed + server.disks_failed?)));
     let disks = match sum {
         None => String::new(),
         Some((all, 0)) => format!(", with {all} disks"),

@@ -29,8 +29,8 @@ impl Tls {
 
     /// Says where traffic is plaintext although TLS is on, if anywhere.
     pub(crate) fn exceptions(&self) -> Option<String> {
-        let name = |it: &String| {
-            if it.is_empty() { "the nodes without a region".into() } else { format!("region {it}") }
+        let name = |region: &String| {
+            if region.is_empty() { "the nodes without a region".into() } else { format!("region {region}") }
         };
         let names: Vec<String> = self.plaintext_regions.iter().map(name).collect();
         (self.mode != "off" && !names.is_empty()).then(|| format!("plaintext within {}", names.join(", ")))

@@ -25,15 +25,17 @@ struct Nodes {
 impl Versions {
     pub(super) fn of(cluster: &ClusterStatus) -> Self {
         let mut running = BTreeMap::<String, Nodes>::new();
-        let version = |role, id| cluster.daemon(role, id).map(|it| it.version.clone());
-        for master in
-            cluster.masters.iter().filter(|it| !["unreachable", "removed"].contains(&it.role.as_str()))
+        let version = |role, id| cluster.daemon(role, id).map(|daemon| daemon.version.clone());
+        for master in cluster
+            .masters
+            .iter()
+            .filter(|master| !["unreachable", "removed"].contains(&master.role.as_str()))
         {
             if let Some(version) = version(Role::Master, master.id) {
                 running.entry(version).or_default().masters.push(master.name.clone());
             }
         }
-        for server in cluster.servers.iter().filter(|it| it.state == "up") {
+        for server in cluster.servers.iter().filter(|server| server.state == "up") {
             if let Some(version) = version(Role::Chunkserver, server.id.into()) {
                 running.entry(version).or_default().chunkservers.push(server.name.clone());
             }

@@ -293,10 +293,13 @@ fn draw_activity(now: &Point, history: &[Point], area: Rect, buffer: &mut Buffer
         let top = rates.iter().copied().fold(GRAPH_TOP_MIN, u64::max);
         Sparkline::default().data(rates).max(top).style(color).render(plot, buffer);
     };
-    graph("read", |it| it.read_bytes_per_s, Color::Cyan, read);
-    graph("write", |it| it.written_bytes_per_s, Color::Magenta, write);
-    let row = |(name, it): (&str, Requests)| {
-        (vec![name.to_owned(), per_second(it), latency(it.p50_us), latency(it.p99_us)], Color::Reset)
+    graph("read", |sample| sample.read_bytes_per_s, Color::Cyan, read);
+    graph("write", |sample| sample.written_bytes_per_s, Color::Magenta, write);
+    let row = |(name, requests): (&str, Requests)| {
+        (
+            vec![name.to_owned(), per_second(requests), latency(requests.p50_us), latency(requests.p99_us)],
+            Color::Reset,
+        )
     };
     let rows =
         [("metadata", now.metadata), ("read", now.read), ("write", now.write), ("sync", now.sync)].map(row);
@@ -306,19 +309,19 @@ fn draw_activity(now: &Point, history: &[Point], area: Rect, buffer: &mut Buffer
 }
 
 fn servers(servers: &[Server]) -> Listing {
-    let row = |it: &Server| {
-        let has_failed_disk = it.state == "up" && it.disks_failed > Some(0);
+    let row = |server: &Server| {
+        let has_failed_disk = server.state == "up" && server.disks_failed > Some(0);
         let cells = vec![
-            it.name.clone(),
-            if has_failed_disk { "disk failed" } else { it.state }.to_owned(),
-            or_dash(percent_used(it.total_bytes, it.free_bytes).map(|percent| format!("{percent}%"))),
-            or_dash(it.throughput.read_bytes_per_s.map(output::bytes)),
-            or_dash(it.throughput.written_bytes_per_s.map(output::bytes)),
-            per_second(it.requests),
-            latency(it.requests.p99_us),
+            server.name.clone(),
+            if has_failed_disk { "disk failed" } else { server.state }.to_owned(),
+            or_dash(percent_used(server.total_bytes, server.free_bytes).map(|percent| format!("{percent}%"))),
+            or_dash(server.throughput.read_bytes_per_s.map(output::bytes)),
+            or_dash(server.throughput.written_bytes_per_s.map(output::bytes)),
+            per_second(server.requests),
+            latency(server.requests.p99_us),
         ];
-        let color = match it.state {
-            _ if !it.is_online() || has_failed_disk => Color::Red,
+        let color = match server.state {
+            _ if !server.is_online() || has_failed_disk => Color::Red,
             "up" => Color::Reset,
             _ => Color::Yellow,
         };
@@ -329,22 +332,33 @@ fn servers(servers: &[Server]) -> Listing {
 }
 
 fn cells(cells: &[Cell]) -> Listing {
-    let row = |it: &Cell| {
-        let color = match it.state {
+    let row = |cell: &Cell| {
+        let color = match cell.state {
             "up" => Color::Reset,
             "no-leader" => Color::Red,
             _ => Color::Yellow,
         };
-        let leader = or_dash(it.leader.clone());
-        let inodes = or_dash(it.inodes.map(|count| count.to_string()));
-        let size = or_dash(it.file_bytes.map(output::bytes));
+        let leader = or_dash(cell.leader.clone());
+        let inodes = or_dash(cell.inodes.map(|count| count.to_string()));
+        let size = or_dash(cell.file_bytes.map(output::bytes));
         // The size of a mirror says less than its age.
-        let size = it
+        let size = cell
             .replication
             .as_ref()
-            .filter(|it| !it.primary)
-            .map_or(size, |it| format!("RPO {}", or_dash(it.age())));
-        (vec![it.path.clone(), it.state.into(), it.region.clone(), leader, it.votes(), inodes, size], color)
+            .filter(|replication| !replication.primary)
+            .map_or(size, |replication| format!("RPO {}", or_dash(replication.age())));
+        (
+            vec![
+                cell.path.clone(),
+                cell.state.into(),
+                cell.region.clone(),
+                leader,
+                cell.votes(),
+                inodes,
+                size,
+            ],
+            color,
+        )
     };
     let columns = &[("STATE", 9), ("REGION", 9), ("LEADER", 12), ("VOTERS", 6), ("INODES", 10), ("SIZE", 10)];
     Listing { title: "CELLS", columns, rows: cells.iter().map(row).collect() }
@@ -352,19 +366,19 @@ fn cells(cells: &[Cell]) -> Listing {
 
 fn clients(clients: &[Client]) -> Listing {
     let has_limits = clients.iter().any(|client| client.limit_state != LimitState::Unlimited);
-    let row = |it: &Client| {
+    let row = |client: &Client| {
         let mut cells = vec![
-            it.name.clone(),
-            it.state.clone(),
-            or_dash(it.open_files.map(|count| count.to_string())),
-            or_dash(it.operations_per_s.map(|rate| format!("{rate:.0}"))),
-            or_dash(it.throughput.read_bytes_per_s.map(output::bytes)),
-            or_dash(it.throughput.written_bytes_per_s.map(output::bytes)),
+            client.name.clone(),
+            client.state.clone(),
+            or_dash(client.open_files.map(|count| count.to_string())),
+            or_dash(client.operations_per_s.map(|rate| format!("{rate:.0}"))),
+            or_dash(client.throughput.read_bytes_per_s.map(output::bytes)),
+            or_dash(client.throughput.written_bytes_per_s.map(output::bytes)),
         ];
         if has_limits {
-            cells.push(it.limit_state.word().into());
+            cells.push(client.limit_state.word().into());
         }
-        let is_normal = it.state == "active" && it.limit_state != LimitState::Ignored;
+        let is_normal = client.state == "active" && client.limit_state != LimitState::Ignored;
         (cells, if is_normal { Color::Reset } else { Color::Yellow })
     };
     let all = &[("STATE", 12), ("OPEN", 6), ("OPS/S", 7), ("READ/S", 10), ("WRITE/S", 10), ("LIMIT", 9)];

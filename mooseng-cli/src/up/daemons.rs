@@ -62,10 +62,13 @@ impl Daemons {
             child: None,
             log_start: None,
         };
-        let masters = layout.masters.iter().map(|it| daemon(&it.name, "master", it.region, None));
-        let servers = layout.chunkservers.iter().map(|it| daemon(&it.name, "chunkserver", it.region, None));
+        let masters = layout.masters.iter().map(|master| daemon(&master.name, "master", master.region, None));
+        let servers = layout
+            .chunkservers
+            .iter()
+            .map(|chunkserver| daemon(&chunkserver.name, "chunkserver", chunkserver.region, None));
         let mounts = layout.mounts(mount).into_iter();
-        let mounts = mounts.map(|it| daemon(&it.name, "mount", it.region, Some(it.point)));
+        let mounts = mounts.map(|mount| daemon(&mount.name, "mount", mount.region, Some(mount.point)));
         let daemons = Self { data: data.to_owned(), daemons: masters.chain(servers).chain(mounts).collect() };
         let running: Vec<String> =
             daemons.daemons.iter().filter_map(|p| daemons.leftover_pid(&p.name)).collect();
@@ -110,8 +113,10 @@ impl Daemons {
     /// Starts the daemons of a region, or of all, that are not running. Returns their names.
     pub(crate) fn start_dead(&mut self, region: Option<u8>) -> anyhow::Result<Vec<String>> {
         self.reap()?;
-        let is_dead = |it: &&Daemon| it.child.is_none() && (region.is_none() || it.region == region);
-        let names: Vec<String> = self.daemons.iter().filter(is_dead).map(|it| it.name.clone()).collect();
+        let is_dead =
+            |daemon: &&Daemon| daemon.child.is_none() && (region.is_none() || daemon.region == region);
+        let names: Vec<String> =
+            self.daemons.iter().filter(is_dead).map(|daemon| daemon.name.clone()).collect();
         names.iter().try_for_each(|name| self.start(name))?;
         Ok(names)
     }
@@ -120,8 +125,8 @@ impl Daemons {
     /// an error and do not write to the directory beneath it.
     pub(crate) fn kill_region(&mut self, region: u8) -> anyhow::Result<Vec<String>> {
         let names = self.names_in(region, true);
-        let daemons = self.daemons.iter_mut().filter(|it| it.region == Some(region));
-        let mut children: Vec<Child> = daemons.filter_map(|it| it.child.take()).collect();
+        let daemons = self.daemons.iter_mut().filter(|daemon| daemon.region == Some(region));
+        let mut children: Vec<Child> = daemons.filter_map(|daemon| daemon.child.take()).collect();
         children.iter().for_each(|child| signal(child, Signal::KILL));
         children.iter_mut().try_for_each(|child| child.wait().map(drop))?;
         Ok(names)
@@ -129,14 +134,14 @@ impl Daemons {
 
     /// The names of a region's running daemons, or of its others.
     pub(crate) fn names_in(&self, region: u8, running: bool) -> Vec<String> {
-        let is_wanted = |it: &&Daemon| it.region == Some(region) && it.child.is_some() == running;
-        self.daemons.iter().filter(is_wanted).map(|it| it.name.clone()).collect()
+        let is_wanted = |daemon: &&Daemon| daemon.region == Some(region) && daemon.child.is_some() == running;
+        self.daemons.iter().filter(is_wanted).map(|daemon| daemon.name.clone()).collect()
     }
 
     /// The name and the mount point of a region's mount.
     pub(crate) fn mount_of(&self, region: u8) -> Option<(String, PathBuf)> {
-        let mut daemons = self.daemons.iter().filter(|it| it.region == Some(region));
-        daemons.find_map(|it| Some((it.name.clone(), it.mount_point.clone()?)))
+        let mut daemons = self.daemons.iter().filter(|daemon| daemon.region == Some(region));
+        daemons.find_map(|daemon| Some((daemon.name.clone(), daemon.mount_point.clone()?)))
     }
 
     /// Starts one daemon.

@@ -75,7 +75,12 @@ fn create_local(masters: &Masters, regions: &Regions, path: &str) -> anyhow::Res
 /// Adds a mirror in the second region.
 fn add_mirror(masters: &Masters, regions: &Regions, path: &str) -> anyhow::Result<()> {
     let map = cell_map(masters)?;
-    let junction = map.junctions.iter().find(|it| it.path == path.as_bytes()).context("it is not a cell")?.id;
+    let junction = map
+        .junctions
+        .iter()
+        .find(|junction| junction.path == path.as_bytes())
+        .context("it is not a cell")?
+        .id;
     let request = pb::AddMirrorRequest { junction, region: regions.name(2).to_owned(), ..Default::default() };
     admin::call_leader(masters, &request).map(drop)
 }
@@ -129,7 +134,8 @@ pub(super) fn missing_cells(masters: &Masters) -> Option<String> {
 /// Returns a line for each example that the cluster has.
 pub(super) fn describe(masters: &Masters, regions: &Regions) -> Vec<String> {
     let junctions = cell_map(masters).map(|map| map.junctions).unwrap_or_default();
-    let exists = |example: &&Example| junctions.iter().any(|it| it.path == example.path.as_bytes());
+    let exists =
+        |example: &&Example| junctions.iter().any(|junction| junction.path == example.path.as_bytes());
     let line = |example: &Example| format!("{:<16} {}", example.path, (example.describe)(regions));
     EXAMPLES.iter().filter(exists).map(line).collect()
 }

@@ -119,7 +119,8 @@ fn directions(
     other: Option<u8>,
     one_way: bool,
 ) -> impl Iterator<Item = (u8, u8)> {
-    let is_named = move |from, to| region.is_none_or(|it| it == from) && other.is_none_or(|it| it == to);
+    let is_named =
+        move |from, to| region.is_none_or(|name| name == from) && other.is_none_or(|name| name == to);
     let all = (1..=count).flat_map(move |from| (1..=count).map(move |to| (from, to)));
     all.filter(move |&(from, to)| from != to && (is_named(from, to) || !one_way && is_named(to, from)))
 }

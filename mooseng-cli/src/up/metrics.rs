@@ -59,5 +59,5 @@ fn configured(config: &Path) -> Option<String> {
     let existing: Existing = mooseng_env::config::load(config, mooseng_env::config::parse).ok()?;
     existing
         .metrics_listen
-        .filter(|listen| [Master, Chunkserver, Mount].iter().all(|it| it.default_listen() != listen))
+        .filter(|listen| [Master, Chunkserver, Mount].iter().all(|role| role.default_listen() != listen))
 }

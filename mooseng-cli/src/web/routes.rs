@@ -167,8 +167,9 @@ async fn view(State(site): State<Arc<Site>>, headers: HeaderMap, uri: Uri) -> Re
 /// `?range_s=SECONDS` selects the period.
 async fn peaks(State(site): State<Arc<Site>>, headers: HeaderMap, uri: Uri) -> Result<Response, Refusal> {
     let viewer = site.access.viewer(&headers).ok_or(Refusal::NeedsToken)?;
-    let range =
-        Query::of(&uri).number("range_s", DAY.as_secs()).filter(|it| (1..=DAY.as_secs()).contains(it));
+    let range = Query::of(&uri)
+        .number("range_s", DAY.as_secs())
+        .filter(|seconds| (1..=DAY.as_secs()).contains(seconds));
     let range = range.ok_or(Refusal::Malformed("`range_s` must be a number of seconds from 1 to 86400"))?;
     Ok(reply(viewer, &site.monitor.peaks(Duration::from_secs(range))))
 }

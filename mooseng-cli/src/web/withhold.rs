@@ -19,9 +19,9 @@ pub(super) fn paths(reply: &mut Value) {
 
 /// A finding about a cell begins with the cell's path. Without that, the rest can stay.
 fn shorten_cell_names(reply: &mut Value) {
-    let names = |it: &Value| {
-        let short = format!("cell {}", it["cell"]);
-        Some((format!("{short} ({}): ", output::printable(it["path"].as_str()?)), short))
+    let names = |cell: &Value| {
+        let short = format!("cell {}", cell["cell"]);
+        Some((format!("{short} ({}): ", output::printable(cell["path"].as_str()?)), short))
     };
     let cells: Vec<_> = reply["cells"].as_array().into_iter().flatten().filter_map(names).collect();
     for finding in reply.get_mut("findings").and_then(Value::as_array_mut).into_iter().flatten() {

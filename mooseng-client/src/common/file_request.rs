@@ -190,7 +190,7 @@ impl FileRequest {
                 let mut numbers = numbers.split('.');
                 Self::Changes {
                     other: numbers.next()?.parse().ok()?,
-                    cursor: numbers.map(|it| it.parse().ok()).collect::<Option<_>>()?,
+                    cursor: numbers.map(|number| number.parse().ok()).collect::<Option<_>>()?,
                 }
             }
             ("hold", token) => Self::HoldSnapshot(token.parse().ok()?),

@@ -116,17 +116,17 @@ impl Ledger {
 
     /// Returns the number of earlier processes.
     pub(crate) fn generation(&self) -> u16 {
-        self.0.as_ref().map_or(0, |it| it.generation)
+        self.0.as_ref().map_or(0, |shared| shared.generation)
     }
 
     /// Returns the descriptors for [`Memory::open`].
     pub(crate) fn files(&self) -> Option<[BorrowedFd<'_>; 2]> {
-        self.0.as_ref().map(|it| [it.memory.records.file(), it.memory.pages.file()])
+        self.0.as_ref().map(|shared| [shared.memory.records.file(), shared.memory.pages.file()])
     }
 
     /// Keeps a record until the result is dropped.
     pub(crate) fn keep(&self, record: Record) -> Slot {
-        self.0.as_ref().map(|it| it.memory.records.insert(&record.encode())).unwrap_or_default()
+        self.0.as_ref().map(|shared| shared.memory.records.insert(&record.encode())).unwrap_or_default()
     }
 
     /// Keeps the author of an unsaved change, if its process is known.
@@ -136,7 +136,7 @@ impl Ledger {
 
     /// Starts a list of entries, which is kept until it is dropped.
     pub(crate) fn log(&self, topic: Topic) -> Log {
-        Log::new(self.0.as_ref().map(|it| Arc::clone(&it.memory.pages)), topic)
+        Log::new(self.0.as_ref().map(|shared| Arc::clone(&shared.memory.pages)), topic)
     }
 
     /// Returns the records that earlier processes have left, in one cell or in all.
@@ -146,19 +146,21 @@ impl Ledger {
             .inherited
             .lock()
             .iter()
-            .map(|it| it.0)
-            .filter(|it| cell.is_none() || it.cell() == cell)
+            .map(|entry| entry.0)
+            .filter(|record| cell.is_none() || record.cell() == cell)
             .collect()
     }
 
     /// Drops inherited records, once this process has its own for whatever is still true.
     pub(crate) fn drop_inherited(&self, is_done: impl Fn(&Record) -> bool) {
-        self.0.iter().for_each(|it| it.inherited.lock().retain(|(record, _)| !is_done(record)));
+        self.0.iter().for_each(|shared| shared.inherited.lock().retain(|(record, _)| !is_done(record)));
     }
 
     /// Drops the inherited entries of a topic.
     pub(crate) fn drop_inherited_entries(&self, topic: Topic) {
-        self.0.iter().for_each(|it| it.inherited_pages.lock().retain(|page| !topic.owns(page.words())));
+        self.0
+            .iter()
+            .for_each(|shared| shared.inherited_pages.lock().retain(|page| !topic.owns(page.words())));
     }
 }
 
@@ -170,9 +172,9 @@ impl Records {
     /// Replaces the set. New records are kept before old ones are dropped. A change of several locks has no valid state
     /// in between, so [`Record::Torn`] covers it.
     pub(crate) fn set(&mut self, ledger: &Ledger, records: impl IntoIterator<Item = Record>) {
-        let new: BTreeMap<_, _> = records.into_iter().map(|it| (it.encode(), it)).collect();
-        let added = new.keys().filter(|it| !self.0.contains_key(*it));
-        let changed = added.chain(self.0.keys().filter(|it| !new.contains_key(*it)));
+        let new: BTreeMap<_, _> = records.into_iter().map(|record| (record.encode(), record)).collect();
+        let added = new.keys().filter(|key| !self.0.contains_key(*key));
+        let changed = added.chain(self.0.keys().filter(|key| !new.contains_key(*key)));
         let mut locks = changed.filter_map(|words| match Record::decode(*words)? {
             Record::Lock(inode, _) => Some(inode),
             _ => None,

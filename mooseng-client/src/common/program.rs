@@ -27,7 +27,13 @@ mod tests {
         let of = |process, uid| Program { process, uid: Some(uid) };
         let all =
             [of(Some(7), 2), of(Some(8), 1), of(Some(0), 1), of(Some(0), 2), of(None, 1), Program::default()];
-        assert_eq!(all.map(|it| it.may_be(of(Some(7), 1))), [true, false, false, false, true, true]);
-        assert_eq!(all.map(|it| it.may_be(of(Some(0), 1))), [false, false, true, false, true, true]);
+        assert_eq!(
+            all.map(|program| program.may_be(of(Some(7), 1))),
+            [true, false, false, false, true, true]
+        );
+        assert_eq!(
+            all.map(|program| program.may_be(of(Some(0), 1))),
+            [false, false, true, false, true, true]
+        );
     }
 }

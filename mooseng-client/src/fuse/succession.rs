@@ -125,7 +125,7 @@ impl Succession {
 
     /// Records a change until it is answered. Fails if an earlier process may have applied it, or lost another of the caller's.
     pub(super) fn begin_change(&self, request: u64, caller: Option<u32>, now: Duration) -> Result<Slot> {
-        let has_lost = caller.is_some_and(|it| self.authors.take_loss(it, now));
+        let has_lost = caller.is_some_and(|program| self.authors.take_loss(program, now));
         match has_lost || self.in_doubt.contains(&(request & !RESENT)) {
             true => Err(Loss::Restarted.into()),
             false => Ok(self.ledger.keep(Record::Begun(request & !RESENT))),
@@ -137,7 +137,7 @@ impl Succession {
     }
 
     pub(super) fn handles_to_restore(&self) -> u64 {
-        self.opened_by.values().filter(|it| self.is_restoring(it.inode.cell())).count() as u64
+        self.opened_by.values().filter(|handle| self.is_restoring(handle.inode.cell())).count() as u64
     }
 
     /// Waits until a cell is restored, or all are.
@@ -189,7 +189,12 @@ impl Router {
         let mut records = self.unreported.records(self.current_root().0);
         for client in self.namespace.clients() {
             records.extend(client.inodes.kept_losses().records());
-            records.extend(client.masters.op_queue().with_rejections(|it| it.records(client.cell().root())));
+            records.extend(
+                client
+                    .masters
+                    .op_queue()
+                    .with_rejections(|rejections| rejections.records(client.cell().root())),
+            );
         }
         errors.set(&self.succession.ledger, records);
     }

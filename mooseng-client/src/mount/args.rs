@@ -125,8 +125,9 @@ fn load(file: Option<&Path>, overrides: &[(String, String)]) -> Result<ClientOpt
 fn check_credentials_exist(overrides: &[(String, String)]) -> Result<(), ConfigError> {
     let mut named = overrides.iter().filter(|(_, path)| !path.is_empty());
     let missing = named.find_map(|(key, path)| {
-        let key =
-            ["client_key_file", "certificate_file"].into_iter().find(|it| it.eq_ignore_ascii_case(key))?;
+        let key = ["client_key_file", "certificate_file"]
+            .into_iter()
+            .find(|known| known.eq_ignore_ascii_case(key))?;
         matches!(Path::new(path).try_exists(), Ok(false)).then_some((key, path))
     });
     missing.map_or(Ok(()), |(key, path)| {

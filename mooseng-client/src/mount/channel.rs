@@ -122,7 +122,7 @@ impl Channel {
             ) {
                 // A peer that ends with unread messages causes one reset, ahead of its own last messages.
                 Err(rustix::io::Errno::INTR | rustix::io::Errno::CONNRESET) => {}
-                received => break received.ok().filter(|it| it.bytes > 0)?.bytes,
+                received => break received.ok().filter(|message| message.bytes > 0)?.bytes,
             }
         };
         let files = match ancillary.drain().next() {

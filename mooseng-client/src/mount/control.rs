@@ -172,9 +172,10 @@ pub fn mount_points() -> Result<Vec<PathBuf>> {
     let entries = mount_table::read()?;
     let mut devices = std::collections::BTreeSet::new();
     let is_on_top =
-        |entry: &mount_table::Entry| entries.iter().rfind(|it| it.point == entry.point) == Some(entry);
-    let ours = entries.iter().filter(|it| it.is_mooseng && is_on_top(it) && devices.insert(&it.device));
-    Ok(ours.map(|it| it.point.clone()).collect())
+        |entry: &mount_table::Entry| entries.iter().rfind(|other| other.point == entry.point) == Some(entry);
+    let ours =
+        entries.iter().filter(|entry| entry.is_mooseng && is_on_top(entry) && devices.insert(&entry.device));
+    Ok(ours.map(|entry| entry.point.clone()).collect())
 }
 
 /// The canonical form of `path`, and its mount point.

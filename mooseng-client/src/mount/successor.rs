@@ -42,7 +42,8 @@ pub(super) fn run(
     daemon::raise_open_files();
     memory::shield();
     let mut masters: Vec<String> = Vec::new();
-    let learnt = shared.entries(Topic::Masters).into_iter().filter_map(|it| String::from_utf8(it.1).ok());
+    let learnt =
+        shared.entries(Topic::Masters).into_iter().filter_map(|entry| String::from_utf8(entry.1).ok());
     for master in learnt.chain(options.config.masters) {
         masters.extend((masters.len() < MASTERS_MAX && !masters.contains(&master)).then_some(master));
     }

@@ -154,7 +154,8 @@ impl Supervisor {
         let channel = (!self.worker.is_silent).then(|| self.worker.channel.as_fd());
         let is_busy = channel.is_none() || !matches!(self.upgrade, Upgrade::None);
         let sources = signals.map(AsFd::as_fd).into_iter().chain(channel);
-        let mut sources: Vec<_> = sources.map(|it| PollFd::from_borrowed_fd(it, PollFlags::IN)).collect();
+        let mut sources: Vec<_> =
+            sources.map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN)).collect();
         let tick = Timespec::try_from(if is_busy { BUSY_TICK } else { IDLE_TICK }).unwrap_or_default();
         // The caller checks every source anyway.
         poll(&mut sources, Some(&tick)).ok();
@@ -200,7 +201,9 @@ impl Supervisor {
 
     fn mounted(&mut self, setup: Vec<u8>, files: Vec<OwnedFd>) {
         daemon::start_logging(
-            Setup::read(&setup).and_then(|it| it.options()).is_ok_and(|it| it.config.json_logs),
+            Setup::read(&setup)
+                .and_then(|setup| setup.options())
+                .is_ok_and(|options| options.config.json_logs),
         );
         let mut files = files.into_iter();
         // A mount that waits for its cluster reports again when it has reached it.
@@ -382,7 +385,7 @@ impl Supervisor {
     fn finish(mut self) -> Result<ExitCode> {
         self.await_exits();
         let status = self.worker.status();
-        if let Some(code) = status.and_then(|it| it.code()) {
+        if let Some(code) = status.and_then(|status| status.code()) {
             return Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)));
         }
         if let Ok(setup) = Setup::read(&self.setup)
@@ -393,7 +396,7 @@ impl Supervisor {
             self.files.clear();
             stop::detach(&setup.place());
         } else if self.setup.is_empty()
-            && let Some(signal @ (SIGTERM | SIGINT)) = status.and_then(|it| it.signal())
+            && let Some(signal @ (SIGTERM | SIGINT)) = status.and_then(|status| status.signal())
         {
             signal_hook::low_level::emulate_default_handler(signal)?;
         }

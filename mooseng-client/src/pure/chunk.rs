@@ -126,12 +126,12 @@ pub struct Located {
 impl Located {
     /// Returns this chunk and those beneath it.
     pub(crate) fn stack(&self) -> impl Iterator<Item = &Self> {
-        std::iter::successors(Some(self), |it| it.below.as_ref().map(|below| &*below.chunk))
+        std::iter::successors(Some(self), |layer| layer.below.as_ref().map(|below| &*below.chunk))
     }
 
     /// Whether a chunk is this one, or lies beneath it.
     pub(crate) fn includes(&self, chunk: ChunkId) -> bool {
-        self.stack().any(|it| it.chunk.chunk == chunk)
+        self.stack().any(|layer| layer.chunk.chunk == chunk)
     }
 }
 

@@ -77,7 +77,8 @@ impl CellLink {
     /// Whether the cell may refuse to create this name. Only its leader decides that, so it is not delegated.
     pub(crate) fn may_reserve(&self, name: &FileName) -> bool {
         const MARKER: &[u8] = b".conflict-";
-        self.is_shared.load(Ordering::Relaxed) && name.as_bytes().windows(MARKER.len()).any(|it| it == MARKER)
+        self.is_shared.load(Ordering::Relaxed)
+            && name.as_bytes().windows(MARKER.len()).any(|window| window == MARKER)
     }
 
     pub(crate) fn is_local(&self) -> bool {

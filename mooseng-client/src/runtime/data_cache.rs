@@ -117,7 +117,7 @@ impl DataCache {
         now: Duration,
     ) -> std::result::Result<Loading, Refusal> {
         let mut pieces = self.pieces.lock();
-        if pieces.get(&key).is_some_and(|it| !it.is_ready() || it.range.start <= range.start) {
+        if pieces.get(&key).is_some_and(|piece| !piece.is_ready() || piece.range.start <= range.start) {
             return Err(Refusal::Present);
         }
         // Each piece of a stream has a weak reference. While the cache has room, these counts spare it a search.
@@ -287,7 +287,7 @@ mod tests {
             let claim = |number| {
                 cache.claim(key(stream as u64 * 100 + number), 0..1, Some(&streams[stream]), now).ok()
             };
-            (0..9).map_while(claim).map(|it| it.complete(Bytes::from_static(b"x"))).count()
+            (0..9).map_while(claim).map(|claim| claim.complete(Bytes::from_static(b"x"))).count()
         };
         assert_eq!([0, 1, 2, 3].map(|stream| fill(stream, Duration::ZERO)), [6, 2, 1, 0]);
         assert!(cache.get(key(0)).unwrap().is_some() && cache.get(key(0)).unwrap().is_none());

@@ -37,7 +37,7 @@ impl Confinement {
         clock: &dyn Clock,
         time_limit: Duration,
     ) -> Result<Option<Self>> {
-        if identity.credentials.node().identity().is_none_or(|it| it.subject.export == 0) {
+        if identity.credentials.node().identity().is_none_or(|identity| identity.subject.export == 0) {
             return Ok(None);
         }
         let begun = clock.monotonic();

@@ -45,7 +45,7 @@ impl Offers {
     /// Returns the request that was offered to this directory. A clone without a source finds none.
     fn request(&self, key: Key, directory: InodeId) -> Option<schema::TreeJobRequest> {
         let (_, offer) = self.0.iter().find(|(other, _)| *other == key)?;
-        let mut request = offer.request.clone().filter(|it| it.directory == directory.raw())?;
+        let mut request = offer.request.clone().filter(|request| request.directory == directory.raw())?;
         if let Some(Task::Clone(clone)) = &mut request.task {
             clone.source_directory = offer.source.map_or(0, InodeId::raw);
         }

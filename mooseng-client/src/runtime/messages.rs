@@ -135,9 +135,9 @@ pub(crate) fn parse_grant(reply: pb::GrantWriteReply) -> Result<Granted<Attribut
 }
 
 /// Parses the base chunk of a patch.
-fn patch_base(it: pb::Below) -> Result<PatchBase, BadMessage> {
-    let base = it.chunk.ok_or(BadMessage { field: "below" })?;
-    Ok(PatchBase { chunk: Arc::new(location(*base)?), patched: convert::ranges(&it.patched)? })
+fn patch_base(below: pb::Below) -> Result<PatchBase, BadMessage> {
+    let base = below.chunk.ok_or(BadMessage { field: "below" })?;
+    Ok(PatchBase { chunk: Arc::new(location(*base)?), patched: convert::ranges(&below.patched)? })
 }
 
 /// Builds the request that commits written data.
@@ -233,7 +233,7 @@ fn location(chunk: pb::ChunkLocation) -> Result<Located, BadMessage> {
         servers: placements(chunk.servers),
         nearest: chunk.nearest as usize,
         differs: chunk.differs,
-        below: chunk.below.map(|it| patch_base(*it)).transpose()?,
+        below: chunk.below.map(|below| patch_base(*below)).transpose()?,
     })
 }
 

@@ -107,8 +107,10 @@ impl Trace {
             Operation::OnRange(name, offset, length) => (name, 0, Some((offset, length))),
             Operation::Plain(name) => (name, 0, None),
         };
-        let names =
-            arguments.iter().take(shown).map(|it| Bytes::copy_from_slice(&it[..it.len().min(NAME_MAX)]));
+        let names = arguments
+            .iter()
+            .take(shown)
+            .map(|argument| Bytes::copy_from_slice(&argument[..argument.len().min(NAME_MAX)]));
         let (offset, length) = range.unzip();
         let names = names.collect();
         let call = TracedCall {
@@ -138,7 +140,7 @@ impl Trace {
     /// Ends the recording if its last watcher has gone.
     pub(crate) fn expire(&self) {
         let mut recording = self.recording.lock();
-        if recording.take_if(|it| it.until < self.clock.monotonic()).is_some() {
+        if recording.take_if(|recording| recording.until < self.clock.monotonic()).is_some() {
             self.is_on.store(false, Ordering::Relaxed);
         }
     }

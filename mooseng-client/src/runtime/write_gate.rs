@@ -145,7 +145,7 @@ impl WriteGate {
     pub(crate) fn end_flush(&self, flushed: Option<Flushed>) {
         let mut state = self.state.lock();
         state.is_flushing = false;
-        state.flushed = flushed.filter(|it| state.access == Access::Flushing(it.attempt));
+        state.flushed = flushed.filter(|flush| state.access == Access::Flushing(flush.attempt));
     }
 
     /// Returns the acknowledgement that keep-alives carry.

@@ -41,7 +41,7 @@ impl Mounted {
     /// Like [`Mounted::at`], but refuses another kind of file system.
     fn ours(path: &Path) -> Result<Option<Self>, Status> {
         match Self::at(path).during(format_args!("examine {path:?}"))? {
-            Some(it) if !it.entry.is_mooseng => {
+            Some(mounted) if !mounted.entry.is_mooseng => {
                 Err(Status::failed_precondition(format!("another file system is mounted at {path:?}")))
             }
             found => Ok(found),
@@ -57,12 +57,14 @@ impl Mounted {
 
     /// Whether this is a bind mount of that directory.
     fn shows(&self, directory: &OwnedFd) -> Result<bool, Status> {
-        let identity = |file| cached_status(file).map(|it| (it.stx_dev_major, it.stx_dev_minor, it.stx_ino));
+        let identity = |file| {
+            cached_status(file).map(|status| (status.stx_dev_major, status.stx_dev_minor, status.stx_ino))
+        };
         identity(&self.root).and_then(|own| Ok(own == identity(directory)?)).during("examine the volume")
     }
 
     fn restrictions(&self) -> Restrictions {
-        let has = |option| self.entry.options.split(',').any(|it| it == option);
+        let has = |option| self.entry.options.split(',').any(|word| word == option);
         Restrictions { read_only: has("ro"), no_exec: has("noexec") }
     }
 }

@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 pub(super) fn patch_secret(account: &Path, name: &str, patch: &str) -> Result<()> {
     let read = |file: &str| {
         let text = mooseng_env::text::read(&account.join(file), FILE_BYTES_MAX);
-        text.map(|it| it.trim().to_owned()).with_context(|| format!("read the service account's {file}"))
+        text.map(|text| text.trim().to_owned()).with_context(|| format!("read the service account's {file}"))
     };
     let server = Server::of_pod()?;
     let address = &server.address;
@@ -95,7 +95,9 @@ fn send(server: &Server, authorities: &Path, request: &str) -> Result<String> {
 
 fn client_config(authorities: &Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    read_authorities(authorities)?.iter().try_for_each(|it| roots.add(CertificateDer::from(&it[..])))?;
+    read_authorities(authorities)?
+        .iter()
+        .try_for_each(|read_authority| roots.add(CertificateDer::from(&read_authority[..])))?;
     #[expect(deprecated, reason = "it lacks post-quantum key exchange, like the cluster's own connections")]
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     Ok(Arc::new(

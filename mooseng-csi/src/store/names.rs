@@ -61,6 +61,6 @@ impl Store {
         let parse =
             |text: &str| text.split_once(' ').and_then(|(id, terms)| Some((Id::parse(id)?, terms.into())));
         let foreign = || Status::failed_precondition(format!("{link} is not the driver's: remove it"));
-        content.map(|it| it.to_str().and_then(parse).ok_or_else(foreign)).transpose()
+        content.map(|content| content.to_str().and_then(parse).ok_or_else(foreign)).transpose()
     }
 }

@@ -59,7 +59,8 @@ impl Store {
 
     /// Answers a call that is repeated after a promotion. The snapshot's files, and so its size, are out of reach.
     fn recall_from_former_primary(&self, id: SnapshotId) -> Result<Taken, Status> {
-        if let Some(found) = self.masters_of(&id)?.map(|it| status(&it, &id)).transpose()?.flatten() {
+        if let Some(found) = self.masters_of(&id)?.map(|masters| status(&masters, &id)).transpose()?.flatten()
+        {
             return Ok(Taken { id, created: TimeNs::from_raw(found.created_ns), bytes: 0 });
         }
         self.delete_snapshot(&id)?;
@@ -118,7 +119,7 @@ fn status(masters: &Masters, id: &SnapshotId) -> Result<Option<pb::SnapshotStatu
         found => InodeId::from_raw(found?.inode),
     };
     let name = id.own.to_string();
-    Ok(list(masters, directory)?.into_iter().find(|it| it.name == name))
+    Ok(list(masters, directory)?.into_iter().find(|snapshot| snapshot.name == name))
 }
 
 /// Returns the snapshots of a directory, which has at most 4,096.
@@ -126,7 +127,7 @@ pub(super) fn list(masters: &Masters, directory: InodeId) -> Result<Vec<pb::Snap
     let mut all: Vec<pb::SnapshotStatus> = Vec::new();
     loop {
         let request = pb::ListSnapshotsRequest {
-            after: all.last().map_or(0, |it| it.number),
+            after: all.last().map_or(0, |snapshot| snapshot.number),
             directory: directory.raw(),
         };
         match masters.call_leader(&request).during("list the snapshots")?.snapshots {

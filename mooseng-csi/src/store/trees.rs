@@ -74,7 +74,7 @@ impl Store {
     fn release_for_clones(&self, path: &str) -> Result<(), Status> {
         let Some(directory) = self.find(path)? else { return Ok(()) };
         let all = snapshots::list(&self.masters, directory)?;
-        for snapshot in all.iter().filter(|it| it.origin() == pb::SnapshotOrigin::Clone) {
+        for snapshot in all.iter().filter(|snapshot| snapshot.origin() == pb::SnapshotOrigin::Clone) {
             self.masters.call_leader(&pb::RemoveSnapshotRequest { number: snapshot.number }).ok();
         }
         Ok(())
@@ -86,9 +86,9 @@ impl Store {
         let mut stack = vec![enter(self.fs.with_root(top)?)?];
         while let Some((directory, entries)) = stack.last_mut() {
             match entries.next().transpose()? {
-                Some(it) if it.kind() == FileKind::File => visit(directory, it.path())?,
-                Some(it) if it.kind() == FileKind::Directory => {
-                    let below = enter(directory.with_root(it.path())?)?;
+                Some(entry) if entry.kind() == FileKind::File => visit(directory, entry.path())?,
+                Some(entry) if entry.kind() == FileKind::Directory => {
+                    let below = enter(directory.with_root(entry.path())?)?;
                     stack.push(below);
                 }
                 Some(_) => {}

@@ -102,7 +102,7 @@ impl Store {
         }
         if snapshots::list(&self.masters, data.inode)?
             .iter()
-            .any(|it| it.origin() != pb::SnapshotOrigin::Clone)
+            .any(|snapshot| snapshot.origin() != pb::SnapshotOrigin::Clone)
         {
             return refuse(
                 "has snapshots of an administrator: remove them with `mooseng snapshot remove DIR NAME`",
@@ -153,10 +153,11 @@ impl Store {
     fn size(&self, id: &Id) -> Result<Option<u64>, Status> {
         let data = self.directory(&id.entry(DATA))?;
         let around = self.masters.call_leader(&pb::GetQuotasRequest { inode: data.raw(), owners: false });
-        let is_own =
-            |it: &pb::QuotaStatus| quota::account(it.account).is_ok_and(|it| it == Account::Directory(data));
+        let is_own = |quota: &pb::QuotaStatus| {
+            quota::account(quota.account).is_ok_and(|account| account == Account::Directory(data))
+        };
         let own = around.during(format_args!("get the quota of {id}"))?.quotas.into_iter().find(is_own);
-        Ok(own.and_then(|it| it.hard).map(|it| it.bytes).filter(|bytes| *bytes != UNLIMITED))
+        Ok(own.and_then(|quota| quota.hard).map(|limit| limit.bytes).filter(|bytes| *bytes != UNLIMITED))
     }
 
     /// As on a disk, the holes of sparse files take none of the size.

@@ -172,7 +172,9 @@ impl<'a> Value<'a> {
             // `1.000` may be a thousand.
             DeValue::Float(number) if !number.as_str().ends_with(".000") => {
                 let number = number.as_str().parse::<f64>().ok();
-                number.filter(|it| it.fract() == 0.0 && it.abs() <= FLOAT_EXACT_MAX).map(|it| it as i128)
+                number
+                    .filter(|number| number.fract() == 0.0 && number.abs() <= FLOAT_EXACT_MAX)
+                    .map(|number| number as i128)
             }
             DeValue::String(text) => text.trim().parse().ok(),
             _ => None,

@@ -39,7 +39,7 @@ pub fn collect(
     let mut backup = pb::StoredBackup { id, ..Default::default() };
     copy_cell(nodes, masters, CellId::ROOT, &mut backup, sink)?;
     let header = read_header(&mut &backup.header[..], None).context("check the leader's reply")?;
-    let masters: Vec<String> = header.masters.into_iter().map(|it| it.address).collect();
+    let masters: Vec<String> = header.masters.into_iter().map(|master| master.address).collect();
     for &cell in &header.cells[1..] {
         copy_cell(nodes, &masters, CellId::from_raw(cell.try_into()?), &mut backup, sink)?;
     }

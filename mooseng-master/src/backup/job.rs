@@ -56,35 +56,35 @@ impl Job {
     /// Runs the task. This blocks.
     pub(crate) fn run(&self, task: Task, nodes: &impl Nodes, progress: &Progress) -> Outcome {
         let up: Vec<String> =
-            self.servers.iter().filter(|it| it.is_up).map(|it| it.address.clone()).collect();
+            self.servers.iter().filter(|server| server.is_up).map(|server| server.address.clone()).collect();
         let mut survey = Survey::of(nodes, &up);
         let mut outcome = Outcome { failed: self.failed.clone(), ..Outcome::default() };
         if task == Task::Create {
             let mut upload = self.upload(nodes, &survey, progress);
             let created =
-                collect(nodes, &self.masters, self.now, &mut upload).and_then(|it| upload.finish(it));
+                collect(nodes, &self.masters, self.now, &mut upload).and_then(|header| upload.finish(header));
             outcome.failed = upload.failures.into_keys().collect();
             let replied: Vec<String> = survey.replies.into_keys().collect();
             survey = Survey::of(nodes, &replied);
             self.prune(nodes, &survey, created.is_ok().then_some(upload.piece.id.as_str()));
             outcome.created = Some(created.map_err(|error| format!("{error:#}")));
         }
-        outcome.newest = survey.backups(Some(&self.key)).iter().find_map(|it: &Stored| {
-            let created = created(it).filter(|created| policy::is_plausible(*created, self.now))?;
-            Some(Newest { created, epoch: it.header.as_ref()?.epoch, copies: it.servers.len() })
+        outcome.newest = survey.backups(Some(&self.key)).iter().find_map(|stored: &Stored| {
+            let created = created(stored).filter(|created| policy::is_plausible(*created, self.now))?;
+            Some(Newest { created, epoch: stored.header.as_ref()?.epoch, copies: stored.servers.len() })
         });
         outcome
     }
 
     fn upload<'a, N>(&'a self, nodes: &'a N, survey: &Survey, progress: &'a Progress) -> Upload<'a, N> {
-        let usable = || self.servers.iter().filter(|it| it.takes_copies);
-        let candidate = |it: &'a ServerInfo| {
+        let usable = || self.servers.iter().filter(|server| server.takes_copies);
+        let candidate = |server: &'a ServerInfo| {
             Some(Candidate {
-                address: &it.address,
-                domains: [&it.region, &it.rack, &it.host],
-                is_beside_master: self.has_master(&it.host),
-                has_failed: self.failed.contains(&it.address),
-                archives: survey.replies.get(&it.address)?.backups.len(),
+                address: &server.address,
+                domains: [&server.region, &server.rack, &server.host],
+                is_beside_master: self.has_master(&server.host),
+                has_failed: self.failed.contains(&server.address),
+                archives: survey.replies.get(&server.address)?.backups.len(),
             })
         };
         Upload {
@@ -111,11 +111,14 @@ impl Job {
 
     /// Removes unfinished archives. Complete ones expire only in favour of a `new` one.
     fn prune(&self, nodes: &impl Nodes, survey: &Survey, new: Option<&str>) {
-        let dated: Vec<_> =
-            survey.backups(Some(&self.key)).iter().map(|it| (it.id.clone(), created(it))).collect();
+        let dated: Vec<_> = survey
+            .backups(Some(&self.key))
+            .iter()
+            .map(|backup| (backup.id.clone(), created(backup)))
+            .collect();
         let mut ids = policy::expired(&dated, self.policy.keep as usize, self.now);
         ids.retain(|id| new.is_some_and(|new| new != id));
-        let servers = self.servers.iter().map(|it| it.address.clone()).collect();
+        let servers = self.servers.iter().map(|server| server.address.clone()).collect();
         let request = pb::PruneBackupsRequest { ids, servers };
         in_parallel(&survey.replies.keys().collect::<Vec<_>>(), |server| {
             if let Err(error) = nodes.request(Node::Server(server), &request) {
@@ -151,7 +154,8 @@ struct Upload<'a, N> {
 impl<'a, N: Nodes> Upload<'a, N> {
     /// Sends the current piece, and chooses the servers that accept it.
     fn send(&mut self, servers: Vec<Candidate<'a>>) {
-        let results = in_parallel(&servers, |it| self.nodes.request(Node::Server(it.address), &self.piece));
+        let results =
+            in_parallel(&servers, |server| self.nodes.request(Node::Server(server.address), &self.piece));
         for (server, result) in servers.into_iter().zip(results) {
             match result {
                 Ok(_) => self.chosen.push(server),
@@ -172,7 +176,7 @@ impl<'a, N: Nodes> Upload<'a, N> {
             id: backup.id,
             header: backup.header,
             length_bytes: backup.length_bytes,
-            servers: self.chosen.iter().map(|it| it.address.to_owned()).collect(),
+            servers: self.chosen.iter().map(|server| server.address.to_owned()).collect(),
             warning: if self.chosen.len() < self.wanted {
                 self.cause().into()
             } else {

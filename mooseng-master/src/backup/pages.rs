@@ -78,10 +78,10 @@ impl Pages {
     fn header(&self, id: &str, root: &MetaState) -> pb::BackupHeader {
         // A cell that is being created has no files, and may have no leader.
         let cells = root.cell_map().cells.values().filter(|cell| cell.phase != CellPhase::Creating);
-        let masters = root.membership().members.iter().map(|it| pb::JoinPeer {
-            id: it.id.number(),
-            name: it.name.clone(),
-            address: it.address.clone(),
+        let masters = root.membership().members.iter().map(|member| pb::JoinPeer {
+            id: member.id.number(),
+            name: member.name.clone(),
+            address: member.address.clone(),
         });
         pb::BackupHeader {
             id: id.to_owned(),

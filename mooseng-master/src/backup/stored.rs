@@ -43,7 +43,8 @@ impl Survey {
 
     /// Asks further chunkservers.
     pub fn extend(&mut self, nodes: &impl Nodes, servers: &[String]) {
-        let replies = in_parallel(servers, |it| nodes.request(Node::Server(it), &pb::ListBackupsRequest {}));
+        let replies =
+            in_parallel(servers, |address| nodes.request(Node::Server(address), &pb::ListBackupsRequest {}));
         for (server, reply) in servers.iter().zip(replies) {
             match reply {
                 Ok(reply) => drop(self.replies.insert(server.clone(), reply)),
@@ -62,7 +63,7 @@ impl Survey {
                 let stored = all.entry(&copy.id).or_insert_with(new);
                 stored.length_bytes = stored.length_bytes.max(copy.length_bytes);
                 if let Some(header) =
-                    read_header(&mut &copy.header[..], key).ok().filter(|it| it.id == copy.id)
+                    read_header(&mut &copy.header[..], key).ok().filter(|header| header.id == copy.id)
                 {
                     stored.header = Some(header);
                     stored.servers.push(server.clone());
@@ -71,7 +72,7 @@ impl Survey {
             }
         }
         let mut all: Vec<Stored> = all.into_values().collect();
-        all.sort_by_key(|it| Reverse(it.header.as_ref().map(recency)));
+        all.sort_by_key(|backup| Reverse(backup.header.as_ref().map(recency)));
         all
     }
 }

@@ -26,10 +26,11 @@ pub(crate) fn take_best<'a>(
     left: &mut Vec<Candidate<'a>>,
     chosen: &[Candidate<'a>],
 ) -> Option<Candidate<'a>> {
-    let cost = |it: &Candidate<'_>| {
-        let shared = [1, 2, 3]
-            .map(|depth| chosen.iter().filter(|to| to.domains[..depth] == it.domains[..depth]).count());
-        (it.has_failed, shared, it.is_beside_master, it.archives)
+    let cost = |candidate: &Candidate<'_>| {
+        let shared = [1, 2, 3].map(|depth| {
+            chosen.iter().filter(|to| to.domains[..depth] == candidate.domains[..depth]).count()
+        });
+        (candidate.has_failed, shared, candidate.is_beside_master, candidate.archives)
     };
     let best = (0..left.len()).min_by_key(|at| cost(&left[*at]))?;
     Some(left.remove(best))
@@ -54,9 +55,9 @@ pub(crate) fn expired(backups: &[Dated], keep: usize, now: TimeNs) -> Vec<String
         let is_last_of_day = days.insert(created.raw().div_euclid(DAY_NS));
         u8::from(!is_last_of_day && dated > keep.div_ceil(2))
     };
-    let mut ranked: Vec<(u8, &Dated)> = backups.iter().map(|it| (rank(it), it)).collect();
+    let mut ranked: Vec<(u8, &Dated)> = backups.iter().map(|backup| (rank(backup), backup)).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.iter().skip(keep).map(|(_, it)| it.0.clone()).collect()
+    ranked.iter().skip(keep).map(|(_, backup)| backup.0.clone()).collect()
 }
 
 #[cfg(test)]
@@ -66,10 +67,10 @@ mod tests {
     fn back_up(backups: &mut Vec<Dated>, hour: i64) -> Vec<i64> {
         let now = TimeNs::from_timespec(hour * 3600, 0);
         backups.push((hour.to_string(), Some(now)));
-        backups.sort_by_key(|it| -it.0.parse::<i64>().unwrap());
+        backups.sort_by_key(|backup| -backup.0.parse::<i64>().unwrap());
         let gone = expired(backups, 12, now);
-        backups.retain(|it| !gone.contains(&it.0));
-        backups.iter().map(|it| hour - it.0.parse::<i64>().unwrap()).collect()
+        backups.retain(|backup| !gone.contains(&backup.0));
+        backups.iter().map(|backup| hour - backup.0.parse::<i64>().unwrap()).collect()
     }
 
     #[test]
@@ -103,7 +104,7 @@ mod tests {
         while let Some(best) = take_best(&mut left, &chosen) {
             chosen.push(best);
         }
-        let order: Vec<_> = chosen.iter().map(|it| it.address).collect();
+        let order: Vec<_> = chosen.iter().map(|server| server.address).collect();
         assert_eq!(order, ["a1", "west", "master", "a2", "failed"]);
     }
 }

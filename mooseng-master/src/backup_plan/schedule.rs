@@ -100,11 +100,11 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Requests a backup that begins after this run's first call. Returns its result once there is one.
     pub(crate) fn request(&mut self, run: u64) -> Option<&Created> {
-        if self.runs.iter().all(|it| it.0 != run) {
+        if self.runs.iter().all(|other| other.0 != run) {
             self.runs.truncate(RUNS_MAX - 1);
             self.runs.push_front((run, Run::Waiting));
         }
-        self.runs.iter().find_map(|it| match it {
+        self.runs.iter().find_map(|other| match other {
             (number, Run::Done(created)) if *number == run => Some(created),
             _ => None,
         })
@@ -112,13 +112,14 @@ impl Schedule {
 
     /// Returns the task to begin now, if any. [`Self::finish`] must follow.
     pub(crate) fn begin(&mut self, at: &Situation) -> Option<Task> {
-        let is_short = self.newest.is_some_and(|it| it.copies < at.servers.min(at.policy.copies as usize));
+        let is_short =
+            self.newest.is_some_and(|newest| newest.copies < at.servers.min(at.policy.copies as usize));
         self.short_since = self.short_since.or(Some(at.now)).filter(|_| is_short);
         if self.running.is_some() {
             return None;
         }
         let mut is_requested = false;
-        for (_, run) in self.runs.iter_mut().filter(|it| matches!(it.1, Run::Waiting) && !at.is_suspended) {
+        for (_, run) in self.runs.iter_mut().filter(|run| matches!(run.1, Run::Waiting) && !at.is_suspended) {
             *run = Run::Running;
             is_requested = true;
         }
@@ -138,13 +139,13 @@ impl Schedule {
         let interval = at.policy.interval;
         let not_before = START_DELAY.min(interval).max(self.backoff.0 + self.backoff.1.min(interval));
         let is_needed = self.is_older(at, interval)
-            || self.newest.is_some_and(|it| it.epoch < at.epoch)
+            || self.newest.is_some_and(|newest| newest.epoch < at.epoch)
             || self.short_since.is_some_and(|since| at.now >= since + RETRY_PAUSE);
         at.policy.is_scheduled && !at.is_suspended && at.now >= not_before && is_needed
     }
 
     fn is_older(&self, at: &Situation, age: Duration) -> bool {
-        self.newest.is_none_or(|it| at.wall.seconds_since(it.created) >= age.as_secs())
+        self.newest.is_none_or(|newest| at.wall.seconds_since(newest.created) >= age.as_secs())
     }
 
     /// Ends the running task. Both kinds find the newest archive.
@@ -156,7 +157,7 @@ impl Schedule {
         self.error.clone_from(created.as_ref().map_or_else(|error| error, |done| &done.warning));
         let pause = self.backoff.1.saturating_mul(2).max(RETRY_PAUSE);
         self.backoff = (now, if self.error.is_empty() { Duration::ZERO } else { pause });
-        for (_, run) in self.runs.iter_mut().filter(|it| matches!(it.1, Run::Running)) {
+        for (_, run) in self.runs.iter_mut().filter(|run| matches!(run.1, Run::Running)) {
             *run = Run::Done(created.clone());
         }
     }
@@ -176,14 +177,14 @@ impl Schedule {
     fn problem(&self, at: &Situation) -> Option<String> {
         let limit = at.policy.interval.max(START_DELAY);
         let is_slow = self.running.is_some_and(|(_, since)| at.now > since + limit);
-        let cause = Some(self.error.as_str()).filter(|it| !it.is_empty());
+        let cause = Some(self.error.as_str()).filter(|error| !error.is_empty());
         let cause = cause.or(is_slow.then_some("a backup takes longer than backup_interval"))?;
         let state = match self.newest {
             None => "no chunkserver that replies has a metadata backup".to_owned(),
             Some(_) if self.is_older(at, 2 * at.policy.interval) => {
                 format!("the newest metadata backup is older than {}", time::show(2 * at.policy.interval))
             }
-            Some(it) if it.copies == 1 && self.short_since.is_some() => {
+            Some(newest) if newest.copies == 1 && self.short_since.is_some() => {
                 "the newest metadata backup has one copy".into()
             }
             Some(_) if at.policy.snapshots > 0 && cause.contains(NO_SNAPSHOT) => {

@@ -74,7 +74,8 @@ mod tests {
         let text = "id = 2\nlisten = '*'\npeers = [{ id = 2, address = 'B' }, { id = 1, name = 'x', address = '::1' }]";
         let file = normalized(text).unwrap();
         assert_eq!((file.name.as_str(), file.listen.as_str()), ("master-2", "0.0.0.0:9421"));
-        let peers: Vec<_> = file.peers.iter().map(|it| (it.name.as_str(), it.address.as_str())).collect();
+        let peers: Vec<_> =
+            file.peers.iter().map(|peer| (peer.name.as_str(), peer.address.as_str())).collect();
         assert_eq!(peers, [("x", "[::1]:9421"), ("master-2", "b:9421")]);
         let alone = normalized("listen = ':7000'\nadvertise = 'moose'").unwrap();
         assert_eq!(alone.peers, [Peer { id: 1, name: "master-1".into(), address: "moose:7000".into() }]);

@@ -106,7 +106,7 @@ impl MasterCore {
         }
         self.hosting.next_reconcile = now.mono + RECONCILE_EVERY;
         let running: Vec<CellId> =
-            self.groups.others().filter(|it| it.is_assigned()).map(Group::cell).collect();
+            self.groups.others().filter(|group| group.is_assigned()).map(Group::cell).collect();
         for cell in &running {
             self.assign(*cell, now.mono);
         }
@@ -178,7 +178,8 @@ impl MasterCore {
     fn close_when_flushed(&mut self, now: Now, mut group: Box<Group>, stop: Stop) {
         let cell = group.cell();
         group.flush(now.mono);
-        let flushes = group.take_effects().into_iter().filter(|it| matches!(it, group::Effect::Flush(..)));
+        let flushes =
+            group.take_effects().into_iter().filter(|effect| matches!(effect, group::Effect::Flush(..)));
         self.effects.extend(flushes.map(|effect| Effect::Group(cell, effect)));
         let replica = if group.is_flushing() {
             Replica::Stopping(group, stop)

@@ -224,7 +224,7 @@ impl Leader {
     /// Returns the messages of the events of one kind.
     pub(crate) fn events(&mut self, kind: &str) -> Vec<String> {
         let events = self.call(99, &pb::ListEventsRequest::default()).unwrap().events;
-        events.into_iter().filter(|it| it.kind == kind).map(|it| it.message).collect()
+        events.into_iter().filter(|event| event.kind == kind).map(|event| event.message).collect()
     }
 
     /// Opens a session over the connection numbered `client`.
@@ -269,10 +269,10 @@ pub(crate) fn findings(
 #[track_caller]
 pub(crate) fn assert_provoked(id: &str, before: &[Finding], after: &[Finding]) {
     assert!(health::condition(id).is_some(), "{id} is not in the catalogue");
-    assert!(before.iter().all(|it| it.id != id), "{id} was reported before: {before:?}");
-    assert!(after.iter().any(|it| it.id == id), "{id} is not reported: {after:?}");
+    assert!(before.iter().all(|finding| finding.id != id), "{id} was reported before: {before:?}");
+    assert!(after.iter().any(|finding| finding.id == id), "{id} is not reported: {after:?}");
     assert!(
-        after.iter().all(|it| health::condition(&it.id).is_some()),
+        after.iter().all(|finding| health::condition(&finding.id).is_some()),
         "one is not in the catalogue: {after:?}"
     );
 }

@@ -60,7 +60,9 @@ pub(super) fn release_if_unused(config: &Config, entropy: &dyn Entropy) -> anyho
     if (cluster, number) == (config.cluster, config.number) || !data.join(FORMAT_FILE).exists() {
         return Ok(());
     }
-    if !open_files(&Config { cluster, number, ..config.clone() }, entropy).is_ok_and(|it| is_unused(&it)) {
+    if !open_files(&Config { cluster, number, ..config.clone() }, entropy)
+        .is_ok_and(|identity| is_unused(&identity))
+    {
         return Ok(());
     }
     tracing::warn!(%cluster, number, "the directory was set up with another cluster_id or id, but never used; taking it over");

@@ -134,7 +134,10 @@ impl Group {
         }
         let mut log = self.state.clock();
         let unapplied = self.node.entries_after(self.state.applied_index());
-        for entry in unapplied.iter().filter(|it| it.kind == 0).filter_map(|it| Entry::decode(&it.data).ok())
+        for entry in unapplied
+            .iter()
+            .filter(|entry| entry.kind == 0)
+            .filter_map(|entry| Entry::decode(&entry.data).ok())
         {
             match entry.command {
                 Command::Cluster(ClusterCommand::AdjustClock { steady }) => log.adjust(entry.stamp, steady),

@@ -114,7 +114,8 @@ impl Group {
             }
         } else if self.is_outside() {
             self.send_join_requests(now);
-            if self.assignment.is_none_or(|it| it.may_bootstrap) && self.all_are_joining(now) {
+            if self.assignment.is_none_or(|assignment| assignment.may_bootstrap) && self.all_are_joining(now)
+            {
                 self.bootstrap_unless_lost(now);
             }
         }
@@ -125,10 +126,10 @@ impl Group {
         let members = &self.members;
         let requests = &mut self.membership.join_requests;
         let before = requests.len();
-        requests.retain(|number, it| {
-            now.saturating_sub(it.received_at) < JOIN_EXPIRY
-                || members.get(it.id).is_some()
-                || members.by_number(*number).is_none_or(|member| member.address == it.address)
+        requests.retain(|number, request| {
+            now.saturating_sub(request.received_at) < JOIN_EXPIRY
+                || members.get(request.id).is_some()
+                || members.by_number(*number).is_none_or(|member| member.address == request.address)
         });
         if requests.len() < before {
             self.relink();

@@ -93,7 +93,8 @@ impl Group {
 
     /// Returns a member whose address the leader should record, with that address. Other cells follow the `root` group.
     pub(super) fn next_move(&self, root: Option<&Self>) -> Option<Member> {
-        let is_only_voter = self.members.members.iter().all(|it| !it.voter || it.id == self.config.id);
+        let is_only_voter =
+            self.members.members.iter().all(|member| !member.voter || member.id == self.config.id);
         let moves = self.has_moved() && (self.routes.is_confirmed || is_only_voter);
         self.state.membership().members.iter().find_map(|member| {
             let address = match root {
@@ -107,5 +108,6 @@ impl Group {
 }
 
 fn is_dialable(address: &str) -> bool {
-    address.len() <= TEXT_MAX && Address::parse(address, 0).is_ok_and(|it| !it.is_wildcard() && it.port() > 0)
+    address.len() <= TEXT_MAX
+        && Address::parse(address, 0).is_ok_and(|parsed| !parsed.is_wildcard() && parsed.port() > 0)
 }

@@ -93,7 +93,11 @@ impl Group {
     /// Updates the timers and, when a round of probes is due, does the other work. `now` is this master's own time.
     pub(super) fn poll_regions(&mut self, now: Now) {
         // Only Raft's timers: the mounts of a local cell may be in any region.
-        let rtt = if self.assignment.is_some_and(|it| it.is_local) { Duration::ZERO } else { self.rtt_max() };
+        let rtt = if self.assignment.is_some_and(|assignment| assignment.is_local) {
+            Duration::ZERO
+        } else {
+            self.rtt_max()
+        };
         self.node.set_timers(raft_multiregion::timers(self.local_timers(), rtt));
         let regions = self.state.regions();
         // The probes also carry the clocks and the free space that the health check compares.
@@ -105,7 +109,9 @@ impl Group {
         let members: BTreeMap<u64, &str> =
             numbers.map(|number| (number, regions.of_master(number))).collect();
         self.regional.manager.set_members(now.mono, &members);
-        for member in self.members.members.iter().filter(|it| it.id.number() != self.config.id.number()) {
+        for member in
+            self.members.members.iter().filter(|member| member.id.number() != self.config.id.number())
+        {
             let probe = Some(Box::new(self.regional.manager.probe(member.id.number(), now.mono, now.wall)));
             let batch = PeerMessages { probe, epoch: self.members.epoch, ..self.empty_batch() };
             self.effects.push(Effect::Send(member.id, batch));

@@ -24,7 +24,7 @@ pub struct RoleReport {
 impl CellReports {
     /// Whether `cell` has the present state of `source` with all its data. An acknowledgement alone does not show that.
     pub(crate) fn can_replace(&self, cell: CellId, source: &MetaState, now: Duration) -> bool {
-        let base = source.snapshots().subscriber(cell).and_then(|it| it.base);
+        let base = source.snapshots().subscriber(cell).and_then(|subscriber| subscriber.base);
         source.is_caught_up(cell)
             && base.is_some_and(|base| self.can_read(cell, (source.cell(), base.raw()), now))
     }
@@ -32,7 +32,7 @@ impl CellReports {
     /// Whether one fresh report shows both that `cell` has installed a snapshot, and that it lacks no data.
     pub(crate) fn can_read(&self, cell: CellId, (source, snapshot): (CellId, u64), now: Duration) -> bool {
         self.fresh(cell, now).is_some_and(|report| {
-            report.sources.iter().any(|it| installed_snapshot(it, source) >= Some(snapshot))
+            report.sources.iter().any(|status| installed_snapshot(status, source) >= Some(snapshot))
                 && report.completeness().is_complete()
         })
     }
@@ -41,10 +41,12 @@ impl CellReports {
     /// whose primary is not in the map does not count.
     #[must_use]
     pub fn greatest_role(&self, map: &CellMap, junction: &Junction) -> Option<Role> {
-        let reported =
-            map.cells_of(junction.id).filter_map(|cell| self.latest(cell.id)).map(|it| it.role.state.role);
+        let reported = map
+            .cells_of(junction.id)
+            .filter_map(|cell| self.latest(cell.id))
+            .map(|report| report.role.state.role);
         let valid =
-            reported.filter(|role| map.cell(role.primary).is_some_and(|it| it.junction == junction.id));
+            reported.filter(|role| map.cell(role.primary).is_some_and(|cell| cell.junction == junction.id));
         Some(valid.fold(junction.role()?, Role::max))
     }
 }

@@ -92,7 +92,7 @@ impl Routes {
 
     /// Records a claim. Returns whether it names another address than before.
     pub(super) fn claimed(&mut self, id: MasterId, claim: AddressClaim, now: Duration) -> bool {
-        let Some(route) = self.members.get_mut(&id).filter(|it| it.recorded != claim.address) else {
+        let Some(route) = self.members.get_mut(&id).filter(|route| route.recorded != claim.address) else {
             return false;
         };
         let is_new = route.claim.as_ref().is_none_or(|(known, _)| known.address != claim.address);
@@ -161,12 +161,13 @@ impl Routes {
         let may_follow = has_moved || in_place <= voters().count() / 2;
         let mut has_changed = false;
         for (id, route) in
-            self.members.iter_mut().filter(|(id, it)| **id != own.id && now >= it.since + patience)
+            self.members.iter_mut().filter(|(id, route)| **id != own.id && now >= route.since + patience)
         {
             let claimed = route.claim.as_ref().filter(|_| may_follow).map(|(claim, _)| &claim.address);
             let configured = own.peers.iter().find(|peer| has_moved && peer.id == id.number());
             let other = claimed.or(configured.map(|peer| &peer.address));
-            let detour = other.filter(|it| route.detour.is_none() && **it != route.recorded).cloned();
+            let detour =
+                other.filter(|address| route.detour.is_none() && **address != route.recorded).cloned();
             if detour != route.detour {
                 route.detour = detour;
                 route.since = now;

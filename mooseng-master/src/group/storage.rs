@@ -59,7 +59,7 @@ impl Storage {
     }
 
     pub(super) fn is_damaged(&self, id: MasterId) -> bool {
-        self.impaired.get(&id).is_some_and(|it| it.is_damaged)
+        self.impaired.get(&id).is_some_and(|impairment| impairment.is_damaged)
     }
 }
 
@@ -67,9 +67,9 @@ impl Group {
     /// Acts on the impairments that the masters, including this one, now report.
     pub(crate) fn poll_storage(&mut self, now: Duration, impaired: BTreeMap<MasterId, Impairment>) {
         self.node.impaired = impaired.keys().copied().collect();
-        self.storage
-            .rebuilds
-            .retain(|id, it| it.is_sending || impaired.get(id).is_some_and(|it| it.is_damaged));
+        self.storage.rebuilds.retain(|id, rebuild| {
+            rebuild.is_sending || impaired.get(id).is_some_and(|impairment| impairment.is_damaged)
+        });
         self.storage.impaired = impaired;
         self.judge_space(now);
         if self.storage.impaired.is_empty() || self.must_serve_reads(now).is_err() {
@@ -93,7 +93,7 @@ impl Group {
 
     /// Returns an active voter that can serve, and whose storage is better than this master's.
     fn sounder_voter(&self) -> Option<MasterId> {
-        let harm = |id: &MasterId| self.storage.impaired.get(id).map(|it| it.is_damaged);
+        let harm = |id: &MasterId| self.storage.impaired.get(id).map(|impairment| impairment.is_damaged);
         let active = self.node.voters().into_iter().filter(|id| self.node.is_active(*id));
         active
             .filter(|id| harm(id) < harm(&self.config.id) && !self.node.unfit.contains(id))
@@ -103,18 +103,20 @@ impl Group {
     fn send_rebuilds(&mut self, now: Duration) {
         let index = self.state.applied_index();
         let Storage { impaired, rebuilds, next_rebuild, .. } = &mut self.storage;
-        for (&to, _) in impaired.iter().filter(|(_, it)| it.is_damaged) {
+        for (&to, _) in impaired.iter().filter(|(_, impairment)| impairment.is_damaged) {
             rebuilds.entry(to).or_insert(Rebuild { index, is_sending: false, not_before: now });
         }
-        if now >= *next_rebuild && !rebuilds.values().any(|it| it.is_sending) {
-            let due = rebuilds.iter_mut().filter(|(_, it)| now >= it.not_before);
-            let ready = due.filter_map(|(to, it)| Some((*to, self.node.extra_snapshot(*to, it.index)?, it)));
-            if let Some((to, message, rebuild)) = ready.min_by_key(|(_, _, it)| it.not_before) {
+        if now >= *next_rebuild && !rebuilds.values().any(|rebuild| rebuild.is_sending) {
+            let due = rebuilds.iter_mut().filter(|(_, rebuild)| now >= rebuild.not_before);
+            let ready = due.filter_map(|(to, rebuild)| {
+                Some((*to, self.node.extra_snapshot(*to, rebuild.index)?, rebuild))
+            });
+            if let Some((to, message, rebuild)) = ready.min_by_key(|(_, _, rebuild)| rebuild.not_before) {
                 rebuild.is_sending = true;
                 self.effects.push(Effect::SendSnapshot(to, message));
             }
         }
-        if let Some(rebuild) = rebuilds.values_mut().find(|it| it.is_sending) {
+        if let Some(rebuild) = rebuilds.values_mut().find(|rebuild| rebuild.is_sending) {
             rebuild.index = index;
             rebuild.not_before = now + RESEND_AFTER;
             *next_rebuild = now + RESTART_TIME;
@@ -124,10 +126,10 @@ impl Group {
     fn judge_space(&mut self, now: Duration) {
         let leads = self.leads();
         let Storage { impaired, silent_since, is_full, .. } = &mut self.storage;
-        let voters = || self.members.members.iter().filter(|it| it.voter).map(|it| it.id);
+        let voters = || self.members.members.iter().filter(|member| member.voter).map(|member| member.id);
         let silent = voters().filter(|id| leads && *id != self.config.id && !self.node.is_active(*id));
         *silent_since = silent.map(|id| (id, silent_since.get(&id).copied().unwrap_or(now))).collect();
-        let lacks_space = |id: MasterId| impaired.get(&id).is_some_and(|it| it.is_full);
+        let lacks_space = |id: MasterId| impaired.get(&id).is_some_and(|impairment| impairment.is_full);
         let is_absent =
             |id: MasterId| silent_since.get(&id).is_some_and(|since| now >= *since + ABSENT_AFTER);
         let with_space = voters().filter(|id| !lacks_space(*id) && !is_absent(*id));

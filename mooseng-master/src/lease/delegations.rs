@@ -46,16 +46,22 @@ impl Delegations {
     /// Returns the session that may have buffered changes of an inode, and the unexpired buffer rights on the inode.
     pub(super) fn get(&self, inode: InodeId, now: Duration) -> Option<(SessionId, Rights)> {
         let indexes = [&self.content, &self.attributes].into_iter();
-        let live = indexes.filter_map(|index| index.by_inode.get(&inode)).filter(|it| now < it.until);
-        live.map(|it| (it.session, it.rights)).reduce(|(session, rights), (_, more)| (session, rights | more))
+        let live = indexes
+            .filter_map(|index| index.by_inode.get(&inode))
+            .filter(|delegation| now < delegation.until);
+        live.map(|delegation| (delegation.session, delegation.rights))
+            .reduce(|(session, rights), (_, more)| (session, rights | more))
     }
 
     /// Returns the number of inodes on which each session has an unexpired delegation.
     pub(super) fn count_by_session(&self, now: Duration) -> BTreeMap<SessionId, u64> {
-        let has_content = |inode| self.content.by_inode.get(inode).is_some_and(|it| now < it.until);
+        let has_content =
+            |inode| self.content.by_inode.get(inode).is_some_and(|delegation| now < delegation.until);
         let others = self.attributes.by_inode.iter().filter(|(inode, _)| !has_content(*inode));
         let mut counts = BTreeMap::new();
-        for (_, delegation) in self.content.by_inode.iter().chain(others).filter(|(_, it)| now < it.until) {
+        for (_, delegation) in
+            self.content.by_inode.iter().chain(others).filter(|(_, delegation)| now < delegation.until)
+        {
             *counts.entry(delegation.session).or_default() += 1;
         }
         counts
@@ -96,11 +102,9 @@ impl Delegations {
     /// Removes these rights of the session on an inode.
     pub(super) fn remove(&mut self, session: SessionId, inode: InodeId, rights: Rights) {
         for index in [&mut self.content, &mut self.attributes] {
-            if index
-                .by_inode
-                .get(&inode)
-                .is_some_and(|it| it.session == session && it.rights.intersects(rights))
-            {
+            if index.by_inode.get(&inode).is_some_and(|delegation| {
+                delegation.session == session && delegation.rights.intersects(rights)
+            }) {
                 index.by_inode.remove(&inode);
             }
         }

@@ -90,7 +90,7 @@ impl Holder {
             Some((over, at, up_to)) if over == conn && now.saturating_sub(at) < RESEND_EVERY + rtt => up_to,
             _ => 0,
         };
-        let events: Vec<&Invalidation> = self.pending.iter().filter(|it| it.number > from).collect();
+        let events: Vec<&Invalidation> = self.pending.iter().filter(|recall| recall.number > from).collect();
         if let Some(last) = events.last() {
             self.sent = Some((conn, now, last.number));
         }
@@ -104,23 +104,23 @@ impl InvalidationBatch {
         let mut commits = Vec::new();
         let mut whole = BTreeSet::new();
         let mut parts = 0;
-        for it in pending {
-            match &it.part {
+        for recall in pending {
+            match &recall.part {
                 Part::Names(names) if parts + names.len() <= PARTS_MAX => {
                     parts += names.len();
-                    changed.entry(it.inode).or_default().extend_from_slice(names);
+                    changed.entry(recall.inode).or_default().extend_from_slice(names);
                 }
                 Part::Written(written) if parts + written.ranges.len() < PARTS_MAX => {
                     parts += written.ranges.len() + 1;
                     commits.push(Arc::clone(written));
                 }
-                _ => drop(whole.insert(it.inode)),
+                _ => drop(whole.insert(recall.inode)),
             }
         }
         changed.retain(|directory, _| !whole.contains(directory));
-        commits.retain(|it| !whole.contains(&it.attr.inode));
-        let number = pending.last().map_or(0, |it| it.number);
-        let inodes = pending.iter().map(|it| it.inode).collect();
+        commits.retain(|commit| !whole.contains(&commit.attr.inode));
+        let number = pending.last().map_or(0, |recall| recall.number);
+        let inodes = pending.iter().map(|recall| recall.inode).collect();
         Self { session, epoch, number, inodes, changed, commits }
     }
 }

@@ -15,12 +15,16 @@ impl Validate for LeaseTable {
                 !holder.is_over || holder.pending.is_empty(),
                 "{session} is awaited after its leases ended"
             );
-            for (at, it) in sample(holder.pending.iter().enumerate()) {
+            for (at, recall) in sample(holder.pending.iter().enumerate()) {
                 let later = (holder.pending.len() - 1 - at) as u64;
-                invariant!(it.number + later == holder.last, "the invalidations of {session} have a gap");
+                invariant!(recall.number + later == holder.last, "the invalidations of {session} have a gap");
                 // Otherwise the next change would not wait for it, and the inode could be delegated.
-                let indexed = self.unacknowledged.get(&(it.inode, *session));
-                invariant!(indexed >= Some(&it.number), "an invalidation of {} is not indexed", it.inode);
+                let indexed = self.unacknowledged.get(&(recall.inode, *session));
+                invariant!(
+                    indexed >= Some(&recall.number),
+                    "an invalidation of {} is not indexed",
+                    recall.inode
+                );
             }
         }
         Ok(())
@@ -38,15 +42,16 @@ impl LeaseTable {
     ) -> Result<(), Violation> {
         for &inode in inodes {
             let is_valid = |(session, epoch): &&(SessionId, u64)| {
-                self.clients.get(session).is_some_and(|it| it.epoch == *epoch && it.is_live(now))
+                self.clients.get(session).is_some_and(|client| client.epoch == *epoch && client.is_live(now))
             };
-            let leased =
-                sample(self.holders.get(&inode).into_iter().flatten()).filter(is_valid).map(|it| it.0);
-            let recalled = self.unacknowledged(inode, now).map(|it| it.0);
+            let leased = sample(self.holders.get(&inode).into_iter().flatten())
+                .filter(is_valid)
+                .map(|holder| holder.0);
+            let recalled = self.unacknowledged(inode, now).map(|holder| holder.0);
             for session in leased.chain(recalled).filter(|session| Some(*session) != by) {
                 let number = self.unacknowledged.get(&(inode, session));
                 let is_awaited = number
-                    .is_some_and(|number| waits.acks.iter().any(|it| it.0 == session && it.2 >= *number));
+                    .is_some_and(|number| waits.acks.iter().any(|ack| ack.0 == session && ack.2 >= *number));
                 invariant!(is_awaited, "a change of {inode} is acknowledged while {session} may cache it");
             }
         }

@@ -60,7 +60,8 @@ impl Written {
             ranges.extend(changed.map(|range| start + u64::from(range.start)..start + u64::from(range.end)));
         }
         ranges.sort_unstable_by_key(|range| range.start);
-        let joined = |some: &[Range<u64>]| Some(some.first()?.start..some.iter().map(|it| it.end).max()?);
+        let joined =
+            |some: &[Range<u64>]| Some(some.first()?.start..some.iter().map(|commit| commit.end).max()?);
         Some(Self {
             attr,
             ranges: ranges.chunks(ranges.len().div_ceil(RANGES_MAX).max(1)).filter_map(joined).collect(),
@@ -85,7 +86,7 @@ impl Pushes {
         holders: usize,
         now: Duration,
     ) -> Part {
-        if let Some(written) = written.filter(|it| it.attr.inode == inode && holders <= READERS_MAX) {
+        if let Some(written) = written.filter(|commit| commit.attr.inode == inode && holders <= READERS_MAX) {
             return Part::Written(Arc::new(written));
         }
         if now >= self.until {

@@ -161,9 +161,11 @@ impl LeaseTable {
     /// dropped, because the session may have been granted it again meanwhile.
     pub(crate) fn recall_unwatched(&mut self, session: SessionId, epoch: u64, number: u64, watched: &[u64]) {
         let Some(client) = self.clients.get(&session).filter(|client| client.epoch == epoch) else { return };
-        let pushed = client.pending.iter().take_while(|it| it.number <= number);
-        let pushed: BTreeSet<InodeId> =
-            pushed.filter(|it| matches!(it.part, Part::Written(_))).map(|it| it.inode).collect();
+        let pushed = client.pending.iter().take_while(|recall| recall.number <= number);
+        let pushed: BTreeSet<InodeId> = pushed
+            .filter(|recall| matches!(recall.part, Part::Written(_)))
+            .map(|recall| recall.inode)
+            .collect();
         for inode in pushed.into_iter().filter(|inode| !watched.contains(&inode.raw())) {
             self.recall(session, inode);
         }
@@ -221,7 +223,7 @@ impl LeaseTable {
                 self.clients.get(&session).filter(|client| client.epoch == epoch && client.is_live(now));
             client.and_then(|client| client.pending.front()).is_none_or(|first| first.number > number)
         };
-        let silent = waits.acks.iter().filter(move |it| !is_acknowledged(it)).map(|it| it.0);
+        let silent = waits.acks.iter().filter(move |ack| !is_acknowledged(ack)).map(|ack| ack.0);
         silent.chain(waits.inherited.into_iter().flat_map(move |but| self.inheritors(but, now)))
     }
 
@@ -252,7 +254,7 @@ impl LeaseTable {
     /// Returns the objects with unacknowledged invalidations. A session may have them open, and reports that in its
     /// acknowledgement.
     pub(crate) fn awaited(&self) -> BTreeSet<InodeId> {
-        self.clients.values().flat_map(|client| client.pending.iter().map(|it| it.inode)).collect()
+        self.clients.values().flat_map(|client| client.pending.iter().map(|recall| recall.inode)).collect()
     }
 
     /// Records an acknowledgement of all invalidations up to this number.

@@ -126,7 +126,7 @@ impl Tails {
         self.recoveries
             .range((inode, 0)..=(inode, u64::MAX))
             .next_back()
-            .map_or(Progress::Running, |it| it.1.progress)
+            .map_or(Progress::Running, |recovery| recovery.1.progress)
     }
 
     /// Records that a session which does not have the file open waits to open it.
@@ -144,12 +144,16 @@ impl Tails {
     }
 
     pub(crate) fn is_opener(&self, inode: InodeId, session: SessionId) -> bool {
-        self.recoveries.range((inode, 0)..=(inode, u64::MAX)).any(|(_, it)| it.openers.contains(&session))
+        self.recoveries
+            .range((inode, 0)..=(inode, u64::MAX))
+            .any(|(_, recovery)| recovery.openers.contains(&session))
     }
 
     /// Lets a stalled recovery close the tail at the committed length.
     pub(crate) fn give_up(&mut self, inode: InodeId) {
-        self.recoveries.range_mut((inode, 0)..=(inode, u64::MAX)).for_each(|it| it.1.is_given_up = true);
+        self.recoveries
+            .range_mut((inode, 0)..=(inode, u64::MAX))
+            .for_each(|recovery| recovery.1.is_given_up = true);
     }
 
     pub(super) fn has_ended(&self, wait: &TailWait) -> bool {
@@ -227,7 +231,7 @@ impl LeaseTable {
         }
         tails.recoveries.retain(|&(inode, opened), recovery| {
             let Some(chunk) =
-                state.tails().get(&inode).filter(|tail| tail.opened == opened).map(|it| it.chunk)
+                state.tails().get(&inode).filter(|tail| tail.opened == opened).map(|tail| tail.chunk)
             else {
                 return false;
             };
@@ -250,17 +254,17 @@ impl Recovery {
         let waited = now.saturating_sub(*self.recalled_at.get_or_insert(now));
         // A denial holds only until the server reports the copy, leaves, or has a disk that may return.
         self.denials.retain(|server| copies.contains(&(*server, CopyStatus::Unreported)));
-        let status = |&(it, status): &(ServerId, CopyStatus)| {
-            (it, if self.denials.contains(&it) { CopyStatus::Lost } else { status })
+        let status = |&(server, status): &(ServerId, CopyStatus)| {
+            (server, if self.denials.contains(&server) { CopyStatus::Lost } else { status })
         };
         let copies: Vec<_> = copies.iter().map(status).collect();
         let may_answer = |status: &CopyStatus| !matches!(status, CopyStatus::Away | CopyStatus::Lost);
         let silent =
-            copies.iter().filter(|(it, status)| may_answer(status) && !self.lengths.contains_key(it));
+            copies.iter().filter(|(server, status)| may_answer(status) && !self.lengths.contains_key(server));
         let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
         let best = self.lengths.values().min().filter(|(trust, _)| *trust != Trust::Short);
-        let is_spent = |(it, status): &(ServerId, CopyStatus)| {
-            *status == CopyStatus::Lost || self.lengths.contains_key(it)
+        let is_spent = |(server, status): &(ServerId, CopyStatus)| {
+            *status == CopyStatus::Lost || self.lengths.contains_key(server)
         };
         let (is_known, shortest) = match best {
             Some((_, length)) => (steps.is_empty() || waited >= REPEAT_EVERY, Some(*length)),
@@ -302,7 +306,7 @@ mod tests {
         let both = [(A, Up), (B, Up)];
         assert_eq!(
             recovery.poll(CHUNK, &both, Duration::ZERO),
-            [A, B].map(|it| TailStep::Measure(it, CHUNK))
+            [A, B].map(|server| TailStep::Measure(server, CHUNK))
         );
         recovery.lengths.insert(A, (Trust::Intact, 9));
         assert_eq!(recovery.poll(CHUNK, &both, Duration::ZERO), []);

@@ -74,7 +74,10 @@ impl<T> WaitQueue<Waiter<T>> {
 
     /// Returns what the request with this number on a connection waits for.
     pub(crate) fn waits_of(&self, conn: ConnId, request: u64) -> Option<&Waits> {
-        self.0.iter().find(|it| (it.conn, it.header.request) == (conn, request)).map(|it| &it.waits)
+        self.0
+            .iter()
+            .find(|waiter| (waiter.conn, waiter.header.request) == (conn, request))
+            .map(|waiter| &waiter.waits)
     }
 
     /// Returns the sessions whose lock requests stand by here.

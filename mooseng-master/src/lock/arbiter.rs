@@ -110,7 +110,7 @@ pub(crate) struct Arbiter {
 
 /// Returns the holders that conflict with a lock, if all of them are lapsed.
 fn lapsed_holders(state: &MetaState, held: &LockTable, lock: &Lock) -> Vec<SessionId> {
-    let lapsed = |it: Lock| state.session_lapsed_at(it.owner.session).map(|_| it.owner.session);
+    let lapsed = |lock: Lock| state.session_lapsed_at(lock.owner.session).map(|_| lock.owner.session);
     held.conflicts(lock).map(lapsed).collect::<Option<_>>().unwrap_or_default()
 }
 
@@ -154,8 +154,9 @@ impl Arbiter {
             return Ok(Verdict::Delegated);
         }
         self.note_user(inode, session, file.delegate.is_some(), now);
-        let obstacles =
-            file.delegate.map_or_else(|| lapsed_holders(state, &file.table, &lock), |it| vec![it]);
+        let obstacles = file
+            .delegate
+            .map_or_else(|| lapsed_holders(state, &file.table, &lock), |delegate| vec![delegate]);
         if self.files.len() >= CONTENDED_MAX && !self.files.contains_key(&inode) {
             return Err(FsError::NoLocks);
         }
@@ -225,7 +226,8 @@ impl Arbiter {
         ticket: u64,
         now: Duration,
     ) -> bool {
-        let waiters = self.waiters_of(inode).filter(|it| it.lock.owner.session == request.session).count();
+        let waiters =
+            self.waiters_of(inode).filter(|waiter| waiter.lock.owner.session == request.session).count();
         waiters == 1
             && !state.locks().holds(request.session, inode)
             && self.standbys.enter(request, inode, ticket, now)
@@ -263,8 +265,9 @@ impl Arbiter {
 
     fn drop_if_idle(&mut self, inode: InodeId) {
         // The start of a wait for fencing is kept until the sweep, so that the caller's next request finds it.
-        let is_idle =
-            |it: &Contended| it.queue.is_empty() && it.callers.is_empty() && it.fencing_since.is_none();
+        let is_idle = |contended: &Contended| {
+            contended.queue.is_empty() && contended.callers.is_empty() && contended.fencing_since.is_none()
+        };
         if self.files.get(&inode).is_some_and(is_idle) {
             self.files.remove(&inode);
         }
@@ -273,8 +276,9 @@ impl Arbiter {
     fn note_user(&mut self, inode: InodeId, session: SessionId, is_delegated: bool, now: Duration) {
         let last = self.users.get(&inode).copied();
         let is_shared =
-            is_delegated || last.is_some_and(|it| it.session != session && now < it.at + SHARED_FOR);
-        let shared_until = if is_shared { now + SHARED_FOR } else { last.map_or(now, |it| it.shared_until) };
+            is_delegated || last.is_some_and(|last| last.session != session && now < last.at + SHARED_FOR);
+        let shared_until =
+            if is_shared { now + SHARED_FOR } else { last.map_or(now, |last| last.shared_until) };
         if last.is_some() || self.users.len() < USERS_MAX {
             self.users.insert(inode, User { session, at: now, shared_until });
         }
@@ -291,7 +295,10 @@ impl Arbiter {
         !state.is_read_only()
             && state.locks().usage(to).delegations < DELEGATIONS_MAX
             && self.users.get(&inode).is_none_or(|user| now >= user.shared_until)
-            && state.locks().file(inode).is_none_or(|file| file.table.owners().all(|it| it.session == to))
+            && state
+                .locks()
+                .file(inode)
+                .is_none_or(|file| file.table.owners().all(|owner| owner.session == to))
             && self.waiters_of(inode).all(|waiter| waiter.lock.owner.session == to)
     }
 
@@ -311,7 +318,7 @@ impl Arbiter {
         let mut signals = Vec::new();
         let is_lapsed = |session| state.session_lapsed_at(session).is_some();
         for waiter in contended.queue.iter() {
-            let delegate = file.delegate.filter(|it| *it != waiter.lock.owner.session);
+            let delegate = file.delegate.filter(|delegate| *delegate != waiter.lock.owner.session);
             for holder in lapsed_holders(state, &file.table, &waiter.lock).into_iter().chain(delegate) {
                 contended.obstacles.entry(holder).or_default();
             }
@@ -329,11 +336,15 @@ impl Arbiter {
         if contended.obstacles.is_empty() && !contended.is_fencing(state, inode, now) {
             let callers = std::mem::take(&mut contended.callers).into_keys();
             let ready = contended.queue.ready(&file.table, now).into_iter();
-            let new = ready.filter(|it| {
-                contended.notified.insert((it.ticket, it.lock.owner))
-                    && !self.standbys.wake(inode, it, Turn::Due)
+            let new = ready.filter(|waiter| {
+                contended.notified.insert((waiter.ticket, waiter.lock.owner))
+                    && !self.standbys.wake(inode, waiter, Turn::Due)
             });
-            signals.extend(new.map(|it| it.lock.owner.session).chain(callers).map(|it| (it, Signal::Ready)));
+            signals.extend(
+                new.map(|waiter| waiter.lock.owner.session)
+                    .chain(callers)
+                    .map(|session| (session, Signal::Ready)),
+            );
         }
         self.drop_if_idle(inode);
         signals
@@ -346,7 +357,7 @@ impl Arbiter {
         }
         self.next_sweep = now + SWEEP_EVERY;
         let expired: Vec<_> =
-            self.waiters.iter().filter(|(_, until)| now >= **until).map(|it| *it.0).collect();
+            self.waiters.iter().filter(|(_, until)| now >= **until).map(|waiter| *waiter.0).collect();
         for (owner, inode, ticket) in expired {
             self.leave(inode, (ticket, owner));
         }

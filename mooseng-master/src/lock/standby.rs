@@ -61,30 +61,31 @@ impl Standbys {
 
     /// Returns the ticket and the turn of a request that has stood by, and forgets it.
     pub(crate) fn resume(&mut self, request: RequestId, now: Duration) -> Option<(u64, Turn)> {
-        self.0.get(&request.session).filter(|it| it.seq == request.seq)?;
-        self.0.remove(&request.session).map(|it| (it.ticket, it.turn(now)))
+        self.0.get(&request.session).filter(|standby| standby.seq == request.seq)?;
+        self.0.remove(&request.session).map(|standby| (standby.ticket, standby.turn(now)))
     }
 
     /// Whether a session's request has yet to be woken.
     pub(crate) fn is_awaiting(&self, session: SessionId, now: Duration) -> bool {
-        self.0.get(&session).is_some_and(|it| it.turn(now) == Turn::Awaited)
+        self.0.get(&session).is_some_and(|standby| standby.turn(now) == Turn::Awaited)
     }
 
     /// Whether a request for this file stands by.
     pub(super) fn has_file(&self, inode: InodeId) -> bool {
-        self.0.values().any(|it| it.inode == inode)
+        self.0.values().any(|standby| standby.inode == inode)
     }
 
     /// Wakes a waiter's request. Returns `false` if it does not stand by.
     pub(super) fn wake(&mut self, inode: InodeId, waiter: &Waiter, turn: Turn) -> bool {
         let standby = self.0.get_mut(&waiter.lock.owner.session);
-        let found =
-            standby.filter(|it| (it.inode, it.ticket, it.turn) == (inode, waiter.ticket, Turn::Awaited));
-        found.map(|it| it.turn = turn).is_some()
+        let found = standby.filter(|standby| {
+            (standby.inode, standby.ticket, standby.turn) == (inode, waiter.ticket, Turn::Awaited)
+        });
+        found.map(|standby| standby.turn = turn).is_some()
     }
 
     /// Forgets the requests whose connections have closed.
     pub(super) fn expire(&mut self, now: Duration) {
-        self.0.retain(|_, it| now < it.until + REMEMBERED);
+        self.0.retain(|_, standby| now < standby.until + REMEMBERED);
     }
 }

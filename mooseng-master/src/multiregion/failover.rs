@@ -190,8 +190,13 @@ impl Failover {
     /// Returns when a region last returned. Its slower servers get the usual repair delay from then on.
     #[must_use]
     pub fn returned_at(&self, region: &str) -> Option<Duration> {
-        let serving = self.outage.as_ref().filter(|it| it.region == region).and_then(|it| it.serving_since);
-        serving.or_else(|| self.ended.as_ref().filter(|(it, _)| it.region == region).map(|(_, at)| *at))
+        let serving = self
+            .outage
+            .as_ref()
+            .filter(|outage| outage.region == region)
+            .and_then(|outage| outage.serving_since);
+        serving
+            .or_else(|| self.ended.as_ref().filter(|(outage, _)| outage.region == region).map(|(_, at)| *at))
     }
 
     /// Records a blocked writer, and advises on its request.
@@ -207,7 +212,7 @@ impl Failover {
             Fault::Local | Fault::Link | Fault::Cut => self.complain(now, blocked),
         };
         let Some(proven) = proven else {
-            let is_ripe = |it: &Complaint| !within(it.first, now, RETRY_UNTIL);
+            let is_ripe = |complaint: &Complaint| !within(complaint.first, now, RETRY_UNTIL);
             let is_imminent =
                 policy == LossPolicy::Auto && self.complaints.get(&blocked.chunk).is_some_and(is_ripe);
             return if is_imminent { Advice::Wait } else { Advice::Retry };
@@ -226,7 +231,7 @@ impl Failover {
         let Blocked { chunk, committed, region, .. } = blocked;
         if self.complaints.len() >= BLOCKED_MAX && !self.complaints.contains_key(&chunk) {
             // Any blocked chain is as good a witness as another.
-            let oldest = self.complaints.iter().min_by_key(|(_, it)| it.last)?;
+            let oldest = self.complaints.iter().min_by_key(|(_, complaint)| complaint.last)?;
             if within(oldest.1.last, now, LOST_AFTER) {
                 return None;
             }
@@ -236,15 +241,18 @@ impl Failover {
         // A second witness replaces the second attempt, which a change of leader would otherwise repeat.
         let first = if blocked.fault == Fault::Cut { now.saturating_sub(RETRY_UNTIL) } else { now };
         let new = || Complaint { committed, region: region.to_owned(), first, last: now, proven: None };
-        let it = self.complaints.entry(chunk).or_insert_with(new);
-        if it.committed != committed || it.region != region || !within(it.last, now, REMEMBER_FOR) {
-            *it = new();
+        let complaint = self.complaints.entry(chunk).or_insert_with(new);
+        if complaint.committed != committed
+            || complaint.region != region
+            || !within(complaint.last, now, REMEMBER_FOR)
+        {
+            *complaint = new();
         }
-        it.last = now;
-        if !within(it.first, now, BLOCKED_AFTER) {
-            it.proven.get_or_insert(now);
+        complaint.last = now;
+        if !within(complaint.first, now, BLOCKED_AFTER) {
+            complaint.proven.get_or_insert(now);
         }
-        it.proven
+        complaint.proven
     }
 
     /// Returns the state to log next, if it should change.
@@ -271,13 +279,13 @@ impl Failover {
 
     /// Returns the region that has been silent longest, or else one that chains cannot reach. Another must be up.
     fn lost_region<'a>(&self, now: Duration, seen: &Observation<'a>) -> Option<&'a str> {
-        let silent = seen.regions.iter().filter(|it| !it.is_up && self.is_lost(it.heard, now));
+        let silent = seen.regions.iter().filter(|region| !region.is_up && self.is_lost(region.heard, now));
         let unreachable = || {
             let (name, _) = self.unreachable.as_ref().filter(|(_, at)| within(*at, now, ACT_WITHIN))?;
-            seen.regions.iter().find(|it| it.name == name)
+            seen.regions.iter().find(|region| region.name == name)
         };
-        let lost = silent.min_by_key(|it| it.heard).or_else(unreachable)?.name;
-        seen.regions.iter().any(|it| it.is_up && it.name != lost).then_some(lost)
+        let lost = silent.min_by_key(|region| region.heard).or_else(unreachable)?.name;
+        seen.regions.iter().any(|region| region.is_up && region.name != lost).then_some(lost)
     }
 
     /// Keeps the record of the degraded region in step with the logged state.
@@ -291,11 +299,13 @@ impl Failover {
             self.complaints.clear();
             self.unreachable = None;
         }
-        let relapse =
-            self.ended.as_ref().filter(|(it, at)| it.region == region && within(*at, now, RELAPSE_WITHIN));
-        let relapses = relapse.map_or(0, |(it, _)| it.relapses.saturating_add(1));
-        let view = seen.regions.iter().find(|it| it.name == region);
-        let is_silent = view.is_some_and(|it| !it.is_up && self.is_lost(it.heard, now));
+        let relapse = self
+            .ended
+            .as_ref()
+            .filter(|(outage, at)| outage.region == region && within(*at, now, RELAPSE_WITHIN));
+        let relapses = relapse.map_or(0, |(outage, _)| outage.relapses.saturating_add(1));
+        let view = seen.regions.iter().find(|seen_region| seen_region.name == region);
+        let is_silent = view.is_some_and(|view| !view.is_up && self.is_lost(view.heard, now));
         let outage = self.outage.get_or_insert_with(|| Outage {
             region: region.to_owned(),
             since: now,
@@ -305,7 +315,7 @@ impl Failover {
         });
         outage.was_silent |= is_silent;
         // A region whose servers were all removed has nothing to wait for.
-        let is_serving = view.is_none_or(|it| it.is_serving && !it.is_cut);
+        let is_serving = view.is_none_or(|view| view.is_serving && !view.is_cut);
         outage.serving_since = is_serving.then(|| outage.serving_since.unwrap_or(now));
     }
 
@@ -316,7 +326,7 @@ impl Failover {
         if by_operator && !outage.was_silent {
             return false;
         }
-        let is_up = seen.regions.iter().any(|it| it.name == outage.region && it.is_up);
+        let is_up = seen.regions.iter().any(|region| region.name == outage.region && region.is_up);
         let (first, longest) = RETRY_AFTER;
         let pause = first.saturating_mul(1 << outage.relapses.min(8)).min(longest);
         let has_paused = outage.was_silent || !within(outage.since, now, pause);
@@ -324,8 +334,9 @@ impl Failover {
         // The two ends of a cut link take turns, so that neither waits for good. Each turn ends with its chunks
         // copied to a third region.
         let has_had_turn = seen.chunks == Chunks::Clean && !within(outage.since, now, TURN_MIN);
-        let displaces = |it: &RegionView<'_>| Some(it.name) == lost && (!it.is_up || has_had_turn);
+        let displaces =
+            |region: &RegionView<'_>| Some(region.name) == lost && (!region.is_up || has_had_turn);
         (has_served && has_paused)
-            || (is_up && seen.regions.iter().filter(|it| it.name != outage.region).any(displaces))
+            || (is_up && seen.regions.iter().filter(|region| region.name != outage.region).any(displaces))
     }
 }

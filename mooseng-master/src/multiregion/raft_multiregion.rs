@@ -96,23 +96,23 @@ impl LeaderPlacement {
         leader: Candidate<'_>,
         others: &[Candidate<'_>],
     ) -> Option<MasterId> {
-        let score = |it: &Candidate<'_>| (it.reach, rank(regions, it.region));
-        let better = || others.iter().filter(|it| score(it) > score(&leader));
-        let ids: BTreeSet<MasterId> = better().map(|it| it.id).collect();
+        let score = |candidate: &Candidate<'_>| (candidate.reach, rank(regions, candidate.region));
+        let better = || others.iter().filter(|other| score(other) > score(&leader));
+        let ids: BTreeSet<MasterId> = better().map(|candidate| candidate.id).collect();
         self.better.retain(|id, _| ids.contains(id));
         if now.saturating_sub(self.transfers.1) >= CALM_AFTER {
             self.transfers.0 = 0;
         }
         let factor = 1 << self.transfers.0.min(DOUBLINGS_MAX);
-        let is_due = |it: &&Candidate<'_>| {
-            let reaches_more = it.reach > leader.reach;
-            let seen = self.better.entry(it.id).or_insert((reaches_more, now));
+        let is_due = |candidate: &&Candidate<'_>| {
+            let reaches_more = candidate.reach > leader.reach;
+            let seen = self.better.entry(candidate.id).or_insert((reaches_more, now));
             if seen.0 != reaches_more {
                 *seen = (reaches_more, now);
             }
             now.saturating_sub(seen.1) >= factor * if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER }
         };
-        let to = better().filter(is_due).max_by_key(|it| score(it))?.id;
+        let to = better().filter(is_due).max_by_key(|candidate| score(candidate))?.id;
         self.better.clear();
         self.transfers = (self.transfers.0.saturating_add(1), now);
         Some(to)
@@ -165,9 +165,11 @@ mod tests {
         let local = Timers::local(50 * MS, 250 * MS, 1);
         assert_eq!(timers(local, Duration::ZERO), local);
         for rtt in (50..=300).map(Duration::from_millis) {
-            let it = timers(local, rtt);
-            assert!(it.promise() * 9 / 10 > rtt + it.heartbeat + 200 * MS, "{rtt:?}");
-            assert!(it.promise() <= longest_promise(local) && it.round > 2 * rtt && it.stagger > rtt);
+            let timing = timers(local, rtt);
+            assert!(timing.promise() * 9 / 10 > rtt + timing.heartbeat + 200 * MS, "{rtt:?}");
+            assert!(
+                timing.promise() <= longest_promise(local) && timing.round > 2 * rtt && timing.stagger > rtt
+            );
         }
     }
 
@@ -183,37 +185,37 @@ mod tests {
 
     #[test]
     fn preferred_voter_takes_over_after_an_unbroken_wait() {
-        let mut it = LeaderPlacement::default();
+        let mut placement = LeaderPlacement::default();
         let regions = regions();
         let all = [voter("b", 3), voter("a", 3), voter("c", 3)];
-        assert_eq!(first_transfer(&mut it, &regions, 0..29, &all), None);
-        assert_eq!(first_transfer(&mut it, &regions, 29..30, &[all[0], all[2]]), None);
-        assert_eq!(first_transfer(&mut it, &regions, 30..999, &all), Some((60, 'a')));
+        assert_eq!(first_transfer(&mut placement, &regions, 0..29, &all), None);
+        assert_eq!(first_transfer(&mut placement, &regions, 29..30, &[all[0], all[2]]), None);
+        assert_eq!(first_transfer(&mut placement, &regions, 30..999, &all), Some((60, 'a')));
         assert_eq!(
-            first_transfer(&mut it, &regions, 61..999, &all),
+            first_transfer(&mut placement, &regions, 61..999, &all),
             Some((121, 'a')),
             "it failed: wait longer"
         );
-        assert_eq!(first_transfer(&mut it, &regions, 122..999, &[all[1], all[0], all[2]]), None);
+        assert_eq!(first_transfer(&mut placement, &regions, 122..999, &[all[1], all[0], all[2]]), None);
     }
 
     #[test]
     fn cut_link_moves_the_leader_once() {
-        let mut it = LeaderPlacement::default();
+        let mut placement = LeaderPlacement::default();
         let regions = regions();
         let a = voter("a", 2);
         let b = voter("b", 2);
         let c = voter("c", 3);
-        assert_eq!(first_transfer(&mut it, &regions, 0..999, &[a, c]), Some((2, 'c')));
-        assert_eq!(first_transfer(&mut it, &regions, 3..999, &[c, a, b]), None);
+        assert_eq!(first_transfer(&mut placement, &regions, 0..999, &[a, c]), Some((2, 'c')));
+        assert_eq!(first_transfer(&mut placement, &regions, 3..999, &[c, a, b]), None);
     }
 
     #[test]
     fn degraded_region_is_not_preferred() {
         let state = RegionState::Degraded { region: "a".into(), by_operator: true };
-        let mut it = LeaderPlacement::default();
+        let mut placement = LeaderPlacement::default();
         let regions = Regions { state, ..regions() };
         let voters = [voter("a", 3), voter("b", 3), voter("c", 3)];
-        assert_eq!(first_transfer(&mut it, &regions, 0..999, &voters), Some((30, 'b')));
+        assert_eq!(first_transfer(&mut placement, &regions, 0..999, &voters), Some((30, 'b')));
     }
 }

@@ -84,7 +84,7 @@ impl RemoteReads {
         if written == wanted.tag.chunk && !wanted.tag.is_settled() {
             return;
         }
-        let Some(sought) = self.0.get_mut(&wanted.position()).filter(|it| it.wanted == *wanted) else {
+        let Some(sought) = self.0.get_mut(&wanted.position()).filter(|read| read.wanted == *wanted) else {
             return;
         };
         match sought.offers.iter_mut().find(|(known, _)| known.chunk.cell() == source.chunk.cell()) {

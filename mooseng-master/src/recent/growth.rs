@@ -82,7 +82,7 @@ mod tests {
 
     fn attr(version: u64, size: u64) -> Attributes {
         Attributes::new(InodeId::from_raw(7), FileKind::File)
-            .with(|it| (it.content_version, it.size) = (version, size))
+            .with(|attr| (attr.content_version, attr.size) = (version, size))
     }
 
     /// Commits a range after this version and size, and returns since when the file has only grown.

@@ -32,7 +32,7 @@ impl Load {
     /// Returns the rate of about the last window.
     pub(crate) fn per_second(&self, client: &[u8; 16], now: Duration) -> f64 {
         let of = |counts: &Counts| {
-            f64::from(counts.get(client).map_or(0, |it| u32::try_from(*it).unwrap_or(u32::MAX)))
+            f64::from(counts.get(client).map_or(0, |count| u32::try_from(*count).unwrap_or(u32::MAX)))
         };
         let elapsed = now.saturating_sub(self.began).div_duration_f64(WINDOW);
         let overlap = |ends_at: f64| (ends_at + 1.0 - elapsed).clamp(0.0, 1.0);

@@ -101,7 +101,7 @@ mod tests {
         let mut logs = NameLogs::default();
         let [busy, quiet] = [1, 2].map(InodeId::from_raw);
         logs.record(&change(1, 0));
-        let [of_busy, of_quiet] = [busy, quiet].map(|it| logs.watch(it, TimeNs::from_raw(5)));
+        let [of_busy, of_quiet] = [busy, quiet].map(|directory| logs.watch(directory, TimeNs::from_raw(5)));
         logs.record(&change(1, 1));
         logs.record(&change(2, 2));
         assert!(logs.since(busy, of_busy).unwrap().eq([&change(1, 1)[0].1]));

@@ -167,7 +167,7 @@ impl Registry {
         leave_out: &[ServerId],
     ) -> Vec<Candidate<'_>> {
         let mut candidates = self.candidates(now, leave_out);
-        candidates.retain(|it| state.stores_in(it.region) && state.admits(it.server));
+        candidates.retain(|candidate| state.stores_in(candidate.region) && state.admits(candidate.server));
         candidates
     }
 }
@@ -214,7 +214,7 @@ mod tests {
 
     fn known(registry: &Registry) -> [usize; 3] {
         let replicas = registry.replicas_of(SERVER, None, 9);
-        CELLS.map(|cell| replicas.iter().filter(|it| it.chunk().cell() == cell).count())
+        CELLS.map(|cell| replicas.iter().filter(|replica| replica.chunk().cell() == cell).count())
     }
 
     #[test]

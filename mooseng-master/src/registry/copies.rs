@@ -73,7 +73,10 @@ impl Copies {
     /// Ends a full report: the server has only what it has reported since that began.
     pub(super) fn end_report(&mut self, server: ServerId) {
         let latest = self.latest.get(&server).map_or(self.owners.len(), |report| *report as usize);
-        self.owners[..latest].iter_mut().filter(|it| **it == Some(server)).for_each(|it| *it = None);
+        self.owners[..latest]
+            .iter_mut()
+            .filter(|owner| **owner == Some(server))
+            .for_each(|owner| *owner = None);
     }
 
     /// Drops everything that a server has reported.
@@ -84,12 +87,12 @@ impl Copies {
 
     /// Drops the copies of a cell.
     pub(super) fn remove_cell(&mut self, cell: CellId, debris: &mut Debris) {
-        self.cells.remove(&cell).into_iter().for_each(|it| debris.add(it.table.into_debris()));
+        self.cells.remove(&cell).into_iter().for_each(|copies| debris.add(copies.table.into_debris()));
     }
 
     /// Drops all copies.
     pub(super) fn clear(&mut self, debris: &mut Debris) {
-        std::mem::take(self).cells.into_values().for_each(|it| debris.add(it.table.into_debris()));
+        std::mem::take(self).cells.into_values().for_each(|copies| debris.add(copies.table.into_debris()));
     }
 
     /// Records that a server has this copy of a replica, or none.
@@ -100,16 +103,17 @@ impl Copies {
         let CellCopies { table, counts } = self.cells.entry(replica.chunk().cell()).or_default();
         counts.resize(owners.len(), 0);
         table.update(replica.chunk(), |entries| {
-            entries.retain(|it| {
-                let stays = it.owner(owners).is_some_and(|owner| (owner, it.index) != (server, index));
-                counts[it.report as usize] -= u64::from(!stays && it.is_copy());
+            entries.retain(|entry| {
+                let stays = entry.owner(owners).is_some_and(|owner| (owner, entry.index) != (server, index));
+                counts[entry.report as usize] -= u64::from(!stays && entry.is_copy());
                 stays
             });
             let Some(Copy { version, in_doubt, verified, leaving, sketch }) = copy else { return };
             let flags = (u8::from(in_doubt) * IN_DOUBT)
                 | (u8::from(verified) * VERIFIED)
                 | (u8::from(leaving) * LEAVING);
-            let at = entries.partition_point(|it| (it.owner(owners), it.index) < (Some(server), index));
+            let at =
+                entries.partition_point(|entry| (entry.owner(owners), entry.index) < (Some(server), index));
             entries.insert(at, Entry { report, value: version.raw(), index, flags });
             if let Some(Sketch(bytes)) = sketch {
                 entries
@@ -122,10 +126,10 @@ impl Copies {
     /// Returns the replicas of a chunk, each with its server and index, in that order.
     pub(super) fn of(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, u8, Copy)> {
         let entries = self.cells.get(&chunk.cell()).into_iter().flat_map(move |cell| cell.table.get(chunk));
-        let mut entries = entries.filter_map(|it| Some((it.owner(&self.owners)?, it))).peekable();
+        let mut entries = entries.filter_map(|entry| Some((entry.owner(&self.owners)?, entry))).peekable();
         std::iter::from_fn(move || {
             let (server, Entry { value, index, flags, .. }) = entries.next()?;
-            let sketch = entries.next_if(|(_, it)| !it.is_copy());
+            let sketch = entries.next_if(|(_, entry)| !entry.is_copy());
             let copy = Copy {
                 version: ChunkVersion::from_raw(value),
                 in_doubt: flags & IN_DOUBT != 0,
@@ -160,9 +164,10 @@ impl Copies {
             if last.replace(chunk) != Some(chunk) && (matched >= limit || searched >= SEARCHED_MAX) {
                 return (found, chunk);
             }
-            if entry.is_copy() && entry.owner(&self.owners).is_some_and(|it| server.is_none_or(|on| on == it))
+            if entry.is_copy()
+                && entry.owner(&self.owners).is_some_and(|owner| server.is_none_or(|on| on == owner))
             {
-                matched += usize::from(found.last().is_none_or(|it| it.chunk() != chunk));
+                matched += usize::from(found.last().is_none_or(|replica| replica.chunk() != chunk));
                 found.extend(ReplicaId::new(chunk, entry.index));
             }
         }

@@ -46,9 +46,11 @@ impl LogProbes {
                 member.series.record(now, now.saturating_sub(since + distance));
             }
         }
-        let mut all: Vec<u32> = self.members.values().map(|it| it.series.typical_ms()).collect();
+        let mut all: Vec<u32> = self.members.values().map(|member| member.series.typical_ms()).collect();
         all.sort_unstable();
-        self.members.values_mut().for_each(|it| it.verdict.update(now, SYNC, it.series.typical_ms(), &all));
+        self.members
+            .values_mut()
+            .for_each(|member| member.verdict.update(now, SYNC, member.series.typical_ms(), &all));
     }
 
     /// Returns how long a master takes to store an entry; 0 unless that is slow.

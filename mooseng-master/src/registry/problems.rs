@@ -100,7 +100,9 @@ impl KnownServer {
             slow_ms: probe.verdict.slow_ms,
             skipped_containers: probe.skipped_containers,
         });
-        all.filter(|it| it.full || it.slow_ms > 0 || it.skipped_containers > 0).take(LISTED_MAX).collect()
+        all.filter(|disk| disk.full || disk.slow_ms > 0 || disk.skipped_containers > 0)
+            .take(LISTED_MAX)
+            .collect()
     }
 }
 
@@ -110,7 +112,7 @@ impl Registry {
         let ring = self.servers.range((Excluded(id), Unbounded)).chain(self.servers.range(..id));
         let region = self.region_of(id);
         let needs_probes =
-            |server: &KnownServer| server.is_slow() || server.probes.disks.iter().any(|it| it.is_in_use);
+            |server: &KnownServer| server.is_slow() || server.probes.disks.iter().any(|disk| disk.is_in_use);
         let witnesses = if self.servers.values().any(needs_probes) { WITNESSES } else { 0 };
         ring.filter(|(_, peer)| peer.is_up(now) && peer.place.region == region)
             .take(witnesses)
@@ -141,7 +143,10 @@ impl Registry {
             regions.entry(&place.region).or_default().push(link);
             // Labels tell hard disks from faster ones.
             let kind = (&place.region, Vec::from_iter(place.labels.iter()));
-            kinds.entry(kind).or_default().extend(probes.disks.iter_mut().map(|it| (it.ms, &mut it.verdict)));
+            kinds
+                .entry(kind)
+                .or_default()
+                .extend(probes.disks.iter_mut().map(|disk| (disk.ms, &mut disk.verdict)));
         }
         regions.into_values().for_each(|links| compare(now, LINK, links, &[]));
         let all_disks = known_times(kinds.values().flatten());

@@ -103,13 +103,13 @@ impl Credentials {
 
     /// Gives up recording these certificates.
     pub(crate) fn abandon(&mut self, certificates: &[NodeCertificate]) {
-        certificates.iter().for_each(|it| drop(self.unrecorded.remove(&it.node)));
+        certificates.iter().for_each(|certificate| drop(self.unrecorded.remove(&certificate.node)));
     }
 }
 
 /// Returns the fingerprints of the trusted authorities, newest first.
 pub(crate) fn fingerprints(security: &Security) -> Vec<[u8; 32]> {
-    security.authorities.iter().map(|it| tls::fingerprint(&it.certificate)).collect()
+    security.authorities.iter().map(|authority| tls::fingerprint(&authority.certificate)).collect()
 }
 
 /// Returns the time before which a certificate must have expired for its record to be dropped.
@@ -124,7 +124,8 @@ fn is_newer(security: &Security, seen: &NodeCertificate, known: Option<&NodeCert
         return seen.supersedes(known);
     }
     let authorities = fingerprints(security);
-    let age =
-        |it: &NodeCertificate| authorities.iter().position(|at| *at == it.authority).unwrap_or(usize::MAX);
+    let age = |certificate: &NodeCertificate| {
+        authorities.iter().position(|at| *at == certificate.authority).unwrap_or(usize::MAX)
+    };
     age(seen) < age(known)
 }

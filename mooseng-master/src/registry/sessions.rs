@@ -262,8 +262,11 @@ impl Sessions {
 
     /// Returns the credentials of the sessions that have been disconnected and silent for longer than `silence`.
     pub(crate) fn departed(&self, now: Duration, silence: Duration) -> Vec<(SessionId, Credential)> {
-        let gone = self.sessions.iter().filter(|(_, it)| it.conn.is_none() && it.is_silent(now, silence));
-        gone.filter_map(|(id, it)| Some((*id, it.credential.clone()?))).collect()
+        let gone = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| session.conn.is_none() && session.is_silent(now, silence));
+        gone.filter_map(|(id, session)| Some((*id, session.credential.clone()?))).collect()
     }
 
     /// Like [`Sessions::remember_address`], and keeps the peer's credential too.

@@ -32,7 +32,7 @@ impl Registry {
             Some(Patch {
                 chunk: *chunk,
                 version: self.stored_version(*chunk, row, now),
-                addresses: self.holders(*chunk, row, now).into_iter().map(|it| it.0).collect(),
+                addresses: self.holders(*chunk, row, now).into_iter().map(|holder| holder.0).collect(),
                 patched: row.below.as_ref()?.patched.clone(),
                 below_length: base.valid_length,
             })
@@ -43,7 +43,7 @@ impl Registry {
         let holders = self.holders(chunk, &row, now);
         let replicas = match row.layout.code() {
             Some(code) => SourceReplicas::Shards { code, shards: holders },
-            None => SourceReplicas::Copies(holders.into_iter().map(|it| it.0).collect()),
+            None => SourceReplicas::Copies(holders.into_iter().map(|holder| holder.0).collect()),
         };
         let version = self.stored_version(chunk, &row, now);
         Some(ExtentSource { chunk, version, length, replicas, patches }).filter(ExtentSource::is_readable)
@@ -59,7 +59,8 @@ impl Registry {
         now: Duration,
     ) -> Option<ServerId> {
         let listed = row.layout.copies().ok()?;
-        let serves = |id| self.get(id).is_some_and(|it| it.is_up(now) && it.has_reported(chunk.cell()));
+        let serves =
+            |id| self.get(id).is_some_and(|server| server.is_up(now) && server.has_reported(chunk.cell()));
         let others = self.copies.of(chunk).filter(|(id, index, _)| *index == 0 && !listed.contains(id));
         let copies = others.filter(|(id, ..)| serves(*id)).map(|(id, _, copy)| (id, copy));
         let complete = copies.filter(|(_, copy)| (from..row.granted).contains(&copy.version));
@@ -70,8 +71,9 @@ impl Registry {
     /// the copy which readers get.
     fn stored_version(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> ChunkVersion {
         let mut reported = row.layout.replicas(chunk).filter_map(|(server, replica)| {
-            let copy =
-                self.copy(server, replica).filter(|_| self.get(server).is_some_and(|it| it.is_up(now)))?;
+            let copy = self
+                .copy(server, replica)
+                .filter(|_| self.get(server).is_some_and(|server| server.is_up(now)))?;
             Some(copy.version).filter(|version| (row.committed..=row.granted).contains(version))
         });
         reported.next().unwrap_or(row.committed)

@@ -70,8 +70,11 @@ impl Space<'_> {
     /// Any set of the goal's expressions must fit on the servers that match one of them (Hall's condition).
     fn limit_by_labels(&self) -> u64 {
         let mut lots = BTreeMap::<&LabelExpression, usize>::new();
-        for copy in
-            self.goal.copies().iter().filter(|it| !it.is_any() && self.strictness != Strictness::Loose)
+        for copy in self
+            .goal
+            .copies()
+            .iter()
+            .filter(|expression| !expression.is_any() && self.strictness != Strictness::Loose)
         {
             *lots.entry(copy).or_default() += 1;
         }
@@ -111,7 +114,9 @@ impl Space<'_> {
     }
 
     fn bytes(&self, servers: &[&KnownServer]) -> u64 {
-        let disks = || servers.iter().flat_map(|it| it.disks.iter().map(|disk| (it.is_up(self.now), disk)));
+        let disks = || {
+            servers.iter().flat_map(|server| server.disks.iter().map(|disk| (server.is_up(self.now), disk)))
+        };
         let (total, free) = sum(disks());
         match self.measure {
             Measure::Total => total,

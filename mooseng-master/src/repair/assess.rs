@@ -249,8 +249,9 @@ fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option
 /// Makes this copy authoritative. It must be verified, because any data it lacks is lost. Only one copy adopts a
 /// version; otherwise two differing copies could both pass for the chosen one.
 fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
-    let is_free =
-        |it: &ReservedVersion| it.version == view.granted && it.chosen.is_none_or(|chosen| chosen == server);
+    let is_free = |reserved: &ReservedVersion| {
+        reserved.version == view.granted && reserved.chosen.is_none_or(|chosen| chosen == server)
+    };
     match view.reserved.filter(is_free) {
         _ if !is_verified => Step::Verify { copies: vec![(server, 0)] },
         None => Step::BeginReconcile { granted: view.granted },

@@ -180,7 +180,7 @@ mod tests {
         ) {
             // Chunks with two copies on different servers.
             let place = |at: &prop::sample::Index, but: Option<usize>| {
-                (0..totals.len()).filter(|it| Some(*it) != but).nth(at.index(totals.len() - usize::from(but.is_some())))
+                (0..totals.len()).filter(|index| Some(*index) != but).nth(at.index(totals.len() - usize::from(but.is_some())))
             };
             let mut chunks: Vec<(Vec<ServerId>, u64)> = Vec::new();
             let mut fills = Fills::new(totals.iter().enumerate().map(|(at, total)| {
@@ -232,7 +232,7 @@ mod tests {
     fn forecast_predicts_final_usage() {
         let gib = |used: u64| Fill { used_bytes: used << 30, total_bytes: 1000 << 30 };
         let fills = Fills::new(
-            [gib(600), gib(300), gib(300)].into_iter().enumerate().map(|(at, it)| (server(at), it)),
+            [gib(600), gib(300), gib(300)].into_iter().enumerate().map(|(at, bytes)| (server(at), bytes)),
         );
         let after: Vec<u64> = fills.balanced(5).iter().map(|(_, fill)| fill.used_bytes >> 30).collect();
         assert_eq!(after.iter().sum::<u64>().div_ceil(10), 120);
@@ -264,7 +264,7 @@ mod tests {
         let transfer = Transfer { from: server(1), to: server(2), bytes: 8, until: Duration::ZERO };
         for (used, holders) in [([50, 30], &[1][..]), ([50, 38], &[1, 2]), ([42, 38], &[2])] {
             let mut seen = fills(used);
-            seen.anticipate(&transfer, |it| holders.contains(&it.raw()));
+            seen.anticipate(&transfer, |server| holders.contains(&server.raw()));
             assert_eq!(seen, fills([42, 38]));
         }
     }

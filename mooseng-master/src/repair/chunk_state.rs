@@ -170,7 +170,7 @@ impl<'a> Inspector<'a> {
             view.wanted = copies_wanted(goals, &good, &drained, registry, home);
             // Their replacement may take several copies, so placement must not count them while some are lacking.
             view.moves.leaving =
-                good.into_iter().filter(|it| must_leave(*it, &drained, registry, home)).collect();
+                good.into_iter().filter(|server| must_leave(*server, &drained, registry, home)).collect();
         }
         let wanted = view.wanted;
         view.find_moves(|listed, unlisted| {
@@ -219,7 +219,7 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
         return;
     }
     let versions = |copies: &[(ServerId, CopyState)]| -> Vec<ChunkVersion> {
-        copies.iter().filter_map(|(_, copy)| copy.version()).filter(|it| *it >= committed).collect()
+        copies.iter().filter_map(|(_, copy)| copy.version()).filter(|version| *version >= committed).collect()
     };
     let listed = versions(&view.listed);
     let unlisted = versions(&view.unlisted);
@@ -352,6 +352,6 @@ fn crowded(listed: &[(ServerId, CopyState)]) -> impl Iterator<Item = ServerId> {
     };
     good()
         .enumerate()
-        .filter(move |(at, server)| good().take(*at).any(|it| it == *server))
+        .filter(move |(at, server)| good().take(*at).any(|earlier| earlier == *server))
         .map(|(_, server)| server)
 }

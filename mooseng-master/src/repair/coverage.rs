@@ -45,9 +45,10 @@ pub(crate) fn contributing(
         return now;
     }
     // Placement takes a nearly full server only if it must.
-    let others = candidates(others, registry).into_iter().filter(|it| !servers.contains(&it.server));
+    let others =
+        candidates(others, registry).into_iter().filter(|candidate| !servers.contains(&candidate.server));
     let mut all = candidates(servers, registry);
-    all.extend(others.map(|it| Candidate { free_bytes: 1, ..it }));
+    all.extend(others.map(|other| Candidate { free_bytes: 1, ..other }));
     let ask = PlacementRequest {
         goal,
         strictness: Strictness::Strict,
@@ -60,7 +61,7 @@ pub(crate) fn contributing(
     servers
         .iter()
         .copied()
-        .filter(|server| best.iter().any(|it| it.is_right && it.server == *server))
+        .filter(|server| best.iter().any(|placed| placed.is_right && placed.server == *server))
         .collect()
 }
 
@@ -70,7 +71,7 @@ pub(super) fn needed(goals: &[Goal], servers: &[ServerId], registry: &Registry) 
         return kept(goal, servers, registry);
     }
     let served =
-        |servers: &[ServerId]| goals.iter().map(|it| kept(it, servers, registry).len()).sum::<usize>();
+        |servers: &[ServerId]| goals.iter().map(|goal| kept(goal, servers, registry).len()).sum::<usize>();
     let best = served(servers);
     let mut needed = servers.to_vec();
     for spare in servers.iter().rev() {
@@ -117,7 +118,7 @@ pub(super) fn completed(
 ) -> Vec<ServerId> {
     let mut servers = taken.to_vec();
     for goal in goals {
-        let others: Vec<ServerId> = others.iter().copied().filter(|it| !servers.contains(it)).collect();
+        let others: Vec<ServerId> = others.iter().copied().filter(|other| !servers.contains(other)).collect();
         let ask = PlacementRequest {
             goal,
             strictness: Strictness::Strict,
@@ -126,7 +127,8 @@ pub(super) fn completed(
             writer: None,
             seed: 0,
         };
-        servers.extend(choose(&ask).placed.iter().filter(|it| it.is_right).map(|it| it.server));
+        servers
+            .extend(choose(&ask).placed.iter().filter(|placed| placed.is_right).map(|placed| placed.server));
     }
     servers
 }

@@ -71,9 +71,11 @@ impl Inspector<'_> {
         let (class, state) =
             self.ledger.mixed.contains(chunk).then(|| self.state.class_in_use(file, self.now))??;
         let goal = Some(class.goal(state).while_written())
-            .filter(|it| !it.copies().iter().any(LabelExpression::is_any))?;
+            .filter(|goal| !goal.copies().iter().any(LabelExpression::is_any))?;
         let is_wanted = |id: &ServerId| {
-            self.registry.get(*id).is_some_and(|it| goal.wants_in(&it.place.labels, &it.place.region))
+            self.registry
+                .get(*id)
+                .is_some_and(|server| goal.wants_in(&server.place.labels, &server.place.region))
         };
         Some((servers.iter().copied().filter(is_wanted).collect(), goal.copies().len()))
     }

@@ -77,9 +77,9 @@ impl HolderScans {
 
     fn begin(&mut self) -> Option<Scan> {
         let chunk = self.unknown.first().copied().or_else(|| {
-            let later = self
-                .requested
-                .range(self.repeated.map_or(ChunkId::from_raw(0), |it| ChunkId::from_raw(it.raw() + 1))..);
+            let later = self.requested.range(
+                self.repeated.map_or(ChunkId::from_raw(0), |chunk| ChunkId::from_raw(chunk.raw() + 1))..,
+            );
             self.repeated = later.chain(&self.requested).next().copied();
             self.repeated
         })?;

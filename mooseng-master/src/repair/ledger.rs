@@ -266,7 +266,7 @@ impl Ledger {
         if tally.is_none_or(|tally| tally.live > 0) {
             self.accepted.remove(&chunk);
         }
-        if tally.is_none_or(|tally| tally.conditions().all(|it| it != Condition::Missing))
+        if tally.is_none_or(|tally| tally.conditions().all(|condition| condition != Condition::Missing))
             && !self.sought.contains(chunk)
         {
             self.encodings.remove(&chunk);
@@ -434,7 +434,8 @@ impl Validate for Ledger {
         }
         for (condition, chunks) in &self.by_condition {
             let Some(chunk) = chunks.iter_after(None).next() else { continue };
-            let applies = self.tallies.get(chunk).any(|tally| tally.conditions().any(|it| it == *condition));
+            let applies =
+                self.tallies.get(chunk).any(|tally| tally.conditions().any(|found| found == *condition));
             invariant!(applies, "{chunk} is listed as {condition:?} against its tally");
         }
         Ok(())

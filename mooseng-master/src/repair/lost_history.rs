@@ -72,7 +72,8 @@ impl Inspector<'_> {
 
     /// Returns the replicas of a chunk on the servers that still count.
     fn present(self, chunk: ChunkId) -> impl Iterator<Item = Replica> {
-        let is_present = move |it: &Replica| self.ledger.availabilities.of(it.0) != Availability::Gone;
+        let is_present =
+            move |replica: &Replica| self.ledger.availabilities.of(replica.0) != Availability::Gone;
         self.registry.replicas(chunk).into_iter().filter(is_present)
     }
 
@@ -127,9 +128,10 @@ impl Inspector<'_> {
             // A writer or a reconciliation has already chosen the bytes.
             return None;
         }
-        if newer.iter().any(|it| is_listed(&it)) {
-            let version = newer.iter().filter(|it| it.1 == 0).map(|it| it.2.version).max()?;
-            let has_newest = newer.iter().filter(is_listed).any(|it| it.2.version == version);
+        if newer.iter().any(|replica| is_listed(&replica)) {
+            let version =
+                newer.iter().filter(|replica| replica.1 == 0).map(|replica| replica.2.version).max()?;
+            let has_newest = newer.iter().filter(is_listed).any(|replica| replica.2.version == version);
             let is_noted = (row.holes.is_empty() || row.is_shared())
                 && self.state.is_changed_file(self.state.position_of(chunk, row).0);
             let is_done = has_newest && (is_noted || self.never_changes(row));
@@ -139,7 +141,7 @@ impl Inspector<'_> {
             return None;
         }
 
-        let versions: BTreeSet<ChunkVersion> = newer.iter().map(|it| it.2.version).collect();
+        let versions: BTreeSet<ChunkVersion> = newer.iter().map(|replica| replica.2.version).collect();
         let step = versions.into_iter().rev().find_map(|version| {
             let copies = adopt_copies(&newer, version).filter(|_| !self.state.has_new_patch(chunk, row));
             copies.or_else(|| self.adopt_shards(chunk, row, &newer, version))
@@ -201,7 +203,7 @@ impl Inspector<'_> {
         let code = code.filter(|code| shards.range(..=code.shards()).count() >= code.data().into())?;
         // A row names a server for every shard. Repair sees that this one lacks it, and rebuilds it.
         let mut unused =
-            self.registry.iter().map(|(id, _)| id).filter(|id| shards.values().all(|it| it != id));
+            self.registry.iter().map(|(id, _)| id).filter(|id| shards.values().all(|shard| shard != id));
         let any = *shards.values().next()?;
         let servers = (1..=code.shards())
             .map(|index| shards.get(&index).copied().or_else(|| unused.next()).unwrap_or(any));

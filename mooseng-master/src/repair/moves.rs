@@ -57,7 +57,8 @@ impl Moves {
         let is_drained =
             |server: &ServerId| mode(server) == Some(ServerMode::Draining) || drained.contains(server);
         let leaves = |server: &ServerId| must_leave(*server, drained, registry, home);
-        let inside = drained.iter().copied().filter(|it| listed.contains(it) && !leaves(it)).collect();
+        let inside =
+            drained.iter().copied().filter(|server| listed.contains(server) && !leaves(server)).collect();
         let mut moves = Self { inside, ..Self::default() };
         let (mut leaving, staying): (Vec<ServerId>, Vec<ServerId>) =
             listed.iter().partition(|server| leaves(server));
@@ -70,8 +71,9 @@ impl Moves {
         let mut better = 0;
         if can_be_wrong && right.len() < staying.len() {
             let others = registry.iter().map(|(server, _)| server);
-            let others: Vec<ServerId> =
-                others.filter(|it| !listed.contains(it) && mode(it) == Some(ServerMode::Normal)).collect();
+            let others: Vec<ServerId> = others
+                .filter(|other| !listed.contains(other) && mode(other) == Some(ServerMode::Normal))
+                .collect();
             right = useful(goals, &staying, &others, registry);
             better = placed(goals, &right, &others, registry);
         }
@@ -125,7 +127,7 @@ pub(super) fn has_rules(goal: &Goal) -> bool {
 /// Whether a copy must move to another server. The cheapest move off a draining disk is to another of the same server.
 pub(super) fn must_leave(server: ServerId, drained: &[ServerId], registry: &Registry, home: &str) -> bool {
     let known = registry.get(server);
-    known.is_some_and(|it| it.mode_for(home) == ServerMode::Draining)
+    known.is_some_and(|server| server.mode_for(home) == ServerMode::Draining)
         || drained.contains(&server) && !known.is_some_and(KnownServer::has_space_for_chunk)
 }
 
@@ -142,14 +144,15 @@ pub(crate) fn copies_wanted(
     if goals.len() == 1 {
         return most;
     }
-    let staying = listed.iter().copied().filter(|it| !must_leave(*it, drained, registry, home));
+    let staying = listed.iter().copied().filter(|server| !must_leave(*server, drained, registry, home));
     let staying: Vec<ServerId> = staying.collect();
     let servers = if goals.iter().all(|goal| lacking(goal, &staying, registry) == 0) {
         needed(goals, &staying, registry)
     } else {
         let others = registry.iter().map(|(server, _)| server);
-        let others: Vec<ServerId> =
-            others.filter(|it| !listed.contains(it) && !must_leave(*it, &[], registry, home)).collect();
+        let others: Vec<ServerId> = others
+            .filter(|other| !listed.contains(other) && !must_leave(*other, &[], registry, home))
+            .collect();
         completed(goals, &useful(goals, &staying, &others, registry), &others, registry)
     };
     // The other goals' copies stand in for those that no server matches, unless the goal is strict.
@@ -167,7 +170,7 @@ pub(crate) fn is_best_possible(
     home: &str,
 ) -> bool {
     let others = registry.iter().map(|(server, _)| server);
-    let others = others.filter(|it| leaving.contains(it) || !must_leave(*it, &[], registry, home));
+    let others = others.filter(|other| leaving.contains(other) || !must_leave(*other, &[], registry, home));
     placed(goals, staying, &others.collect::<Vec<_>>(), registry) == 0
 }
 
@@ -193,13 +196,14 @@ pub(crate) fn is_no_worse(
         listed.iter().map(|server| if *server == from { to } else { *server }).collect();
     let spread = |servers: &[ServerId]| {
         let of = candidates(servers, registry);
-        let regions: BTreeSet<_> = of.iter().map(|it| it.region).collect();
-        let racks: BTreeSet<_> = of.iter().map(|it| (it.region, it.rack)).collect();
-        let hosts: BTreeSet<_> = of.iter().map(|it| it.host).collect();
+        let regions: BTreeSet<_> = of.iter().map(|candidate| candidate.region).collect();
+        let racks: BTreeSet<_> = of.iter().map(|candidate| (candidate.region, candidate.rack)).collect();
+        let hosts: BTreeSet<_> = of.iter().map(|candidate| candidate.host).collect();
         [regions.len(), racks.len(), hosts.len()]
     };
     let is_spread = spread(&after).into_iter().zip(spread(listed)).all(|(after, before)| after >= before);
-    is_spread && goals.iter().all(|it| kept(it, &after, registry).len() >= kept(it, listed, registry).len())
+    is_spread
+        && goals.iter().all(|goal| kept(goal, &after, registry).len() >= kept(goal, listed, registry).len())
 }
 
 /// Whether moving the shard with this index keeps the placement at least as good: losing a region, rack or host loses
@@ -218,7 +222,10 @@ pub(crate) fn is_shard_no_worse(
     let together = |servers: &[ServerId]| {
         let of = candidates(servers, registry);
         let most = |is_same: fn(&Candidate<'_>, &Candidate<'_>) -> bool| {
-            of.iter().map(|it| of.iter().filter(|other| is_same(it, other)).count()).max().unwrap_or(0)
+            of.iter()
+                .map(|candidate| of.iter().filter(|other| is_same(candidate, other)).count())
+                .max()
+                .unwrap_or(0)
         };
         [
             most(|one, other| one.region == other.region),

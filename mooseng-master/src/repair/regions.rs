@@ -98,10 +98,10 @@ impl ShardView {
         let finished = CopyState::Good { version, verified: true };
         let is_finished = |&(_, index, state): &(ServerId, u8, CopyState)| index == 0 && state == finished;
         let servers: Vec<ServerId> =
-            self.unlisted.iter().filter(|it| is_finished(it)).map(|it| it.0).collect();
+            self.unlisted.iter().filter(|copy| is_finished(copy)).map(|copy| copy.0).collect();
         if !rule.survives(servers.iter().map(|server| registry.region_of(*server)), 1) {
             let excess = servers.get(self.copies_wanted - 1..).unwrap_or_default();
-            self.unlisted.retain(|it| !(is_finished(it) && excess.contains(&it.0)));
+            self.unlisted.retain(|copy| !(is_finished(copy) && excess.contains(&copy.0)));
         }
     }
 

@@ -72,7 +72,13 @@ impl Inspector<'_> {
     }
 
     fn unmet(self, chunk: ChunkId, server: ServerId) -> Option<Expectation> {
-        let expected = self.ledger.expectations.0.get(&chunk)?.iter().find(|it| it.server == server)?;
+        let expected = self
+            .ledger
+            .expectations
+            .0
+            .get(&chunk)?
+            .iter()
+            .find(|expectation| expectation.server == server)?;
         let reported = self.registry.copy(server, ReplicaId::full_copy(chunk));
         reported.is_none_or(|copy| copy.version < expected.version).then_some(*expected)
     }

@@ -36,7 +36,7 @@ impl Inspector<'_> {
         }
         let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
         let absent: Vec<u8> =
-            (1..).zip(&view.listed).filter(|(_, it)| !is_good(it.1)).map(|(index, _)| index).collect();
+            (1..).zip(&view.listed).filter(|(_, copy)| !is_good(copy.1)).map(|(index, _)| index).collect();
         view.unlisted.retain(|&(server, index, state)| {
             let suits = |to| is_shard_no_worse(goal, code, &listed, index, to, self.registry);
             !has_returned(state) || !absent.contains(&index) || !self.has_better(server, &listed, suits)

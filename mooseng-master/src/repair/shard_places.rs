@@ -42,7 +42,7 @@ impl<'a> ShardPlaces<'a> {
         self.goal
             .copies()
             .get(shard)
-            .is_none_or(|it| it.matches_in(&server.place.labels, &server.place.region))
+            .is_none_or(|expression| expression.matches_in(&server.place.labels, &server.place.region))
             && self.goal.distinguish().is_none_or(is_apart)
     }
 
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn best_placement_is_reached_from_any_other() {
-        let starts = (0..216).map(|case| [case, case / 6, case / 36].map(|it| it % 6 + 1));
+        let starts = (0..216).map(|case| [case, case / 6, case / 36].map(|digit| digit % 6 + 1));
         for start in starts.filter(|[a, b, c]| a != b && b != c && a != c) {
             for (goal, misplaced) in [
                 ("@2+1,B", 0),

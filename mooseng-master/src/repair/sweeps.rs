@@ -180,7 +180,9 @@ impl Sweeps {
 
     /// Whether chunks still count as lacking copies that a server has since reported.
     pub(crate) fn follows_a_return(&self) -> bool {
-        self.queue.iter().any(|it| it.scope == Scope::Degraded || it.standing == Some(Availability::Serving))
+        self.queue
+            .iter()
+            .any(|queue| queue.scope == Scope::Degraded || queue.standing == Some(Availability::Serving))
     }
 }
 

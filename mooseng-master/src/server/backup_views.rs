@@ -103,7 +103,7 @@ impl Server {
         let state = self.core.service.backup_source(&self.core.groups, cell, now.mono)?;
         let index = match awaited {
             Awaited::Tails(index, until)
-                if now.mono < until && state.tails().values().any(|it| it.opened <= index) =>
+                if now.mono < until && state.tails().values().any(|tail| tail.opened <= index) =>
             {
                 self.backup_views.waiting.push((request, awaited));
                 return Ok(());

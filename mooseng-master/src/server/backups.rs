@@ -65,9 +65,13 @@ impl Backups {
     }
 
     fn take_outcome(&mut self, now: Duration) {
-        let Some(outcome) = self.running.as_ref().and_then(|it| it.0.outcome.lock().take()) else { return };
+        let Some(outcome) = self.running.as_ref().and_then(|running| running.0.outcome.lock().take()) else {
+            return;
+        };
         match &outcome.created {
-            Some(Ok(it)) => tracing::info!(servers = ?it.servers, it.warning, "stored a metadata backup"),
+            Some(Ok(backup)) => {
+                tracing::info!(servers = ?backup.servers, warning = backup.warning, "stored a metadata backup")
+            }
             Some(Err(error)) => tracing::warn!(error, "a metadata backup failed"),
             None => {}
         }
@@ -85,7 +89,9 @@ impl Server {
     /// Handles a request whose sender may send it.
     pub(super) fn backup_request(&mut self, now: Now, token: Token, Frame { header, body, .. }: Frame) {
         let reply = if header.kind == pb::RunBackupRequest::KIND {
-            decode(body).and_then(|request| self.run_backup(now, &request)).map(|it| Some(it.encode_to_vec()))
+            decode(body)
+                .and_then(|request| self.run_backup(now, &request))
+                .map(|reply| Some(reply.encode_to_vec()))
         } else {
             let cell = self.core.service.cell_of(conn_of(token));
             let request = decode(body).map(|body| PageRequest { token, header, cell, body });
@@ -108,7 +114,7 @@ impl Server {
         self.backups.schedule.request(request.run);
         self.schedule_backups(now);
         let (objects, objects_expected) =
-            self.backups.running.as_ref().map_or((0, 0), |it| *it.0.progress.lock());
+            self.backups.running.as_ref().map_or((0, 0), |running| *running.0.progress.lock());
         match self.backups.schedule.request(request.run).cloned() {
             None => Ok(pb::RunBackupReply { objects, objects_expected, ..Default::default() }),
             Some(Ok(NewBackup { id, header, length_bytes, servers, warning })) => {
@@ -131,14 +137,15 @@ impl Server {
         if let Some(task) = self.backups.schedule.begin(&at) {
             self.begin_backup_task(now, task, &at);
         }
-        self.core.service.cluster.backup = self.backups.schedule.summary(&at).map(|it| pb::BackupSummary {
-            newest_ns: it.newest.map(|it| it.created.raw()),
-            copies: it.newest.map_or(0, |it| it.copies as u32),
-            interval_s: if at.policy.is_scheduled { at.policy.interval.as_secs() } else { 0 },
-            running: it.is_running,
-            suspended: at.is_suspended,
-            problem: it.problem,
-        });
+        self.core.service.cluster.backup =
+            self.backups.schedule.summary(&at).map(|summary| pb::BackupSummary {
+                newest_ns: summary.newest.map(|newest| newest.created.raw()),
+                copies: summary.newest.map_or(0, |newest| newest.copies as u32),
+                interval_s: if at.policy.is_scheduled { at.policy.interval.as_secs() } else { 0 },
+                running: summary.is_running,
+                suspended: at.is_suspended,
+                problem: summary.problem,
+            });
     }
 
     fn backup_situation(&self, now: Now) -> Result<Situation, CallError> {
@@ -147,7 +154,7 @@ impl Server {
         let state = service.backup_source(groups, CellId::ROOT, now.mono)?;
         let mut hasher = DefaultHasher::new();
         let mut servers = 0;
-        for (_, server) in service.cluster.registry.iter().filter(|(_, it)| it.is_up(now.mono)) {
+        for (_, server) in service.cluster.registry.iter().filter(|(_, server)| server.is_up(now.mono)) {
             (&server.address, server.disks.iter().filter(|disk| !disk.failed).count()).hash(&mut hasher);
             servers += usize::from(takes_copies(server, now.mono));
         }
@@ -163,16 +170,16 @@ impl Server {
     }
 
     fn begin_backup_task(&mut self, now: Now, task: Task, at: &Situation) {
-        let servers = self.core.service.cluster.registry.iter().map(|(_, it)| ServerInfo {
-            address: it.address.clone(),
-            region: it.place.region.clone(),
-            rack: it.place.rack.clone(),
-            host: it.location().host.to_owned(),
-            is_up: it.is_up(now.mono),
-            takes_copies: takes_copies(it, now.mono),
+        let servers = self.core.service.cluster.registry.iter().map(|(_, server)| ServerInfo {
+            address: server.address.clone(),
+            region: server.place.region.clone(),
+            rack: server.place.rack.clone(),
+            host: server.location().host.to_owned(),
+            is_up: server.is_up(now.mono),
+            takes_copies: takes_copies(server, now.mono),
         });
         let root = self.core.groups.root();
-        let members = root.members().members.iter().map(|it| it.address.clone());
+        let members = root.members().members.iter().map(|member| member.address.clone());
         let job = Job {
             policy: at.policy,
             now: at.wall,

@@ -153,7 +153,7 @@ impl Connection {
 
     /// Notes that a handshake reply is queued. If it is the last, the connection may continue in plaintext.
     pub(super) fn reply_queued(&mut self) {
-        if self.admitted.as_ref().is_some_and(|it| it.peer.tls && !it.peer.encrypted) {
+        if self.admitted.as_ref().is_some_and(|admitted| admitted.peer.tls && !admitted.peer.encrypted) {
             self.stream.continue_in_plaintext();
         }
     }
@@ -188,7 +188,10 @@ impl Connection {
     /// Returns the cell whose pushes a client's session receives on this connection. The client's other connections only
     /// receive replies.
     pub(super) fn pushed_cell(&self) -> Option<u32> {
-        self.principal.as_ref().is_some_and(|it| it.role == Role::Client && it.node != 0).then_some(self.cell)
+        self.principal
+            .as_ref()
+            .is_some_and(|principal| principal.role == Role::Client && principal.node != 0)
+            .then_some(self.cell)
     }
 
     pub(super) fn record_use(&mut self, now: Duration) {

@@ -138,7 +138,8 @@ impl Connections {
 
     /// Exempts a connection from eviction.
     pub(super) fn pin(&mut self, token: Token) {
-        if let Some(listed_at) = self.open.get_mut(&token).and_then(|it| it.listed_at.take()) {
+        if let Some(listed_at) = self.open.get_mut(&token).and_then(|connection| connection.listed_at.take())
+        {
             self.evictable.remove(&(listed_at, token));
         }
     }
@@ -204,21 +205,25 @@ impl Connections {
 
     /// Returns the connections that the node's current policy refuses.
     pub(super) fn no_longer_admitted(&self, node: &NodeTls) -> Vec<(Token, Refusal)> {
-        self.open.iter().filter_map(|(token, it)| Some((*token, it.admitted()?.check(node).err()?))).collect()
+        self.open
+            .iter()
+            .filter_map(|(token, connection)| Some((*token, connection.admitted()?.check(node).err()?)))
+            .collect()
     }
 
     /// Returns the connections whose handshake has timed out.
     pub(super) fn take_overdue(&mut self, now: Duration) -> Vec<Token> {
         let open = &self.open;
         let is_done = |token: &mut Token| {
-            open.get(token).is_none_or(|it| it.principal().is_some() || it.is_overdue(now))
+            open.get(token)
+                .is_none_or(|connection| connection.principal().is_some() || connection.is_overdue(now))
         };
         let done: Vec<Token> = std::iter::from_fn(|| self.unauthenticated.pop_front_if(is_done)).collect();
         done.into_iter().filter(|token| self.is_unauthenticated(*token)).collect()
     }
 
     fn is_unauthenticated(&self, token: Token) -> bool {
-        self.open.get(&token).is_some_and(|it| it.principal().is_none())
+        self.open.get(&token).is_some_and(|connection| connection.principal().is_none())
     }
 
     /// Returns the open connection with this token.
@@ -263,8 +268,8 @@ impl Connections {
         self.touched.sort_unstable();
         self.touched.dedup();
         for token in self.touched.drain(..) {
-            let waiting = self.open.get_mut(&token).filter(|it| it.wants_flush());
-            if waiting.is_some_and(|it| !it.flush(registry)) {
+            let waiting = self.open.get_mut(&token).filter(|connection| connection.wants_flush());
+            if waiting.is_some_and(|connection| !connection.flush(registry)) {
                 done.push(token);
             }
         }

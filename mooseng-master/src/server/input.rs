@@ -119,7 +119,9 @@ impl Server {
         while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
             self.enter(now, token, frame);
             now = self.now();
-            if now.mono >= until && self.connections.get(token).is_some_and(|it| it.postpone_frames(rest)) {
+            if now.mono >= until
+                && self.connections.get(token).is_some_and(|connection| connection.postpone_frames(rest))
+            {
                 return self.connections.enqueue(token);
             }
         }
@@ -194,7 +196,9 @@ impl Server {
         let batch = pb::RaftFrame::decode(frame.body).map_err(|error| error.to_string());
         match batch.and_then(|frame| wire::read(frame).map_err(|error| error.to_string())) {
             Ok(batch) => batch.into_iter().for_each(|batch| self.core.peer_messages(now, batch)),
-            Err(error) => self.connections.get(token).into_iter().for_each(|it| it.fail(&error)),
+            Err(error) => {
+                self.connections.get(token).into_iter().for_each(|connection| connection.fail(&error))
+            }
         }
     }
 

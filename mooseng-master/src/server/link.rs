@@ -384,8 +384,8 @@ fn read_reply<R: Rpc>(frame: &Frame) -> Result<R::Reply, CallError> {
 /// Returns what this master has acknowledged, according to the leader of each cell's group.
 fn acknowledged(reply: &pb::HelloReply) -> BTreeMap<CellId, Acknowledged> {
     let message = reply.acknowledged.iter().chain(&reply.acknowledged_cells);
-    let of = |it: &pb::Acknowledged| {
-        let pb::Acknowledged { index, term, cell, epoch } = *it;
+    let of = |acknowledged: &pb::Acknowledged| {
+        let pb::Acknowledged { index, term, cell, epoch } = *acknowledged;
         Some((wire::read_cell(cell).ok()?, Acknowledged { index, term, epoch }))
     };
     message.filter_map(of).collect()

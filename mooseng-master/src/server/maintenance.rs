@@ -97,7 +97,7 @@ impl Worker {
             if request.is_ok() || (now >= next_pass && self.passes.is_empty()) {
                 let rate = request.unwrap_or(SCHEDULED_RATE);
                 self.passes =
-                    stores.iter().map(|it| (it.dir().to_owned(), (ScrubCursor::START, rate))).collect();
+                    stores.iter().map(|store| (store.dir().to_owned(), (ScrubCursor::START, rate))).collect();
                 next_pass = now + PASS_EVERY;
                 next_step = now;
             }

@@ -243,17 +243,17 @@ impl Incoming {
                 transfers.push(Transfer { token, cell, receiving, dir });
             }
             SnapshotFrame::Rows(rows) => {
-                let mut it = before.ok_or_else(none)?;
-                it.receiving.rows(rows).map_err(|error| failed(&error))?;
-                transfers.push(it);
+                let mut transfer = before.ok_or_else(none)?;
+                transfer.receiving.rows(rows).map_err(|error| failed(&error))?;
+                transfers.push(transfer);
             }
             SnapshotFrame::End(end) => {
-                let it = before.ok_or_else(none)?;
-                let received = it.receiving.end(end).map_err(|error| failed(&error))?;
+                let transfer = before.ok_or_else(none)?;
+                let received = transfer.receiving.end(end).map_err(|error| failed(&error))?;
                 let store = Arc::new(self.cache.wrap(received.store));
-                let cell = it.cell;
+                let cell = transfer.cell;
                 let message = received.message;
-                return Ok(Some(Arrived { cell, message, store, dir: it.dir }));
+                return Ok(Some(Arrived { cell, message, store, dir: transfer.dir }));
             }
         }
         Ok(None)
@@ -262,7 +262,7 @@ impl Incoming {
 
 /// Removes and returns the snapshot being received over this connection.
 fn take(transfers: &mut Vec<Transfer>, token: Token) -> Option<Transfer> {
-    let at = transfers.iter().position(|it| it.token == token)?;
+    let at = transfers.iter().position(|transfer| transfer.token == token)?;
     Some(transfers.remove(at))
 }
 

@@ -239,14 +239,14 @@ pub(super) fn upgrade(
     view: Overview<'_>,
     groups: &Groups,
     now: Duration,
-    it: &pb::UpgradeRequest,
+    request: &pb::UpgradeRequest,
 ) -> Result<Action, CallError> {
     let group = groups.root();
     group.must_serve_reads(now)?;
     let survey = view.survey_cluster(groups, now);
     let command = survey.raise_level()?;
     let reply = upgraded(survey.level, survey.highest);
-    if it.dry_run {
+    if request.dry_run {
         respond(&reply)
     } else {
         let command = Box::new(command.into());

@@ -77,9 +77,13 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
                 others => Some((subject, format!("{first}, with {others} more"))),
             }
         }
-        Command::Name(NameCommand::Resolve(it)) => Some((
+        Command::Name(NameCommand::Resolve(resolution)) => Some((
             "conflict".into(),
-            format!("a conflict in {} was resolved, discarding {} versions", it.parent, it.discard.len()),
+            format!(
+                "a conflict in {} was resolved, discarding {} versions",
+                resolution.parent,
+                resolution.discard.len()
+            ),
         )),
         Command::Trash(TrashCommand::Purge { inodes }) => {
             Some(("trash".into(), format!("a purge of {} deleted objects was requested", inodes.len())))

@@ -60,7 +60,9 @@ impl Service {
             self.audit.tick(&*self.cluster.entropy, &mut self.cell_messages, &mut self.out, group, now);
             probe_logs(&mut self.cell(group.cell()).log_probes, group, now.mono);
         }
-        while let Some(due) = self.cell(group.cell()).evictions.pop_front_if(|it| it.is_due(now.mono)) {
+        while let Some(due) =
+            self.cell(group.cell()).evictions.pop_front_if(|eviction| eviction.is_due(now.mono))
+        {
             let (proposer, command) = due.into_proposal();
             self.propose(group, now.mono, proposer, None, command);
         }
@@ -168,11 +170,11 @@ fn probe_logs(probes: &mut LogProbes, root: &Group, now: Duration) {
     }
     let links = root.region_manager();
     let node = root.node();
-    let member = |it: &mooseng_meta::Member| {
+    let member = |member: &mooseng_meta::Member| {
         let rtt =
-            links.stated_region(it.id.number(), now).and_then(|to| links.rtt(&root.config().region, to));
+            links.stated_region(member.id.number(), now).and_then(|to| links.rtt(&root.config().region, to));
         // An entry may wait for the acknowledgement of an earlier one.
-        (it.id, node.matched(it.id), 2 * rtt.unwrap_or_default())
+        (member.id, node.matched(member.id), 2 * rtt.unwrap_or_default())
     };
     let members: Vec<_> = root.members().members.iter().map(member).collect();
     probes.sample(now, node.last_index(), &members);

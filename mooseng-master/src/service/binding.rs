@@ -122,7 +122,8 @@ pub(super) fn must_exist(groups: &Groups, cell: CellId, now: Duration) -> Result
 
 /// Returns the address of a cell's leader, if another master has recently reported as such.
 fn reported_leader(groups: &Groups, cell: CellId, now: Duration) -> Option<String> {
-    let report = groups.reports().fresh(cell, now).filter(|it| it.leader != groups.root().config().id)?;
+    let report =
+        groups.reports().fresh(cell, now).filter(|report| report.leader != groups.root().config().id)?;
     Some(report.leader_address.clone())
 }
 

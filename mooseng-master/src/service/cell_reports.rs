@@ -81,7 +81,7 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
         chunk_health: super::report::chunk_summary(view, group, now),
         sources: super::rounds::source_statuses(view.cells.get(group.cell()), group, groups.root(), now),
         shared: super::rounds::shared_status(state, groups.reports(), now)
-            .map(|it| it.encode_to_vec().into()),
+            .map(|status| status.encode_to_vec().into()),
         unreachable: super::report::unreachable_members(group),
         is_sealed: state.cell_state().is_sealed,
         answered_attempt: state.cell_state().answered_attempt,
@@ -131,8 +131,12 @@ pub(super) fn to_wire(report: &CellReport) -> pb::CellReport {
         used_bytes: report.used_bytes,
         dependencies: report.dependencies.as_ref().map(super::dependencies::to_wire),
         chunk_health: report.chunk_health.clone(),
-        sources: report.sources.iter().filter_map(|it| pb::SourceStatus::decode(it.clone()).ok()).collect(),
-        shared: report.shared.clone().and_then(|it| pb::SharedStatus::decode(it).ok()),
+        sources: report
+            .sources
+            .iter()
+            .filter_map(|source| pb::SourceStatus::decode(source.clone()).ok())
+            .collect(),
+        shared: report.shared.clone().and_then(|shared| pb::SharedStatus::decode(shared).ok()),
         unreachable: report.unreachable.clone(),
         root: None,
         role: super::role_reports::to_wire(report.cell, &report.role),
@@ -165,8 +169,8 @@ pub(super) fn from_wire(report: pb::CellReport) -> Option<CellReport> {
         used_bytes: report.used_bytes,
         dependencies: report.dependencies.and_then(super::dependencies::from_wire),
         chunk_health: report.chunk_health,
-        sources: report.sources.iter().map(|it| it.encode_to_vec().into()).collect(),
-        shared: report.shared.map(|it| it.encode_to_vec().into()),
+        sources: report.sources.iter().map(|source| source.encode_to_vec().into()).collect(),
+        shared: report.shared.map(|shared| shared.encode_to_vec().into()),
         unreachable: report.unreachable,
         role: super::role_reports::from_wire(report.role)?,
         is_sealed: report.is_sealed,

@@ -31,13 +31,13 @@ pub(super) fn heartbeat(
     groups: &mut Groups,
     Now { mono: now, wall }: Now,
     conn: ConnId,
-    it: schema::HeartbeatRequest,
+    request: schema::HeartbeatRequest,
 ) -> Result<Action, CallError> {
-    at_most(it.disks.len(), DISKS_MAX, "disks")?;
-    at_most(it.fetching.len(), FETCHING_MAX, "fetching")?;
-    let id = ServerId::from_raw(it.server);
+    at_most(request.disks.len(), DISKS_MAX, "disks")?;
+    at_most(request.fetching.len(), FETCHING_MAX, "fetching")?;
+    let id = ServerId::from_raw(request.server);
     let is_known = cluster.registry.get(id).is_some();
-    let recorded = it.actions.filter(|batch| {
+    let recorded = request.actions.filter(|batch| {
         is_known && audit.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
     });
     let groups = &*groups;
@@ -46,29 +46,29 @@ pub(super) fn heartbeat(
     let leader = groups.lead_any();
     let root = groups.root();
     registry.follow_cells(root.state().cell_map(), |cell| groups.get(cell).is_some());
-    let Some(server) = registry.heartbeat(id, conn, now, disks(&it.disks)) else {
+    let Some(server) = registry.heartbeat(id, conn, now, disks(&request.disks)) else {
         return Err(CallError::Unavailable {
             message: format!("server {id} is not known here yet: register first"),
         });
     };
-    server.scrubbed = scrubbed(&it.disks);
-    server.disk_labels = it.disks.iter().map(disk_label).collect();
-    server.clock_skew_ms = it.clock_skew_ms;
-    server.fetching = it.fetching.iter().copied().map(ChunkId::from_raw).collect();
-    server.is_freeing = it.disks.iter().any(|disk| disk.freeing);
-    server.has_stalled_disk = it.disks.iter().any(|disk| disk.stalled);
-    let peers = it.peers.iter().map(|peer| (ServerId::from_raw(peer.server), peer.probe_ms));
-    server.record_probes(it.disks.iter().map(disk_reading), peers);
+    server.scrubbed = scrubbed(&request.disks);
+    server.disk_labels = request.disks.iter().map(disk_label).collect();
+    server.clock_skew_ms = request.clock_skew_ms;
+    server.fetching = request.fetching.iter().copied().map(ChunkId::from_raw).collect();
+    server.is_freeing = request.disks.iter().any(|disk| disk.freeing);
+    server.has_stalled_disk = request.disks.iter().any(|disk| disk.stalled);
+    let peers = request.peers.iter().map(|peer| (ServerId::from_raw(peer.server), peer.probe_ms));
+    server.record_probes(request.disks.iter().map(disk_reading), peers);
     let slow_disks = server.slow_disks().collect();
     // RPC metrics are sent only occasionally; the last report is kept.
-    if let Some(metrics) = it.door {
+    if let Some(metrics) = request.door {
         server.door = Some(metrics.into());
     }
     let owes_report = server.owes_report();
     let can_keep_more =
         !server.has_placed && groups.root().state().format_version() >= FormatVersion::CLASSES;
     let register_again = can_keep_more && groups.root().must_lead().is_ok();
-    if let Some(policy) = it.policy {
+    if let Some(policy) = request.policy {
         registry.credentials.confirmed.insert(id, (policy.epoch, policy.number));
     }
     let takes_reports = leader && registry.admit_reports(id, now);
@@ -145,11 +145,15 @@ fn confirmed_holes(
     Ok((ChunkId::from_raw(answer.chunk), ChunkVersion::from_raw(answer.version), zeros))
 }
 
-fn comparison(it: &mooseng_protocol::schema::Comparison) -> Result<(ChunkId, ChangedBlocks), CallError> {
-    let base = (ChunkId::from_raw(it.base_chunk), ChunkVersion::from_raw(it.base_version), it.base_length);
+fn comparison(message: &mooseng_protocol::schema::Comparison) -> Result<(ChunkId, ChangedBlocks), CallError> {
+    let base = (
+        ChunkId::from_raw(message.base_chunk),
+        ChunkVersion::from_raw(message.base_version),
+        message.base_length,
+    );
     Ok((
-        ChunkId::from_raw(it.chunk),
-        ChangedBlocks { base, ranges: mooseng_protocol::convert::ranges(&it.changed)? },
+        ChunkId::from_raw(message.chunk),
+        ChangedBlocks { base, ranges: mooseng_protocol::convert::ranges(&message.changed)? },
     ))
 }
 
@@ -158,7 +162,7 @@ pub(super) fn report(
     registry: &mut Registry,
     groups: &Groups,
     now: Duration,
-    it: &mooseng_protocol::schema::ChunkReportRequest,
+    request: &mooseng_protocol::schema::ChunkReportRequest,
 ) -> Result<ReportScope, CallError> {
     if !groups.lead_any() {
         return Err(groups.root().not_leader().into());
@@ -170,19 +174,19 @@ pub(super) fn report(
         replica(copy.chunk, copy.part)
             .map(|part| (part, Copy { version, in_doubt, verified, leaving, sketch }))
     };
-    let lost = it.lost.iter().map(|chunk| replica(*chunk, 0));
-    let lost = lost.chain(it.lost_parts.iter().map(|lost| ReplicaId::try_from(*lost)));
+    let lost = request.lost.iter().map(|chunk| replica(*chunk, 0));
+    let lost = lost.chain(request.lost_parts.iter().map(|lost| ReplicaId::try_from(*lost)));
     let mut report = Report {
-        full: it.full,
-        last: it.last,
-        copies: it.chunks.iter().map(copy).collect::<Result<_, _>>()?,
+        full: request.full,
+        last: request.last,
+        copies: request.chunks.iter().map(copy).collect::<Result<_, _>>()?,
         lost: lost.collect::<Result<_, _>>()?,
     };
-    let damaged = |it: &pb::DamagedReplica| {
-        replica(it.chunk, it.index)
-            .map(|part| (part, (ChunkVersion::from_raw(it.version), it.bad_blocks.clone())))
+    let damaged = |chunk: &pb::DamagedReplica| {
+        replica(chunk.chunk, chunk.index)
+            .map(|part| (part, (ChunkVersion::from_raw(chunk.version), chunk.bad_blocks.clone())))
     };
-    let mut damaged: Vec<_> = it.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
+    let mut damaged: Vec<_> = request.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
     let map = groups.root().state().cell_map();
     let is_kept = |replica: &ReplicaId| registry.keeps(replica.chunk().cell(), map);
     report.copies.retain(|(replica, _)| is_kept(replica));
@@ -190,25 +194,30 @@ pub(super) fn report(
     damaged.retain(|(replica, _)| is_kept(replica));
     let owned =
         |chunk: ChunkId| (if map.was_removed(chunk.cell()) { CellId::ROOT } else { chunk.cell() }, chunk);
-    if let Some(server) = registry.get_mut(ServerId::from_raw(it.server)) {
+    if let Some(server) = registry.get_mut(ServerId::from_raw(request.server)) {
         server.report_damaged(&report, damaged);
     }
     let named = report.copies.iter().map(|(part, _)| part).chain(&report.lost).map(|part| part.chunk());
     let scope = ReportScope {
         everything: report.full && report.last,
         chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
-        imported: it.imported.iter().map(|it| (ChunkId::from_raw(it.chunk), it.bytes)).collect(),
-        compared: it.comparisons.iter().map(comparison).collect::<Result<_, _>>()?,
-        holes: it.holes.iter().map(confirmed_holes).collect::<Result<_, _>>()?,
-        failed: it.failed.iter().map(|failure| FailedFetch::of(failure, registry)).collect(),
+        imported: request
+            .imported
+            .iter()
+            .map(|chunk| (ChunkId::from_raw(chunk.chunk), chunk.bytes))
+            .collect(),
+        compared: request.comparisons.iter().map(comparison).collect::<Result<_, _>>()?,
+        holes: request.holes.iter().map(confirmed_holes).collect::<Result<_, _>>()?,
+        failed: request.failed.iter().map(|failure| FailedFetch::of(failure, registry)).collect(),
     };
-    let mut failed = it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map));
+    let mut failed =
+        request.failed.iter().filter(|chunk| registry.keeps(ChunkId::from_raw(chunk.chunk).cell(), map));
     if let Some(first) = failed.next() {
         let reason = first.reason().as_str_name();
         let source = &first.source;
         let more = failed.count();
         tracing::warn!(
-            server = it.server,
+            server = request.server,
             chunk = first.chunk,
             source,
             reason,
@@ -216,8 +225,8 @@ pub(super) fn report(
             "a chunkserver failed to fetch a copy; repair will retry"
         );
     }
-    if !registry.receive(ServerId::from_raw(it.server), &report, Some(now)) {
-        let message = format!("server {} is not known here yet: register first", it.server);
+    if !registry.receive(ServerId::from_raw(request.server), &report, Some(now)) {
+        let message = format!("server {} is not known here yet: register first", request.server);
         return Err(CallError::Unavailable { message });
     }
     Ok(scope)

@@ -50,8 +50,9 @@ impl Guest {
         let session = named.or_else(|| state.session_of(&self.client?));
         // A new leader's copy of the exports may be older than its predecessor's.
         let stored = session.and_then(|session| state.confinement(session));
-        let confinement =
-            stored.filter(|it| it.generation > self.confinement.generation).unwrap_or(self.confinement);
+        let confinement = stored
+            .filter(|stored| stored.generation > self.confinement.generation)
+            .unwrap_or(self.confinement);
         Screen { state, view: state.view(confinement, session), session, hidden: Cell::new(None) }
     }
 

@@ -89,7 +89,7 @@ impl Cluster {
         let servers = self
             .registry
             .iter()
-            .filter_map(|(id, it)| Some(((Role::Chunkserver, id.raw().into()), it.conn?)));
+            .filter_map(|(id, server)| Some(((Role::Chunkserver, id.raw().into()), server.conn?)));
         let mut all = self.daemons.departed.clone();
         all.extend(masters.chain(servers).filter_map(|(key, conn)| Some((key, self.describe(key, conn)?))));
         let own = pb::DaemonInfo {

@@ -75,7 +75,7 @@ impl Inheritance {
         let outdated = if now < self.changed_at + INHERIT_WITHIN { Unknown::Behind } else { Unknown::Stuck };
         groups.root().state().cell_map().cells.values().map(move |cell| {
             let report = groups.reports().fresh(cell.id, now).ok_or(Unknown::Silent(cell.id))?;
-            let current = report.dependencies.as_ref().filter(|it| it.inherited >= needed);
+            let current = report.dependencies.as_ref().filter(|dependency| dependency.inherited >= needed);
             Ok((cell, current.ok_or(outdated(cell.id))?))
         })
     }
@@ -94,31 +94,32 @@ impl Inheritance {
 }
 
 /// Converts dependencies to their wire form.
-pub(super) fn to_wire(it: &Dependencies) -> pb::CellDependencies {
+pub(super) fn to_wire(dependencies: &Dependencies) -> pb::CellDependencies {
     let class = |(class, objects): (&ClassId, &u64)| pb::ClassObjects {
         class: class.raw().into(),
         objects: *objects,
     };
     pb::CellDependencies {
-        inherited_epoch: it.inherited.epoch,
-        inherited_index: it.inherited.index,
-        drained_servers: it.drained.iter().map(|server| server.raw()).collect(),
-        classes: it.class_objects.iter().map(class).collect(),
-        level_highest: it.highest.raw().into(),
-        missing_clients: it.missing.clone(),
-        older_clients: it.behind.clone(),
+        inherited_epoch: dependencies.inherited.epoch,
+        inherited_index: dependencies.inherited.index,
+        drained_servers: dependencies.drained.iter().map(|server| server.raw()).collect(),
+        classes: dependencies.class_objects.iter().map(class).collect(),
+        level_highest: dependencies.highest.raw().into(),
+        missing_clients: dependencies.missing.clone(),
+        older_clients: dependencies.behind.clone(),
     }
 }
 
 /// Decodes dependencies, or returns `None` if they are invalid.
-pub(super) fn from_wire(it: pb::CellDependencies) -> Option<Dependencies> {
-    let class = |it: pb::ClassObjects| Some((ClassId::from_raw(it.class.try_into().ok()?), it.objects));
+pub(super) fn from_wire(dependencies: pb::CellDependencies) -> Option<Dependencies> {
+    let class =
+        |count: pb::ClassObjects| Some((ClassId::from_raw(count.class.try_into().ok()?), count.objects));
     Some(Dependencies {
-        inherited: RootPosition { epoch: it.inherited_epoch, index: it.inherited_index },
-        drained: it.drained_servers.into_iter().map(ServerId::from_raw).collect(),
-        class_objects: it.classes.into_iter().map(class).collect::<Option<_>>()?,
-        highest: FormatVersion::from_raw(it.level_highest.try_into().ok()?),
-        missing: it.missing_clients,
-        behind: it.older_clients,
+        inherited: RootPosition { epoch: dependencies.inherited_epoch, index: dependencies.inherited_index },
+        drained: dependencies.drained_servers.into_iter().map(ServerId::from_raw).collect(),
+        class_objects: dependencies.classes.into_iter().map(class).collect::<Option<_>>()?,
+        highest: FormatVersion::from_raw(dependencies.level_highest.try_into().ok()?),
+        missing: dependencies.missing_clients,
+        behind: dependencies.older_clients,
     })
 }

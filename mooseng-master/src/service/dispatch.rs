@@ -240,9 +240,9 @@ pub(super) fn dispatch(
         }
         pb::ChunkReportRequest::KIND => receive_report(service, groups, now, &decode(body)?),
         pb::RegisterServerRequest::KIND => {
-            let it: schema::RegisterServerRequest = decode(body)?;
-            service.timelines.witness(conn, &it.marks)?;
-            registration::register(&mut service.cluster, groups.root(), now.mono, conn, it)
+            let request: schema::RegisterServerRequest = decode(body)?;
+            service.timelines.witness(conn, &request.marks)?;
+            registration::register(&mut service.cluster, groups.root(), now.mono, conn, request)
         }
         0x0100..=0x01ff => {
             let Service { cluster, cells, pending, out, metrics, .. } = service;
@@ -269,10 +269,10 @@ fn dispatch_in_cell(
         pb::CheckRequest::KIND => Scan::Check,
         pb::FindNamesRequest::KIND => Scan::for_names(cell, &decode(body)?)?,
         pb::ListTrashRequest::KIND => {
-            let it: schema::ListTrashRequest = decode(body)?;
-            at_most(it.paths.len(), PATHS_MAX, "paths")?;
-            paths = it.paths;
-            Scan::Trash(InodeId::from_raw(it.from))
+            let request: schema::ListTrashRequest = decode(body)?;
+            at_most(request.paths.len(), PATHS_MAX, "paths")?;
+            paths = request.paths;
+            Scan::Trash(InodeId::from_raw(request.from))
         }
         pb::TransferLeaderRequest::KIND => {
             let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;

@@ -85,7 +85,7 @@ impl Service {
                 cell.rounds = Default::default();
                 cell.recalls.end();
                 cell.arbiter.reset();
-                let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|it| it.caller);
+                let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|mem| mem.caller);
                 let waiters = cell.waiters.take_all().into_iter().chain(evictions);
                 for ticket in cell.parked.take_all() {
                     self.pending.fail(&mut self.out, ticket, &error);
@@ -173,7 +173,7 @@ impl Service {
 
     /// Tells the clients of a changed quota, before the administrator gets the reply.
     fn announce_quotas(&mut self, group: &Group, command: &Command) {
-        if matches!(command, Command::Cluster(ClusterCommand::Quota(it)) if matches!(**it, QuotaCommand::Set(..)))
+        if matches!(command, Command::Cluster(ClusterCommand::Quota(quota)) if matches!(**quota, QuotaCommand::Set(..)))
             && group.leads()
             && let Some(notice) = super::metadata::credit::notice(group.state(), [])
         {
@@ -332,8 +332,8 @@ fn follow_in_ledger(ledger: &mut Ledger, command: &Command, response: &Reply, no
         (Command::Class(ClassCommand::Set { inodes, .. }), _) => ledger.sweeps.request_files(inodes),
         (Command::Class(_) | Command::Cluster(ClusterCommand::Inherit(_)), _) => ledger.sweep_rows(),
         // A class may have lost its last holder of some chunks.
-        (Command::Cluster(ClusterCommand::Tree(it)), _)
-            if matches!(**it, TreeCommand::Sweep(_)) && !ledger.mixed.is_empty() =>
+        (Command::Cluster(ClusterCommand::Tree(tree_command)), _)
+            if matches!(**tree_command, TreeCommand::Sweep(_)) && !ledger.mixed.is_empty() =>
         {
             ledger.sweeps.request(Scope::Mixed);
         }

@@ -43,13 +43,13 @@ pub(super) fn begin(
     groups: &Groups,
     now: Duration,
     caller: (ConnId, Header),
-    it: &pb::EvictSessionRequest,
+    request: &pb::EvictSessionRequest,
 ) -> Result<Action, CallError> {
-    let session = SessionId::from_raw(it.session);
+    let session = SessionId::from_raw(request.session);
     let group = groups.of_session(session)?;
     group.must_serve_reads(now)?;
     let Some(row) = group.state().sessions().into_iter().find(|row| row.session == session) else {
-        return rejected(format!("there is no session {}: see mooseng session list", it.session));
+        return rejected(format!("there is no session {}: see mooseng session list", request.session));
     };
     let cell = cells.state(group.cell());
     if cell.evictions.len() >= EVICTIONS_MAX {
@@ -57,7 +57,7 @@ pub(super) fn begin(
     }
     cell.sessions.set_evicted(session, true);
     let name = display_name(&row.name);
-    let event = audit::event("session", name, &format!("session {} of {name} was evicted", it.session));
+    let event = audit::event("session", name, &format!("session {} of {name} was evicted", request.session));
     cell.evictions.push_back(Eviction { session, due: now + FENCE, event, caller });
     Ok(Action::Later(group.cell()))
 }

@@ -129,12 +129,12 @@ impl FollowerReads {
 /// Returns the inode that a query reads, and the length of the name in it.
 fn subject(query: &Query) -> (InodeId, usize) {
     let (raw, name_bytes) = match query {
-        Query::Lookup(it) => (it.parent, it.name.len()),
-        Query::GetAttr(it) => (it.inode, 0),
-        Query::Readdir(it) => (it.inode, 0),
-        Query::Readlink(it) => (it.inode, 0),
-        Query::GetXattr(it) => (it.inode, it.name.len()),
-        Query::ListXattr(it) => (it.inode, 0),
+        Query::Lookup(request) => (request.parent, request.name.len()),
+        Query::GetAttr(request) => (request.inode, 0),
+        Query::Readdir(request) => (request.inode, 0),
+        Query::Readlink(request) => (request.inode, 0),
+        Query::GetXattr(request) => (request.inode, request.name.len()),
+        Query::ListXattr(request) => (request.inode, 0),
     };
     (InodeId::from_raw(raw), name_bytes)
 }
@@ -175,13 +175,15 @@ fn resolve(
 fn answer(state: &MetaState, query: &Query) -> Result<Vec<u8>, FsError> {
     let (object, _) = subject(query);
     Ok(match query {
-        Query::Lookup(it) => {
-            attr_reply(state.attributes_at(object, &FileName::parse(&it.name)?)?, false).encode_to_vec()
+        Query::Lookup(request) => {
+            attr_reply(state.attributes_at(object, &FileName::parse(&request.name)?)?, false).encode_to_vec()
         }
         Query::GetAttr(_) => attr_reply(state.attributes(object)?, false).encode_to_vec(),
-        Query::Readdir(it) => readdir(state, object, it)?.encode_to_vec(),
+        Query::Readdir(request) => readdir(state, object, request)?.encode_to_vec(),
         Query::Readlink(_) => pb::ReadlinkReply { target: state.readlink(object)? }.encode_to_vec(),
-        Query::GetXattr(it) => pb::GetXattrReply { value: state.getxattr(object, &it.name)? }.encode_to_vec(),
+        Query::GetXattr(request) => {
+            pb::GetXattrReply { value: state.getxattr(object, &request.name)? }.encode_to_vec()
+        }
         Query::ListXattr(_) => pb::ListXattrReply { names: state.listxattr(object)? }.encode_to_vec(),
     })
 }
@@ -189,13 +191,13 @@ fn answer(state: &MetaState, query: &Query) -> Result<Vec<u8>, FsError> {
 fn readdir(
     state: &MetaState,
     directory: InodeId,
-    it: &pb::ReaddirRequest,
+    request: &pb::ReaddirRequest,
 ) -> Result<pb::ReaddirReply, FsError> {
-    let entries_max = usize::try_from(it.entries_max).unwrap_or(LISTING_MAX).clamp(1, LISTING_MAX);
-    let listing = state.readdir(directory, it.cookie, entries_max)?;
+    let entries_max = usize::try_from(request.entries_max).unwrap_or(LISTING_MAX).clamp(1, LISTING_MAX);
+    let listing = state.readdir(directory, request.cookie, entries_max)?;
     let entries = listing.entries.into_iter().map(|entry| pb::DirEntry {
         inode: entry.inode.raw(),
-        attr: it.plus.then(|| state.attributes(entry.inode).ok()).flatten().map(Into::into),
+        attr: request.plus.then(|| state.attributes(entry.inode).ok()).flatten().map(Into::into),
         name: entry.name.into_bytes().into(),
         kind: entry.kind.raw().into(),
         cookie: entry.cookie,

@@ -87,26 +87,26 @@ fn check_export(state: &MetaState, export: u32) -> Result<(), CallError> {
     }
 }
 
-fn new_token(it: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinToken, CallError> {
-    let Some(roles) = Roles::from_wire(&it.roles) else {
+fn new_token(request: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinToken, CallError> {
+    let Some(roles) = Roles::from_wire(&request.roles) else {
         return rejected("a token needs one or more of the roles master, chunkserver and client".into());
     };
-    if ![0, s3::GATEWAY_TOKEN].contains(&it.export) && roles.needs_cluster_key() {
+    if ![0, s3::GATEWAY_TOKEN].contains(&request.export) && roles.needs_cluster_key() {
         return rejected("a token for an export allows only the role client".into());
     }
-    if !(1..=TTL_MAX_S).contains(&it.ttl_s) {
+    if !(1..=TTL_MAX_S).contains(&request.ttl_s) {
         return rejected("a token lasts from a second to 30 days".into());
     }
-    if !(1..=JOIN_USES_MAX).contains(&it.uses) {
+    if !(1..=JOIN_USES_MAX).contains(&request.uses) {
         return rejected(format!("a token admits 1 to {JOIN_USES_MAX} machines"));
     }
     Ok(JoinToken {
-        id: it.id,
+        id: request.id,
         roles: roles.bits(),
-        export: it.export,
+        export: request.export,
         created: now,
-        expires: now.plus_ms(it.ttl_s * 1000),
-        uses_max: it.uses,
+        expires: now.plus_ms(request.ttl_s * 1000),
+        uses_max: request.uses,
         revoked: false,
         uses: Vec::new(),
     })
@@ -244,7 +244,7 @@ fn redemption(
 ) -> Result<(JoinToken, Option<TokenCommand>), CallError> {
     group.must_serve_reads(now.mono)?;
     let id = application.token.id;
-    let token = group.state().join_token(id).filter(|it| it.roles == application.token.roles.bits());
+    let token = group.state().join_token(id).filter(|token| token.roles == application.token.roles.bits());
     let token = token.ok_or_else(|| refusal(FsError::NotFound))?;
     let is_master = application.wanted.has(Role::Master) && !application.renews;
     if admit(&token, &application.node_key, now.wall)?.is_some_and(|used| used.master > 0 || !is_master) {

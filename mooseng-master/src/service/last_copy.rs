@@ -71,7 +71,8 @@ mod tests {
     fn only_a_complete_keeper_permits_a_removal() {
         let check = |cells: &[u16]| {
             let keepers = cells.iter().copied().map(CellId::from_raw);
-            require_complete(&reports(), Duration::ZERO, keepers, ("", "")).map_err(|it| it.is_retryable())
+            require_complete(&reports(), Duration::ZERO, keepers, ("", ""))
+                .map_err(|error| error.is_retryable())
         };
         assert_eq!(check(&[2, 1, 3]), Ok(()));
         assert_eq!([check(&[2]), check(&[])], [Err(false); 2]);

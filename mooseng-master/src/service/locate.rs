@@ -38,18 +38,19 @@ impl Locator<'_> {
     pub(super) fn locate(
         &self,
         conn: ConnId,
-        it: &schema::LocateRequest,
+        request: &schema::LocateRequest,
     ) -> Result<pb::LocateReply, CallError> {
         let state = self.state;
-        let target = inode(it.inode);
+        let target = inode(request.inode);
         let attr = state.attributes(target)?;
-        let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
+        let found =
+            state.locate(target, ChunkIndex::from_raw(request.first_index), request.count.min(LOCATE_MAX))?;
         let inspector = self.inspector();
         if found.iter().any(|(_, chunk, row)| may_be_found(inspector, *chunk, row)) {
             // The clients of all releases repeat the request.
             return Err(FsError::LeaseHeld.into());
         }
-        let covers_start = u64::from(it.first_index) * CHUNK_SIZE == 0;
+        let covers_start = u64::from(request.first_index) * CHUNK_SIZE == 0;
         let inline = if covers_start { state.inline(target) } else { None };
         // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a
         // patch.
@@ -98,7 +99,7 @@ impl Locator<'_> {
         let Self { cluster, state, now, session, .. } = *self;
         let (index, chunk, row) = found;
         // A reader whose location is unknown avoids slow servers too.
-        let is_slow = |(server, _)| cluster.registry.get(server).is_some_and(|it| it.is_slow());
+        let is_slow = |(server, _)| cluster.registry.get(server).is_some_and(|server| server.is_slow());
         let nowhere = &Place { region: "", rack: "", host: "" };
         let reader = place.or_else(|| row.layout.replicas(*chunk).any(is_slow).then_some(nowhere));
         let (servers, nearest) = match &row.layout {
@@ -147,7 +148,7 @@ impl Locator<'_> {
         }
         let is_sound = |id: &ServerId| {
             let registry = &self.cluster.registry;
-            registry.get(*id).is_some_and(|it| it.is_up(self.now.mono) && !it.is_slow())
+            registry.get(*id).is_some_and(|server| server.is_up(self.now.mono) && !server.is_slow())
                 && !registry.has_in_doubt(*id, chunk)
         };
         let sound: Vec<ServerId> = servers.iter().map(|(id, _)| *id).filter(is_sound).collect();

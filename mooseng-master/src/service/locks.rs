@@ -285,7 +285,7 @@ pub(super) fn with_delegations(
 ) -> Command {
     let contexts =
         if let Context::Batch(contexts) = context { contexts } else { std::slice::from_ref(context) };
-    let wants = |(_, context): &(u16, &Context)| matches!(context, Context::Creation(it) if it.wants_locks);
+    let wants = |(_, context): &(u16, &Context)| matches!(context, Context::Creation(creation) if creation.wants_locks);
     let positions: Vec<u16> = (0..=u16::MAX).zip(contexts).filter(wants).map(|(at, _)| at).collect();
     if positions.is_empty() || !are_supported(state) {
         return command;

@@ -79,8 +79,9 @@ impl PendingProposals {
     /// Like [`Self::track`], for a proposal of the leader whose objects depend on the state.
     pub(super) fn track_objects(&mut self, ticket: Ticket, inodes: &[InodeId]) {
         let Some((_, changes)) = self.waiting.get_mut(&ticket) else { return };
-        changes
-            .extend(inodes.iter().map(|inode| (*inode, None, ticket)).filter(|it| self.changing.insert(*it)));
+        changes.extend(
+            inodes.iter().map(|inode| (*inode, None, ticket)).filter(|key| self.changing.insert(*key)),
+        );
     }
 
     /// Whether a pending proposal of anyone but this session changes the object. It must then not be delegated: that

@@ -48,30 +48,34 @@ impl Placer<'_> {
         state: &MetaState,
         now: Now,
         conn: ConnId,
-        mut it: pb::GrantWriteRequest,
+        mut request: pb::GrantWriteRequest,
     ) -> Result<ChangeRequest, CallError> {
-        at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
-        at_most(it.full_servers.len(), FAILED_MAX, "full_servers")?;
-        let session = session_of(it.meta);
-        let inode = inode(it.inode);
-        let index = ChunkIndex::from_raw(it.index);
-        if !(it.failed_servers.is_empty() && it.full_servers.is_empty())
+        at_most(request.failed_servers.len(), FAILED_MAX, "failed_servers")?;
+        at_most(request.full_servers.len(), FAILED_MAX, "full_servers")?;
+        let session = session_of(request.meta);
+        let inode = inode(request.inode);
+        let index = ChunkIndex::from_raw(request.index);
+        if !(request.failed_servers.is_empty() && request.full_servers.is_empty())
             && let Some((_, chunk, row)) = state.locate(inode, index, 1).unwrap_or_default().pop()
             && row.lease == Some(session)
         {
-            match self.remedy(Leased { state, chunk, row: &row, request: &it }, now)? {
+            match self.remedy(Leased { state, chunk, row: &row, request: &request }, now)? {
                 Remedy::AsRequested => {}
-                Remedy::DropFull => it.failed_servers.append(&mut it.full_servers),
-                Remedy::Renew => it.renew = true,
+                Remedy::DropFull => request.failed_servers.append(&mut request.full_servers),
+                Remedy::Renew => request.renew = true,
                 Remedy::Join(server, replica) => {
                     let granted = row.granted;
                     let shard = replica.index();
                     let command = ContentCommand::JoinChain { session, inode, chunk, granted, server, shard };
-                    return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
+                    return Ok(ChangeRequest::new(
+                        request.meta,
+                        command,
+                        Context::Grant(session, inode, index),
+                    ));
                 }
             }
         }
-        self.place_grant(state, now.mono, conn, &it)
+        self.place_grant(state, now.mono, conn, &request)
     }
 
     fn place_grant(
@@ -79,26 +83,27 @@ impl Placer<'_> {
         state: &MetaState,
         now: Duration,
         conn: ConnId,
-        it: &pb::GrantWriteRequest,
+        request: &pb::GrantWriteRequest,
     ) -> Result<ChangeRequest, CallError> {
-        let mut failed: Vec<ServerId> = it.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
+        let mut failed: Vec<ServerId> =
+            request.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
         let choice =
-            place(self.cluster, state, now, inode(it.inode), self.cluster.location_of(conn), &failed);
+            place(self.cluster, state, now, inode(request.inode), self.cluster.location_of(conn), &failed);
         let is_as_asked = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
         let candidates = choice.servers();
-        let session = session_of(it.meta);
-        let inode = inode(it.inode);
-        let index = ChunkIndex::from_raw(it.index);
+        let session = session_of(request.meta);
+        let inode = inode(request.inode);
+        let index = ChunkIndex::from_raw(request.index);
         let found = state.locate(inode, index, 1);
         let is_new = found.as_ref().is_ok_and(Vec::is_empty);
         let layout = if is_new {
-            shard_layout(self.cluster, state, now, inode, self.cluster.location_of(conn), it.piece)
+            shard_layout(self.cluster, state, now, inode, self.cluster.location_of(conn), request.piece)
         } else {
             None
         };
         if let Some(layout) = layout {
             let command = ContentCommand::GrantParts { session, inode, index, layout };
-            return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
+            return Ok(ChangeRequest::new(request.meta, command, Context::Grant(session, inode, index)));
         }
         let found_one = found.iter().flatten().next();
         // A write to an erasure-coded chunk goes to a separate chunk.
@@ -126,7 +131,7 @@ impl Placer<'_> {
             return Err(CallError::Unavailable { message });
         }
         if is_new && candidates.is_empty() {
-            if self.makes_room(state, (inode, index), &it.full_servers, now) {
+            if self.makes_room(state, (inode, index), &request.full_servers, now) {
                 return Err(FsError::LeaseHeld.into());
             }
             if self.space().awaits_servers(state, inode, now) {
@@ -137,8 +142,8 @@ impl Placer<'_> {
         if index.start() >= mooseng_types::FILE_SIZE_MAX {
             return Err(FsError::FileTooLarge.into());
         }
-        let nothing_written = it.nothing_written;
-        let mut renew = it.renew;
+        let nothing_written = request.nothing_written;
+        let mut renew = request.renew;
         // Only the chunk's servers have the uncommitted data. The writer waits for them instead of starting a new chunk.
         let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
         let candidates = if has_written { Vec::new() } else { candidates };
@@ -159,7 +164,7 @@ impl Placer<'_> {
             nothing_written,
             renew,
         };
-        Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)))
+        Ok(ChangeRequest::new(request.meta, command, Context::Grant(session, inode, index)))
     }
 
     /// Returns the record of a writer that has found no space for this chunk of a file.

@@ -47,7 +47,7 @@ impl Placer<'_> {
             let outside = || current.iter().filter(|server| registry.region_of(**server) != lost);
             if outside().any(|server| !chain.failed.contains(server)) {
                 let more: Vec<&ServerId> =
-                    current.iter().filter(is_lost).filter(|it| !chain.failed.contains(it)).collect();
+                    current.iter().filter(is_lost).filter(|server| !chain.failed.contains(server)).collect();
                 chain.failed.extend(more);
             } else if let Some(server) = outside().next().filter(|_| writer == lost)
                 && self.fault(chunk, row, writer, *server, now).is_between_regions()
@@ -111,19 +111,19 @@ impl Placer<'_> {
             return Ok(());
         }
         let is_covered = |name| chain.candidates.iter().any(|server| registry.region_of(*server) == name);
-        let mut missing = regions.iter().filter(|it| !is_covered(it.name));
+        let mut missing = regions.iter().filter(|region| !is_covered(region.name));
         let is_full = |name| {
             let mut normal =
                 registry.in_region(name).filter(|known| known.mode == ServerMode::Normal).peekable();
             normal.peek().is_some() && normal.all(|known| known.is_up(now) && known.space_for_copies() == 0)
         };
-        if missing.clone().next().is_some() && missing.clone().all(|it| is_full(it.name)) {
+        if missing.clone().next().is_some() && missing.clone().all(|region| is_full(region.name)) {
             let must_wait =
                 self.awaits_space(state, chain.at, now) || self.claims_trash(state, chain.at, &[], now);
             return Err(if must_wait { FsError::LeaseHeld } else { FsError::NoSpace }.into());
         }
         // A silent region is noticed anyway. One that is up may be in maintenance.
-        if let Some(region) = missing.find(|it| it.is_up && !is_full(it.name)) {
+        if let Some(region) = missing.find(|region| region.is_up && !is_full(region.name)) {
             let committed = ChunkVersion::from_raw(0);
             let blocked = Blocked { chunk: chain.at, committed, region: region.name, fault: Fault::Link };
             self.advise(rule, now, blocked);

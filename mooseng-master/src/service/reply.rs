@@ -50,8 +50,9 @@ impl Replier<'_> {
     pub(super) fn complete(&mut self, context: Context, applied: Applied<'_>) -> Result<Vec<u8>, CallError> {
         let Applied { response, session, changed } = applied;
         let Self { group, now, conn, .. } = *self;
-        let leases =
-            |cell: &mut CellState, inode| session.is_some_and(|it| cell.leases.grant(it, inode, now.mono));
+        let leases = |cell: &mut CellState, inode| {
+            session.is_some_and(|session| cell.leases.grant(session, inode, now.mono))
+        };
         self.apply_side_effects(&context, &response);
         if let Context::Lock(attempt) = context {
             return locks::reply(&mut self.cell.locks(self.out), group, now.mono, attempt, &response);
@@ -62,7 +63,8 @@ impl Replier<'_> {
                 attr_reply(attr, leases(self.cell, attr.inode)).encode_to_vec()
             }
             (Context::Tail(chunk), Reply::Attr(attr)) => {
-                let is_tail_open = group.state().tails().get(&attr.inode).is_some_and(|it| it.chunk == chunk);
+                let is_tail_open =
+                    group.state().tails().get(&attr.inode).is_some_and(|tail| tail.chunk == chunk);
                 pb::AttrReply { is_tail_open, ..attr_reply(attr, leases(self.cell, attr.inode)) }
                     .encode_to_vec()
             }
@@ -99,7 +101,7 @@ impl Replier<'_> {
             }
             (Context::OpenedSession(client, read_epoch, regions), Reply::Session(session)) => {
                 let reply = self.opened_session(session, client, read_epoch);
-                pb::OpenSessionReply { regions: regions.map(|it| *it), ..reply }.encode_to_vec()
+                pb::OpenSessionReply { regions: regions.map(|region| *region), ..reply }.encode_to_vec()
             }
             (Context::PutClass, Reply::Class(id)) => {
                 classes::put_reply(self.cluster, group, now.mono, id)?.encode_to_vec()

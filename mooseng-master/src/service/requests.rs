@@ -199,7 +199,7 @@ impl Service {
         // A history that the chunkservers have yet to prove lost may have spent the token.
         let is_early = self.timelines.awaits_timeline(group, now.mono);
         let decided = join::decide(&mut self.cluster, group, now, body)
-            .and_then(|it| if is_early { Err(super::restore::just_started()) } else { Ok(it) });
+            .and_then(|decision| if is_early { Err(super::restore::just_started()) } else { Ok(decision) });
         if let Some(error) = decided.as_ref().err().filter(|error| !error.is_retryable()) {
             self.metrics.rejections().unauthenticated(&"a joining machine", error);
         }

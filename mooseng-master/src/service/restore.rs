@@ -82,9 +82,10 @@ impl Timelines {
     /// before it can use the server.
     pub(super) fn witness(&mut self, conn: ConnId, marks: &[pb::TimelineMark]) -> Result<(), CallError> {
         at_most(marks.len(), MARKS_MAX, "marks")?;
-        for it in marks {
-            let seen = (Mark::decode(&it.position).unwrap_or_default(), ChunkId::from_raw(it.highest_chunk));
-            self.witnesses.entry(read_cell(it.cell)?).or_default().insert(conn, seen);
+        for mark in marks {
+            let seen =
+                (Mark::decode(&mark.position).unwrap_or_default(), ChunkId::from_raw(mark.highest_chunk));
+            self.witnesses.entry(read_cell(mark.cell)?).or_default().insert(conn, seen);
         }
         Ok(())
     }
@@ -122,7 +123,7 @@ impl Timelines {
         action: Action,
     ) -> Result<Action, CallError> {
         let Action::Propose { cell, request, command, .. } = &action else { return Ok(action) };
-        let Some(group) = groups.get(*cell).filter(|it| self.awaits_timeline(it, now)) else {
+        let Some(group) = groups.get(*cell).filter(|group| self.awaits_timeline(group, now)) else {
             return Ok(action);
         };
         let issues_ids = match &**command {

@@ -51,10 +51,10 @@ pub(super) fn to_wire(cell: CellId, report: &RoleReport) -> Option<pb::CellRole>
 
 /// Returns `None` if the role is invalid.
 pub(super) fn from_wire(role: Option<pb::CellRole>) -> Option<RoleReport> {
-    let Some(it) = role else { return Some(RoleReport::default()) };
+    let Some(reported) = role else { return Some(RoleReport::default()) };
     let state = RoleState {
-        role: Role { generation: it.generation, primary: read_cell(it.primary).ok()? },
-        stage: match pb::RoleStage::try_from(it.stage).ok()? {
+        role: Role { generation: reported.generation, primary: read_cell(reported.primary).ok()? },
+        stage: match pb::RoleStage::try_from(reported.stage).ok()? {
             pb::RoleStage::Steady => RoleStage::Steady,
             pb::RoleStage::Flushing => RoleStage::Flushing,
             pb::RoleStage::Frozen => RoleStage::Frozen,
@@ -62,16 +62,16 @@ pub(super) fn from_wire(role: Option<pb::CellRole>) -> Option<RoleReport> {
             pb::RoleStage::Yielding => RoleStage::Yielding,
             pb::RoleStage::Preserving => RoleStage::Preserving,
         },
-        successor: Some(read_cell(it.successor).ok()?).filter(|cell| *cell != CellId::ROOT),
-        attempt: it.attempt,
-        is_complete: it.has_data,
-        is_planned: it.planned,
+        successor: Some(read_cell(reported.successor).ok()?).filter(|cell| *cell != CellId::ROOT),
+        attempt: reported.attempt,
+        is_complete: reported.has_data,
+        is_planned: reported.planned,
     };
-    let bases = it.bases.iter().map(|base| Some((read_cell(base.cell).ok()?, base.snapshot)));
+    let bases = reported.bases.iter().map(|base| Some((read_cell(base.cell).ok()?, base.snapshot)));
     Some(RoleReport {
         state,
         is_member: state.role == Role::NONE,
-        has_own_files: it.has_own_files,
+        has_own_files: reported.has_own_files,
         bases: bases.collect::<Option<_>>()?,
     })
 }

@@ -28,20 +28,20 @@ pub(super) fn promote(
     groups: &Groups,
     group: &Group,
     now: Now,
-    it: &pb::PromoteRequest,
+    request: &pb::PromoteRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     let map = groups.root().state().cell_map();
     let own = group.state().role();
     let junction = map.junction_of(group.cell());
     let target = junction
-        .and_then(|junction| map.cells_of(junction.id).find(|cell| u32::from(cell.id.raw()) == it.cell));
+        .and_then(|junction| map.cells_of(junction.id).find(|cell| u32::from(cell.id.raw()) == request.cell));
     let (Some(heard), Some(target)) =
-        (junction.and_then(|it| groups.reports().greatest_role(map, it)), target)
+        (junction.and_then(|junction| groups.reports().greatest_role(map, junction)), target)
     else {
         return rejected(format!(
             "cell {} is not a mirror of {}: see `mooseng mirror status`",
-            it.cell,
+            request.cell,
             group.cell()
         ));
     };
@@ -59,7 +59,7 @@ pub(super) fn promote(
         });
     }
     let mut reply = pb::PromoteReply { generation: role.generation.saturating_add(1), ..Default::default() };
-    let command = if it.force {
+    let command = if request.force {
         check_forced(group, target.id)?;
         loss::describe(groups, group.state(), now, &mut reply);
         RoleCommand::Force { generation: reply.generation }
@@ -69,7 +69,7 @@ pub(super) fn promote(
         check_planned(groups, group, now.mono, target.id)?;
         RoleCommand::Begin { successor: target.id }
     };
-    if it.dry_run {
+    if request.dry_run {
         return respond(&reply);
     }
     let command = Box::new(command.into());
@@ -88,7 +88,7 @@ fn check_planned(groups: &Groups, group: &Group, now: Duration, target: CellId) 
             "another promotion is under way: see `mooseng mirror status`".into()
         }
         None => "the mirror does not answer: see `mooseng health`".into(),
-        Some(it) if !it.is_complete || it.role != own.role => {
+        Some(state) if !state.is_complete || state.role != own.role => {
             "the mirror has no complete round from this primary yet: see `mooseng mirror status`".into()
         }
         Some(_) => {
@@ -131,9 +131,9 @@ pub(super) fn prompt_successor(messages: &mut CellMessages, group: &Group) {
     if own.stage != RoleStage::Frozen || !group.leads() {
         return;
     }
-    let peers = group.state().members().into_iter().flat_map(|it| it.peers.iter().copied());
+    let peers = group.state().members().into_iter().flat_map(|members| members.peers.iter().copied());
     for successor in own.successor.into_iter().chain(peers) {
-        let base = group.state().snapshots().subscriber(successor).and_then(|it| it.base);
+        let base = group.state().snapshots().subscriber(successor).and_then(|subscriber| subscriber.base);
         has_shipped(messages, group, successor, base.map_or(0, SnapshotId::raw) + 1);
     }
 }
@@ -150,15 +150,16 @@ pub(super) fn must_know_role(
         return Ok(());
     }
     let map = groups.root().state().cell_map();
-    let own = groups.get(cell).map(|it| it.state().role().role);
-    let Some(own) = own.filter(|it| *it != Role::NONE && it.primary == cell) else {
+    let own = groups.get(cell).map(|group| group.state().role().role);
+    let Some(own) = own.filter(|role| *role != Role::NONE && role.primary == cell) else {
         return Ok(());
     };
     let Some(junction) = map.junction_of(cell) else {
         return Ok(());
     };
-    let has_heard_all =
-        map.cells_of(junction.id).all(|it| it.id == cell || groups.reports().latest(it.id).is_some());
+    let has_heard_all = map
+        .cells_of(junction.id)
+        .all(|other| other.id == cell || groups.reports().latest(other.id).is_some());
     if has_heard_all && groups.reports().greatest_role(map, junction) <= Some(own) {
         return Ok(());
     }

@@ -189,7 +189,7 @@ impl RoundHandler<'_> {
         let Some(body) = message.body else { return };
         let is_replaced = groups.reports().latest(from).is_some_and(|report| report.epoch > message.epoch);
         let map = groups.root().state().cell_map();
-        let is_sibling = map.siblings(cell).any(|it| it.id == from);
+        let is_sibling = map.siblings(cell).any(|sibling| sibling.id == from);
         let siblings = map.siblings(cell).count();
         let Some(group) = groups.get_mut(cell).filter(|_| !is_replaced) else { return };
         if self.cell.rounds.term != group.node().term() {

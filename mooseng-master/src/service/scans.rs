@@ -68,8 +68,8 @@ impl From<ScanResult> for ScanOutput {
 }
 
 impl Scan {
-    pub(super) fn for_names(cell: CellId, it: &pb::FindNamesRequest) -> Result<Self, CallError> {
-        let inodes: Vec<InodeId> = it.inodes.iter().copied().map(InodeId::from_raw).collect();
+    pub(super) fn for_names(cell: CellId, request: &pb::FindNamesRequest) -> Result<Self, CallError> {
+        let inodes: Vec<InodeId> = request.inodes.iter().copied().map(InodeId::from_raw).collect();
         let rejected = |message: String| Err(CallError::Rejected { message });
         if inodes.len() > NAMED_MAX {
             return rejected(format!("a request can look up the names of at most {NAMED_MAX} objects"));
@@ -178,14 +178,14 @@ impl Scans {
 
     /// Returns the cells of the waiting requests, the oldest first.
     pub(super) fn waiting_cells(&self) -> Vec<CellId> {
-        self.waiting.iter().map(|it| it.cell).collect()
+        self.waiting.iter().map(|waiting| waiting.cell).collect()
     }
 
     /// Starts a group's oldest requested scan, unless one is running or the store lacks entries that must be scanned.
     pub(super) fn begin(&mut self, group: &mut Group, now: Duration, out: &mut Outbox) {
         let cell = group.cell();
-        let own = || self.waiting.iter().filter(|it| it.cell == cell);
-        let Some(index) = own().map(|it| it.index).max() else { return };
+        let own = || self.waiting.iter().filter(|waiting| waiting.cell == cell);
+        let Some(index) = own().map(|waiting| waiting.index).max() else { return };
         if !self.running.is_empty() {
             return;
         }
@@ -194,8 +194,8 @@ impl Scans {
         }
         let Some(scan) = own().next().map(|first| first.scan.clone()) else { return };
         // Identical requests share one scan.
-        let served = self.waiting.extract_if(.., |it| it.cell == cell && it.scan == scan);
-        self.running = served.map(|it| it.requester).collect();
+        let served = self.waiting.extract_if(.., |waiting| waiting.cell == cell && waiting.scan == scan);
+        self.running = served.map(|waiting| waiting.requester).collect();
         let totals = group.state().totals();
         self.expected = match scan {
             // The check reads each inode twice, and its entry.
@@ -231,8 +231,8 @@ impl Scans {
 
     /// Refuses a cell's waiting requests when this master loses leadership, so that they go to the next leader.
     pub(super) fn refuse_waiting(&mut self, cell: CellId, error: &CallError, out: &mut Outbox) {
-        for it in self.waiting.extract_if(.., |it| it.cell == cell) {
-            out.reply(it.requester.conn, it.requester.header, Err(error));
+        for waiting in self.waiting.extract_if(.., |waiting| waiting.cell == cell) {
+            out.reply(waiting.requester.conn, waiting.requester.header, Err(error));
         }
     }
 }
@@ -244,53 +244,56 @@ fn checked(found: &CheckReport) -> pb::CheckReply {
 
 fn named(names: &[Names]) -> pb::FindNamesReply {
     let mut bytes = 0;
-    let fitting = names.iter().take_while(|it| {
+    let fitting = names.iter().take_while(|names| {
         let fits = bytes < PATHS_BYTES;
-        bytes += it.paths.iter().map(Vec::len).sum::<usize>();
+        bytes += names.paths.iter().map(Vec::len).sum::<usize>();
         fits
     });
-    let object = |it: &Names| pb::ObjectNames {
-        inode: it.inode.raw(),
-        exists: it.exists,
-        links: it.links,
-        paths: it.paths.iter().map(|path| path.clone().into()).collect(),
+    let object = |names: &Names| pb::ObjectNames {
+        inode: names.inode.raw(),
+        exists: names.exists,
+        links: names.links,
+        paths: names.paths.iter().map(|path| path.clone().into()).collect(),
     };
     pb::FindNamesReply { objects: fitting.map(object).collect() }
 }
 
 /// Whether an object is at or below one of the paths, or is a directory that its restore would need.
-fn is_wanted(it: &TrashEntry, paths: &[Bytes]) -> bool {
+fn is_wanted(entry: &TrashEntry, paths: &[Bytes]) -> bool {
     let is_at_or_below = |path: &[u8], above: &[u8]| {
         path.strip_prefix(above.strip_suffix(b"/").unwrap_or(above))
             .is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
     };
-    let is_dir = it.attr.kind == FileKind::Directory;
+    let is_dir = entry.attr.kind == FileKind::Directory;
     paths.is_empty()
-        || paths.iter().any(|path| is_at_or_below(&it.path, path) || is_dir && is_at_or_below(path, &it.path))
+        || paths
+            .iter()
+            .any(|path| is_at_or_below(&entry.path, path) || is_dir && is_at_or_below(path, &entry.path))
 }
 
 fn listed(trashed: &[TrashEntry], deleters: &[Author], paths: &[Bytes]) -> schema::ListTrashReply {
     let mut bytes = 0;
-    let fitting = trashed.iter().take(TRASHED_MAX).take_while(|it| {
+    let fitting = trashed.iter().take(TRASHED_MAX).take_while(|trashed| {
         let fits = bytes < PATHS_BYTES;
-        bytes += it.path.len();
+        bytes += trashed.path.len();
         fits
     });
     let (page, rest) = trashed.split_at(fitting.count());
-    let object = |(at, it): (usize, &TrashEntry)| schema::TrashedObject {
-        inode: it.attr.inode.raw(),
-        kind: it.attr.kind.raw().into(),
-        length: if it.attr.kind == FileKind::File { it.attr.size } else { 0 },
-        uid: it.attr.uid,
-        path: it.path.clone().into(),
-        parent: it.parent.raw(),
-        is_parent_deleted: it.is_parent_deleted,
-        deleted_ns: it.deleted.raw(),
-        end_ns: it.end.raw(),
+    let object = |(at, trashed): (usize, &TrashEntry)| schema::TrashedObject {
+        inode: trashed.attr.inode.raw(),
+        kind: trashed.attr.kind.raw().into(),
+        length: if trashed.attr.kind == FileKind::File { trashed.attr.size } else { 0 },
+        uid: trashed.attr.uid,
+        path: trashed.path.clone().into(),
+        parent: trashed.parent.raw(),
+        is_parent_deleted: trashed.is_parent_deleted,
+        deleted_ns: trashed.deleted.raw(),
+        end_ns: trashed.end.raw(),
         deleter: deleters.get(at).map(super::admin::history::author),
     };
-    let objects = page.iter().enumerate().filter(|(_, it)| is_wanted(it, paths)).map(object).collect();
-    let next = rest.first().map_or(0, |it| it.attr.inode.raw());
+    let objects =
+        page.iter().enumerate().filter(|(_, trashed)| is_wanted(trashed, paths)).map(object).collect();
+    let next = rest.first().map_or(0, |trashed| trashed.attr.inode.raw());
     schema::ListTrashReply { objects, next }
 }
 

@@ -94,7 +94,7 @@ impl SnapshotHandler<'_> {
     /// must be repeated until then, and is ignored while the subscriber has an open snapshot.
     pub(crate) fn request_cut(&mut self, group: &mut Group, subscribers: &[CellId], now: Now) {
         if self.leads && group.state().format_version() >= FormatVersion::CELLS {
-            subscribers.iter().for_each(|it| self.work.cutter.request(*it, now.mono));
+            subscribers.iter().for_each(|subscriber| self.work.cutter.request(*subscriber, now.mono));
             self.poll_cut(group, now.mono);
         }
     }
@@ -167,21 +167,23 @@ impl SnapshotHandler<'_> {
         let was_holding = cutter.is_holding();
         // Writers must not be held for a cut that would be refused.
         let may_cut = !state.is_moving_paths();
-        cutter
-            .retain(now, |it| may_cut && state.snapshots().subscriber(it).is_none_or(|it| it.open.is_none()));
+        cutter.retain(now, |cell| {
+            may_cut && state.snapshots().subscriber(cell).is_none_or(|subscriber| subscriber.open.is_none())
+        });
         let mut stalled = BTreeSet::new();
         if cutter.is_active() {
             let blockers = state.cut_blockers(RECALLS_MAX);
             if state.format_version() >= FormatVersion::RESILIENCE {
-                let held =
-                    blockers.iter().filter_map(|it| Some((it.chunk, state.chunk(it.chunk)?.committed)));
+                let held = blockers
+                    .iter()
+                    .filter_map(|blocker| Some((blocker.chunk, state.chunk(blocker.chunk)?.committed)));
                 stalled = self.work.stalls.turn(now, session_timeout, held);
             }
             let (passed, awaited): (Vec<_>, Vec<_>) =
-                blockers.into_iter().partition(|it| stalled.contains(&it.chunk));
+                blockers.into_iter().partition(|blocker| stalled.contains(&blocker.chunk));
             let recalled = cutter.turn(now, group.rtt_max(), &awaited);
             for LeaseConflict { inode, index, holder } in
-                recalled.into_iter().chain(passed.iter().map(|it| it.lease))
+                recalled.into_iter().chain(passed.iter().map(|blocker| blocker.lease))
             {
                 if !self.recaller.sessions.is_lapsed(holder) {
                     self.recaller.recalls.ask(Recalled::Chunk { inode, index }, holder, now);
@@ -190,7 +192,8 @@ impl SnapshotHandler<'_> {
         }
         let releases = (was_holding && !cutter.is_holding()) || cutter.has_exemptions();
         if let Some(subscribers) = cutter.take_proposal(now) {
-            let with_base = |cell| (cell, state.snapshots().subscriber(cell).and_then(|it| it.base));
+            let with_base =
+                |cell| (cell, state.snapshots().subscriber(cell).and_then(|subscriber| subscriber.base));
             let subscribers = subscribers.into_iter().map(with_base).collect();
             let key_limit = KEY_LIMIT_DEFAULT;
             let stalled = Vec::from_iter(stalled);
@@ -236,7 +239,7 @@ impl SnapshotHandler<'_> {
             let bytes = group.state().preserved_bytes(snapshot);
             let limit = budget(total, free);
             if bytes > limit {
-                let [bytes, limit] = [bytes, limit].map(|it| it.div_ceil(1 << 20));
+                let [bytes, limit] = [bytes, limit].map(|count| count.div_ceil(1 << 20));
                 let reason = format!(
                     "{bytes} MiB of its data was overwritten or deleted before it was fetched, and the free space allows \
                      keeping {limit} MiB; add space, or raise the mirror's bandwidth limit"
@@ -250,7 +253,7 @@ impl SnapshotHandler<'_> {
     fn abandon_snapshot(&mut self, group: &mut Group, snapshot: SnapshotId, reason: &str) {
         let abandonments = &mut self.work.abandonments;
         let subscribers = group.state().snapshots().subscribers.iter();
-        for (subscriber, _) in subscribers.filter(|(_, it)| it.open == Some(snapshot)) {
+        for (subscriber, _) in subscribers.filter(|(_, subscriber)| subscriber.open == Some(snapshot)) {
             let last = abandonments.get(subscriber);
             if last.is_none_or(|last| last.snapshot != snapshot) {
                 let count = last.map_or(1, |last| last.count.saturating_add(1));

@@ -131,7 +131,8 @@ impl Space<'_> {
             };
             let listed = dead.iter().flat_map(|(_, replicas)| replicas).filter(|(holder, _)| *holder == id);
             let sent = server.deleting.iter().take(EXAMINED_MAX);
-            server.is_up(now) && (server.is_freeing || listed.map(|(_, it)| it).chain(sent).any(is_due))
+            server.is_up(now)
+                && (server.is_freeing || listed.map(|(_, server)| server).chain(sent).any(is_due))
         };
         let servers = self.cluster.registry.of_cell(state);
         servers.filter(|(id, server)| is_freeing(*id, server)).map(|(id, _)| id).collect()

@@ -49,13 +49,13 @@ impl StorageReports {
     }
 
     pub(super) fn of(&self, master: MasterId) -> Option<&pb::StorageReport> {
-        self.received.get(&master).map(|it| &it.report)
+        self.received.get(&master).map(|received| &received.report)
     }
 
     /// Describes the damaged stores of a group's members.
     pub(super) fn damage_in(&self, group: &Group) -> Vec<String> {
         let cell = group.cell().raw().into();
-        let is_damaged = |id| self.of(id).is_some_and(|it| it.damaged_cells.contains(&cell));
+        let is_damaged = |id| self.of(id).is_some_and(|report| report.damaged_cells.contains(&cell));
         let damaged = group.members().members.iter().filter(|member| is_damaged(member.id));
         damaged.map(|member| describe_damage(&member.name, cell)).collect()
     }
@@ -97,12 +97,12 @@ impl StorageReports {
         audit: &mut AuditState,
         root: &Group,
         from: &Principal,
-        it: &pb::ScrubRequest,
+        request: &pb::ScrubRequest,
     ) -> Result<Action, CallError> {
-        if it.action() != pb::ScrubAction::Start {
+        if request.action() != pb::ScrubAction::Start {
             return rejected("a master's scrub can only be started".into());
         }
-        self.scrub = Some(it.clone());
+        self.scrub = Some(request.clone());
         let subject = root.config().name.clone();
         let actor = mooseng_protocol::audit::actor(from);
         let message = format!("a scrub of {subject} was started");
@@ -128,7 +128,7 @@ impl StorageReports {
             self.record(id, own.clone(), now);
             messages.send(Recipient::All, mooseng_protocol::schema::cell_message::Body::Storage(own));
         }
-        self.received.retain(|_, it| now < it.at + REPORT_STALE_AFTER);
+        self.received.retain(|_, received| now < received.at + REPORT_STALE_AFTER);
         if groups.root().must_serve_reads(now).is_ok() {
             self.record_events(groups.root_mut());
         }

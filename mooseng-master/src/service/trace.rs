@@ -94,7 +94,7 @@ impl Unanswered {
     pub(super) fn span(&self, conn: ConnId, header: Header) -> Span {
         let watched =
             tracing::span_enabled!(Level::DEBUG).then(|| self.requests.get(&(conn, header.request)));
-        watched.flatten().map_or_else(Span::none, |it| it.span.clone())
+        watched.flatten().map_or_else(Span::none, |watched| watched.span.clone())
     }
 
     pub(super) fn answered(&mut self, conn: ConnId, header: Header, error: Option<&CallError>) {
@@ -110,7 +110,7 @@ impl Unanswered {
     }
 
     pub(super) fn cell_stopped(&mut self, cell: CellId) {
-        self.requests.retain(|_, it| it.cell != cell);
+        self.requests.retain(|_, request| request.cell != cell);
         self.next_check.remove(&cell);
     }
 
@@ -122,8 +122,11 @@ impl Unanswered {
         }
         *next_check = now + CHECK_EVERY;
         let limit = SLOW_AFTER + ROUND_TRIPS * group.rtt_max();
-        let slow = self.requests.iter().filter(|(_, it)| it.cell == group.cell() && now >= it.since + limit);
-        let (&(conn, _), slowest) = slow.clone().min_by_key(|(_, it)| it.since)?;
+        let slow = self
+            .requests
+            .iter()
+            .filter(|(_, request)| request.cell == group.cell() && now >= request.since + limit);
+        let (&(conn, _), slowest) = slow.clone().min_by_key(|(_, request)| request.since)?;
         *next_check = now + WARN_EVERY;
         Some(SlowRequest {
             conn,
@@ -154,9 +157,12 @@ impl SlowRequest {
                 name_sessions(group, cell.leases.blockers(waits, now))
             );
         }
-        let parked =
-            cell.parked.requests.iter().find(|it| pending.is_request(it.proposal.ticket, conn, request));
-        match parked.map(|it| it.lease) {
+        let parked = cell
+            .parked
+            .requests
+            .iter()
+            .find(|waiting| pending.is_request(waiting.proposal.ticket, conn, request));
+        match parked.map(|parked| parked.lease) {
             Some(lease) if lease.holder == NO_SESSION => {
                 format!("a snapshot or the repair of a chunk of inode {}", lease.inode.raw())
             }
@@ -197,8 +203,9 @@ fn name_sessions(group: &Group, sessions: impl IntoIterator<Item = SessionId>) -
 /// Says what keeps a group from completing its proposals.
 fn describe_log(group: &Group) -> String {
     let node = group.node();
-    let lags = |it: &&Member| it.voter && node.matched(it.id) < node.last_index();
-    let lagging: Vec<_> = group.members().members.iter().filter(lags).map(|it| it.name.as_str()).collect();
+    let lags = |member: &&Member| member.voter && node.matched(member.id) < node.last_index();
+    let lagging: Vec<_> =
+        group.members().members.iter().filter(lags).map(|member| member.name.as_str()).collect();
     match () {
         () if !group.leads() || node.is_handing_over() => "a change of the leader".into(),
         () if group.has_unapplied() => "this master to apply earlier entries".into(),

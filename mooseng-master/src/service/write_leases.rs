@@ -96,7 +96,7 @@ impl Parking<'_> {
         if parked.requests.is_empty() {
             return;
         }
-        let over: Vec<Waiting> = parked.requests.extract_if(.., |it| it.until <= now).collect();
+        let over: Vec<Waiting> = parked.requests.extract_if(.., |request| request.until <= now).collect();
         let recheck = now.saturating_sub(parked.checked_at) >= RECHECK_EVERY;
         if recheck {
             parked.checked_at = now;
@@ -110,7 +110,7 @@ impl Parking<'_> {
         // A proposal that was refused, or could not be made, has not woken the other waiters.
         self.leases_moved(group, LeaseChanges::Any, now);
         let requests = &self.parked.requests;
-        let mut leases: Vec<_> = requests.iter().map(|it| it.lease).collect();
+        let mut leases: Vec<_> = requests.iter().map(|request| request.lease).collect();
         leases.sort_unstable_by_key(|lease| (lease.inode, lease.index));
         leases.dedup();
         for lease in leases {

@@ -31,8 +31,9 @@ impl FjallStore {
 
     /// Deletes what a failed compaction has left, and suspends compaction.
     pub(crate) fn clean_up_failure(&self) {
-        let has_failed =
-            |it: Arc<Engine>| it.check_poison().is_err() || it.has_partial_tables.load(Ordering::Relaxed);
+        let has_failed = |engine: Arc<Engine>| {
+            engine.check_poison().is_err() || engine.has_partial_tables.load(Ordering::Relaxed)
+        };
         if has_failed(self.engine()) {
             self.reopen(Compaction::Suspended);
         }
@@ -68,8 +69,8 @@ impl FjallStore {
             let idle = self
                 .lock()
                 .as_ref()
-                .filter(|it| Arc::strong_count(it) == 1)
-                .map(|it| (Arc::clone(it), it.database.visible_seqno()));
+                .filter(|engine| Arc::strong_count(engine) == 1)
+                .map(|engine| (Arc::clone(engine), engine.database.visible_seqno()));
             if let Some((engine, watermark)) = idle {
                 engine.rows.tree.get_version_history_lock().maintenance(engine.rows.path(), watermark)?;
                 return Ok(Some(watermark));

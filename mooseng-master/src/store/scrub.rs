@@ -48,7 +48,9 @@ impl FjallStore {
         let engine = self.engine();
         // The version keeps its files, even if a compaction replaces them.
         let version = engine.rows.tree.current_version();
-        let Some(table) = version.iter_tables().filter(|it| it.id() < below).max_by_key(|it| it.id()) else {
+        let Some(table) =
+            version.iter_tables().filter(|table| table.id() < below).max_by_key(|table| table.id())
+        else {
             verify_manifests(&self.dir)?;
             return Ok((ScrubCursor::Rows(Vec::new()), 0));
         };

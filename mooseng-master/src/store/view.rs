@@ -40,7 +40,7 @@ pub(super) struct Views(Mutex<Vec<Weak<Tables>>>);
 
 impl Views {
     fn open(&self) -> Vec<Arc<Tables>> {
-        self.0.lock().iter().filter_map(Weak::upgrade).filter(|it| it.reader.read().is_some()).collect()
+        self.0.lock().iter().filter_map(Weak::upgrade).filter(|view| view.reader.read().is_some()).collect()
     }
 
     /// Revokes all views. An engine that is opened again deletes their tables, and may reuse the names.
@@ -50,7 +50,8 @@ impl Views {
 
     /// Revokes the views that hold more than `bytes` in tables that the engine has replaced. Returns how many.
     pub(super) fn revoke_retaining(&self, engine: &Engine, bytes: u64) -> usize {
-        let current = BTreeSet::from_iter(engine.rows.tree.current_version().iter_tables().map(|it| it.id()));
+        let current =
+            BTreeSet::from_iter(engine.rows.tree.current_version().iter_tables().map(|table| table.id()));
         let mut views = self.open();
         views.retain(|tables| {
             let replaced = tables.bytes_by_id.iter().filter(|(id, _)| !current.contains(id));
@@ -85,8 +86,11 @@ impl FjallView {
         let engine = store.engine();
         let tree = &engine.rows.tree;
         let version = tree.get_version_history_lock().latest_version();
-        let bytes_by_id =
-            tree.current_version().iter_tables().map(|it| (it.id(), it.metadata.file_size)).collect();
+        let bytes_by_id = tree
+            .current_version()
+            .iter_tables()
+            .map(|table| (table.id(), table.metadata.file_size))
+            .collect();
         let reader: Reader = Box::new(move |range, limit| {
             Tree::create_internal_range::<Vec<u8>, _>(version.clone(), range, SeqNo::MAX, None)
                 .take(limit)

@@ -145,7 +145,8 @@ impl Worker for Balance {
         // Transfers in progress complete even if balancing is disabled.
         if round.now >= self.next_ending {
             self.next_ending = self.next;
-            self.unreported.retain(|(chunk, it)| round.now < it.until && has_chunk(round, *chunk, it.from));
+            self.unreported
+                .retain(|(chunk, moved)| round.now < moved.until && has_chunk(round, *chunk, moved.from));
             self.unreported.extend(end_transfers(round));
         }
         if !tuning.balance || !round.ledger.is_complete() {
@@ -197,10 +198,13 @@ fn end_transfers(round: &mut Round<'_>) -> Vec<(ChunkId, Transfer)> {
     let mut completed = Vec::new();
     for chunk in over {
         let is_listed = |server| {
-            state.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|it| it.0 == server))
+            state
+                .chunk(chunk)
+                .is_some_and(|row| row.layout.replicas(chunk).any(|replica| replica.0 == server))
         };
         let ended = round.ledger.transfers.remove(&chunk);
-        let ended = ended.filter(|it| !is_small(it.bytes) && is_listed(it.to) && !is_listed(it.from));
+        let ended =
+            ended.filter(|moved| !is_small(moved.bytes) && is_listed(moved.to) && !is_listed(moved.from));
         completed.extend(ended.map(|transfer| (chunk, transfer)));
         round.ledger.mark(chunk, round.now);
     }
@@ -239,7 +243,7 @@ fn target(
             let is_at_rest = view.is_quiet()
                 && view.unreported.is_empty()
                 && step.is_none()
-                && tally.conditions().all(|it| it == Condition::Misplaced);
+                && tally.conditions().all(|condition| condition == Condition::Misplaced);
             if !is_at_rest || !listed.contains(&from) {
                 return None;
             }
@@ -255,7 +259,7 @@ fn target(
         }
         ChunkState::Encoded { row, view, code } => {
             let (tally, step) = assess_shards(&view, code);
-            if step.is_some() || tally.conditions().any(|it| it != Condition::Misplaced) {
+            if step.is_some() || tally.conditions().any(|condition| condition != Condition::Misplaced) {
                 return None;
             }
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();

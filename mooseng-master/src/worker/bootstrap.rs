@@ -78,7 +78,7 @@ fn cell_bootstrap(root: &MetaState, cell: &Cell) -> Option<InheritCommand> {
         directory,
         mirror_of: junction.role().filter(|role| role.primary != cell.id),
         member: map.is_member(cell.id).then(|| NewMember {
-            peers: map.siblings(cell.id).map(|it| it.id).collect(),
+            peers: map.siblings(cell.id).map(|sibling| sibling.id).collect(),
             // A directory is linked only after all its founders have bootstrapped.
             is_founder: !map.is_linked(junction.id),
         }),

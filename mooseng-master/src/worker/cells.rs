@@ -38,10 +38,9 @@ impl Worker for ManageCells {
         });
         let steps: Vec<_> =
             cells.filter_map(|cell| next_step(cell, round.reports.fresh(cell.id, round.now)?)).collect();
-        let promotions = map
-            .junctions
-            .values()
-            .filter_map(|it| round.reports.greatest_role(map, it).filter(|role| Some(*role) > it.role()));
+        let promotions = map.junctions.values().filter_map(|junction| {
+            round.reports.greatest_role(map, junction).filter(|role| Some(*role) > junction.role())
+        });
         for step in promotions.map(|role| CellCommand::SetPrimary { role }).chain(steps) {
             tracing::info!(?step, "updating the cell map");
             round.propose(step);
@@ -53,17 +52,17 @@ impl ManageCells {
     fn answer_removal(&mut self, round: &mut Round<'_>) {
         let cell = round.group.cell();
         let known = round.root.as_ref().and_then(|root| root.group.state().cell_map().cell(cell));
-        let Some(CellPhase::Removing { attempt }) = known.map(|it| it.phase) else {
+        let Some(CellPhase::Removing { attempt }) = known.map(|known| known.phase) else {
             return;
         };
         // The member worker answers for a member that has peers.
-        let has_peers = |it: &mooseng_meta::members::Members| {
-            !it.peers.is_empty() || round.state().role().stage != RoleStage::Steady
+        let has_peers = |listed: &mooseng_meta::members::Members| {
+            !listed.peers.is_empty() || round.state().role().stage != RoleStage::Steady
         };
         let is_alone =
             round.root.is_some_and(|root| root.group.state().cell_map().siblings(cell).next().is_none());
         if attempt <= round.state().cell_state().answered_attempt
-            || round.state().members().is_some_and(|it| has_peers(it) || !is_alone)
+            || round.state().members().is_some_and(|members| has_peers(members) || !is_alone)
         {
             return;
         }
@@ -88,7 +87,7 @@ fn next_step(known: &Cell, report: &CellReport) -> Option<CellCommand> {
         }
         CellPhase::Active | CellPhase::Removing { .. } => {
             let voters: BTreeSet<u64> =
-                report.masters.iter().filter(|it| it.voter).map(|it| it.number).collect();
+                report.masters.iter().filter(|master| master.voter).map(|master| master.number).collect();
             let voters: Vec<u64> = voters.into_iter().take(CELL_VOTERS_MAX).collect();
             (!voters.is_empty() && voters != known.voters).then_some(CellCommand::SetVoters { cell, voters })
         }

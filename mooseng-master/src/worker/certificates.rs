@@ -60,7 +60,9 @@ pub(super) fn ensure_authority(round: &mut Round<'_>, cluster: ClusterId) {
     if !round.state().security().authorities.is_empty() || !credentials.has_cluster_key() {
         return;
     }
-    match tls::Authority::generate(cluster, round.wall).and_then(|it| credentials.seal(&it).transpose()) {
+    match tls::Authority::generate(cluster, round.wall)
+        .and_then(|authority| credentials.seal(&authority).transpose())
+    {
         Ok(Some(authority)) => round.propose(SecurityCommand::AddAuthority { authority, after: 0 }),
         Ok(None) => {}
         Err(error) => tracing::error!(%error, "cannot create the certificate authority; will retry"),

@@ -96,10 +96,12 @@ fn dropped_replicas(
     listed: &[(ServerId, ReplicaId)],
 ) -> Vec<(ServerId, ReplicaId)> {
     let server = |id: &ServerId| round.registry.get(*id);
-    if listed.iter().any(|(id, replica)| server(id).is_some_and(|it| !it.confirmed.contains(replica))) {
+    if listed.iter().any(|(id, replica)| server(id).is_some_and(|server| !server.confirmed.contains(replica)))
+    {
         return Vec::new();
     }
     let reported = round.registry.replicas(chunk).into_iter();
-    let up = reported.filter(|(id, ..)| server(id).is_some_and(|it| it.is_up(round.now)));
-    up.filter_map(|(id, index, _)| Some((id, listed.iter().find(|(_, it)| it.index() == index)?.1))).collect()
+    let up = reported.filter(|(id, ..)| server(id).is_some_and(|server| server.is_up(round.now)));
+    up.filter_map(|(id, index, _)| Some((id, listed.iter().find(|(_, replica)| replica.index() == index)?.1)))
+        .collect()
 }

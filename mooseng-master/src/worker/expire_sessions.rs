@@ -35,9 +35,10 @@ fn expel_revoked(round: &mut Round<'_>) {
     let root = round.root.map_or(round.group, |root| root.group).state();
     let security = root.security();
     for (session, credential) in round.sessions.departed(round.now, REVOKED_SILENCE) {
-        let is_revoked = credential.certificate.as_ref().is_some_and(|it| {
-            security.revoked_nodes.contains_key(&it.node)
-                || (it.export != 0 && root.export_by_id(ExportId::from_raw(it.export)).is_none())
+        let is_revoked = credential.certificate.as_ref().is_some_and(|certificate| {
+            security.revoked_nodes.contains_key(&certificate.node)
+                || (certificate.export != 0
+                    && root.export_by_id(ExportId::from_raw(certificate.export)).is_none())
         });
         if is_revoked {
             tracing::warn!(%session, "closing the session of a revoked client; its uncommitted data is lost");

@@ -40,8 +40,8 @@ impl ImportChunks {
             }
             let Some(row) = round.state().chunk(chunk).filter(|row| row.is_uncommitted()) else { continue };
             let is_leaving = |(server, replica): (ServerId, ReplicaId)| {
-                round.registry.get(server).is_none_or(|it| {
-                    it.mode == ServerMode::Draining
+                round.registry.get(server).is_none_or(|known| {
+                    known.mode == ServerMode::Draining
                         || round.registry.copy(server, replica).is_some_and(|copy| copy.leaving)
                 })
             };
@@ -104,7 +104,7 @@ fn replace_lost(round: &mut Round<'_>, mut finished: Vec<WantedExtent>) {
     let source = round.group.cell();
     for batch in finished.chunks(STAGE_STEPS_MAX) {
         tracing::info!(cell = source.raw(), chunks = batch.len(), "fetched lost chunks from another cell");
-        let steps = batch.iter().map(|it| StageStep::Replace(it.position())).collect();
+        let steps = batch.iter().map(|extent| StageStep::Replace(extent.position())).collect();
         round.propose(StageCommand { source, steps });
     }
 }
@@ -151,7 +151,7 @@ fn send(round: &mut Round<'_>, transfer: Transfer) {
 /// Returns a server's place among those that have a full copy of an extent.
 fn position_in(extent: &ExtentSource, registry: &Registry, server: ServerId) -> Option<usize> {
     let address = &registry.get(server)?.address;
-    extent.copies().iter().position(|it| it == address)
+    extent.copies().iter().position(|copy| copy == address)
 }
 
 /// The extents of a source's round, according to the rows and the chunkservers' reports.
@@ -261,24 +261,27 @@ impl ImportView for View<'_, '_> {
         let round = &*self.round;
         let class = state.class_or_default(wanted.class).ok_or(ImportProblem::NoServer)?;
         let mut candidates = round.registry.candidates_for(state, round.now, avoid);
-        candidates.retain(|it| round.ledger.availabilities.of(it.server) == Availability::Serving);
+        candidates
+            .retain(|candidate| round.ledger.availabilities.of(candidate.server) == Availability::Serving);
         let seed = wanted.tag.chunk.raw() ^ wanted.inode.raw().rotate_left(32) ^ round.now.as_millis() as u64;
         let goal = &class.keep.while_written();
         let strictness = class.strictness;
         let beside_base = self.base(wanted).and_then(|base| {
-            candidates.iter().find(|it| position_in(&base, round.registry, it.server).is_some())
+            candidates.iter().find(|candidate| position_in(&base, round.registry, candidate.server).is_some())
         });
         let choice = choose(&PlacementRequest {
             goal,
             strictness,
             candidates: &candidates,
             taken: &[],
-            writer: beside_base.map(|it| it.place()),
+            writer: beside_base.map(|candidate| candidate.place()),
             seed,
         });
         let servers: Vec<_> = choice.placed.iter().map(|placed| placed.server).collect();
         if servers.is_empty() {
-            let is_full = candidates.iter().any(|it| it.free_bytes < CHUNK_SIZE * (1 + it.recently_given));
+            let is_full = candidates
+                .iter()
+                .any(|candidate| candidate.free_bytes < CHUNK_SIZE * (1 + candidate.recently_given));
             // A class that suits no server has no space either, and must not hold up the files of other classes.
             let has_all = avoid.is_empty() && round.ledger.availabilities.away() == 0;
             let is_unsuited = has_all && !candidates.is_empty() && !choice.must_wait;

@@ -19,19 +19,19 @@ impl Jobs {
             let chunk = replica.chunk();
             let is_listed = state
                 .chunk(chunk)
-                .is_some_and(|row| row.layout.replicas(chunk).any(|it| it == (server, replica)));
+                .is_some_and(|row| row.layout.replicas(chunk).any(|listed| listed == (server, replica)));
             invariant!(!is_listed, "{replica:?} is removed from server {server}, which its row lists");
             Ok(())
         };
         for command in &self.server_commands {
             match command {
                 ServerCommand::Delete(server, replicas) => {
-                    replicas.iter().try_for_each(|it| may_remove(*server, *it))?
+                    replicas.iter().try_for_each(|replica| may_remove(*server, *replica))?
                 }
                 // A listed shard is quarantined if it contradicts the others.
                 ServerCommand::Quarantine(server, copies, _) => {
-                    let mut full = copies.iter().filter(|it| it.0.is_full_copy());
-                    full.try_for_each(|it| may_remove(*server, it.0))?;
+                    let mut full = copies.iter().filter(|copy| copy.0.is_full_copy());
+                    full.try_for_each(|copy| may_remove(*server, copy.0))?;
                 }
                 _ => continue,
             }
@@ -44,7 +44,7 @@ impl Jobs {
                 !sessions.unconfirmed().is_unconfined,
                 "files are reaped before all sessions have reported"
             );
-            invariant!(!inodes.iter().any(|it| sessions.is_open(*it)), "an open file is reaped");
+            invariant!(!inodes.iter().any(|inode| sessions.is_open(*inode)), "an open file is reaped");
         }
         Ok(())
     }

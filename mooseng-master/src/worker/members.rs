@@ -67,7 +67,7 @@ impl Worker for FollowMembers {
         if let Some(step) = round.ledger.promotion.next_departure(round.now, &view) {
             // The log knows only acknowledgements, and would seal a frozen member whose peers lack data.
             if !has_nothing_unique
-                && attempt.is_some_and(|it| step == Command::from(MemberCommand::Answer(it)))
+                && attempt.is_some_and(|attempt| step == Command::from(MemberCommand::Answer(attempt)))
             {
                 round.propose(MemberCommand::Stay);
             }
@@ -79,9 +79,10 @@ impl Worker for FollowMembers {
 /// Returns a step that brings the logged peers closer to the map. Only a tombstone evicts, since the map may lag.
 fn next_change(cell: CellId, members: &Members, map: &CellMap) -> Option<MemberCommand> {
     let is_new = |id: &CellId| !members.peers.contains(id) && !members.evicted.contains(id);
-    let admission = map.siblings(cell).map(|it| it.id).find(is_new).map(MemberCommand::Admit);
-    admission
-        .or_else(|| members.peers.iter().copied().find(|it| map.was_removed(*it)).map(MemberCommand::Evict))
+    let admission = map.siblings(cell).map(|sibling| sibling.id).find(is_new).map(MemberCommand::Admit);
+    admission.or_else(|| {
+        members.peers.iter().copied().find(|peer| map.was_removed(*peer)).map(MemberCommand::Evict)
+    })
 }
 
 #[cfg(test)]

@@ -143,7 +143,7 @@ fn node_of(key: &str) -> &str {
 
 /// Drops the states of the nodes that have left the cluster. The removal of a chunkserver has its own event.
 fn departures(recorded: &BTreeMap<String, String>, seen: &[Observation]) -> Vec<EventRecord> {
-    let nodes: BTreeSet<&str> = seen.iter().map(|it| node_of(&it.subject.key)).collect();
+    let nodes: BTreeSet<&str> = seen.iter().map(|seen| node_of(&seen.subject.key)).collect();
     let record = |(key, state): (&String, &String)| {
         let name = state.splitn(3, ' ').nth(2).filter(|_| key.starts_with("master/"));
         let event = name.map(|name| Event::new("master", name, &format!("{name} has left the group")));

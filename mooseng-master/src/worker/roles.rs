@@ -23,7 +23,8 @@ impl Worker for FollowRoles {
         let Some(map) = round.root.map(|root| root.group.state().cell_map()) else { return };
         let Some(junction) = map.junction_of(cell) else { return };
         let Some(heard) = round.reports.greatest_role(map, junction) else { return };
-        let others: Vec<_> = map.cells_of(junction.id).map(|it| it.id).filter(|it| *it != cell).collect();
+        let others: Vec<_> =
+            map.cells_of(junction.id).map(|cell| cell.id).filter(|other| *other != cell).collect();
         let own = state.role();
         if own.role == Role::NONE && others.is_empty() {
             return;
@@ -39,10 +40,12 @@ impl Worker for FollowRoles {
             others: &others,
             sessions: &sessions,
             successor: own.successor.and_then(reported),
-            is_caught_up: own.successor.is_some_and(|it| round.reports.can_replace(it, state, round.now)),
+            is_caught_up: own
+                .successor
+                .is_some_and(|successor| round.reports.can_replace(successor, state, round.now)),
             has_old_round: own.stage != RoleStage::Steady
-                && state.sources().iter().any(|(_, it)| it.round.is_some()),
-            is_preserved: state.failback().is_some_and(|it| it.is_done()),
+                && state.sources().iter().any(|(_, source)| source.round.is_some()),
+            is_preserved: state.failback().is_some_and(|failback| failback.is_done()),
         };
         let step = round.ledger.promotion.next(round.now, &view);
         match step {

@@ -158,7 +158,7 @@ impl Cutter {
         };
         let are_many = blockers.len() > FEW_LEASES;
         self.turn_at = if are_many { now + LIST_EVERY } else { now };
-        self.blocker = blockers.first().map(|it| it.lease);
+        self.blocker = blockers.first().map(|blocker| blocker.lease);
         self.exempt.clear();
         match &mut self.phase {
             Phase::Idle if are_many => self.phase = Phase::Draining { until: now + DRAIN_MAX },
@@ -177,20 +177,21 @@ impl Cutter {
             }
             Phase::Holding { fewest, .. } if now >= fewest.1 + STALL + rtt * ROUND_TRIPS => {
                 *fewest = (usize::MAX, now);
-                self.exempt = blockers.iter().map(|it| it.lease.holder).collect();
+                self.exempt = blockers.iter().map(|blocker| blocker.lease.holder).collect();
             }
             Phase::Holding { .. } => {}
             Phase::Pausing { until, late } => {
-                let held: BTreeSet<_> = blockers.iter().map(|it| (it.chunk, it.version)).collect();
-                late.retain(|it| held.contains(&(it.chunk, it.version)));
+                let held: BTreeSet<_> =
+                    blockers.iter().map(|blocker| (blocker.chunk, blocker.version)).collect();
+                late.retain(|blocker| held.contains(&(blocker.chunk, blocker.version)));
                 if !late.is_empty() || now < *until {
-                    self.blocker = late.first().map(|it| it.lease).or(self.blocker);
-                    return late.iter().map(|it| it.lease).collect();
+                    self.blocker = late.first().map(|blocker| blocker.lease).or(self.blocker);
+                    return late.iter().map(|blocker| blocker.lease).collect();
                 }
                 self.phase = begin;
             }
         }
-        blockers.iter().map(|it| it.lease).collect()
+        blockers.iter().map(|blocker| blocker.lease).collect()
     }
 }
 

@@ -61,13 +61,13 @@ impl Parked {
 
     /// Drops the requests whose ticket `keep` rejects.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(Ticket) -> bool) {
-        self.requests.retain(|it| keep(it.proposal.ticket));
+        self.requests.retain(|request| keep(request.proposal.ticket));
     }
 
     /// Removes all requests and returns their tickets, when this master loses leadership.
     pub(crate) fn take_all(&mut self) -> Vec<Ticket> {
         self.tree_cuts = TreeCuts::default();
-        std::mem::take(&mut self.requests).into_iter().map(|it| it.proposal.ticket).collect()
+        std::mem::take(&mut self.requests).into_iter().map(|request| request.proposal.ticket).collect()
     }
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn blocking_pin(state: &MetaState, command: &Command) -> Option<Lease
         }
         ContentCommand::JoinChain { inode, chunk, .. } => pinned(*inode, state.chunk(*chunk)?.index),
         ContentCommand::CommitWrite { inode, chunks, .. } => {
-            chunks.iter().find_map(|it| pinned(*inode, it.index))
+            chunks.iter().find_map(|chunk| pinned(*inode, chunk.index))
         }
         _ => None,
     }

@@ -75,7 +75,7 @@ impl Cut {
             }
             let Some(delegated) = leases.known(now) else { return false };
             let mut is_within = state.within(self.wanted.root);
-            self.delegated = delegated.filter(|it| is_within(*it)).collect();
+            self.delegated = delegated.filter(|inode| is_within(*inode)).collect();
             self.passes = self.passes + 1;
         }
     }
@@ -95,7 +95,7 @@ impl Cut {
         let blockers = state.snapshot_blockers(self.wanted.root, RECALLS_MAX);
         let was_holding = self.cutter.is_holding();
         let recalls = self.cutter.turn(now, rtt, &blockers);
-        self.blocker = recalls.first().map(|it| it.holder);
+        self.blocker = recalls.first().map(|recall| recall.holder);
         work.recalls.extend(recalls);
         work.releases |= was_holding && !self.cutter.is_holding() || self.cutter.has_exemptions();
         if blockers.is_empty() {

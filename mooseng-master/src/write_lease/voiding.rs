@@ -103,7 +103,7 @@ mod tests {
         assert_eq!((poll(voider, 1), voider.date(1001)), (Some(1002), 1002));
         voider.chunks_changed(&[CHUNK], SECOND);
         assert_eq!(voider.shared(SECOND), Some((1002, [CHUNK].into())));
-        assert_eq!([2, 6, 7, 11].map(|it| poll(voider, it)), [None, Some(1007), None, Some(1007)]);
+        assert_eq!([2, 6, 7, 11].map(|second| poll(voider, second)), [None, Some(1007), None, Some(1007)]);
         assert_eq!(poll(voider, TOKEN_SECONDS + 7), None, "those tokens have expired");
     }
 

@@ -25,7 +25,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     each(findings.state, key::ACLS, |key, value| {
         let inode = inode_of(key);
         let row = findings.state.tables.inode(inode);
-        let is_announced = row.is_some_and(|row| announced(inode, &row).any(|it| it == key));
+        let is_announced = row.is_some_and(|row| announced(inode, &row).any(|announced| announced == key));
         findings.require(is_announced, || format!("{inode} has an ACL row without its flag"));
         let is_valid = matches!(Acl::parse(value), Ok(Some(_)));
         findings.require(is_valid, || format!("{inode} has a malformed ACL"));

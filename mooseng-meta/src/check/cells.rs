@@ -48,7 +48,9 @@ fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {
     let is_intact =
         t.inode(junction.inode).is_some_and(|row| row.is_dir() && row.size == 0 && row.rdev == rdev);
     findings.require(is_intact, || format!("{} is not the empty directory of junction {id}", junction.inode));
-    let has_primary =
-        t.cell_map.cells_of(junction.id).any(|cell| junction.primary.is_none_or(|it| it == cell.id));
+    let has_primary = t
+        .cell_map
+        .cells_of(junction.id)
+        .any(|cell| junction.primary.is_none_or(|primary| primary == cell.id));
     findings.require(has_primary, || format!("junction {id} has no cell that accepts writes"));
 }

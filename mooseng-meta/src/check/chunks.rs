@@ -117,7 +117,8 @@ fn check_places(findings: &mut Findings<'_>, mut places: Balance, shared: &IdSet
     each_suspect(state, &places, |chunk, row| {
         let place = key::file_chunk(row.inode, row.index);
         let placed = t.rows.read(&place, |value| decode::<Number>(&place, value).chunk());
-        let is_above = |patch| t.chunk(patch).and_then(|row| row.below).is_some_and(|it| it.chunk == chunk);
+        let is_above =
+            |patch| t.chunk(patch).and_then(|row| row.below).is_some_and(|below| below.chunk == chunk);
         let found =
             row.is_detached() || row.is_shared() || placed == Some(chunk) || placed.is_some_and(is_above);
         findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
@@ -179,7 +180,8 @@ fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
     each(state, b"h", |key, _| {
         let Some(entry) = key::parse_replica(key) else { return };
         let chunk = entry.1.chunk();
-        let is_true = || t.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|it| it == entry));
+        let is_true =
+            || t.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|listed| listed == entry));
         findings.require(!index.is_suspect(chunk.raw()) || kept && is_true(), || stray(Some(entry)));
     });
     each_suspect(state, &index, |chunk, row| {

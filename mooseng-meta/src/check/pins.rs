@@ -49,7 +49,7 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
         };
         let row = state.tables.chunk(extent.chunk).filter(|row| is_in_place && !row.is_uncommitted());
         let below = extent.below.as_ref().map(|(below, _)| below.chunk);
-        findings.require(row.is_some_and(|row| row.below.as_ref().map(|it| it.chunk) == below), || {
+        findings.require(row.is_some_and(|row| row.below.as_ref().map(|below| below.chunk) == below), || {
             format!(
                 "snapshot {snapshot} pins {} {:?} in {}, which does not hold it",
                 at.0, at.1, extent.chunk

@@ -13,7 +13,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let is_unused = *security == Security::default() && state.node_certificates().is_empty();
     let may_have = state.cell() == CellId::ROOT && state.format_version() >= FormatVersion::SECURITY;
     findings.require(is_unused || may_have, || "this cell must not have a security policy".into());
-    let since = || security.authorities.iter().map(|it| it.since);
+    let since = || security.authorities.iter().map(|authority| authority.since);
     findings.require(since().is_sorted_by(|newer, older| newer > older), || {
         "the certificate authorities are out of order".into()
     });
@@ -21,9 +21,10 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     findings.require(newest <= security.number, || {
         format!("security policy {} has a change of policy {newest}", security.number)
     });
-    findings.require(security.authorities.first().is_none_or(|it| !it.sealed_key.is_empty()), || {
-        "the issuing certificate authority has no key".into()
-    });
+    findings.require(
+        security.authorities.first().is_none_or(|authority| !authority.sealed_key.is_empty()),
+        || "the issuing certificate authority has no key".into(),
+    );
     each(state, key::NODES, |key, value| {
         let row: NodeCertificate = decode(key, value);
         findings.require(key == key::node(&row.node), || {

@@ -130,7 +130,8 @@ fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
         let inode = decode::<Dentry>(key, value).inode;
         let is_current = |path: PathKey| {
             t.directory_at(path.parent) == Some(parent)
-                && t.path_row(&path).held_by(inode).map_or(&path.name, |it| it.name(&path)).as_bytes() == name
+                && t.path_row(&path).held_by(inode).map_or(&path.name, |file| file.name(&path)).as_bytes()
+                    == name
         };
         let is_mapped = bound.remove(inode.raw()) && (!is_moving || t.path_of(inode).is_some_and(is_current));
         let waits = is_moving && FileName::parse(name).is_ok_and(|name| t.awaits_move(parent, &name));

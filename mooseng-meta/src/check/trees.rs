@@ -49,7 +49,7 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
 fn check_stand_in(findings: &mut Findings<'_>, at: ExtentId, chunk: ChunkId) {
     let t = &findings.state.tables;
     let holder = t.chunk_at(at.0, at.1).and_then(|(_, row)| row.lease);
-    findings.require(holder.is_some_and(|it| t.lapsed.contains_key(&it)), || {
+    findings.require(holder.is_some_and(|holder| t.lapsed.contains_key(&holder)), || {
         format!("{chunk} stands in for {} {:?}, which no lapsed session has leased", at.0, at.1)
     });
     if t.is_shared_chunk(chunk) {

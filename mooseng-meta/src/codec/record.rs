@@ -112,10 +112,10 @@ impl Writer {
         });
         self.object(record.object());
         match record {
-            Record::Object(it) => {
+            Record::Object(object) => {
                 // An inode id of the root cell equals its count.
-                self.bytes(&it.row(CellId::ROOT).encode(FormatVersion::CELLS));
-                for part in [&it.inline, &it.target, &it.access_acl, &it.default_acl] {
+                self.bytes(&object.row(CellId::ROOT).encode(FormatVersion::CELLS));
+                for part in [&object.inline, &object.target, &object.access_acl, &object.default_acl] {
                     self.option(part.as_deref(), Self::bytes);
                 }
             }
@@ -132,18 +132,18 @@ impl Writer {
                 });
             }
             Record::Gone { .. } => {}
-            Record::Trashed(it) => {
-                self.object(it.parent);
-                self.name(&it.name);
-                self.time(it.deleted);
-                self.time(it.end);
-                self.var(it.left_s.into());
+            Record::Trashed(trashed) => {
+                self.object(trashed.parent);
+                self.name(&trashed.name);
+                self.time(trashed.deleted);
+                self.time(trashed.end);
+                self.var(trashed.left_s.into());
             }
             Record::Known(known) => self.vector(known),
-            Record::Entry(it) => {
-                self.path_key(&it.key);
-                self.path_entry(&it.entry);
-                self.each(&it.objects, |w, (dot, object)| {
+            Record::Entry(entry) => {
+                self.path_key(&entry.key);
+                self.path_entry(&entry.entry);
+                self.each(&entry.objects, |w, (dot, object)| {
                     w.dot(*dot);
                     w.object(*object);
                 });
@@ -221,7 +221,7 @@ impl Reader<'_> {
     fn object_record(&mut self, object: ObjectId) -> Result<ObjectRecord, CodecError> {
         let row = InodeRow::decode(self.slice()?)?;
         require(row.size <= FILE_SIZE_MAX && row.parent.cell() == CellId::ROOT, "object")?;
-        let it = ObjectRecord {
+        let record = ObjectRecord {
             inline: self.option(Self::bytes)?,
             target: self.option(Self::bytes)?,
             access_acl: self.option(Self::bytes)?,
@@ -229,15 +229,15 @@ impl Reader<'_> {
             ..ObjectRecord::of(object, &row)
         };
         let fits = |data: &Bytes| row.is_file() && data.len() as u64 <= INLINE_MAX;
-        require(it.inline.as_ref().is_none_or(fits), "inline data")?;
-        require(it.target.is_some() == (row.kind == FileKind::Symlink), "target")?;
-        require(it.target.as_ref().is_none_or(|target| target.len() <= SYMLINK_MAX), "target")?;
+        require(record.inline.as_ref().is_none_or(fits), "inline data")?;
+        require(record.target.is_some() == (row.kind == FileKind::Symlink), "target")?;
+        require(record.target.as_ref().is_none_or(|target| target.len() <= SYMLINK_MAX), "target")?;
         for (acl, flag) in
-            [(&it.access_acl, InodeFlags::ACCESS_ACL), (&it.default_acl, InodeFlags::DEFAULT_ACL)]
+            [(&record.access_acl, InodeFlags::ACCESS_ACL), (&record.default_acl, InodeFlags::DEFAULT_ACL)]
         {
             require(acl.is_some() == row.flags.has(flag), "ACL")?;
             require(acl.as_ref().is_none_or(|acl| Acl::parse(acl).is_ok()), "ACL")?;
         }
-        Ok(it)
+        Ok(record)
     }
 }

@@ -68,8 +68,9 @@ impl View<'_> {
     }
 
     fn admit_delegated(&self, delegated: &DelegatedOp) -> Result<Admission, FsError> {
-        let target =
-            |parent, name| self.t.dentry(lost_found::resolve(self.t, parent), name).map(|it| it.inode);
+        let target = |parent, name| {
+            self.t.dentry(lost_found::resolve(self.t, parent), name).map(|dentry| dentry.inode)
+        };
         match delegated.change() {
             // A create that is sent again only reads, and its directory may have lost the write permission since.
             Command::Name(NameCommand::Create { parent, name, .. })
@@ -78,9 +79,9 @@ impl View<'_> {
             {
                 unchanged(Ok(()))
             }
-            Command::Name(change) => {
-                Ok(Admission::replacing(change.admit(self)?.map(|it| delegated.with_change(it.into()))))
-            }
+            Command::Name(change) => Ok(Admission::replacing(
+                change.admit(self)?.map(|admitted| delegated.with_change(admitted.into())),
+            )),
             // The change is checked when it runs. If it does not run, the reply has this object's attributes.
             change => {
                 self.check_writable().and(self.need(delegated.inode()))?;

@@ -62,7 +62,7 @@ impl ClassCommand {
             Self::Create { class } | Self::Change { class, .. } => class.description.len() <= DESCRIPTION_MAX,
             Self::Import { classes, .. } => {
                 classes.len() <= CLASSES_MAX
-                    && classes.iter().all(|it| it.description.len() <= DESCRIPTION_MAX)
+                    && classes.iter().all(|class| class.description.len() <= DESCRIPTION_MAX)
             }
             Self::Set { inodes, .. } => inodes.len() <= SET_CLASS_MAX,
             Self::Remove { .. } => true,

@@ -138,7 +138,7 @@ impl ContentCommand {
             Self::JoinChain { .. } | Self::Share(_) => FormatVersion::RESILIENCE,
             Self::CommitPacked { .. } => FormatVersion::PACKED,
             Self::Fallocate(_) => FormatVersion::POSIX,
-            Self::CommitWrite { chunks, .. } if chunks.iter().any(|it| it.opens_tail) => {
+            Self::CommitWrite { chunks, .. } if chunks.iter().any(|chunk| chunk.opens_tail) => {
                 FormatVersion::RESILIENCE
             }
             Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
@@ -192,7 +192,7 @@ impl ContentCommand {
             Self::WriteInline { inode, offset, append, data } => {
                 inline::lease_conflict(t, *inode, place_of(*offset, *append), data)
             }
-            Self::Fallocate(it) => it.lease_conflict(t),
+            Self::Fallocate(fallocate) => fallocate.lease_conflict(t),
             Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
             | Self::Share(_)
@@ -242,8 +242,8 @@ impl ContentCommand {
             Self::JoinChain { session, inode, chunk, granted, server, shard } => {
                 grant::join_chain(t, *session, *inode, *chunk, *granted, *server, *shard)
             }
-            Self::Fallocate(it) => it.run(t, stamp),
-            Self::Share(it) => it.run(t, stamp),
+            Self::Fallocate(fallocate) => fallocate.run(t, stamp),
+            Self::Share(share) => share.run(t, stamp),
         }
     }
 
@@ -252,7 +252,7 @@ impl ContentCommand {
         let inode = match self {
             // The data is on the chunkservers already, under a lease that was granted when the session could write.
             Self::CommitWrite { inode, chunks, .. }
-                if view.holds_lease(*inode, chunks.iter().map(|it| it.index)) =>
+                if view.holds_lease(*inode, chunks.iter().map(|chunk| chunk.index)) =>
             {
                 return Ok(Admission { before: view.dropping_privileges(*inode), ..Admission::default() });
             }
@@ -266,8 +266,8 @@ impl ContentCommand {
             | Self::CommitWrite { inode, .. }
             | Self::CommitPacked { inode, .. }
             | Self::WriteInline { inode, .. } => *inode,
-            Self::Fallocate(it) => it.inode,
-            Self::Share(it) => view.check_read(it.from.0).map(|()| it.to.0)?,
+            Self::Fallocate(fallocate) => fallocate.inode,
+            Self::Share(share) => view.check_read(share.from.0).map(|()| share.to.0)?,
         };
         view.check_write(inode)?;
         Ok(Admission { before: view.dropping_privileges(inode), ..Admission::default() })
@@ -331,15 +331,15 @@ impl ContentCommand {
                 w.inode(*inode);
                 w.list(indexes, Writer::index);
             }
-            Self::Share(it) => write_share(w, it),
-            Self::Fallocate(it) => {
+            Self::Share(share) => write_share(w, share),
+            Self::Fallocate(fallocate) => {
                 w.u8(tag::FALLOCATE);
-                w.session(it.session);
-                w.inode(it.inode);
-                w.var(it.offset);
-                w.var(it.length);
-                w.u8(it.keep_size.into());
-                w.u8(it.punch.into());
+                w.session(fallocate.session);
+                w.inode(fallocate.inode);
+                w.var(fallocate.offset);
+                w.var(fallocate.length);
+                w.u8(fallocate.keep_size.into());
+                w.u8(fallocate.punch.into());
             }
         }
     }
@@ -411,11 +411,11 @@ impl ContentCommand {
     }
 }
 
-fn write_share(w: &mut Writer, it: &ShareChunks) {
+fn write_share(w: &mut Writer, share: &ShareChunks) {
     w.u8(tag::SHARE_CHUNKS);
-    write_extent(w, it.from);
-    write_extent(w, it.to);
-    w.var(it.length);
+    write_extent(w, share.from);
+    write_extent(w, share.to);
+    w.var(share.length);
 }
 
 fn has_patches(chunks: &[CommittedChunk]) -> bool {

@@ -52,7 +52,7 @@ impl Entry {
         let users = match format {
             FORMAT => Users::default(),
             WITH_USERS => Some(Users::new(r.list(Reader::user)?))
-                .filter(|it| !it.is_empty())
+                .filter(|users| !users.is_empty())
                 .ok_or(CodecError::Value("users"))?,
             other => return Err(CodecError::Format(other)),
         };

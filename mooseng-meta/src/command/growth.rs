@@ -138,11 +138,11 @@ fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
         return Ok(());
     }
     let end = match command {
-        ContentCommand::Fallocate(it) if !it.keep_size => {
-            return check_length(t, inode, it.offset.saturating_add(it.length), false);
+        ContentCommand::Fallocate(fallocate) if !fallocate.keep_size => {
+            return check_length(t, inode, fallocate.offset.saturating_add(fallocate.length), false);
         }
-        ContentCommand::Share(it) => {
-            return check_length(t, inode, it.end(), false).and(check_data(t, inode, it.end()));
+        ContentCommand::Share(share) => {
+            return check_length(t, inode, share.end(), false).and(check_data(t, inode, share.end()));
         }
         ContentCommand::GrantWrite { index, .. } | ContentCommand::GrantParts { index, .. } => {
             index.start() + 1

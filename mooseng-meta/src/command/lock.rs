@@ -91,7 +91,7 @@ impl LockCommand {
     pub(super) fn check(&self) -> Result<(), FsError> {
         match self {
             Self::Return { files, .. }
-                if files.iter().map(|it| it.1.len()).sum::<usize>() > FILE_LOCKS_MAX =>
+                if files.iter().map(|file| file.1.len()).sum::<usize>() > FILE_LOCKS_MAX =>
             {
                 Err(FsError::NoLocks)
             }

@@ -144,7 +144,7 @@ impl NameCommand {
         match self {
             Self::Create { kind, target, .. } => create::check(*kind, target),
             Self::RemoveAs { change, .. } => change.check(),
-            Self::Replace(it) => it.check(),
+            Self::Replace(replace) => replace.check(),
             Self::Link { .. }
             | Self::Unlink { .. }
             | Self::Rmdir { .. }
@@ -187,13 +187,13 @@ impl NameCommand {
                 with(*other);
             }
             Self::RemoveAs { change, .. } => change.each_object(with),
-            Self::Replace(it) => {
-                with(it.parent);
-                it.new.iter().for_each(|new| with(new.0));
+            Self::Replace(replace) => {
+                with(replace.parent);
+                replace.new.iter().for_each(|new| with(new.0));
             }
-            Self::Resolve(it) => {
-                with(it.parent);
-                it.versions().for_each(|(_, inode)| with(*inode));
+            Self::Resolve(resolution) => {
+                with(resolution.parent);
+                resolution.versions().for_each(|(_, inode)| with(*inode));
             }
         }
     }
@@ -202,7 +202,7 @@ impl NameCommand {
         match self {
             Self::Unlink { parent, name } | Self::Rmdir { parent, name } => with(*parent, name),
             Self::RemoveAs { change, .. } => change.each_name(with),
-            Self::Replace(it) => with(it.parent, &it.name),
+            Self::Replace(replace) => with(replace.parent, &replace.name),
             Self::Rename { parent, name, new_parent, new_name, .. }
             | Self::Whiteout { parent, name, new_parent, new_name, .. } => {
                 with(*parent, name);
@@ -220,8 +220,10 @@ impl NameCommand {
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::Create { name, target, .. } => name.as_bytes().len() + target.len(),
-            Self::Resolve(it) => size_of_val(it.discard.as_slice()),
-            Self::Replace(it) => it.new.as_ref().map_or(0, |(_, name, value)| name.len() + value.len()),
+            Self::Resolve(resolution) => size_of_val(resolution.discard.as_slice()),
+            Self::Replace(replace) => {
+                replace.new.as_ref().map_or(0, |(_, name, value)| name.len() + value.len())
+            }
             Self::RemoveAs { change, .. } => change.payload(),
             Self::Link { .. }
             | Self::Unlink { .. }
@@ -290,8 +292,8 @@ impl NameCommand {
                 let mode = if *no_replace { RenameMode::NoReplace } else { RenameMode::Replace };
                 rename::leaving_whiteout(t, stamp, old, new, mode, *uid, *gid)
             }
-            Self::Resolve(it) => conflict::resolve(t, stamp, it),
-            Self::Replace(it) => it.run(t, stamp),
+            Self::Resolve(resolution) => conflict::resolve(t, stamp, resolution),
+            Self::Replace(replace) => replace.run(t, stamp),
             Self::RemoveAs { uid, change } => {
                 change.check_sticky(t, *uid).and_then(|()| change.run(t, stamp))
             }
@@ -302,7 +304,7 @@ impl NameCommand {
         let attr = |inode| t.inode(inode).map(|row| row.attr(inode));
         let check = |parent: InodeId, name: &FileName| {
             let parent = lost_found::resolve(t, parent);
-            let both = attr(parent).zip(t.dentry(parent, name).and_then(|it| attr(it.inode)));
+            let both = attr(parent).zip(t.dentry(parent, name).and_then(|dentry| attr(dentry.inode)));
             let actor = Actor::One(Accessor { uid, groups: &[] });
             both.map_or(Ok(()), |(directory, object)| actor.check_sticky(&directory, &object))
         };
@@ -350,10 +352,12 @@ impl NameCommand {
                 view.check_removal(*new_parent, new_name, false)?;
             }
             Self::RemoveAs { uid, change } => {
-                return Ok(change.admit(view)?.map(|it| Self::RemoveAs { uid: *uid, change: it.into() }));
+                return Ok(change
+                    .admit(view)?
+                    .map(|admitted| Self::RemoveAs { uid: *uid, change: admitted.into() }));
             }
             Self::Resolve(_) => return Err(FsError::NotPermitted),
-            Self::Replace(it) => it.admit(view)?,
+            Self::Replace(replace) => replace.admit(view)?,
         }
         Ok(self.squashed(view))
     }

@@ -60,7 +60,9 @@ pub(super) fn extent(r: &mut Reader<'_>) -> Result<ExtentId, CodecError> {
 
 fn goal(r: &mut Reader<'_>) -> Result<DetachedGoal, CodecError> {
     let index = r.index()?;
-    Some(DetachedGoal::from_index(index)).filter(|it| it.as_index() == index).ok_or(CodecError::Value("goal"))
+    Some(DetachedGoal::from_index(index))
+        .filter(|goal| goal.as_index() == index)
+        .ok_or(CodecError::Value("goal"))
 }
 
 impl PinCommand {

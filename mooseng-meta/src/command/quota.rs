@@ -60,8 +60,8 @@ impl QuotaCommand {
                         return Err(FsError::Stale);
                     }
                     Account::Directory(_) => true,
-                    Account::User(uid) => uid == row.uid || actor.is_none_or(|it| it.has_uid(uid)),
-                    Account::Group(gid) => gid == row.gid || actor.is_none_or(|it| it.has_gid(gid)),
+                    Account::User(uid) => uid == row.uid || actor.is_none_or(|actor| actor.has_uid(uid)),
+                    Account::Group(gid) => gid == row.gid || actor.is_none_or(|actor| actor.has_gid(gid)),
                 }
             }
         };

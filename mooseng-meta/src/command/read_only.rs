@@ -82,5 +82,6 @@ impl Command {
 
 fn is_local_entry(t: &Tables, parent: InodeId, name: &FileName) -> bool {
     let parent = lost_found::resolve(t, parent);
-    local::is_local(t, parent) || t.dentry(parent, name).is_some_and(|it| local::is_local(t, it.inode))
+    local::is_local(t, parent)
+        || t.dentry(parent, name).is_some_and(|dentry| local::is_local(t, dentry.inode))
 }

@@ -49,15 +49,15 @@ impl Replacement {
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
         t.need_live_dir(self.parent)?.flags.check_mutable()?;
-        let old = t.dentry(self.parent, &self.name).map(|it| it.inode);
+        let old = t.dentry(self.parent, &self.name).map(|dentry| dentry.inode);
         let present = old.and_then(|inode| Some((inode, t.inode(inode)?.attr(inode).content_version)));
-        if self.expected.is_some_and(|it| it != present.unwrap_or((InodeId::from_raw(0), 0))) {
+        if self.expected.is_some_and(|expected| expected != present.unwrap_or((InodeId::from_raw(0), 0))) {
             return Err(FsError::Exists);
         }
         let Some((inode, name, value)) = &self.new else {
             return unlink::unlink(t, stamp, self.parent, &self.name);
         };
-        let row = t.inode(*inode).filter(|it| it.flags.has(InodeFlags::LINKABLE) && it.xattr_names == 0);
+        let row = t.inode(*inode).filter(|row| row.flags.has(InodeFlags::LINKABLE) && row.xattr_names == 0);
         row.ok_or(FsError::Invalid)?.flags.check_unrestricted()?;
         if old.is_some() {
             unlink::unlink(t, stamp, self.parent, &self.name)?;

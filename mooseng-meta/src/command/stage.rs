@@ -90,8 +90,8 @@ impl StageCommand {
     pub(super) fn encode(&self, w: &mut Writer) {
         w.u8(tag::STAGE_CHUNKS);
         w.var(self.source.raw().into());
-        w.each(&self.steps, |w, it| {
-            let (kind, (inode, index)) = match it {
+        w.each(&self.steps, |w, step| {
+            let (kind, (inode, index)) = match step {
                 StageStep::Allocate(wanted, _) => (step::ALLOCATE, wanted.position()),
                 StageStep::AllocatePatch(wanted, ..) => (step::ALLOCATE_PATCH, wanted.position()),
                 StageStep::Share(wanted) => (step::SHARE, wanted.position()),
@@ -104,7 +104,7 @@ impl StageCommand {
             w.u8(kind);
             w.inode(inode);
             w.index(index);
-            match it {
+            match step {
                 StageStep::Allocate(wanted, servers) | StageStep::AllocatePatch(wanted, servers, _) => {
                     write_content(w, wanted);
                     w.list(servers, Writer::server);
@@ -117,7 +117,8 @@ impl StageCommand {
                 StageStep::Drop(_, chunk) => w.chunk(*chunk),
                 StageStep::Replace(_) | StageStep::Omit(..) => {}
             }
-            if let StageStep::AllocatePatch(.., ChangedBlocks { base: (chunk, version, length), ranges }) = it
+            if let StageStep::AllocatePatch(.., ChangedBlocks { base: (chunk, version, length), ranges }) =
+                step
             {
                 w.chunk(*chunk);
                 w.version(*version);

@@ -21,8 +21,8 @@ impl Command {
                 ContentCommand::JoinChain { inode, chunk, .. } => {
                     (t.tails.get(inode)?.chunk == *chunk).then_some(*inode)
                 }
-                ContentCommand::Fallocate(it) => Some(it.inode),
-                ContentCommand::Share(it) => [it.from.0, it.to.0].into_iter().find(is_open),
+                ContentCommand::Fallocate(fallocate) => Some(fallocate.inode),
+                ContentCommand::Share(share) => [share.from.0, share.to.0].into_iter().find(is_open),
                 ContentCommand::CommitWrite { .. }
                 | ContentCommand::CommitPacked { .. }
                 | ContentCommand::WriteInline { .. }

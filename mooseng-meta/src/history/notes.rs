@@ -24,10 +24,10 @@ pub(crate) struct Notes {
 impl Notes {
     /// Adds one half of a change of names, and joins it with the other half of a rename.
     pub(crate) fn add(&mut self, mut note: Note) {
-        let is_other_half = |it: &Note| {
+        let is_other_half = |other: &Note| {
             let is_opposite =
-                (it.from.is_some(), it.to.is_some()) == (note.to.is_some(), note.from.is_some());
-            it.object == note.object && is_opposite && (&it.from, &it.to) != (&note.to, &note.from)
+                (other.from.is_some(), other.to.is_some()) == (note.to.is_some(), note.from.is_some());
+            other.object == note.object && is_opposite && (&other.from, &other.to) != (&note.to, &note.from)
         };
         let recent = self.pending.len().saturating_sub(HALVES_APART_MAX)..self.pending.len();
         if let Some(at) = recent.rev().find(|at| is_other_half(&self.pending[*at])) {

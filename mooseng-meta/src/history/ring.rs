@@ -73,7 +73,7 @@ impl Ring {
 
     /// Returns the records from an offset on, with their serial numbers.
     pub(crate) fn since(&self, offset: Offset) -> impl Iterator<Item = (u64, &Record)> {
-        let skipped = self.records.partition_point(|it| (it.index, it.ordinal) < offset);
+        let skipped = self.records.partition_point(|record| (record.index, record.ordinal) < offset);
         (self.first + skipped as u64..).zip(self.records.range(skipped..))
     }
 

@@ -68,7 +68,7 @@ pub(crate) fn inherit(
     umasked: u16,
 ) -> Attributes {
     let Some(acl) = get(t, dir, AclKind::Default) else { return new };
-    let attr = acl.passed_to(new.with(|it| it.mode |= umasked & PERMISSION_BITS));
+    let attr = acl.passed_to(new.with(|attr| attr.mode |= umasked & PERMISSION_BITS));
     for kind in AclKind::ALL.into_iter().filter(|kind| attr.flags().has(kind.flag())) {
         t.rows.put(&key::acl(attr.inode, kind), acl.encode().into());
     }

@@ -76,7 +76,9 @@ impl Recount {
 
     /// Measures the same chunks again, and updates the file, which has its new size.
     pub(crate) fn finish(this: Option<Self>, t: &Tables, file: &mut InodeRow) {
-        let total = this.map(|it| it.elsewhere + measure(t, it.inode, &it.indexes, file.size));
+        let total = this.map(|allocation| {
+            allocation.elsewhere + measure(t, allocation.inode, &allocation.indexes, file.size)
+        });
         set_allocated(file, total.unwrap_or(file.size));
     }
 }

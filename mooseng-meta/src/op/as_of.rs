@@ -102,7 +102,7 @@ impl Tables {
         let is_changed = |base| self.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let row: PathRow = self.row_as_of(open, &key).unwrap_or_default();
         row.held_by(inode)
-            .is_some_and(|it| base.is_none_or(|base| it.dot.actor.cell != member && is_changed(base)))
+            .is_some_and(|file| base.is_none_or(|base| file.dot.actor.cell != member && is_changed(base)))
     }
 
     /// Returns the open snapshots, oldest first, for which some round exports this object with its extents.
@@ -111,8 +111,8 @@ impl Tables {
         let key = key::inode(inode);
         let differs = |base, open| self.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let is_exported = |open: SnapshotId| {
-            let mut rounds = all.subscribers.values().filter(|it| it.open == Some(open));
-            rounds.any(|it| it.base.is_none_or(|base| differs(base, open)))
+            let mut rounds = all.subscribers.values().filter(|subscriber| subscriber.open == Some(open));
+            rounds.any(|round| round.base.is_none_or(|base| differs(base, open)))
         };
         all.open().filter(|&open| is_exported(open) && self.inode_as_of(open, inode).is_some()).collect()
     }

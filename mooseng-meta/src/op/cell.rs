@@ -160,7 +160,7 @@ pub(crate) fn begin_removal(t: &mut Tables, id: CellId) -> Result<Reply, FsError
         CellPhase::Removing { .. } => {}
         // Two members that left at once could each rely on the other to keep its changes.
         CellPhase::Active
-            if t.cell_map.siblings(id).any(|it| matches!(it.phase, CellPhase::Removing { .. })) =>
+            if t.cell_map.siblings(id).any(|sibling| matches!(sibling.phase, CellPhase::Removing { .. })) =>
         {
             return Err(FsError::Stale);
         }
@@ -183,10 +183,11 @@ pub(crate) fn cancel_removal(t: &mut Tables, id: CellId, attempt: u64) -> Result
 
 /// A junction's primary is the last of its cells to go. A shared directory is never left with new members only.
 fn check_removable(t: &Tables, cell: &Cell) -> Result<(), FsError> {
-    let is_primary = t.cell_map.junction_of(cell.id).is_some_and(|it| it.primary == Some(cell.id));
+    let is_primary =
+        t.cell_map.junction_of(cell.id).is_some_and(|junction| junction.primary == Some(cell.id));
     let is_only_active = t.cell_map.is_member(cell.id)
         && cell.phase != CellPhase::Creating
-        && t.cell_map.siblings(cell.id).all(|it| it.phase == CellPhase::Creating);
+        && t.cell_map.siblings(cell.id).all(|sibling| sibling.phase == CellPhase::Creating);
     if (is_primary || is_only_active) && t.cell_map.cells_of(cell.junction).count() > 1 {
         Err(FsError::InUse)
     } else {

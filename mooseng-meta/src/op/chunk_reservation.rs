@@ -133,12 +133,12 @@ pub(crate) fn commit(
         return Err(FsError::Invalid);
     }
     let (first, position) = position_of(chunk);
-    let reservation = t.chunk_reservation(first).filter(|it| {
-        it.session == session
-            && it.is_open(position)
-            && it.class == file.class
-            && Some(it.class_hash) == class_hash(t, it.class)
-            && may_store_on(t, &it.servers)
+    let reservation = t.chunk_reservation(first).filter(|reservation| {
+        reservation.session == session
+            && reservation.is_open(position)
+            && reservation.class == file.class
+            && Some(reservation.class_hash) == class_hash(t, reservation.class)
+            && may_store_on(t, &reservation.servers)
     });
     let mut reservation = reservation.ok_or(FsError::LeaseLost)?;
 

@@ -7,7 +7,7 @@ use crate::tables::Tables;
 
 /// Sets the confinement of an open session, unless it has one of a later generation.
 pub(crate) fn confine(t: &mut Tables, session: SessionId, confinement: Confinement) {
-    let is_outdated = t.confined.of(session).is_some_and(|it| it.generation > confinement.generation);
+    let is_outdated = t.confined.of(session).is_some_and(|stored| stored.generation > confinement.generation);
     if t.need_session(session).is_ok() && !is_outdated {
         t.confined.insert(session, confinement);
         t.rows.put(&rows::session(session), confinement.encode());

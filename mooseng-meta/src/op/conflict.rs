@@ -11,13 +11,15 @@ use crate::shared::{PathRow, hash_of};
 use crate::tables::Tables;
 
 /// Returns the path and its row if the whole resolution can be applied.
-pub(crate) fn check(t: &Tables, it: &Resolution) -> Result<(PathKey, PathRow), FsError> {
-    let directory =
-        t.path_of(it.parent).filter(|_| t.is_shared() && !t.is_moving_paths()).ok_or(FsError::Stale)?;
-    let key = PathKey { parent: hash_of(&directory), name: it.name.clone() };
+pub(crate) fn check(t: &Tables, resolution: &Resolution) -> Result<(PathKey, PathRow), FsError> {
+    let directory = t
+        .path_of(resolution.parent)
+        .filter(|_| t.is_shared() && !t.is_moving_paths())
+        .ok_or(FsError::Stale)?;
+    let key = PathKey { parent: hash_of(&directory), name: resolution.name.clone() };
     let row = t.path_row(&key);
     let mut inodes: Vec<InodeId> = Vec::new();
-    for &(dot, inode) in it.versions() {
+    for &(dot, inode) in resolution.versions() {
         row.placed(dot).filter(|placed| placed.inode == inode).ok_or(FsError::Stale)?;
         if inodes.contains(&inode) {
             return Err(FsError::Invalid);
@@ -25,24 +27,24 @@ pub(crate) fn check(t: &Tables, it: &Resolution) -> Result<(PathKey, PathRow), F
         inodes.push(inode);
         t.need(inode)?.check_movable()?;
     }
-    match (it.keep, row.directory) {
+    match (resolution.keep, row.directory) {
         (Some(_), Some(_)) => return Err(FsError::IsDirectory),
         (None, None) => return Err(FsError::Stale),
         _ => {}
     }
-    t.need_live_dir(it.parent)?.flags.check_unrestricted()?;
+    t.need_live_dir(resolution.parent)?.flags.check_unrestricted()?;
     Ok((key, row))
 }
 
 /// The kept version becomes a new one. Otherwise two regions that keep different versions would each delete the other's.
-pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, it: &Resolution) -> Result<Reply, FsError> {
-    let (key, row) = check(t, it)?;
-    for placed in it.discard.iter().filter_map(|(dot, _)| row.placed(*dot)) {
-        unlink::unlink(t, stamp, it.parent, placed.name(&key))?;
+pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, resolution: &Resolution) -> Result<Reply, FsError> {
+    let (key, row) = check(t, resolution)?;
+    for placed in resolution.discard.iter().filter_map(|(dot, _)| row.placed(*dot)) {
+        unlink::unlink(t, stamp, resolution.parent, placed.name(&key))?;
     }
-    if let Some(kept) = it.keep.and_then(|(dot, _)| row.placed(dot)) {
-        if t.dentry(it.parent, &key.name).is_none() {
-            let [old, new] = [kept.name(&key), &key.name].map(|name| Place { dir: it.parent, name });
+    if let Some(kept) = resolution.keep.and_then(|(dot, _)| row.placed(dot)) {
+        if t.dentry(resolution.parent, &key.name).is_none() {
+            let [old, new] = [kept.name(&key), &key.name].map(|name| Place { dir: resolution.parent, name });
             rename::rename(t, stamp, old, new, RenameMode::NoReplace)?;
         } else {
             shared::record_edit(t, kept.inode);

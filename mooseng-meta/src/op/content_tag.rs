@@ -26,7 +26,9 @@ impl ContentTag {
 }
 
 fn tag(chunk: ChunkId, change: u64, stored: Option<TagRow>) -> ContentTag {
-    stored.filter(|it| it.valid_at == change).map_or(ContentTag { chunk, change }, |it| it.tag)
+    stored
+        .filter(|stored| stored.valid_at == change)
+        .map_or(ContentTag { chunk, change }, |stored| stored.tag)
 }
 
 impl Tables {
@@ -39,9 +41,9 @@ impl Tables {
     /// tag only because the local copies may have changed.
     pub(crate) fn original_tag(&self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
         let change = self.content_version(row);
-        let is_same_version = |it: &TagRow| (it.valid_at ^ change).trailing_zeros() >= RECOVERIES_SHIFT;
+        let is_same_version = |row: &TagRow| (row.valid_at ^ change).trailing_zeros() >= RECOVERIES_SHIFT;
         let stored = self.row::<TagRow>(&key::content_tag(chunk)).filter(is_same_version);
-        stored.map_or(ContentTag { chunk, change }, |it| it.tag)
+        stored.map_or(ContentTag { chunk, change }, |stored| stored.tag)
     }
 
     /// Returns the tag that a chunk had at an open snapshot, given its row at that time.

@@ -19,8 +19,9 @@ impl Tables {
 
     /// Whether a holder refers to a chunk, or its file still has it, also underneath a patch.
     fn is_needed(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
-        let placed = self.row::<Number>(&key::file_chunk(row.inode, row.index)).map(|it| it.chunk());
-        let is_base = |patch| self.chunk(patch).and_then(|it| it.below).is_some_and(|it| it.chunk == chunk);
+        let placed = self.row::<Number>(&key::file_chunk(row.inode, row.index)).map(|row| row.chunk());
+        let is_base =
+            |patch| self.chunk(patch).and_then(|row| row.below).is_some_and(|below| below.chunk == chunk);
         placed.is_some_and(|placed| placed == chunk || is_base(placed))
             || !self.references(chunk, 1).is_empty()
     }

@@ -15,7 +15,7 @@ pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> 
         return Err(FsError::NotSupported);
     }
     if records.len() > RECORDS_MAX
-        || records.iter().flat_map(EventRecord::texts).any(|it| it.len() > TEXT_MAX)
+        || records.iter().flat_map(EventRecord::texts).any(|text| text.len() > TEXT_MAX)
     {
         return Err(FsError::Invalid);
     }

@@ -61,7 +61,8 @@ impl Tables {
             None if self.exports.len() >= EXPORTS_MAX => return Err(FsError::NoSpace),
             None => (ExportId::from_raw(self.next_export().try_into().map_err(|_| FsError::NoSpace)?), 1),
         };
-        let others: usize = self.exports.values().filter(|it| it.id != id).map(|it| it.networks.len()).sum();
+        let others: usize =
+            self.exports.values().filter(|export| export.id != id).map(|export| export.networks.len()).sum();
         if others + wanted.networks.len() > EXPORT_NETWORKS_TOTAL_MAX {
             return Err(FsError::NoSpace);
         }

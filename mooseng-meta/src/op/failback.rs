@@ -33,7 +33,7 @@ pub(super) fn begin(t: &mut Tables) {
 fn common_cut(t: &Tables) -> Option<SnapshotId> {
     let all = t.rows.snapshots();
     all.subscriber(t.role.role.primary)?.acknowledged?;
-    let oldest = all.subscribers.values().filter_map(|it| Some(it.acknowledged?.0)).min()?;
+    let oldest = all.subscribers.values().filter_map(|subscriber| Some(subscriber.acknowledged?.0)).min()?;
     all.is_kept(oldest).then_some(oldest)
 }
 
@@ -67,13 +67,14 @@ fn visit_next(
     let inode = dentry.inode;
     let row = t.need(dentry.inode)?;
     let mut cost = 1;
-    let image = |key: &[u8]| since.map_or(Some(Image::Absent), |it| Some(t.rows.first_image(it, key)?.1));
+    let image =
+        |key: &[u8]| since.map_or(Some(Image::Absent), |snapshot| Some(t.rows.first_image(snapshot, key)?.1));
     let object = image(&key::inode(inode));
     let entry = image(&key::dentry(parent, &name));
     if !row.is_dir() && (object.is_some() || entry.is_some()) {
         let directory = copy_path(t, stamp, &mut walk.path)?;
         let copy = match t.row(&key::failback_copy(inode)).map(|Number(id)| InodeId::from_raw(id)) {
-            Some(copy) if t.inode(copy).is_some_and(|it| it.nlink > 0) => copy,
+            Some(copy) if t.inode(copy).is_some_and(|row| row.nlink > 0) => copy,
             _ => {
                 let (copy, chunks) = move_content(t, inode)?;
                 walk.files = walk.files + 1;
@@ -98,7 +99,8 @@ fn visit_next(
 /// Returns the counterpart of the last directory. Missing ones are created with the permissions of their originals.
 fn copy_path(t: &mut Tables, stamp: TimeNs, path: &mut [WalkedDirectory]) -> Result<InodeId, FsError> {
     // Users may remove what has been kept so far.
-    let exists = |it: &WalkedDirectory| it.copy.is_some_and(|copy| t.need_live_dir(copy).is_ok());
+    let exists =
+        |directory: &WalkedDirectory| directory.copy.is_some_and(|copy| t.need_live_dir(copy).is_ok());
     let last = path.iter().rposition(exists);
     let mut parent = last.and_then(|index| path[index].copy);
     for directory in &mut path[last.map_or(0, |index| index + 1)..] {

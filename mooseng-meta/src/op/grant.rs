@@ -325,7 +325,8 @@ fn begin(
     t.place_chunk(chunk, place.inode, place.index);
     t.set_lease(chunk, &mut row, Some(session));
     t.put_chunk(chunk, &row);
-    if let Some(base) = row.below.as_ref().filter(|it| t.supports_integrity() && t.is_shared_chunk(it.chunk))
+    if let Some(base) =
+        row.below.as_ref().filter(|below| t.supports_integrity() && t.is_shared_chunk(below.chunk))
     {
         t.reserve_successor(chunk);
         t.thaw(base.chunk);

@@ -72,7 +72,8 @@ pub(crate) fn begin(
 ) -> Result<(), FsError> {
     check_role(t, source)?;
     let Source { installed, round, .. } = t.source(source).unwrap_or_default();
-    let has = |base| installed.is_some_and(|it| (it.epoch, it.snapshot) == (cut.epoch, base));
+    let has =
+        |base| installed.is_some_and(|installed| (installed.epoch, installed.snapshot) == (cut.epoch, base));
     match () {
         () if source == t.cell => return Err(FsError::Invalid),
         () if round.is_some() => return Err(FsError::Exists),
@@ -144,7 +145,9 @@ pub(crate) fn publish(t: &mut Tables, source: CellId, snapshot: u64, budget: usi
     if round.pass == Pass::Objects {
         round.phase = InboundPhase::Installing;
         // What former primaries have sent is no longer a base for their differences.
-        for (other, Source { round, .. }) in others.into_iter().filter(|(_, it)| *it != Source::default()) {
+        for (other, Source { round, .. }) in
+            others.into_iter().filter(|(_, state)| *state != Source::default())
+        {
             t.put_source(other, None, round.map(|round| enter(round, InboundPhase::Discarding, Pass::Clear)));
         }
     }

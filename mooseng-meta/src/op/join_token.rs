@@ -50,7 +50,7 @@ pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, Fs
     }
     let master = match earlier.map_or(0, |at| token.uses[at].master) {
         0 if by.master > 0 => {
-            let reserved = t.join_tokens().iter().flat_map(|it| &it.uses).map(|used| used.master).max();
+            let reserved = t.join_tokens().iter().flat_map(|token| &token.uses).map(|used| used.master).max();
             reserved.unwrap_or(0).checked_add(1).ok_or(FsError::NoSpace)?.max(by.master)
         }
         kept => kept,
@@ -70,7 +70,7 @@ pub(crate) fn revoke(t: &mut Tables, id: u64) -> Result<Reply, FsError> {
 
 /// Revokes every token, because a lost history may have spent or revoked it.
 pub(super) fn revoke_all(t: &mut Tables) {
-    for token in t.join_tokens().into_iter().filter(|it| !it.revoked) {
+    for token in t.join_tokens().into_iter().filter(|token| !token.revoked) {
         put(t, &JoinToken { revoked: true, ..token });
     }
 }

@@ -97,7 +97,7 @@ pub(crate) fn free_name(t: &Tables, parent: InodeId, name: &FileName) -> FileNam
 pub(super) fn relink(t: &mut Tables, stamp: TimeNs, inode: InodeId) -> bool {
     let Some(name) = t.rows.get(&key::install::local(inode)) else { return false };
     let holds_only_local =
-        || links::entries(t, inode, usize::MAX).iter().all(|(_, it)| is_local(t, it.inode));
+        || links::entries(t, inode, usize::MAX).iter().all(|(_, entry)| is_local(t, entry.inode));
     if name == lost_found::NAME && holds_only_local() {
         return false;
     }
@@ -154,7 +154,10 @@ fn name_of(t: &Tables, parent: InodeId, inode: InodeId) -> Option<FileName> {
     if t.dentry(parent, &name).is_some_and(|dentry| dentry.inode == inode) {
         return Some(name);
     }
-    links::entries(t, parent, usize::MAX).into_iter().find(|(_, it)| it.inode == inode).map(|(name, _)| name)
+    links::entries(t, parent, usize::MAX)
+        .into_iter()
+        .find(|(_, entry)| entry.inode == inode)
+        .map(|(name, _)| name)
 }
 
 /// Puts an object and its chunks into the next difference. Returns the number of chunks.

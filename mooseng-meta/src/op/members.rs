@@ -76,6 +76,6 @@ impl Tables {
         let is_unused = !self.role.is_complete && self.counters.totals.inodes <= 1;
         self.members
             .as_ref()
-            .is_some_and(|it| is_unused || it.peers.iter().any(|peer| self.is_caught_up(*peer)))
+            .is_some_and(|members| is_unused || members.peers.iter().any(|peer| self.is_caught_up(*peer)))
     }
 }

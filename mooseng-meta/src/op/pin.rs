@@ -51,7 +51,7 @@ impl Tables {
         let mut stack = vec![(extent.chunk, extent.apply_to(self.chunk(extent.chunk)?))];
         let Some((below, length)) = &extent.below else { return Some(stack) };
         for chunk in self.stack_ids(below.chunk) {
-            let held = snapshot.and_then(|it| self.row::<Reference>(&holder(it, at).key(chunk)));
+            let held = snapshot.and_then(|snapshot| self.row::<Reference>(&holder(snapshot, at).key(chunk)));
             let view = match held {
                 Some(reference) => reference.view(self.chunk(chunk)?, at),
                 None => self.chunk_in(chunk, at)?,
@@ -72,13 +72,18 @@ impl Tables {
 
     fn implicit_pin(&self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
         let (chunk, row) = self.committed(chunk, row)?;
-        let mut rounds = self.rows.snapshots().subscribers.iter().filter(|(_, it)| it.open == Some(snapshot));
+        let mut rounds = self
+            .rows
+            .snapshots()
+            .subscribers
+            .iter()
+            .filter(|(_, subscriber)| subscriber.open == Some(snapshot));
         let birth = self.birth(chunk);
         let is_shipped = if self.is_shared() {
             rounds.any(|(member, _)| self.ships_to_member(*member, row.inode))
         } else {
             // A full round has no base, which compares as older than any birth.
-            rounds.any(|(_, it)| it.base <= birth) && self.inode_as_of(snapshot, row.inode).is_some()
+            rounds.any(|(_, round)| round.base <= birth) && self.inode_as_of(snapshot, row.inode).is_some()
         };
         is_shipped.then(|| self.unchanged_extent(snapshot, chunk, &row)).flatten()
     }
@@ -110,7 +115,10 @@ impl Tables {
     pub(crate) fn longest_pin(&self, at: ExtentId) -> Option<PinnedExtent> {
         self.rows.snapshots().open().next()?;
         let (chunk, row) = self.chunk_at(at.0, at.1)?;
-        self.pins_on(chunk, &row).into_iter().map(|(_, extent)| extent).max_by_key(|it| it.valid_length)
+        self.pins_on(chunk, &row)
+            .into_iter()
+            .map(|(_, extent)| extent)
+            .max_by_key(|extent| extent.valid_length)
     }
 
     /// Whether a pin depends on the present layout of this chunk, or of the patch over it.
@@ -130,7 +138,7 @@ impl Tables {
     /// Hands a chunk that leaves its file to the snapshots that pin it. Returns `false` if there are none.
     pub(crate) fn detach_if_pinned(&mut self, placed: ChunkId, placed_row: &ChunkRow) -> bool {
         let pins = self.pins_on(placed, placed_row);
-        let Some((_, longest)) = pins.iter().max_by_key(|(_, it)| it.valid_length) else { return false };
+        let Some((_, longest)) = pins.iter().max_by_key(|(_, pin)| pin.valid_length) else { return false };
         let Some((chunk, mut row)) = self.committed(placed, placed_row) else { return false };
         if chunk != placed {
             self.kill_row(placed, placed_row.clone());
@@ -174,7 +182,7 @@ impl Tables {
             // A truncation under a suspended lease has left the pin longer than the row.
             let base = extent.below.as_ref().map(|(below, length)| (below.chunk, *length));
             for (chunk, valid_length) in base.into_iter().chain([(chunk, extent.valid_length)]) {
-                if let Some(short) = self.chunk(chunk).filter(|it| it.valid_length < valid_length) {
+                if let Some(short) = self.chunk(chunk).filter(|row| row.valid_length < valid_length) {
                     self.store_chunk(chunk, &ChunkRow { valid_length, ..short });
                 }
             }
@@ -234,16 +242,18 @@ pub(crate) fn unpin(t: &mut Tables, snapshot: SnapshotId, extents: &[ExtentId]) 
         return Err(FsError::Stale);
     }
     // Another subscriber of the same snapshot may still need them.
-    if t.rows.snapshots().subscribers.values().filter(|it| it.open == Some(snapshot)).count() > 1 {
+    if t.rows.snapshots().subscribers.values().filter(|subscriber| subscriber.open == Some(snapshot)).count()
+        > 1
+    {
         return Ok(Reply::Done);
     }
     for &at in extents {
         if t.extent_as_of(snapshot, at.0, at.1).is_some() {
             t.put_pin(snapshot, at, &Pin::Released);
             // Repair may have deferred a change of its layout.
-            t.touched
-                .chunks
-                .extend(t.chunk_at(at.0, at.1).map(|(chunk, row)| row.below.map_or(chunk, |it| it.chunk)));
+            t.touched.chunks.extend(
+                t.chunk_at(at.0, at.1).map(|(chunk, row)| row.below.map_or(chunk, |below| below.chunk)),
+            );
         }
     }
     Ok(Reply::Done)
@@ -274,7 +284,7 @@ pub(crate) fn end_clone(
     chunk: ChunkId,
     server: Option<ServerId>,
 ) -> Result<Reply, FsError> {
-    let clone = t.row::<PendingClone>(&key::pending_clone(at)).filter(|it| it.chunk == chunk);
+    let clone = t.row::<PendingClone>(&key::pending_clone(at)).filter(|pending| pending.chunk == chunk);
     let clone = clone.ok_or(FsError::Stale)?;
 
     t.rows.delete(&key::pending_clone(at));

@@ -37,7 +37,10 @@ fn exports_around(t: &Tables, directory: InodeId) -> BTreeMap<ExportId, Confinem
     }
     let parent = |at: &InodeId| Some(t.inode(*at)?.parent).filter(|parent| parent != at);
     let ancestors = std::iter::successors(Some(directory), parent).take(DEPTH_MAX);
-    ancestors.flat_map(|at| t.confined.rooted_at(at)).map(|it| (it.export, it)).collect()
+    ancestors
+        .flat_map(|at| t.confined.rooted_at(at))
+        .map(|confinement| (confinement.export, confinement))
+        .collect()
 }
 
 /// Whether a name is of an object that can be located by it.
@@ -98,10 +101,15 @@ fn needs_links(t: &Tables, inode: InodeId, directory: InodeId) -> bool {
 /// could see it keep it, because they may have it open.
 pub(crate) fn deleted(t: &mut Tables, inode: InodeId, directory: InodeId) {
     let around = exports_around(t, directory).into_values();
-    let could_see = around.filter(|it| View::new(t, *it, None).enters(directory));
-    let mut exports: Vec<ExportId> = could_see.map(|it| it.export).collect();
+    let could_see = around.filter(|confinement| View::new(t, *confinement, None).enters(directory));
+    let mut exports: Vec<ExportId> = could_see.map(|confinement| confinement.export).collect();
     // The session itself may have acted in its part of `lost+found`.
-    exports.extend(t.context.confined.map(|(_, it)| it.export).filter(|it| !exports.contains(it)));
+    exports.extend(
+        t.context
+            .confined
+            .map(|(_, confinement)| confinement.export)
+            .filter(|export| !exports.contains(export)),
+    );
     if !exports.is_empty() {
         put(t, &rows::deleted(inode), Deleted { next_session: t.counters.next_session, exports }.encode());
     }

@@ -80,7 +80,7 @@ pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Resul
 /// Puts a complete copy in the place of its source, or discards it.
 pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: bool) -> Result<Reply, FsError> {
     let key = key::of_extent(key::COPIES, at);
-    let copy = t.row::<PendingCopy>(&key).filter(|it| it.chunk == chunk).ok_or(FsError::Stale)?;
+    let copy = t.row::<PendingCopy>(&key).filter(|pending| pending.chunk == chunk).ok_or(FsError::Stale)?;
     let ChunkRow { layout, granted, .. } = t.chunk(chunk).ok_or(FsError::Stale)?;
 
     t.rows.delete(&key);

@@ -105,7 +105,8 @@ pub(super) fn update_alarm(t: &mut Tables, account: Account) {
         UNLIMITED => UNLIMITED,
         limit => (limit - limit / 10).saturating_sub(1),
     };
-    let near = t.quotas.limits.get(&account).filter(|it| !used.fits(it.soft.zip(it.hard, threshold)));
+    let near =
+        t.quotas.limits.get(&account).filter(|limits| !used.fits(limits.soft.zip(limits.hard, threshold)));
     let new = near.map(|quota| {
         let [inodes, bytes] = old.unwrap_or_default().over_since;
         let excess = used - quota.soft;

@@ -48,9 +48,10 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
     policy.plaintext_regions.retain(|region| own.plaintext_regions.contains(region));
     policy.revoked_keys.extend(own.revoked_keys);
     policy.revoked_nodes.extend(own.revoked_nodes);
-    let has = |all: &[Authority], one: &Authority| all.iter().any(|it| it.certificate == one.certificate);
-    policy.authorities.retain(|it| it.since > common || has(&own.authorities, it));
-    for added in own.authorities.into_iter().rev().filter(|it| it.since > common) {
+    let has =
+        |all: &[Authority], one: &Authority| all.iter().any(|known| known.certificate == one.certificate);
+    policy.authorities.retain(|authority| authority.since > common || has(&own.authorities, authority));
+    for added in own.authorities.into_iter().rev().filter(|authority| authority.since > common) {
         if !has(&policy.authorities, &added) {
             policy.number += 1;
             policy.authorities.iter_mut().for_each(|old| old.sealed_key = Bytes::new());
@@ -67,7 +68,7 @@ fn reinstate_exports(t: &mut Tables, lost: &[Export], next: u64, is_amended: boo
         .exports
         .keys()
         .copied()
-        .filter(|id| u64::from(id.raw()) < next && lost.iter().all(|it| it.id != *id));
+        .filter(|id| u64::from(id.raw()) < next && lost.iter().all(|export| export.id != *id));
     for id in removed.collect::<Vec<_>>() {
         t.exports.remove(&id);
         t.rows.delete(&key::export(id));
@@ -78,7 +79,7 @@ fn reinstate_exports(t: &mut Tables, lost: &[Export], next: u64, is_amended: boo
             Some(own) => Export { path: own.path.clone(), ..lost.clone() },
             None if u64::from(lost.id.raw()) < t.timeline.restore.known_exports => continue,
             None if t.exports.len() >= EXPORTS_MAX => continue,
-            None if t.exports.values().any(|it| it.name.eq_ignore_ascii_case(&lost.name)) => continue,
+            None if t.exports.values().any(|export| export.name.eq_ignore_ascii_case(&lost.name)) => continue,
             None => lost.clone(),
         };
         t.rows.put(&key::export(merged.id), export::encode(&merged));
@@ -88,11 +89,11 @@ fn reinstate_exports(t: &mut Tables, lost: &[Export], next: u64, is_amended: boo
 }
 
 fn stricter(own: &Export, lost: &Export) -> Export {
-    let rank = |it: &&Export| (it.squash == Squash::All, it.squash == Squash::Root);
+    let rank = |export: &&Export| (export.squash == Squash::All, export.squash == Squash::Root);
     let &Export { squash, anon_uid, anon_gid, .. } = std::cmp::max_by_key(lost, own, rank);
     // An empty list allows any address, so lists with nothing in common leave the one that was changed more often.
     let mut networks = own.networks.clone();
-    networks.retain(|it| lost.networks.is_empty() || lost.networks.contains(it));
+    networks.retain(|network| lost.networks.is_empty() || lost.networks.contains(network));
     if networks.is_empty() {
         let latest = if own.networks.is_empty() || lost.generation > own.generation { lost } else { own };
         networks.clone_from(&latest.networks);

@@ -118,9 +118,16 @@ fn mirrored_views(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkRow> {
     if !row.is_shared() || t.rows.snapshots().snapshots.is_empty() {
         return vec![row.clone()];
     }
-    let files =
-        t.references(chunk, usize::MAX).into_iter().map(|it| it.0).take_while(|holder| holder.is_live_file());
-    files.filter_map(|it| t.chunk_at(it.at.0, it.at.1)).filter(|it| it.0 == chunk).map(|it| it.1).collect()
+    let files = t
+        .references(chunk, usize::MAX)
+        .into_iter()
+        .map(|reference| reference.0)
+        .take_while(|holder| holder.is_live_file());
+    files
+        .filter_map(|file| t.chunk_at(file.at.0, file.at.1))
+        .filter(|found| found.0 == chunk)
+        .map(|found| found.1)
+        .collect()
 }
 
 /// Changes a chunk's layout. The new copies or shards were built from committed data under a version reserved for them.

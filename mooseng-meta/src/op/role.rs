@@ -100,8 +100,9 @@ pub(crate) fn settle(t: &mut Tables, role: Role) -> Result<(), FsError> {
 pub(crate) fn take_over(t: &mut Tables, stamp: TimeNs, subscribers: &[CellId]) -> Result<(), FsError> {
     require(t.role.stage == RoleStage::TakingOver && t.inbound().all(|source| source.round.is_none()))?;
     if t.rows.snapshots().subscribers.is_empty() && !subscribers.is_empty() {
-        let is_predecessor =
-            |cell: &CellId| t.role.is_planned && t.source(*cell).is_some_and(|it| it.installed.is_some());
+        let is_predecessor = |cell: &CellId| {
+            t.role.is_planned && t.source(*cell).is_some_and(|source| source.installed.is_some())
+        };
         let predecessor = subscribers.iter().copied().find(is_predecessor);
         snapshot::subscribe(t, subscribers)?;
         if let Some(cell) = predecessor {
@@ -131,7 +132,7 @@ pub(crate) fn preserve(t: &mut Tables, stamp: TimeNs) -> Result<(), FsError> {
 }
 
 pub(crate) fn end_failback(t: &mut Tables) -> Result<(), FsError> {
-    require(t.row::<Failback>(key::FAILBACK).is_some_and(|it| it.is_done()))?;
+    require(t.row::<Failback>(key::FAILBACK).is_some_and(|failback| failback.is_done()))?;
     t.rows.delete(key::FAILBACK);
     unsubscribe_all(t);
     t.put_role(RoleState { stage: RoleStage::Steady, ..t.role });
@@ -165,7 +166,10 @@ impl Tables {
     /// Whether a subscriber has acknowledged the cell's present state.
     pub(crate) fn is_caught_up(&self, subscriber: CellId) -> bool {
         let all = self.rows.snapshots();
-        let base = all.subscriber(subscriber).filter(|it| it.open.is_none()).and_then(|it| it.base);
+        let base = all
+            .subscriber(subscriber)
+            .filter(|subscriber| subscriber.open.is_none())
+            .and_then(|subscriber| subscriber.base);
         base.is_some_and(|base| all.is_kept(base) && all.backlog(base) == 0)
     }
 

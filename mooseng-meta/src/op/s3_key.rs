@@ -12,7 +12,7 @@ impl Tables {
     /// A key ends with its export.
     pub(crate) fn s3_keys(&self) -> Vec<S3Key> {
         let mut keys: Vec<S3Key> = self.row(key::S3_KEYS).unwrap_or_default();
-        keys.retain(|it| it.export.is_none_or(|id| self.exports.contains_key(&id)));
+        keys.retain(|key| key.export.is_none_or(|id| self.exports.contains_key(&id)));
         keys
     }
 }
@@ -20,8 +20,8 @@ impl Tables {
 pub(crate) fn set(t: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Reply, FsError> {
     let mut keys = t.s3_keys();
     match () {
-        () if !is_valid => keys.retain(|it| it.id != wanted.id),
-        () if keys.iter().any(|it| it.id == wanted.id) => return Err(FsError::Exists),
+        () if !is_valid => keys.retain(|key| key.id != wanted.id),
+        () if keys.iter().any(|key| key.id == wanted.id) => return Err(FsError::Exists),
         () if keys.len() >= S3Key::COUNT_MAX => return Err(FsError::NoSpace),
         () => keys.push(S3Key { since: t.security.number + 1, ..*wanted }),
     }
@@ -33,10 +33,10 @@ pub(crate) fn set(t: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Repl
 /// Keeps the keys that neither history has revoked since the policy numbered `common`.
 pub(super) fn reinstate(t: &mut Tables, lost: &[S3Key], common: u64) {
     let own = t.s3_keys();
-    let has = |all: &[S3Key], one: &S3Key| all.iter().any(|it| it.id == one.id);
-    let kept = lost.iter().copied().filter(|it| it.since > common || has(&own, it));
-    let added = own.iter().filter(|it| it.since > common && !has(lost, it));
-    let keys: Vec<_> = kept.chain(added.map(|it| S3Key { since: t.security.number + 1, ..*it })).collect();
+    let has = |all: &[S3Key], one: &S3Key| all.iter().any(|key| key.id == one.id);
+    let kept = lost.iter().copied().filter(|key| key.since > common || has(&own, key));
+    let added = own.iter().filter(|key| key.since > common && !has(lost, key));
+    let keys: Vec<_> = kept.chain(added.map(|key| S3Key { since: t.security.number + 1, ..*key })).collect();
     if keys != own {
         t.rows.put(key::S3_KEYS, encode(&keys));
     }

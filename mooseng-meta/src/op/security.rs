@@ -43,7 +43,7 @@ pub(crate) fn set_key(t: &mut Tables, key: SharedKey, is_revoked: bool) {
 /// Adds the issuing authority, and drops the key of its predecessor.
 pub(crate) fn add_authority(t: &mut Tables, authority: &Authority, after: u64) -> Result<(), FsError> {
     let security = &mut t.security;
-    let is_known = security.authorities.iter().any(|it| it.certificate == authority.certificate);
+    let is_known = security.authorities.iter().any(|known| known.certificate == authority.certificate);
     match () {
         () if authority.bytes() > AUTHORITY_BYTES_MAX => return Err(FsError::Invalid),
         () if authority.certificate.is_empty() || authority.sealed_key.is_empty() => {
@@ -88,19 +88,20 @@ pub(crate) fn retire_authorities(t: &mut Tables, keep: u64) -> Result<(), FsErro
 
 /// Records certificates. In a full table, they displace expired ones, then those of clients that hold a shared key.
 pub(crate) fn record_nodes(t: &mut Tables, stamp: TimeNs, nodes: &[NodeCertificate]) -> Result<(), FsError> {
-    if nodes.len() > NODE_BATCH_MAX || nodes.iter().any(|it| it.name.len() > NAME_BYTES_MAX) {
+    if nodes.len() > NODE_BATCH_MAX || nodes.iter().any(|node| node.name.len() > NAME_BYTES_MAX) {
         return Err(FsError::Invalid);
     }
-    let added = nodes.iter().filter(|it| !t.nodes.contains_key(&it.node)).count();
+    let added = nodes.iter().filter(|node| !t.nodes.contains_key(&node.node)).count();
     let excess = (t.nodes.len() + added).saturating_sub(NODES_MAX);
     if excess > 0 {
-        let is_dispensable = |it: &&NodeCertificate| {
-            (it.expires < stamp || (it.role == NodeRole::Client && it.enrolled_with.is_some()))
-                && !t.security.revoked_nodes.contains_key(&it.node)
-                && !nodes.iter().any(|new| new.node == it.node)
+        let is_dispensable = |certificate: &&NodeCertificate| {
+            (certificate.expires < stamp
+                || (certificate.role == NodeRole::Client && certificate.enrolled_with.is_some()))
+                && !t.security.revoked_nodes.contains_key(&certificate.node)
+                && !nodes.iter().any(|new| new.node == certificate.node)
         };
         let mut oldest: Vec<_> =
-            t.nodes.values().filter(is_dispensable).map(|it| (it.expires, it.node)).collect();
+            t.nodes.values().filter(is_dispensable).map(|node| (node.expires, node.node)).collect();
         if oldest.len() < excess {
             return Err(FsError::NoSpace);
         }
@@ -150,7 +151,8 @@ impl Tables {
 
     /// Returns the nodes that are not revoked and whose certificates expired before this time.
     pub(crate) fn forgettable_nodes(&self, expired_before: TimeNs) -> impl Iterator<Item = NodeId> {
-        let expired = self.nodes.values().filter(move |it| it.expires < expired_before).map(|it| it.node);
+        let expired =
+            self.nodes.values().filter(move |node| node.expires < expired_before).map(|node| node.node);
         expired.filter(|node| !self.security.revoked_nodes.contains_key(node))
     }
 

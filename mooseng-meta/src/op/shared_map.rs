@@ -21,7 +21,7 @@ pub(crate) fn create(
     after: CellId,
 ) -> Result<Reply, FsError> {
     let regions: BTreeSet<_> =
-        sites.iter().map(|it| &it.region).filter(|it| check_name(it).is_ok()).collect();
+        sites.iter().map(|site| &site.region).filter(|region| check_name(region).is_ok()).collect();
     if !(2..=MEMBERS_MAX).contains(&sites.len()) || regions.len() != sites.len() || !settings.is_valid() {
         return Err(FsError::Invalid);
     }
@@ -49,13 +49,13 @@ impl CellMap {
     /// Whether a cell belongs to a shared directory.
     #[must_use]
     pub fn is_member(&self, cell: CellId) -> bool {
-        self.junction_of(cell).is_some_and(|it| it.kind == JunctionKind::Shared)
+        self.junction_of(cell).is_some_and(|junction| junction.kind == JunctionKind::Shared)
     }
 
     /// Returns the other cells of a cell's junction.
     pub fn siblings(&self, cell: CellId) -> impl Iterator<Item = &Cell> {
-        let junction = self.cell(cell).map(|it| it.junction);
-        self.cells.values().filter(move |it| Some(it.junction) == junction && it.id != cell)
+        let junction = self.cell(cell).map(|cell| cell.junction);
+        self.cells.values().filter(move |other| Some(other.junction) == junction && other.id != cell)
     }
 
     /// Returns the cells that become active or are given up together with this one: the founders of a shared directory
@@ -63,7 +63,7 @@ impl CellMap {
     #[must_use]
     pub fn created_with(&self, cell: &Cell) -> Vec<CellId> {
         if self.is_member(cell.id) && !self.is_linked(cell.junction) {
-            self.cells_of(cell.junction).map(|it| it.id).collect()
+            self.cells_of(cell.junction).map(|cell| cell.id).collect()
         } else {
             vec![cell.id]
         }
@@ -73,6 +73,6 @@ impl CellMap {
     pub(crate) fn accepts_member(&self, junction: CellId) -> bool {
         self.is_linked(junction)
             && self.cells_of(junction).count() < MEMBERS_MAX
-            && self.cells_of(junction).all(|it| !matches!(it.phase, CellPhase::Removing { .. }))
+            && self.cells_of(junction).all(|cell| !matches!(cell.phase, CellPhase::Removing { .. }))
     }
 }

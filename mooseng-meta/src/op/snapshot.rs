@@ -33,7 +33,10 @@ pub(crate) fn cut(
     if t.is_moving_paths() {
         return Err(FsError::WouldBlock);
     }
-    if cells.iter().any(|&cell| t.rows.snapshots().subscriber(cell).is_some_and(|it| it.open.is_some())) {
+    if cells
+        .iter()
+        .any(|&cell| t.rows.snapshots().subscriber(cell).is_some_and(|subscriber| subscriber.open.is_some()))
+    {
         return Err(FsError::Exists);
     }
     let active = t.leases_blocking_cut(stalled.len() + 1);
@@ -129,7 +132,11 @@ pub(crate) fn abandon(t: &mut Tables, cell: Option<CellId>, id: SnapshotId) {
 
 /// Releases a subscriber's base if it is this snapshot and no round is open.
 pub(crate) fn drop_base(t: &mut Tables, cell: CellId, id: SnapshotId) {
-    if t.rows.snapshots().subscriber(cell).is_some_and(|it| it.base == Some(id) && it.open.is_none()) {
+    if t.rows
+        .snapshots()
+        .subscriber(cell)
+        .is_some_and(|subscriber| subscriber.base == Some(id) && subscriber.open.is_none())
+    {
         t.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
         release_unused(t);
     }
@@ -148,7 +155,7 @@ pub(crate) fn unsubscribe(t: &mut Tables, cell: CellId) {
 fn release_unused(t: &mut Tables) {
     let all = t.rows.snapshots();
     let phases: Vec<_> =
-        all.snapshots.iter().map(|(&id, it)| (id, it.phase, all.required_phase(id))).collect();
+        all.snapshots.iter().map(|(&id, snapshot)| (id, snapshot.phase, all.required_phase(id))).collect();
     for (id, _, phase) in phases.into_iter().filter(|(_, old, new)| old != new) {
         t.rows.snapshots_mut().snapshots.entry(id).and_modify(|snapshot| snapshot.phase = phase);
     }
@@ -215,11 +222,12 @@ pub(crate) fn end_entry(t: &mut Tables) {
         return;
     }
     let all = t.rows.snapshots();
-    let is_over = |it: &Subscriber| {
-        let limit = all.key_limit.saturating_add(it.allowance);
-        it.open.is_none() && it.base.is_some_and(|base| all.backlog(base) > limit)
+    let is_over = |subscriber: &Subscriber| {
+        let limit = all.key_limit.saturating_add(subscriber.allowance);
+        subscriber.open.is_none() && subscriber.base.is_some_and(|base| all.backlog(base) > limit)
     };
-    let over: Vec<_> = all.subscribers.iter().filter(|(_, it)| is_over(it)).map(|(&cell, _)| cell).collect();
+    let over: Vec<_> =
+        all.subscribers.iter().filter(|(_, subscriber)| is_over(subscriber)).map(|(&cell, _)| cell).collect();
     for cell in over {
         t.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
         release_unused(t);

@@ -98,7 +98,7 @@ pub(super) fn put_in_place(t: &mut Tables, source: CellId, at: Position, chunk: 
 }
 
 pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
-    let Some((_, mut row)) = t.staged_at(source, at).filter(|(it, row)| *it == chunk && row.is_uncommitted())
+    let Some((_, mut row)) = t.staged_at(source, at).filter(|(id, row)| *id == chunk && row.is_uncommitted())
     else {
         return;
     };
@@ -112,7 +112,7 @@ pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkI
 }
 
 pub(crate) fn drop_chunk(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
-    if let Some((_, row)) = t.staged_at(source, at).filter(|(it, _)| *it == chunk) {
+    if let Some((_, row)) = t.staged_at(source, at).filter(|(id, _)| *id == chunk) {
         t.rows.delete(&position_key(source, at));
         staged_patch::remove(t, source, at, (chunk, row));
     }
@@ -207,15 +207,15 @@ impl Tables {
     /// Deletes up to `limit` of a source's staged chunks. Returns whether none is left.
     pub(crate) fn discard_staged(&mut self, source: CellId, limit: usize) -> bool {
         let staged = self.rows.collect(&positions(source), &[], limit.saturating_add(1), parse);
-        for it in staged.iter().take(limit) {
-            drop_chunk(self, source, it.position, it.chunk);
+        for staged in staged.iter().take(limit) {
+            drop_chunk(self, source, staged.position, staged.chunk);
         }
         staged.len() <= limit
     }
 
     /// Returns up to `limit` staged chunks of all sources, starting at `from`.
     pub(crate) fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
-        let from = from.map_or_else(Vec::new, |it| position_key(it.source, it.position));
+        let from = from.map_or_else(Vec::new, |last| position_key(last.source, last.position));
         self.rows.collect(POSITIONS, &from, limit, parse)
     }
 

@@ -52,7 +52,7 @@ impl Tables {
         row: &ChunkRow,
     ) -> bool {
         let reference = self.row::<Reference>(&holder(source, wanted.position()).key(chunk));
-        reference.is_some_and(|it| it.valid_length >= wanted.valid_length)
+        reference.is_some_and(|reference| reference.valid_length >= wanted.valid_length)
             && self.content_tag(chunk, row) == wanted.tag
     }
 

@@ -81,8 +81,9 @@ impl Tables {
         let last = is_restored.then(|| self.last_merge(patch))??;
         let pending = self.row::<PendingCopy>(&tree::of_extent(tree::COPIES, row.position()));
         // The leftovers of earlier attempts may be older than the backup.
-        let is_running =
-            pending.is_some_and(|it| it.is_successor(self) && self.source_of(row.position(), &it).is_some());
+        let is_running = pending.is_some_and(|pending| {
+            pending.is_successor(self) && self.source_of(row.position(), &pending).is_some()
+        });
         let first = if is_running { last } else { ChunkVersion::from_raw(last.raw().checked_add(2)?) };
         Some((chunk, first..self.next_version(chunk, last))).filter(|(_, versions)| !versions.is_empty())
     }
@@ -92,7 +93,7 @@ impl Tables {
 pub(crate) fn begin_merge(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
     let (patch, row) = t.mergeable_patch(at).ok_or(FsError::Stale)?;
     let key = tree::of_extent(tree::COPIES, at);
-    let last = t.last_merge(patch).filter(|it| it.raw() < u32::MAX - 1 && !t.rows.contains(&key));
+    let last = t.last_merge(patch).filter(|version| version.raw() < u32::MAX - 1 && !t.rows.contains(&key));
     // No attempt has the version in between, so a restore can commit that one without accepting any leftover.
     let chunk = successor_of(patch);
     let version = last.ok_or(FsError::Stale)?.next();
@@ -134,10 +135,10 @@ pub(crate) fn follow_merge(t: &mut Tables, patch: ChunkId, servers: &[ServerId])
     let row = t.chunk(patch).unwrap_or(row);
     let key = tree::of_extent(tree::COPIES, row.position());
     let pending = t.row::<PendingCopy>(&key).inspect(|_| t.rows.delete(&key));
-    pending.iter().filter(|it| it.chunk != chunk).for_each(|other| t.kill_detached(other.chunk));
-    let granted = t.chunk(chunk).map(|it| it.granted);
+    pending.iter().filter(|pending| pending.chunk != chunk).for_each(|other| t.kill_detached(other.chunk));
+    let granted = t.chunk(chunk).map(|row| row.granted);
     t.counters.totals.chunks += u64::from(granted.is_none());
-    let granted = granted.map_or(committed, |it| it.max(committed));
+    let granted = granted.map_or(committed, |granted| granted.max(committed));
     let layout = Layout::Copies(servers.to_vec());
     let new = ChunkRow { committed, granted, layout, below: None, differs: false, ..row.clone() };
     adopt::note_changed(t, row.inode);

@@ -28,7 +28,7 @@ impl Tables {
                 .snapshots
                 .range(range())
                 .next_back()
-                .map(|it| it.0)
+                .map(|snapshot| snapshot.0)
                 .max(rows.trees.removed.range(range()).next_back())
                 .copied()
         };

@@ -48,7 +48,10 @@ impl Tables {
             Task::Restore { source, safety } => {
                 self.need_dir(*source)?;
                 trees.original(*source).is_some_and(|(_, original)| original == new.directory)
-                    && trees.snapshots.get(safety).is_some_and(|it| it.wanted.root == new.directory)
+                    && trees
+                        .snapshots
+                        .get(safety)
+                        .is_some_and(|snapshot| snapshot.wanted.root == new.directory)
                     && new.user.is_privileged
             }
             Task::Remove { .. } => true,
@@ -145,7 +148,7 @@ fn end(t: &mut Tables, job: &mut Job) {
     }
     let ended = &mut t.rows.trees.ended_jobs;
     if ended.len() >= ENDED_MAX
-        && let Some(oldest) = ended.values().min_by_key(|it| it.started).map(|it| it.wanted.token)
+        && let Some(oldest) = ended.values().min_by_key(|job| job.started).map(|job| job.wanted.token)
     {
         ended.remove(&oldest);
         t.rows.delete(&tree::numbered(tree::JOBS, oldest));

@@ -61,7 +61,7 @@ impl Tables {
     pub(crate) fn missing_stand_ins(&self, root: InodeId) -> impl Iterator<Item = ChunkRow> {
         let mut is_within = self.within(root);
         let leased =
-            (!self.lapsed.is_empty()).then(|| self.leased_chunks(|it| self.lapsed.contains_key(&it)));
+            (!self.lapsed.is_empty()).then(|| self.leased_chunks(|holder| self.lapsed.contains_key(&holder)));
         let lacking = leased.into_iter().flatten().filter(|(chunk, row)| self.lacks_stand_in(*chunk, row));
         lacking.map(|(_, row)| row).filter(move |row| is_within(row.inode))
     }
@@ -109,7 +109,12 @@ pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result
     let new = &mut new.clone();
     if new.origin == Origin::Scheduled {
         // The cut may have waited for long, and the entry may be a repetition.
-        t.rows.trees.schedules.get(&new.root).filter(|it| it.is_due(stamp)).ok_or(FsError::Stale)?;
+        t.rows
+            .trees
+            .schedules
+            .get(&new.root)
+            .filter(|schedule| schedule.is_due(stamp))
+            .ok_or(FsError::Stale)?;
         new.name = FileName::parse(snapshot::dated_name("auto-", stamp).as_bytes())?;
     }
     let (pages, first_page) = t.admit_snapshot(new)?;
@@ -162,9 +167,13 @@ fn prune(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
         _ => return,
     };
     let kind = std::mem::discriminant(&new.origin);
-    let alike =
-        t.rows.trees.of(new.root).rev().filter(|(_, it)| std::mem::discriminant(&it.wanted.origin) == kind);
-    for number in retention.surplus(alike.map(|(number, it)| (number, it.created))) {
+    let alike = t
+        .rows
+        .trees
+        .of(new.root)
+        .rev()
+        .filter(|(_, snapshot)| std::mem::discriminant(&snapshot.wanted.origin) == kind);
+    for number in retention.surplus(alike.map(|(number, snapshot)| (number, snapshot.created))) {
         // The next snapshot removes one that a job still reads.
         if !t.rows.trees.is_in_use(number) {
             remove(t, number);

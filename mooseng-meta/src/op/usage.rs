@@ -83,7 +83,9 @@ pub(crate) fn settle(t: &mut Tables) {
         if old == new {
             continue;
         }
-        for (charge, sign) in old.map(|it| (it, -1)).into_iter().chain(new.map(|it| (it, 1))) {
+        for (charge, sign) in
+            old.map(|counted| (counted, -1)).into_iter().chain(new.map(|counted| (counted, 1)))
+        {
             let directory = Account::Directory(charge.directory);
             for account in charge.owners.into_iter().chain([directory]) {
                 changes.entry(account).or_default().add(&charge.usage, sign);

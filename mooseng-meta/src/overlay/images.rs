@@ -99,7 +99,12 @@ impl Overlay {
 
     fn capture(&mut self, key: &[u8], is_listed: bool, deletes: bool) {
         let keeps_value = self.snapshots.open().next().is_some();
-        let kept = self.snapshots.snapshots.iter().rev().find(|(_, it)| it.phase != SnapshotPhase::Released);
+        let kept = self
+            .snapshots
+            .snapshots
+            .iter()
+            .rev()
+            .find(|(_, snapshot)| snapshot.phase != SnapshotPhase::Released);
         let Some((&table, _)) = kept.filter(|_| is_listed || keeps_value) else { return };
         // Later tables are released, and will be merged into this one.
         match self.first_image(table, key) {

@@ -75,7 +75,7 @@ impl Overlay {
     fn table_for(&self, key: &[u8], inode: InodeId, cover: &Cover) -> Option<u64> {
         self.trees
             .newest(cover)
-            .filter(|it| !self.is_born_after(inode, *it) && self.head(key).as_of(*it).is_none())
+            .filter(|number| !self.is_born_after(inode, *number) && self.head(key).as_of(*number).is_none())
     }
 
     /// Like `table_for`, with the object's cover.
@@ -123,7 +123,7 @@ impl Overlay {
     /// Adds an image that the table does not have.
     pub(crate) fn put_tree_image(&mut self, table: u64, key: &[u8], image: &TreeImage) {
         let mut head = self.head(key);
-        head.0.insert(head.0.partition_point(|it| it.0 < table), (table, image.value.is_some()));
+        head.0.insert(head.0.partition_point(|entry| entry.0 < table), (table, image.value.is_some()));
         self.put(&tree::head(key), head.to_row());
         self.put(&tree::image(table, key), image.to_row());
         self.count_class(key, image.value.as_ref(), 1);
@@ -145,7 +145,7 @@ impl Overlay {
     pub(crate) fn delete_tree_image(&mut self, table: u64, key: &[u8], value: Option<&Bytes>) {
         self.count_class(key, value, -1);
         let mut head = self.head(key);
-        head.0.retain(|it| it.0 != table);
+        head.0.retain(|entry| entry.0 != table);
         if head.0.is_empty() {
             self.delete(&tree::head(key))
         } else {

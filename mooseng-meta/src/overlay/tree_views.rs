@@ -190,12 +190,14 @@ impl Overlay {
     fn orphans(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {
         let cell = portal.directory.cell();
         let lists = !portal.inherits && cell != CellId::ROOT && portal.directory == cell.root();
-        let entry = |it: &Portal| {
-            let name = FileName::parse(format!("removed-{}", it.directory.raw()).as_bytes()).ok()?;
-            Some((name, Dentry { inode: self.trees.inode_of(*it)?, kind: FileKind::Directory }))
+        let entry = |portal: &Portal| {
+            let name = FileName::parse(format!("removed-{}", portal.directory.raw()).as_bytes()).ok()?;
+            Some((name, Dentry { inode: self.trees.inode_of(*portal)?, kind: FileKind::Directory }))
         };
-        let all = self.trees.portals.keys().take_while(|it| lists && !it.inherits);
-        all.filter(|it| self.inode(it.directory).is_none_or(|row| row.nlink == 0)).filter_map(entry).collect()
+        let all = self.trees.portals.keys().take_while(|portal| lists && !portal.inherits);
+        all.filter(|portal| self.inode(portal.directory).is_none_or(|row| row.nlink == 0))
+            .filter_map(entry)
+            .collect()
     }
 
     fn portal_entries(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {

@@ -21,7 +21,9 @@ impl Confinement {
         if let Some(root) = map.export_root_in(export, cell) {
             return Self { root, ..own };
         }
-        let is_below = |it: &&Junction| export.cell == CellId::ROOT && it.pinned().any(|it| it == root);
+        let is_below = |junction: &&Junction| {
+            export.cell == CellId::ROOT && junction.pinned().any(|inode| inode == root)
+        };
         match map.junction_of(cell).filter(is_below) {
             Some(junction) if root_state.view(own, None).sees(junction.inode) => {
                 Self { root: cell.root(), ..own }

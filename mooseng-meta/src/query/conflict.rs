@@ -19,7 +19,7 @@ impl MetaState {
             parent: self.directory_at(key.parent)?,
             is_directory: row.directory.is_some(),
             versions: placed
-                .filter_map(|it| Some((it.dot, it.name(key).clone(), self.getattr(it.inode).ok()?)))
+                .filter_map(|file| Some((file.dot, file.name(key).clone(), self.getattr(file.inode).ok()?)))
                 .collect(),
         })
     }

@@ -74,7 +74,10 @@ impl MetaState {
     pub fn history(&self, query: &Query<'_>, names: &mut NameCache) -> Page {
         let t = &self.tables;
         let epoch = self.membership().epoch;
-        let from = query.from.filter(|it| it.epoch == epoch).map_or((0, 0), |it| (it.index, it.ordinal));
+        let from = query
+            .from
+            .filter(|position| position.epoch == epoch)
+            .map_or((0, 0), |position| (position.index, position.ordinal));
         let gap = t.history.begins.filter(|(offset, time)| from < *offset && query.since <= *time);
         let next = Position { epoch, index: self.applied_index() + 1, ordinal: 0 };
         let mut page = Page { next, gap_until: gap.map(|(_, time)| time), ..Page::default() };
@@ -123,13 +126,13 @@ impl Lister<'_> {
             (Some(only), None) | (None, Some(only)) => (self.path_of(only, serial)?, None),
             (None, None) => (self.object_path(note, serial)?, None),
         };
-        if !path.iter().chain(&new_path).any(|it| are_nested(it, self.query.path)) {
+        if !path.iter().chain(&new_path).any(|path| are_nested(path, self.query.path)) {
             return Ok(None);
         }
         let may_know_author =
             self.query.view.is_none_or(|view| Some(view.confinement.export) == record.export);
         let author = if may_know_author { record.author.clone() } else { Author::default() };
-        let [path, new_path] = [path, new_path].map(|it| it.map(shortened));
+        let [path, new_path] = [path, new_path].map(|path| path.map(shortened));
         self.bytes += CHANGE_BYTES + author.client.len();
         self.bytes += path.iter().chain(&new_path).map(Vec::len).sum::<usize>();
         let object = note.object;
@@ -150,7 +153,7 @@ impl Lister<'_> {
             return Ok(Some(b"/".to_vec()));
         }
         let Some(directory) = note.directory else { return Ok(None) };
-        let path = self.directory_path(directory, serial)?.filter(|it| are_nested(it, self.query.path));
+        let path = self.directory_path(directory, serial)?.filter(|path| are_nested(path, self.query.path));
         let Some(path) = path else { return Ok(None) };
         Ok(Some([path, self.name_at(directory, object, serial)?].join(&b'/')))
     }
@@ -196,7 +199,9 @@ impl Lister<'_> {
 
     /// Returns the name that an object had in a directory at a record, or dots if it is unknown.
     fn name_at(&mut self, directory: InodeId, object: InodeId, serial: u64) -> Result<Vec<u8>, Unfinished> {
-        if let Some(place) = self.t.history.lost_names(object, serial).find(|it| it.directory == directory) {
+        if let Some(place) =
+            self.t.history.lost_names(object, serial).find(|lost| lost.directory == directory)
+        {
             return Ok(place.name.to_vec());
         }
         if self.t.rows.trees.portal_at(object).is_some() {

@@ -67,7 +67,8 @@ impl MetaState {
         classes: &HolderClasses,
         now: TimeNs,
     ) -> Vec<(Goal, Strictness)> {
-        let pinned = classes.pinned.filter(|_| classes.states.is_empty()).map(|it| (it, ClassState::Keep));
+        let pinned =
+            classes.pinned.filter(|_| classes.states.is_empty()).map(|class| (class, ClassState::Keep));
         let states = Vec::from_iter(classes.states.iter().copied().chain(pinned));
         let goal_of_class = |states: &[(ClassId, ClassState)]| {
             let class = self.class_or_default(states[0].0)?;

@@ -37,7 +37,9 @@ impl MetaState {
     pub fn dependent_versions(&self, file: InodeId) -> Vec<InodeId> {
         let t = &self.tables;
         let cover = (!self.tree_snapshots().is_empty()).then(|| t.rows.cover(file));
-        let Some(cover) = cover.filter(|it| t.rows.trees.newest(it).is_some()) else { return Vec::new() };
+        let Some(cover) = cover.filter(|cover| t.rows.trees.newest(cover).is_some()) else {
+            return Vec::new();
+        };
         let chunks = t.chunks_from(file, ChunkIndex::from_raw(0), COMPARED_MAX + 1);
         let own = chunks.iter().filter(|(_, chunk)| !t.is_shared_chunk(*chunk));
         let imaged = own.map(|(index, _)| self.image_before(&key::file_chunk(file, *index), u64::MAX));
@@ -52,8 +54,10 @@ impl MetaState {
         let key = key::file_chunk(file, index);
         let live = holder.is_live_file().then_some(file);
         let (cover, last) = match holder.image_table() {
-            Some(table) => (rows.row::<TreeImage>(&tree::image(table, &key)).map(|it| it.cover), table),
-            None => (live.filter(|_| !self.tree_snapshots().is_empty()).map(|it| rows.cover(it)), u64::MAX),
+            Some(table) => (rows.row::<TreeImage>(&tree::image(table, &key)).map(|image| image.cover), table),
+            None => {
+                (live.filter(|_| !self.tree_snapshots().is_empty()).map(|inode| rows.cover(inode)), u64::MAX)
+            }
         };
         let versions = cover.map(|cover| self.versions(file, &cover, self.image_before(&key, last), last));
         live.into_iter().chain(versions.unwrap_or_default()).collect()
@@ -61,13 +65,17 @@ impl MetaState {
 
     /// Returns the last table before this one with an image of a row, or 0.
     pub(super) fn image_before(&self, key: &[u8], table: u64) -> u64 {
-        self.tables.rows.head(key).0.iter().map(|it| it.0).rfind(|it| *it < table).unwrap_or(0)
+        self.tables.rows.head(key).0.iter().map(|entry| entry.0).rfind(|number| *number < table).unwrap_or(0)
     }
 
     /// Returns a file's numbers in the snapshots of a cover that follow `after`, up to `last`.
     fn versions(&self, file: InodeId, cover: &Cover, after: u64, last: u64) -> Vec<InodeId> {
         let rows = &self.tables.rows;
         let has_file = |number: &u64| *number > after && !rows.is_born_after(file, *number);
-        rows.trees.covered(cover, last).take_while(has_file).filter_map(|it| rows.file_in(it, file)).collect()
+        rows.trees
+            .covered(cover, last)
+            .take_while(has_file)
+            .filter_map(|number| rows.file_in(number, file))
+            .collect()
     }
 }

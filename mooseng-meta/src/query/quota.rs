@@ -88,7 +88,7 @@ impl MetaState {
         let quotas = &self.tables.quotas;
         quotas.accounts_of(session).filter(move |account| {
             self.quota(*account, now)
-                .is_none_or(|it| !quotas.credit(*account, session).left.fits(it.limit - it.used))
+                .is_none_or(|quota| !quotas.credit(*account, session).left.fits(quota.limit - quota.used))
         })
     }
 }

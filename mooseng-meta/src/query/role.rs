@@ -18,7 +18,7 @@ impl MetaState {
     #[must_use]
     pub fn subscriber_bases(&self) -> Vec<(CellId, u64)> {
         let subscribers = self.tables.rows.snapshots().subscribers.iter();
-        subscribers.filter_map(|(cell, it)| Some((*cell, it.base?.raw()))).collect()
+        subscribers.filter_map(|(cell, subscriber)| Some((*cell, subscriber.base?.raw()))).collect()
     }
 
     /// Returns when the cell last handed over to a mirror.

@@ -83,7 +83,7 @@ impl MetaState {
     pub fn is_changed_file(&self, inode: InodeId) -> bool {
         self.tables
             .row(&key::changed_file(inode))
-            .is_some_and(|Number(it)| it == self.timeline().restore.number)
+            .is_some_and(|Number(number)| number == self.timeline().restore.number)
     }
 
     /// Returns up to `limit` files after `after` that a lost history has changed, each with whether the latest restore
@@ -100,7 +100,7 @@ impl MetaState {
     /// Returns the rows from which restored masters can reinstate the current policy.
     #[must_use]
     pub fn policy_rows(&self) -> PolicyRows {
-        let exports = self.exports().map(|it| Export::clone(it)).collect();
+        let exports = self.exports().map(|export| Export::clone(export)).collect();
         let mut rows = PolicyRows {
             mark: self.mark(),
             security: self.security().clone(),
@@ -109,7 +109,7 @@ impl MetaState {
         };
         if rows.encode().len() > PolicyRows::BYTES_MAX {
             // Paths are only shown.
-            rows.exports.iter_mut().for_each(|it| it.path = b"/...".into());
+            rows.exports.iter_mut().for_each(|export| export.path = b"/...".into());
         }
         rows
     }
@@ -130,19 +130,23 @@ impl MetaState {
     }
 
     fn has_passed(&self, mark: &Mark) -> bool {
-        let end =
-            || self.timeline_at(mark.timeline + 1).map_or(self.applied_index() + 1, |it| it.first_index);
-        self.timeline_at(mark.timeline).is_some_and(|it| it.id == mark.timeline_id) && mark.index < end()
+        let end = || {
+            self.timeline_at(mark.timeline + 1)
+                .map_or(self.applied_index() + 1, |timeline| timeline.first_index)
+        };
+        self.timeline_at(mark.timeline).is_some_and(|timeline| timeline.id == mark.timeline_id)
+            && mark.index < end()
     }
 
     fn timeline_at(&self, number: u64) -> Option<Timeline> {
-        let current = Some(self.tables.timeline).filter(|it| it.number == number);
+        let current = Some(self.tables.timeline).filter(|timeline| timeline.number == number);
         current.or_else(|| self.tables.row(&key::past_timeline(number)))
     }
 
     /// Returns the timeline that issued or skipped a chunk id.
     fn timeline_of(&self, chunk: ChunkId) -> Timeline {
-        let mut latest_first = (1..=self.timeline().number).rev().filter_map(|it| self.timeline_at(it));
-        latest_first.find(|it| it.skipped_chunk <= chunk.count()).unwrap_or_default()
+        let mut latest_first =
+            (1..=self.timeline().number).rev().filter_map(|number| self.timeline_at(number));
+        latest_first.find(|timeline| timeline.skipped_chunk <= chunk.count()).unwrap_or_default()
     }
 }

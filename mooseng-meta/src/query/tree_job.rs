@@ -97,7 +97,7 @@ impl MetaState {
                 true => (root, source),
                 false => (
                     directory,
-                    snapshot.shown(directory).filter(|it| is_below(*it) && is_in_tree(directory))?,
+                    snapshot.shown(directory).filter(|inode| is_below(*inode) && is_in_tree(directory))?,
                 ),
             };
             (!t.has_room_for_restore(directory, sides, now)).then_some(directory)

@@ -20,7 +20,8 @@ pub(super) fn all<T: RowValue>(rows: &Overlay, prefix: &[u8]) -> Result<Vec<T>, 
 pub(super) fn load_map(rows: &Overlay) -> Result<CellMap, FormatError> {
     let Some(mut map) = stored::<CellMap>(rows, key::CELL_MAP)? else { return Ok(CellMap::default()) };
     map.cells = all::<Cell>(rows, key::CELLS)?.into_iter().map(|cell| (cell.id, cell)).collect();
-    map.junctions = all::<Junction>(rows, key::JUNCTIONS)?.into_iter().map(|it| (it.id, it)).collect();
+    map.junctions =
+        all::<Junction>(rows, key::JUNCTIONS)?.into_iter().map(|junction| (junction.id, junction)).collect();
     let removed = all::<Number>(rows, key::REMOVED_CELLS)?.into_iter();
     map.removed = removed.filter_map(|Number(id)| id.try_into().ok()).map(CellId::from_raw).collect();
     Ok(map)

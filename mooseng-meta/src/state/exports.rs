@@ -10,7 +10,10 @@ use crate::key;
 use crate::overlay::Overlay;
 
 pub(super) fn load(rows: &Overlay) -> Result<BTreeMap<ExportId, Arc<Export>>, FormatError> {
-    Ok(cells::all::<Export>(rows, key::EXPORTS)?.into_iter().map(|it| (it.id, Arc::new(it))).collect())
+    Ok(cells::all::<Export>(rows, key::EXPORTS)?
+        .into_iter()
+        .map(|export| (export.id, Arc::new(export)))
+        .collect())
 }
 
 impl MetaState {

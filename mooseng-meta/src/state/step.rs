@@ -46,7 +46,9 @@ impl Step {
                 "a refused command changed the state"
             );
         }
-        let next = |it: &Counters| [it.next_inode, it.next_chunk, it.next_session, it.next_server.into()];
+        let next = |counters: &Counters| {
+            [counters.next_inode, counters.next_chunk, counters.next_session, counters.next_server.into()]
+        };
         let mut ids = next(&self.counters).into_iter().zip(next(&t.counters));
         invariant!(ids.all(|(old, new)| old <= new), "ids would be issued again");
         invariant!(self.format_version <= t.format_version, "the format version fell");
@@ -73,8 +75,8 @@ impl Step {
 
 /// Whether a command may have created `lost+found`, or dropped a file's privileges, before it was refused.
 fn has_preparation(t: &Tables, changed: &[InodeId]) -> bool {
-    let is_saving =
-        !changed.is_empty() && matches!(lost_found::find(t), Ok(Some(it)) if changed.contains(&it));
+    let is_saving = !changed.is_empty()
+        && matches!(lost_found::find(t), Ok(Some(directory)) if changed.contains(&directory));
     is_saving || t.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
 }
 

@@ -37,7 +37,8 @@ impl Tables {
     /// Returns the author of the running change.
     pub(crate) fn author(&mut self) -> Author {
         let known = self.notes.author.take().unwrap_or_else(|| {
-            let row = self.context.session.and_then(|it| self.row::<SessionRecord>(&key::session(it)));
+            let row =
+                self.context.session.and_then(|session| self.row::<SessionRecord>(&key::session(session)));
             row.map(|row| Author::new(display_name(&row.name), None)).unwrap_or_default()
         });
         self.notes.author.insert(Author { user: self.notes.users.of(self.notes.position), ..known }).clone()

@@ -83,7 +83,10 @@ impl Catalog {
     pub(crate) fn is_in_use(&self, number: u64) -> bool {
         self.running_jobs.values().map(|job| &job.wanted.task).any(|task| {
             matches!(task, Task::Restore { safety, .. } if *safety == number)
-                || task.source().and_then(|source| self.original(source)).is_some_and(|it| it.0 == number)
+                || task
+                    .source()
+                    .and_then(|source| self.original(source))
+                    .is_some_and(|origin| origin.0 == number)
         })
     }
 
@@ -152,13 +155,13 @@ impl Catalog {
         let from = |first: u64| std::iter::once(first).chain(self.by_page.range(first..).map(end_of));
         from(next).chain(from(PAGES.start)).find(|first| {
             first + count <= PAGES.end
-                && self.by_page.range(..first + count).next_back().is_none_or(|it| end_of(it) <= *first)
+                && self.by_page.range(..first + count).next_back().is_none_or(|entry| end_of(entry) <= *first)
         })
     }
 
     pub(crate) fn free_portal(&self) -> Option<u64> {
         (0..=PAGE_MASK)
             .map(|step| (self.counters.next_portal + step) & PAGE_MASK)
-            .find(|it| !self.by_portal.contains_key(it))
+            .find(|page| !self.by_portal.contains_key(page))
     }
 }

@@ -55,27 +55,27 @@ fn goal(state: ClassState, text: &str) -> Result<Option<Goal>, BadClass> {
 impl TryFrom<&pb::StorageClass> for StorageClass {
     type Error = BadClass;
 
-    fn try_from(it: &pb::StorageClass) -> Result<Self, BadClass> {
-        let strictness = match it.strictness.as_str() {
+    fn try_from(class: &pb::StorageClass) -> Result<Self, BadClass> {
+        let strictness = match class.strictness.as_str() {
             "" => Strictness::default(),
             text => Strictness::parse(text).ok_or_else(|| BadClass::Strictness(text.to_owned()))?,
         };
-        if it.description.len() > DESCRIPTION_MAX {
-            return Err(BadClass::Description(it.description.len()));
+        if class.description.len() > DESCRIPTION_MAX {
+            return Err(BadClass::Description(class.description.len()));
         }
         Ok(Self {
-            name: ClassName::parse(&it.name)?,
-            keep: goal(ClassState::Keep, &it.keep)?.ok_or(BadClass::NoKeep)?,
-            create: goal(ClassState::Create, &it.create)?,
-            archive: goal(ClassState::Archive, &it.archive)?,
-            trash: goal(ClassState::Trash, &it.trash)?,
-            archive_delay_s: it.archive_delay_s,
-            archive_length_min_bytes: it.archive_length_min_bytes,
-            trash_retention_s: it.trash_retention_s,
-            trash_retention_min_s: it.trash_retention_min_s,
+            name: ClassName::parse(&class.name)?,
+            keep: goal(ClassState::Keep, &class.keep)?.ok_or(BadClass::NoKeep)?,
+            create: goal(ClassState::Create, &class.create)?,
+            archive: goal(ClassState::Archive, &class.archive)?,
+            trash: goal(ClassState::Trash, &class.trash)?,
+            archive_delay_s: class.archive_delay_s,
+            archive_length_min_bytes: class.archive_length_min_bytes,
+            trash_retention_s: class.trash_retention_s,
+            trash_retention_min_s: class.trash_retention_min_s,
             strictness,
-            priority: u8::try_from(it.priority).map_err(|_| BadClass::Priority(it.priority))?,
-            description: it.description.clone(),
+            priority: u8::try_from(class.priority).map_err(|_| BadClass::Priority(class.priority))?,
+            description: class.description.clone(),
         })
     }
 }
@@ -127,16 +127,16 @@ mod tests {
     #[test]
     fn invalid_class_error_names_the_problem() {
         let wrong = |change: fn(&mut pb::StorageClass)| {
-            let mut it = message();
-            change(&mut it);
-            StorageClass::try_from(&it).unwrap_err().to_string()
+            let mut class = message();
+            change(&mut class);
+            StorageClass::try_from(&class).unwrap_err().to_string()
         };
-        assert!(wrong(|it| it.name = "a b".into()).contains("not a valid class name"));
-        assert!(wrong(|it| it.keep = String::new()).contains("give keep"));
-        assert!(wrong(|it| it.strictness = "x".into()).contains("give loose"));
-        assert!(wrong(|it| it.priority = 256).contains("0 to 255"));
-        assert!(wrong(|it| it.description = "x".repeat(256)).contains("256 bytes"));
-        let goal = wrong(|it| it.trash = "A+".into());
+        assert!(wrong(|class| class.name = "a b".into()).contains("not a valid class name"));
+        assert!(wrong(|class| class.keep = String::new()).contains("give keep"));
+        assert!(wrong(|class| class.strictness = "x".into()).contains("give loose"));
+        assert!(wrong(|class| class.priority = 256).contains("0 to 255"));
+        assert!(wrong(|class| class.description = "x".repeat(256)).contains("256 bytes"));
+        let goal = wrong(|class| class.trash = "A+".into());
         assert_eq!(goal, "trash \"A+\": at character 3: expected a label, ! or [, found the end");
     }
 }

@@ -67,7 +67,10 @@ mod tests {
     fn name_of_an_administrative_method_identifies_its_request() {
         // Tokens name a method without its service.
         for method in Method::administrative() {
-            assert!(Method::administrative().all(|it| (it.name == method.name) == (it.kind == method.kind)));
+            assert!(
+                Method::administrative()
+                    .all(|other| (other.name == method.name) == (other.kind == method.kind))
+            );
         }
     }
 

@@ -65,7 +65,7 @@ pub fn serve_listener(
     };
     block_on(async move {
         let accepted = TcpListenerStream::new(TcpListener::from_std(listener)?);
-        let incoming = accepted.filter_map(move |stream| match stream.and_then(|it| it.into_std()) {
+        let incoming = accepted.filter_map(move |stream| match stream.and_then(|stream| stream.into_std()) {
             Ok(stream) => admit(Socket::accepted(stream)),
             Err(error) => Some(Err(error)),
         });

@@ -177,7 +177,7 @@ impl Dial {
             return false;
         }
         let has_anchors =
-            node.is_pinned() || node.policy().is_some_and(|it| !it.message().authorities.is_empty());
+            node.is_pinned() || node.policy().is_some_and(|policy| !policy.message().authorities.is_empty());
         let proved_server_key = matches!(self.caller.hello.role(), pb::Role::Master | pb::Role::Chunkserver);
         self.caller.server == Role::Master && (is_verified || !has_anchors || proved_server_key)
     }

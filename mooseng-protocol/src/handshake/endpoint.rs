@@ -84,7 +84,9 @@ impl Endpoint {
             woken: Condvar::new(),
         });
         let weak = Arc::downgrade(&endpoint);
-        endpoint.node.on_change(Box::new(move || weak.upgrade().inspect(|it| it.sweep()).is_some()));
+        endpoint
+            .node
+            .on_change(Box::new(move || weak.upgrade().inspect(|endpoint| endpoint.sweep()).is_some()));
         endpoint
     }
 

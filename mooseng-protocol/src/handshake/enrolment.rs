@@ -107,7 +107,9 @@ impl Registrar {
     /// Returns the CA, unless a policy newer than the master's copy of cell 0 has retired it.
     fn trusted_authority(&self, node: &NodeTls) -> Option<&Authority> {
         let policy = node.policy()?;
-        self.authority.as_ref().filter(|it| policy.message().authorities.contains(it.certificate()))
+        self.authority
+            .as_ref()
+            .filter(|authority| policy.message().authorities.contains(authority.certificate()))
     }
 
     fn subject(&self, role: Role, name: &str, enrolled_with: pb::SharedKey) -> Subject {

@@ -89,7 +89,9 @@ impl Limiter {
 
     /// Stops counting a connection that [`Limiter::admit`] has admitted.
     pub fn release(&mut self, principal: &Principal) {
-        if let Some(Entry::Occupied(mut open)) = Account::of(principal).map(|it| self.connections.entry(it)) {
+        if let Some(Entry::Occupied(mut open)) =
+            Account::of(principal).map(|account| self.connections.entry(account))
+        {
             *open.get_mut() -= 1;
             if *open.get() == 0 {
                 open.remove();

@@ -171,8 +171,8 @@ fn unverified_server_cannot_skip_the_proof() {
 #[test]
 fn certificate_authenticates_only_its_role() {
     let ca = authority();
-    let [master, client] =
-        [(Role::Master, 0), (Role::Client, 1)].map(|it| certified(&ca, it.0, it.1, TlsMode::Required));
+    let [master, client] = [(Role::Master, 0), (Role::Client, 1)]
+        .map(|identity| certified(&ca, identity.0, identity.1, TlsMode::Required));
     let serve = server(&master, pb::HelloReply::default());
     let (stream, served) = call(&caller(Role::Client, &client, false), &serve);
     let principal = &served[0].as_ref().unwrap().0;
@@ -354,8 +354,8 @@ fn revocation_closes_connections_that_predate_enrolment() {
 #[test]
 fn renewal_keeps_the_subject_and_needs_the_same_key() {
     let ca = authority();
-    let [master, client] =
-        [(Role::Master, 0), (Role::Client, 1)].map(|it| certified(&ca, it.0, it.1, TlsMode::Required));
+    let [master, client] = [(Role::Master, 0), (Role::Client, 1)]
+        .map(|identity| certified(&ca, identity.0, identity.1, TlsMode::Required));
     let registrar = registrar(ca);
     let renew = |key: tls::NodeKey| {
         let certificate = client.node().identity();

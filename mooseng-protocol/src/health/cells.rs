@@ -23,26 +23,29 @@ pub fn reported_chunks(cell: &pb::CellInfo) -> Option<pb::ChunkHealthReply> {
 /// Returns the path of a cell's root directory.
 #[must_use]
 pub fn cell_path<'a>(map: &'a pb::CellMap, cell: &pb::CellInfo) -> &'a [u8] {
-    map.junctions.iter().find(|it| it.id == cell.junction).map_or(b"/", |it| &it.path[..])
+    map.junctions
+        .iter()
+        .find(|junction| junction.id == cell.junction)
+        .map_or(b"/", |junction| &junction.path[..])
 }
 
 /// Returns the voters of a cell that its leader does not reach.
 pub fn missing_voters(cell: &pb::CellInfo) -> impl Iterator<Item = &pb::CellMaster> {
     let numbers = leading_report(cell).map_or(&[][..], |report| &report.unreachable);
-    cell.masters.iter().filter(move |it| it.voter && numbers.contains(&it.number))
+    cell.masters.iter().filter(move |master| master.voter && numbers.contains(&master.number))
 }
 
 /// Adds one cell's chunk totals to a sum.
 pub fn add_chunks(sum: &mut pb::ChunkHealthReply, cell: pb::ChunkHealthReply) {
     for count in cell.matrix {
-        match sum.matrix.iter_mut().find(|it| (it.wanted, it.live) == (count.wanted, count.live)) {
+        match sum.matrix.iter_mut().find(|known| (known.wanted, known.live) == (count.wanted, count.live)) {
             Some(known) => known.chunks += count.chunks,
             None => sum.matrix.push(count),
         }
     }
-    sum.matrix.sort_by_key(|it| (it.wanted, it.live));
+    sum.matrix.sort_by_key(|known| (known.wanted, known.live));
     for count in cell.conditions {
-        match sum.conditions.iter_mut().find(|it| it.condition == count.condition) {
+        match sum.conditions.iter_mut().find(|known| known.condition == count.condition) {
             Some(known) => known.chunks += count.chunks,
             None => sum.conditions.push(count),
         }
@@ -68,7 +71,7 @@ pub fn add_reports(
     status: &mut pb::ClusterStatusReply,
     mut chunks: Option<&mut pb::ChunkHealthReply>,
 ) {
-    for cell in map.cells.iter().filter(|it| it.cell != 0 && it.phase() == pb::CellPhase::Active) {
+    for cell in map.cells.iter().filter(|cell| cell.cell != 0 && cell.phase() == pb::CellPhase::Active) {
         if let Some(report) = &cell.report {
             status.inodes += report.inodes;
             status.chunks += report.chunks;
@@ -85,29 +88,30 @@ pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
         let id = cell.cell;
         let path = String::from_utf8_lossy(cell_path(map, cell)).into_owned();
         let lag = leading_report(cell).and_then(|_| Mirror::of(map, cell)?.finding());
-        let shared = leading_report(cell).and(Member::of(map, cell)).map(|it| it.findings());
+        let shared = leading_report(cell).and(Member::of(map, cell)).map(|member| member.findings());
         problems(cell)
             .into_iter()
             .chain(sole_voter(map, cell))
             .chain(lag)
             .chain(shared.unwrap_or_default())
-            .map(move |it| Finding {
-                message: format!("cell {id} ({path}): {}", it.message),
-                command: it.command.replace("--cell CELL", &format!("--cell {id}")),
-                ..it
+            .map(move |problem| Finding {
+                message: format!("cell {id} ({path}): {}", problem.message),
+                command: problem.command.replace("--cell CELL", &format!("--cell {id}")),
+                ..problem
             })
     };
-    map.cells.iter().filter(|it| it.cell != 0).flat_map(named).collect()
+    map.cells.iter().filter(|cell| cell.cell != 0).flat_map(named).collect()
 }
 
 /// A restore or a forced recovery leaves one voter. A cell that was created with one is still in its first epoch.
 fn sole_voter(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Finding> {
     leading_report(cell).filter(|report| report.epoch > 1)?;
-    let mut voters = cell.masters.iter().filter(|it| it.voter);
+    let mut voters = cell.masters.iter().filter(|master| master.voter);
     let sole = voters.next().filter(|_| voters.next().is_none())?;
-    let mut all = map.cells.iter().filter(|it| it.cell == 0).flat_map(|root| &root.masters);
-    let other =
-        all.find(|it| it.number != sole.number && (cell.region.is_empty() || it.region == cell.region))?;
+    let mut all = map.cells.iter().filter(|cell| cell.cell == 0).flat_map(|root| &root.masters);
+    let other = all.find(|master| {
+        master.number != sole.number && (cell.region.is_empty() || master.region == cell.region)
+    })?;
     let message = format!("only {} votes since its recovery, although {} could", sole.name, other.name);
     Some(Finding::warning("CELL_ONE_VOTER", message))
 }
@@ -119,20 +123,22 @@ fn problems(cell: &pb::CellInfo) -> Vec<Finding> {
         pb::CellPhase::Removing => return pending("removed"),
         pb::CellPhase::Active => {}
     }
-    let voters: Vec<&str> = cell.masters.iter().filter(|it| it.voter).map(|it| it.name.as_str()).collect();
+    let voters: Vec<&str> =
+        cell.masters.iter().filter(|master| master.voter).map(|master| master.name.as_str()).collect();
     if leading_report(cell).is_none() {
         let since = cell.report_age_ms.map_or_else(String::new, |age| format!(" for {}s", age / 1000));
         let message = format!("no leader has reported{since}; its voters are {}", voters.join(", "));
         return vec![Finding::new("CELL_NO_LEADER", Severity::Error, message)];
     }
     let spare = (voters.len() - missing_voters(cell).count()).saturating_sub(voters.len() / 2 + 1);
-    let down = missing_voters(cell).map(|it| {
-        let message = format!("{} is unreachable; the quorum tolerates {spare} more failures", it.name);
+    let down = missing_voters(cell).map(|master| {
+        let message = format!("{} is unreachable; the quorum tolerates {spare} more failures", master.name);
         Finding::new("CELL_VOTER_DOWN", Severity::error_if(spare == 0), message)
     });
     // A report without totals gives the default, which is not complete.
     let encoded = leading_report(cell).and_then(|report| report.chunk_health.clone());
-    let totals = encoded.and_then(|it| schema::ChunkHealthReply::decode(it).ok()).unwrap_or_default();
+    let totals =
+        encoded.and_then(|encoded| schema::ChunkHealthReply::decode(encoded).ok()).unwrap_or_default();
     let stuck = repair::findings(&totals);
     let chunks = pb::ChunkHealthReply::from(totals);
     down.chain(data::chunks(&chunks)).chain(stuck).chain(data::clients(&chunks)).collect()
@@ -155,7 +161,7 @@ mod tests {
         };
         let mut chunks = pb::ChunkHealthReply { complete: true, ..Default::default() };
         change(&mut cell, &mut chunks);
-        cell.report.iter_mut().for_each(|it| it.chunk_health = Some(chunks.encode_to_vec().into()));
+        cell.report.iter_mut().for_each(|report| report.chunk_health = Some(chunks.encode_to_vec().into()));
         let junction = pb::Junction { id: 4, path: "/east".into(), ..Default::default() };
         cells(&pb::CellMap { cells: vec![cell], junctions: vec![junction], ..Default::default() })
     }
@@ -164,9 +170,9 @@ mod tests {
     fn missing_or_stale_report_is_an_error() {
         assert_eq!(found(|_, _| {}), []);
         for age in [None, Some(3001)] {
-            let [it] = &found(|cell, _| cell.report_age_ms = age)[..] else { panic!("{age:?}") };
-            assert_eq!((it.id.as_str(), it.severity), ("CELL_NO_LEADER", Severity::Error));
-            assert_eq!(it.command, "mooseng cluster status --cell 4");
+            let [finding] = &found(|cell, _| cell.report_age_ms = age)[..] else { panic!("{age:?}") };
+            assert_eq!((finding.id.as_str(), finding.severity), ("CELL_NO_LEADER", Severity::Error));
+            assert_eq!(finding.command, "mooseng cluster status --cell 4");
         }
     }
 
@@ -205,7 +211,7 @@ mod tests {
             chunks.conditions =
                 vec![pb::ConditionCount { condition: pb::ChunkCondition::Missing.into(), chunks: 7 }];
         });
-        let ids: Vec<_> = found.iter().map(|it| (it.id.as_str(), it.severity)).collect();
+        let ids: Vec<_> = found.iter().map(|finding| (finding.id.as_str(), finding.severity)).collect();
         assert_eq!(ids, [("CELL_VOTER_DOWN", Severity::Error), ("CHUNKS_MISSING", Severity::Error)]);
         assert!(found[1].message.starts_with("cell 4 (/east): 7 chunks"), "{found:?}");
     }

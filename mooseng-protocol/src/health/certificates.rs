@@ -32,17 +32,21 @@ pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Fi
         ("CERTIFICATE_EXPIRING", "expiring", summary.expiring),
     ] {
         let mut unnamed = total;
-        for it in summary.overdue.iter().filter(|it| it.state == state) {
-            let is_server = matches!(it.role.as_str(), "master" | "chunkserver");
-            let node = hex_simd::encode_to_string(&it.node, hex_simd::AsciiCase::Lower);
-            let mut message =
-                format!("the certificate of {} {} {} (node {node})", it.role, it.name, when(it.expires_ns));
-            if it.export != 0 {
+        for certificate in summary.overdue.iter().filter(|certificate| certificate.state == state) {
+            let is_server = matches!(certificate.role.as_str(), "master" | "chunkserver");
+            let node = hex_simd::encode_to_string(&certificate.node, hex_simd::AsciiCase::Lower);
+            let mut message = format!(
+                "the certificate of {} {} {} (node {node})",
+                certificate.role,
+                certificate.name,
+                when(certificate.expires_ns)
+            );
+            if certificate.export != 0 {
                 message += "; it is for an export, which `mooseng cert list` shows";
             }
             found.push(Finding::new(
                 id,
-                Severity::error_if(state == "expired" && is_server && it.connected),
+                Severity::error_if(state == "expired" && is_server && certificate.connected),
                 message,
             ));
             unnamed = unnamed.saturating_sub(1);

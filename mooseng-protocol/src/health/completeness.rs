@@ -41,8 +41,8 @@ impl Completeness {
     #[must_use]
     pub fn of_chunks(totals: &pb::ChunkHealthReply) -> Self {
         let missing =
-            totals.conditions.iter().find(|it| it.condition == i32::from(pb::ChunkCondition::Missing));
-        match (missing.map_or(0, |it| it.chunks), totals.omitted_files) {
+            totals.conditions.iter().find(|count| count.condition == i32::from(pb::ChunkCondition::Missing));
+        match (missing.map_or(0, |count| count.chunks), totals.omitted_files) {
             (0, 0) if totals.complete || totals.is_counted => Self::Complete,
             (0, 0) => Self::Unknown,
             (_, 0) if totals.provisional => Self::Unknown,

@@ -341,11 +341,16 @@ mod tests {
 
     #[test]
     fn manual_lists_exactly_these_conditions() {
-        let manual = include_str!("../../testdata/health.md").lines().skip_while(|it| *it != "## Conditions");
+        let manual =
+            include_str!("../../testdata/health.md").lines().skip_while(|line| *line != "## Conditions");
         let table = manual.skip_while(|line| !line.starts_with("|-")).skip(1);
         let listed: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
-        let row =
-            |it: &Condition| format!("| `{}` | {} | {} | `{}` |", it.id, it.meaning, it.remedy, it.command);
+        let row = |condition: &Condition| {
+            format!(
+                "| `{}` | {} | {} | `{}` |",
+                condition.id, condition.meaning, condition.remedy, condition.command
+            )
+        };
         assert_eq!(listed, CONDITIONS.iter().map(row).collect::<Vec<_>>());
     }
 }

@@ -33,8 +33,10 @@ fn copies(health: &pb::ChunkHealthReply) -> Vec<Finding> {
         return vec![Finding::warning("CHUNKS_NOT_COUNTED", message.into())];
     }
     let counted = CHUNKS.into_iter().filter_map(|(condition, id, severity, text)| {
-        let count =
-            health.conditions.iter().find(|it| it.condition == i32::from(condition) && it.chunks > 0)?;
+        let count = health
+            .conditions
+            .iter()
+            .find(|count| count.condition == i32::from(condition) && count.chunks > 0)?;
         Some(Finding::new(id, severity, format!("{} chunks {text}", count.chunks)))
     });
     let message =
@@ -117,7 +119,7 @@ mod tests {
         let healthy = pb::ChunkHealthReply { complete: true, ..Default::default() };
         assert_eq!(chunks(&healthy), []);
         let found = chunks(&pb::ChunkHealthReply { conditions: counts.map(count).into(), ..healthy });
-        let found: Vec<_> = found.iter().map(|it| (it.id.as_str(), it.severity)).collect();
+        let found: Vec<_> = found.iter().map(|finding| (finding.id.as_str(), finding.severity)).collect();
         assert_eq!(found, [("CHUNKS_ENDANGERED", Severity::Error), ("CHUNKS_UNDER_GOAL", Severity::Warning)]);
     }
 

@@ -14,7 +14,7 @@ impl<'a> Member<'a> {
     /// Returns `None` for any other cell.
     #[must_use]
     pub fn of(map: &'a pb::CellMap, cell: &'a pb::CellInfo) -> Option<Self> {
-        let junction = map.junctions.iter().find(|it| it.id == cell.junction)?;
+        let junction = map.junctions.iter().find(|junction| junction.id == cell.junction)?;
         (junction.kind() == pb::JunctionKind::Shared).then_some(Self { map, cell })
     }
 
@@ -27,16 +27,17 @@ impl<'a> Member<'a> {
     /// Returns its replication from each other member, which takes the place of a mirror's primary.
     pub fn peers(self) -> impl Iterator<Item = Mirror<'a>> {
         let Self { map, cell } = self;
-        let others = map.cells.iter().filter(move |it| it.junction == cell.junction && it.cell != cell.cell);
+        let others =
+            map.cells.iter().filter(move |other| other.junction == cell.junction && other.cell != cell.cell);
         others
-            .filter(|it| it.phase() != pb::CellPhase::Creating)
-            .map(move |it| Mirror::following(cell, it.cell))
+            .filter(|other| other.phase() != pb::CellPhase::Creating)
+            .map(move |other| Mirror::following(cell, other.cell))
     }
 
     /// Returns the oldest of its recovery points; `None` if it lacks one, or has no peer.
     #[must_use]
     pub fn recovery_point_age_ms(&self) -> Option<u64> {
-        self.peers().map(|it| it.recovery_point_age_ms()).collect::<Option<Vec<_>>>()?.into_iter().max()
+        self.peers().map(|peer| peer.recovery_point_age_ms()).collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
     /// Returns the worst [state](Mirror::state) of its replication from any peer.
@@ -47,28 +48,32 @@ impl<'a> Member<'a> {
         let rank = |state: &&str| {
             ["ok", "checking", "initializing", "lagging"]
                 .iter()
-                .position(|it| it == state)
+                .position(|known| known == state)
                 .unwrap_or(usize::MAX)
         };
-        self.peers().map(|it| it.state()).max_by_key(rank).unwrap_or(alone)
+        self.peers().map(|peer| peer.state()).max_by_key(rank).unwrap_or(alone)
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
         let region = |cell: u32| {
-            self.map.cells.iter().find(|it| it.cell == cell).map_or("a removed region", |it| &it.region)
+            self.map
+                .cells
+                .iter()
+                .find(|other| other.cell == cell)
+                .map_or("a removed region", |cell| &cell.region)
         };
         let own = &self.cell.region;
-        let lag = self.peers().filter_map(|it| {
+        let lag = self.peers().filter_map(|peer| {
             Some(Finding::warning(
                 "MEMBER_BEHIND",
-                it.lag(&format!("the member in {own}"), region(it.primary))?,
+                peer.lag(&format!("the member in {own}"), region(peer.primary))?,
             ))
         });
-        let skew = self.status().into_iter().flat_map(|it| &it.skew).map(|it| {
+        let skew = self.status().into_iter().flat_map(|status| &status.skew).map(|skew| {
             let message = format!(
                 "changes from {} are stamped {}s ahead of {own}",
-                region(it.cell),
-                it.ahead_ms / 1000
+                region(skew.cell),
+                skew.ahead_ms / 1000
             );
             Finding::warning("MEMBER_CLOCK_AHEAD", message)
         });
@@ -77,9 +82,12 @@ impl<'a> Member<'a> {
 
     /// All members have the same conflicts in the end, so only the first of those with the most reports them.
     fn conflicts(&self) -> Option<Finding> {
-        let count = |it: &pb::CellInfo| Some(leading_report(it)?.shared.as_ref()?.conflicts);
-        let members = self.map.cells.iter().filter(|it| it.junction == self.cell.junction);
-        let most = members.rev().max_by_key(|it| count(it)).filter(|it| it.cell == self.cell.cell)?;
+        let count = |cell: &pb::CellInfo| Some(leading_report(cell)?.shared.as_ref()?.conflicts);
+        let members = self.map.cells.iter().filter(|cell| cell.junction == self.cell.junction);
+        let most = members
+            .rev()
+            .max_by_key(|member| count(member))
+            .filter(|member| member.cell == self.cell.cell)?;
         let message = match count(most)? {
             0 => return None,
             1 => "1 path has concurrent versions".to_owned(),
@@ -124,7 +132,11 @@ mod tests {
     }
 
     fn messages(map: &pb::CellMap) -> Vec<String> {
-        map.cells.iter().flat_map(|it| Member::of(map, it).unwrap().findings()).map(|it| it.message).collect()
+        map.cells
+            .iter()
+            .flat_map(|cell| Member::of(map, cell).unwrap().findings())
+            .map(|finding| finding.message)
+            .collect()
     }
 
     #[test]

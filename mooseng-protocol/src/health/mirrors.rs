@@ -33,12 +33,13 @@ impl<'a> Mirror<'a> {
     /// Returns `None` for a cell that accepts writes.
     #[must_use]
     pub fn of(map: &pb::CellMap, cell: &'a pb::CellInfo) -> Option<Self> {
-        let primary = map.junctions.iter().find(|it| it.id == cell.junction)?.primary;
+        let primary = map.junctions.iter().find(|junction| junction.id == cell.junction)?.primary;
         (primary != 0 && primary != cell.cell).then(|| Self::following(cell, primary))
     }
 
     pub(super) fn following(cell: &'a pb::CellInfo, primary: u32) -> Self {
-        let status = cell.report.iter().flat_map(|report| &report.sources).find(|it| it.source == primary);
+        let status =
+            cell.report.iter().flat_map(|report| &report.sources).find(|source| source.source == primary);
         Self { cell, primary, status }
     }
 
@@ -52,13 +53,14 @@ impl<'a> Mirror<'a> {
     /// Returns why rounds fail; `None` if the last one succeeded.
     #[must_use]
     pub fn last_error(&self) -> Option<&'a str> {
-        self.status.map(|it| it.last_error.as_str()).filter(|error| !error.is_empty())
+        self.status.map(|status| status.last_error.as_str()).filter(|error| !error.is_empty())
     }
 
     /// Whether the recovery point is much older than the interval between rounds.
     #[must_use]
     pub fn is_lagging(&self) -> bool {
-        let limit = self.status.map_or(0, |it| it.interval_ms.saturating_mul(LAG_INTERVALS)).max(LAG_MIN_MS);
+        let limit =
+            self.status.map_or(0, |status| status.interval_ms.saturating_mul(LAG_INTERVALS)).max(LAG_MIN_MS);
         self.recovery_point_age_ms().is_some_and(|age| age > limit)
     }
 
@@ -87,7 +89,7 @@ impl<'a> Mirror<'a> {
     pub(super) fn lag(&self, subject: &str, source: &str) -> Option<String> {
         let why = self.last_error().map_or_else(String::new, |error| format!(": {error}"));
         match self.recovery_point_age_ms() {
-            _ if self.status.is_some_and(|it| it.omitted_files > 0) => {
+            _ if self.status.is_some_and(|status| status.omitted_files > 0) => {
                 Some(format!("{subject} lacks files of {source}{why}"))
             }
             Some(age) if self.is_lagging() => {

@@ -99,7 +99,7 @@ pub(super) fn server(server: &pb::ServerStatus, now_unix_s: u64) -> Vec<Finding>
         ));
     }
     if let Some(scrub) =
-        server.scrub.filter(|it| is_up && is_scrub_overdue(it.period_s, it.since_unix_s, now_unix_s))
+        server.scrub.filter(|scrub| is_up && is_scrub_overdue(scrub.period_s, scrub.since_unix_s, now_unix_s))
     {
         let what = if scrub.complete { "the last scrub pass ended" } else { "the first scrub pass began" };
         let days = (now_unix_s - scrub.since_unix_s) / DAY_S;
@@ -176,7 +176,10 @@ mod tests {
         let found = |roles: &[&str]| -> Vec<Severity> {
             let master =
                 |role: &&str| pb::MasterStatus { role: (*role).into(), voter: true, ..Default::default() };
-            masters(&roles.iter().map(master).collect::<Vec<_>>()).iter().map(|it| it.severity).collect()
+            masters(&roles.iter().map(master).collect::<Vec<_>>())
+                .iter()
+                .map(|finding| finding.severity)
+                .collect()
         };
         assert_eq!(found(&["leader", "follower", "unreachable"]), [Severity::Error]);
         assert_eq!(

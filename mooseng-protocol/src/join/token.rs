@@ -28,7 +28,7 @@ impl Roles {
 
     /// Returns `None` if there is no role, or if one is the administrator's.
     pub fn of(roles: impl IntoIterator<Item = Role>) -> Option<Self> {
-        let add = |bits: u32, role| Some(bits | 1 << Self::ORDER.iter().position(|it| *it == role)?);
+        let add = |bits: u32, role| Some(bits | 1 << Self::ORDER.iter().position(|other| *other == role)?);
         Self::from_bits(roles.into_iter().try_fold(0, add)?)
     }
 
@@ -69,7 +69,7 @@ impl Roles {
     /// Whether the set has this role.
     #[must_use]
     pub fn has(self, role: Role) -> bool {
-        self.iter().any(|it| it == role)
+        self.iter().any(|other| other == role)
     }
 
     /// Whether the set has all roles of `other`.

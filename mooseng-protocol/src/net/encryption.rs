@@ -105,7 +105,8 @@ impl Encryption {
     }
 
     pub(super) fn handshake_wants_write(&self) -> bool {
-        self.is_handshaking() && self.negotiation.lock().as_ref().is_some_and(|it| it.wants_write())
+        self.is_handshaking()
+            && self.negotiation.lock().as_ref().is_some_and(|negotiation| negotiation.wants_write())
     }
 
     /// Returns the channel, or `None` for a plaintext caller. It fails until the handshake has succeeded, so that no

@@ -56,8 +56,9 @@ pub fn open(
         decrypt(LABEL, cluster_key, sealed).and_then(|plain| pb::PolicyRecord::decode(&plain[..]).ok());
     let record = record.ok_or_else(|| invalid("it is damaged, or was made under another cluster key"))?;
     let chain: Vec<_> = record.chain.iter().map(|der| der[..].into()).collect();
-    let is_signed = Identity::of(&record.chain).is_ok_and(|it| it.subject == subject(cluster, &record.rows))
-        && trusted.iter().filter_map(|der| Anchor::new(der)).any(|it| it.verify(&chain, now).is_ok());
+    let is_signed = Identity::of(&record.chain)
+        .is_ok_and(|identity| identity.subject == subject(cluster, &record.rows))
+        && trusted.iter().filter_map(|der| Anchor::new(der)).any(|anchor| anchor.verify(&chain, now).is_ok());
     if is_signed || trusted.is_empty() {
         Ok(record.rows)
     } else {

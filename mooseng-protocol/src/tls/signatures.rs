@@ -56,8 +56,9 @@ pub(super) fn provider_for_chains() -> Arc<CryptoProvider> {
         let all = provider().signature_verification_algorithms.all.iter();
         all.map(|&algorithm| Remembering { algorithm, valid: Mutex::default() }).collect()
     });
-    static ALL: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> =
-        LazyLock::new(|| ALGORITHMS.iter().map(|it| it as &dyn SignatureVerificationAlgorithm).collect());
+    static ALL: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
+        ALGORITHMS.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect()
+    });
     let plain = CryptoProvider::clone(&provider());
     let algorithms = WebPkiSupportedAlgorithms { all: &ALL, ..plain.signature_verification_algorithms };
     Arc::new(CryptoProvider { signature_verification_algorithms: algorithms, ..plain })
@@ -93,10 +94,10 @@ mod tests {
     #[test]
     fn only_the_same_valid_input_is_not_checked_again() {
         static COUNTING: Counting = Counting(AtomicUsize::new(0));
-        let it = Remembering { algorithm: &COUNTING, valid: Mutex::default() };
+        let verifier = Remembering { algorithm: &COUNTING, valid: Mutex::default() };
         let check = |key: &str, message: &str, signature: &str| {
             let is_valid =
-                it.verify_signature(key.as_bytes(), message.as_bytes(), signature.as_bytes()).is_ok();
+                verifier.verify_signature(key.as_bytes(), message.as_bytes(), signature.as_bytes()).is_ok();
             (is_valid, COUNTING.0.swap(0, Relaxed))
         };
         assert_eq!([check("k", "ab", "k"), check("k", "ab", "k")], [(true, 1), (true, 0)]);

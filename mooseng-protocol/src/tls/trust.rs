@@ -48,7 +48,8 @@ impl Anchor {
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], now: TimeNs) -> Result<(), Refusal> {
         let (leaf, rest) =
             chain.split_first().filter(|_| chain.len() <= CHAIN_LENGTH_MAX).ok_or(Refusal::Malformed)?;
-        let start = parse(leaf).map(|it| TimeNs::from_timespec(it.validity().not_before.timestamp(), 0));
+        let start = parse(leaf)
+            .map(|certificate| TimeNs::from_timespec(certificate.validity().not_before.timestamp(), 0));
         let start = start.ok().filter(|start| start.seconds_since(now) <= NOT_BEFORE_TOLERANCE_S);
         let now = start.map_or(now, |start| start.max(now));
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds_since(TimeNs::default())));

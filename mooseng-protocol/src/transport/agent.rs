@@ -55,7 +55,9 @@ impl Drop for Agent {
         self.stopping.store(true, Ordering::Release);
         self.endpoint.wake();
         // The last owner may be the thread itself, through `masters`.
-        if let Some(thread) = self.thread.take().filter(|it| it.thread().id() != thread::current().id()) {
+        if let Some(thread) =
+            self.thread.take().filter(|thread| thread.thread().id() != thread::current().id())
+        {
             thread.thread().unpark();
             drop(thread.join());
         }

@@ -87,7 +87,8 @@ impl FrameStream {
     #[must_use]
     pub fn offer_policy(address: &str, node: &NodeTls, failure: &CallError, timeout: Duration) -> bool {
         let is_refusal = matches!(failure, CallError::Unavailable { .. } | CallError::Denied { .. });
-        let Some(policy) = node.policy().filter(|it| is_refusal && !it.message().record.is_empty()) else {
+        let Some(policy) = node.policy().filter(|policy| is_refusal && !policy.message().record.is_empty())
+        else {
             return false;
         };
         // The master may have a CA that was retired since. The record gives the current one to a holder of the cluster

@@ -17,7 +17,7 @@ pub(super) fn check(rules: &[CORSRule]) -> S3Result<()> {
         require!(are_known, InvalidRequest, "A rule allows only the methods {}.", METHODS.join(", "));
         let mut patterns = rule.allowed_origins.iter().chain(rule.allowed_headers.iter().flatten());
         require!(
-            patterns.all(|it| it.matches('*').count() <= 1),
+            patterns.all(|pattern| pattern.matches('*').count() <= 1),
             InvalidRequest,
             "An origin or a header has at most one *."
         );
@@ -70,7 +70,7 @@ impl Wish {
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed.join(", ")),
             (
                 header::ACCESS_CONTROL_MAX_AGE,
-                rule.max_age_seconds.map(|it| it.to_string()).unwrap_or_default(),
+                rule.max_age_seconds.map(|seconds| seconds.to_string()).unwrap_or_default(),
             ),
             (header::VARY, "Origin, Access-Control-Request-Headers, Access-Control-Request-Method".into()),
         ];
@@ -100,7 +100,7 @@ mod tests {
         let rules = [rule("https://*.example.com", "PUT", "X-Amz-*"), rule("*", "GET", "range")];
         let allowed = |origin: &str, method: &str, headers: &str| {
             let wish = Wish { origin: origin.into(), method: method.into(), headers: headers.into() };
-            wish.granted_by(&rules).map(|it| it[header::ACCESS_CONTROL_ALLOW_ORIGIN].clone())
+            wish.granted_by(&rules).map(|headers| headers[header::ACCESS_CONTROL_ALLOW_ORIGIN].clone())
         };
         assert_eq!(
             allowed("https://a.example.com", "PUT", "x-amz-date, x-amz-acl").unwrap(),

@@ -97,7 +97,10 @@ pub(super) fn check(
             // A browser takes the last of several types.
             Condition::StartsWith { field, prefix } if field == "content-type" => (
                 field,
-                value(field).unwrap_or_default().split(',').all(|it| it.trim_start().starts_with(prefix)),
+                value(field)
+                    .unwrap_or_default()
+                    .split(',')
+                    .all(|value| value.trim_start().starts_with(prefix)),
             ),
             Condition::StartsWith { field, prefix } => {
                 (field, value(field).unwrap_or_default().starts_with(prefix))
@@ -114,7 +117,7 @@ pub(super) fn check(
         .keys()
         .map(String::as_str)
         .chain(["bucket"])
-        .filter(|name| !FREE_PREFIXES.iter().any(|it| name.starts_with(it)))
+        .filter(|name| !FREE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
     {
         require!(
             covered.contains(&name),

@@ -164,7 +164,10 @@ impl<F: Fn(u64, Difference<'_>) -> Result<()>> Comparison<'_, F> {
                 Some(range) if range.start <= next => at = range.end,
                 _ => {
                     let end = size.min((next + 1).next_multiple_of(PIECE));
-                    return Ok(Some((next - next % BLOCK_SIZE..end, in_copy.is_some_and(|it| it < end))));
+                    return Ok(Some((
+                        next - next % BLOCK_SIZE..end,
+                        in_copy.is_some_and(|offset| offset < end),
+                    )));
                 }
             }
         }
@@ -237,8 +240,9 @@ pub(super) fn compare(
                 }
             }
         });
-        let joined =
-            threads.into_iter().map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        let joined = threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         joined.fold(done, Result::and)
     })
 }

@@ -148,7 +148,10 @@ impl Excluded {
 
     /// Returns the patterns that have matched nothing so far.
     pub(super) fn unused(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(|it| !it.has_matched.load(Ordering::Relaxed)).map(|it| it.text.as_str())
+        self.0
+            .iter()
+            .filter(|pattern| !pattern.has_matched.load(Ordering::Relaxed))
+            .map(|pattern| pattern.text.as_str())
     }
 }
 

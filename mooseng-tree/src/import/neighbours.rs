@@ -26,11 +26,20 @@ impl Neighbours {
     /// Finds the imports into other directories than `own`.
     pub(super) fn find(state: &State, own: Option<&Metadata>) -> Self {
         let states = state.directory.parent().and_then(|parent| fs::read_dir(parent).ok());
-        let others =
-            states.into_iter().flatten().flatten().map(|it| it.path()).filter(|it| *it != state.directory);
+        let others = states
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|state| state.path())
+            .filter(|directory| *directory != state.directory);
         let read = |file: PathBuf| fs::read_to_string(&file).ok().map(|identity| (file, identity));
         let own = own.map(identity);
-        Self(others.filter_map(|it| read(it.join(FILE))).filter(|(_, it)| Some(it) != own.as_ref()).collect())
+        Self(
+            others
+                .filter_map(|other| read(other.join(FILE)))
+                .filter(|(_, record)| Some(record) != own.as_ref())
+                .collect(),
+        )
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -41,7 +50,7 @@ impl Neighbours {
 /// Must precede each change in the copy at `path`. Only `--force` takes a tree over from another import.
 pub(super) fn check(job: &Job<'_>, path: &Path, copy: &Metadata) -> Result<()> {
     let wanted = copy.is_dir().then(|| identity(copy));
-    for (file, _) in job.neighbours.0.iter().filter(|(_, it)| Some(it) == wanted.as_ref()) {
+    for (file, _) in job.neighbours.0.iter().filter(|(_, record)| Some(record) == wanted.as_ref()) {
         ensure!(
             job.options.force,
             "its copy was imported by itself, and is left alone: add --exclude '/{}', or use --force",
@@ -57,7 +66,9 @@ pub(super) fn check(job: &Job<'_>, path: &Path, copy: &Metadata) -> Result<()> {
 /// Returns the pattern that matches exactly this path.
 fn pattern(path: &Path) -> String {
     let text = path.strip_prefix(".").unwrap_or(path).to_string_lossy();
-    let escaped = text.chars().flat_map(|it| "\\*?[".contains(it).then_some('\\').into_iter().chain([it]));
+    let escaped = text
+        .chars()
+        .flat_map(|character| "\\*?[".contains(character).then_some('\\').into_iter().chain([character]));
     escaped.collect()
 }
 

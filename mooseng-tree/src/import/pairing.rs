@@ -188,7 +188,7 @@ fn mount_key(path: &Path) -> Vec<u8> {
 
 fn is_mount_root(path: &Path) -> bool {
     rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())
-        .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<String> {
@@ -199,7 +199,7 @@ fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<S
             "{source} is not on the file system of the earlier passes: check that {mount_point} is mounted, or use --force if the source has moved"
         ));
     }
-    let directory = |it: &Pairing| (it.source_inode, it.source_created_ns);
+    let directory = |pairing: &Pairing| (pairing.source_inode, pairing.source_created_ns);
     (job.options.delete && directory(earlier) != directory(present)).then(|| {
         format!("{source} is not the directory of the earlier passes: check what is mounted there, or use --force if it was replaced")
     })
@@ -209,7 +209,10 @@ fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<S
 fn has_older_state(job: &Job<'_>, present: &Pairing) -> Result<bool> {
     let was_killed = !job.options.delete && job.state.get::<()>(Table::Running, &[])?.is_some();
     Ok(was_killed
-        || job.state.record(present.source_inode)?.is_some_and(|it| it.inode == present.destination_inode))
+        || job
+            .state
+            .record(present.source_inode)?
+            .is_some_and(|record| record.inode == present.destination_inode))
 }
 
 /// Describes what shows that a populated destination is no copy of the source.

@@ -41,7 +41,7 @@ pub fn define(text: &str, find: impl FnOnce(&ClassName) -> Option<StorageClass>)
     let (base, retention_s) = split(text);
     let base_name = ClassName::parse(base).ok()?;
     let base = find(&base_name).or_else(|| Some(StorageClass::new(base_name, Goal::any(copies(base)?))))?;
-    match retention_s.filter(|it| *it != base.trash_retention_s) {
+    match retention_s.filter(|seconds| *seconds != base.trash_retention_s) {
         Some(trash_retention_s) => {
             Some(StorageClass { name: ClassName::parse(text).ok()?, trash_retention_s, ..base })
         }

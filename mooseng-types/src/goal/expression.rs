@@ -103,7 +103,7 @@ impl LabelExpression {
         match &self.0 {
             _ if self.regions().is_empty() => self.clone(),
             Node::All(operands) => {
-                Self::all(relaxed(operands).into_iter().filter(|it| !it.is_any()).collect())
+                Self::all(relaxed(operands).into_iter().filter(|operand| !operand.is_any()).collect())
             }
             Node::AnyOf(operands) if !relaxed(operands).iter().any(Self::is_any) => {
                 Self::any_of(relaxed(operands))

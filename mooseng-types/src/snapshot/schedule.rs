@@ -112,7 +112,7 @@ mod tests {
     fn retention_keeps_the_last_of_each_period() {
         let kept = |counts| {
             let surplus = Retention(counts).surplus((0..1000).rev().map(|hour| (hour, at(hour * HOUR))));
-            (0..1000).filter(|it| !surplus.contains(it)).collect::<Vec<_>>()
+            (0..1000).filter(|number| !surplus.contains(number)).collect::<Vec<_>>()
         };
         assert_eq!(kept([0; 5]), [999]);
         assert_eq!(kept([2, 0, 2, 2, 9]), [31 * 24 - 1, 39 * 24 - 1, 41 * 24 - 1, 998, 999]);

@@ -63,7 +63,8 @@ impl Layout {
             let holders = command.parts.iter().filter(|shard| shard.index == index);
             replicas.push(replica(index, holders.map(|shard| shard.address.clone()).collect())?);
         }
-        layout.length = command.patch.as_ref().map_or(layout.length, |it| it.below_length.min(layout.length));
+        layout.length =
+            command.patch.as_ref().map_or(layout.length, |patch| patch.below_length.min(layout.length));
         for patch in command.patch.iter().chain(&command.upper_patches) {
             let mut patched = convert::ranges(&patch.patched).ok()?;
             patched.remove(command.length..u32::MAX);

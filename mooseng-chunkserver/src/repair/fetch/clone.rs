@@ -106,7 +106,7 @@ impl Fetch {
         let Some(base) = &self.command.base else { return };
         let highest = base.upper_patches.last().or(base.patch.as_ref());
         let (base_chunk, base_version) =
-            highest.map_or((base.source_chunk, base.made_of), |it| (it.chunk, it.version));
+            highest.map_or((base.source_chunk, base.made_of), |patch| (patch.chunk, patch.version));
         self.events.compared(&schema::Comparison {
             chunk: self.command.chunk,
             base_chunk,

@@ -77,8 +77,9 @@ type Piece = Result<(pb::ReadChunkReply, Vec<u8>), CallError>;
 
 /// Returns the test of whether a command joins a batch. Copies that cannot be packed gain nothing from one.
 fn joins(is_packing: bool) -> impl FnMut(&[(ReplicaId, schema::CopyChunk)], &schema::CopyChunk) -> bool {
-    let may_be_packed =
-        move |it: &schema::CopyChunk| is_packing && it.length > 0 && token::origin(&it.token) == 0;
+    let may_be_packed = move |command: &schema::CopyChunk| {
+        is_packing && command.length > 0 && token::origin(&command.token) == 0
+    };
     let mut later_bytes = 0;
     move |batch, command| {
         let Some((_, first)) = batch.first() else { return true };

@@ -105,7 +105,7 @@ impl CreateLog {
             match decode(record) {
                 // Of two records for one copy, the older is obsolete; its erasure was not yet durable.
                 Some((replica, version))
-                    if state.records.get(&replica).is_none_or(|it| it.version < version) =>
+                    if state.records.get(&replica).is_none_or(|record| record.version < version) =>
                 {
                     let entry =
                         CreateRecord { version, slot, names_durable: true, was_named: record[NAMED] != 0 };

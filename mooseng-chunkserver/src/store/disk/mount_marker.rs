@@ -26,7 +26,8 @@ impl ChunkDisk {
         let Some(mount) = self.disk.kept_since(self.root()) else { return false };
         // Earlier releases name only the mount.
         let accepted = [self.marker(&mount), mount].map(String::into_bytes);
-        let marker_matches = self.read_small_file(MARKER_FILE).is_some_and(|it| accepted.contains(&it));
+        let marker_matches =
+            self.read_small_file(MARKER_FILE).is_some_and(|marker| accepted.contains(&marker));
         // Always sync: an error not collected now would be reported after the next kill.
         match self.remove_mount_marker().and_then(|()| self.disk.sync_all(self.root())) {
             Ok(()) if !marker_matches => false,
@@ -44,7 +45,7 @@ impl ChunkDisk {
 
     /// Records the current mount. Call once every copy that may have lost data is marked so in its sidecar.
     pub(in crate::store) fn write_mount_marker(&self) {
-        let Some(mount) = self.disk.kept_since(self.root()).map(|it| self.marker(&it)) else { return };
+        let Some(mount) = self.disk.kept_since(self.root()).map(|since| self.marker(&since)) else { return };
         if self.read_small_file(MARKER_FILE).is_none_or(|marker| marker != mount.as_bytes()) {
             self.write_small_file(MARKER_FILE, mount.as_bytes());
         }

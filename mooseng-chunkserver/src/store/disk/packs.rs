@@ -42,7 +42,7 @@ impl PackSlot {
     pub(in crate::store) fn limit(&self, limits: Limits) {
         let mut slot = self.packs.lock();
         let limited = |packs| {
-            Arc::try_unwrap(packs).map_or_else(|used| used, |it: Packs| it.with_limits(limits).into())
+            Arc::try_unwrap(packs).map_or_else(|used| used, |owned: Packs| owned.with_limits(limits).into())
         };
         *slot = slot.take().map(limited);
     }

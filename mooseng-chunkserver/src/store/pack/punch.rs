@@ -24,7 +24,8 @@ impl Packs {
         let is_unread = |container: &&Container| {
             table.users(container.name.number) == usize::from(writer.is_active(container.name.number))
         };
-        let candidates = table.containers().filter(|it| new_waste(it) >= PAGE).filter(is_unread);
+        let candidates =
+            table.containers().filter(|container| new_waste(container) >= PAGE).filter(is_unread);
         let Some(chosen) = candidates.max_by_key(new_waste) else { return Ok(false) };
         let name = chosen.name;
         let length = chosen.length;

@@ -137,7 +137,7 @@ impl Bundles {
         let _files = self.files.lock();
         let state = self.state.lock();
         let names: Vec<_> =
-            state.bundles.range(..=(now_unix_s, u64::MAX)).take(max).map(|it| *it.0).collect();
+            state.bundles.range(..=(now_unix_s, u64::MAX)).take(max).map(|bundle| *bundle.0).collect();
         drop(state);
         self.delete(&names)
     }
@@ -197,8 +197,11 @@ impl Bundles {
     }
 
     fn write(&self, name: Name, copies: &[NewCopy]) -> io::Result<()> {
-        let listed =
-            |it: &NewCopy| PackedCopy { chunk: it.chunk, version: it.version, length: it.data.len() as u32 };
+        let listed = |copy: &NewCopy| PackedCopy {
+            chunk: copy.chunk,
+            version: copy.version,
+            length: copy.data.len() as u32,
+        };
         let list: Box<[_]> = copies.iter().map(listed).collect();
         let mut bytes = self.header(list.len());
         for copy in &list {

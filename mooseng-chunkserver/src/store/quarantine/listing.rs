@@ -26,7 +26,12 @@ impl Quarantine {
     /// Lists the copies in files of their own with their data lengths, except those being moved or deleted.
     pub(crate) fn list_files(&self) -> Vec<(QuarantineEntry, u64)> {
         let state = self.lock();
-        state.entries.iter().filter(|(_, it)| !it.claimed).map(|(entry, it)| (*entry, it.length)).collect()
+        state
+            .entries
+            .iter()
+            .filter(|(_, quarantined)| !quarantined.claimed)
+            .map(|(entry, quarantined)| (*entry, quarantined.length))
+            .collect()
     }
 
     /// Lists the first `max` copies from `from` on, with their data lengths.

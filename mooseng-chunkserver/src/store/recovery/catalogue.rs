@@ -66,7 +66,7 @@ impl Catalogue {
         self.generation > 0
             && [disk.change_log.catalogue(), disk.change_log.path(self.generation)]
                 .iter()
-                .any(|it| it == path)
+                .any(|file| file == path)
     }
 
     /// Returns the version of a listed copy, unless it may have changed since.

@@ -115,7 +115,8 @@ fn write_file(
     let dir = path.parent().context("it names no file")?;
     let file = tempfile::Builder::new().prefix("mooseng-backup-").suffix(".partial").tempfile_in(dir)?;
     let stored = stream(masters, file.as_file(), encryptor)?;
-    if replaces { file.persist(&path) } else { file.persist_noclobber(&path) }.map_err(|it| it.error)?;
+    if replaces { file.persist(&path) } else { file.persist_noclobber(&path) }
+        .map_err(|error| error.error)?;
     FsDisk.sync_dir(dir)?;
     Ok(stored)
 }

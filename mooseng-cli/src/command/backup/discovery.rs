@@ -51,13 +51,14 @@ pub(super) fn found_in(survey: &Survey, key: Option<&BackupKey>) -> Vec<Found> {
         output::note(&format!("{} more chunkservers did not", survey.failures.len() - NAMED_MAX));
     }
     let mut found = Vec::new();
-    for it in survey.backups(key) {
-        let copies = it.servers.into_iter().map(|address| Source::Server { address, id: it.id.clone() });
-        match it.header {
+    for backup in survey.backups(key) {
+        let copies =
+            backup.servers.into_iter().map(|address| Source::Server { address, id: backup.id.clone() });
+        match backup.header {
             Some(header) => {
-                found.push(Found { header, length_bytes: it.length_bytes, copies: copies.collect() })
+                found.push(Found { header, length_bytes: backup.length_bytes, copies: copies.collect() })
             }
-            None => output::note(&format!("backup {} is damaged, or has another cluster key", it.id)),
+            None => output::note(&format!("backup {} is damaged, or has another cluster key", backup.id)),
         }
     }
     found
@@ -65,7 +66,8 @@ pub(super) fn found_in(survey: &Survey, key: Option<&BackupKey>) -> Vec<Found> {
 
 /// Selects the backup with this id, or else the newest.
 pub(super) fn select(found: Vec<Found>, id: Option<&str>) -> anyhow::Result<Found> {
-    let found = found.into_iter().find(|it| id.is_none_or(|id| it.header.id.eq_ignore_ascii_case(id.trim())));
+    let found =
+        found.into_iter().find(|backup| id.is_none_or(|id| backup.header.id.eq_ignore_ascii_case(id.trim())));
     found.with_context(|| match id {
         Some(_) => "no backup has that id: see `mooseng backup list`",
         None => "no backup was found: a running cluster takes one with `mooseng backup create`",
@@ -96,15 +98,17 @@ impl Discovery {
 
     /// Searches these chunkservers and directories, and all chunkservers that they name.
     pub(super) fn search(&mut self, places: &[String]) -> anyhow::Result<()> {
-        let (dirs, hosts): (Vec<_>, Vec<_>) = places.iter().cloned().partition(|it| it.contains('/'));
+        let (dirs, hosts): (Vec<_>, Vec<_>) = places.iter().cloned().partition(|place| place.contains('/'));
         let mut servers =
-            parse_list(&hosts, CHUNKSERVER_PORT).map_err(|it| usage(&format!("--from: {it}")))?;
+            parse_list(&hosts, CHUNKSERVER_PORT).map_err(|error| usage(&format!("--from: {error}")))?;
         for dir in dirs.iter().map(Path::new) {
-            let dir = Some(dir.join(DIRECTORY)).filter(|it| it.is_dir()).unwrap_or_else(|| dir.to_owned());
+            let dir = Some(dir.join(DIRECTORY))
+                .filter(|directory| directory.is_dir())
+                .unwrap_or_else(|| dir.to_owned());
             match FsDisk.list(&dir) {
                 Ok(files) => self
                     .files
-                    .extend(files.into_iter().filter(|it| it.extension() == Some(EXTENSION.as_ref()))),
+                    .extend(files.into_iter().filter(|file| file.extension() == Some(EXTENSION.as_ref()))),
                 Err(error) => output::note(&format!("cannot list {}: {error}", output::path(&dir))),
             }
             let listed = text::read(&dir.join(SERVERS_FILE), config::FILE_BYTES_MAX).unwrap_or_default();
@@ -120,8 +124,10 @@ impl Discovery {
         let mut named = BTreeSet::from_iter(servers);
         loop {
             let Survey { replies, failures } = &self.survey;
-            named.extend(replies.values().flat_map(|it| it.servers.iter().cloned()));
-            let new = named.iter().filter(|it| !replies.contains_key(*it) && !failures.contains_key(*it));
+            named.extend(replies.values().flat_map(|reply| reply.servers.iter().cloned()));
+            let new = named
+                .iter()
+                .filter(|address| !replies.contains_key(*address) && !failures.contains_key(*address));
             let new: Vec<String> = new.take(SERVERS_MAX - replies.len() - failures.len()).cloned().collect();
             if new.is_empty() {
                 return;
@@ -137,26 +143,27 @@ impl Discovery {
             let read = || anyhow::Ok((read_header(&mut File::open(path)?, key)?, path.metadata()?.len()));
             let copy = Source::File(path.clone(), Default::default());
             match read() {
-                Ok((header, length_bytes)) => match found.iter_mut().find(|it| it.header == header) {
+                Ok((header, length_bytes)) => match found.iter_mut().find(|backup| backup.header == header) {
                     Some(known) => known.copies.insert(0, copy),
                     None => found.push(Found { header, length_bytes, copies: vec![copy] }),
                 },
                 Err(error) => output::note(&format!("skipping {}: {error:#}", copy.name())),
             }
         }
-        found.sort_by_key(|it| Reverse(recency(&it.header)));
+        found.sort_by_key(|backup| Reverse(recency(&backup.header)));
         found
     }
 
     /// Fails if one of these masters has a group, or a chunkserver hears from a leader at any address.
     pub(super) fn ensure_masters_are_lost(&self, masters: &[String]) -> anyhow::Result<()> {
         const REMEDY: &str = "A surviving master is newer than any backup (see `mooseng cluster recover --help`). To restore anyway, stop all masters first";
-        let has_group =
-            in_parallel(masters, |it| match FrameStream::connect(it, &self.to_master, CONNECT_TIMEOUT) {
+        let has_group = in_parallel(masters, |address| {
+            match FrameStream::connect(address, &self.to_master, CONNECT_TIMEOUT) {
                 Ok((_, reply)) => reply.epoch > 0,
                 Err(error) => matches!(error, CallError::Denied { .. }),
-            });
-        if let Some((master, _)) = masters.iter().zip(has_group).find(|it| it.1) {
+            }
+        });
+        if let Some((master, _)) = masters.iter().zip(has_group).find(|probed| probed.1) {
             bail!("the master at {master} is running. {REMEDY}");
         }
         let led = |survey: &Survey| -> Vec<String> {
@@ -164,8 +171,8 @@ impl Discovery {
             survey
                 .replies
                 .iter()
-                .filter(|it| it.1.leader_age_ms.is_some_and(is_recent))
-                .map(|it| it.0.clone())
+                .filter(|answer| answer.1.leader_age_ms.is_some_and(is_recent))
+                .map(|answer| answer.0.clone())
                 .collect()
         };
         let suspects = led(&self.survey);

@@ -46,16 +46,22 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
         !found.is_empty() || !survey.replies.is_empty(),
         "no chunkserver has replied, and no backup was found"
     );
-    let describe =
-        |it: &Found| Backup::new(&it.header, it.length_bytes, it.copies.iter().map(Source::name).collect());
+    let describe = |found: &Found| {
+        Backup::new(&found.header, found.length_bytes, found.copies.iter().map(Source::name).collect())
+    };
     let backups: Vec<Backup> = found.iter().map(describe).collect();
     if args.json {
         output::json(&Listing { backups, unreachable: survey.failures.into_keys().collect() })?;
     } else if backups.is_empty() {
         output::line("no backups; `mooseng backup create` takes one");
     } else {
-        let row = |it: &Backup| {
-            vec![it.id.clone(), it.created(), output::bytes(it.length_bytes), it.copies.join(", ")]
+        let row = |backup: &Backup| {
+            vec![
+                backup.id.clone(),
+                backup.created(),
+                output::bytes(backup.length_bytes),
+                backup.copies.join(", "),
+            ]
         };
         output::table(&["ID", "CREATED", "SIZE", "COPIES"], &backups.iter().map(row).collect::<Vec<_>>());
     }

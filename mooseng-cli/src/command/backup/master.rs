@@ -50,8 +50,8 @@ pub(super) struct NewMasterArgs {
 impl NewMasterArgs {
     /// Fails if the options contradict an existing configuration.
     pub(super) fn check_against(&self, config: &Config) -> anyhow::Result<()> {
-        if self.address.as_ref().is_some_and(|it| it.to_string() != address_of(config))
-            || self.region.as_ref().is_some_and(|it| *it != config.region)
+        if self.address.as_ref().is_some_and(|address| address.to_string() != address_of(config))
+            || self.region.as_ref().is_some_and(|region| *region != config.region)
         {
             return Err(usage(
                 "the master is configured otherwise: omit --address and --region, or edit its file",
@@ -90,8 +90,12 @@ impl NewMasterArgs {
             Some(own) => check_announced("--address", own).map(|()| own.clone())?,
             None => detect_address(header)?,
         };
-        let unused = header.masters.iter().map(|it| it.id).max().unwrap_or(0) + 1;
-        let id = header.masters.iter().find(|it| it.address == own.to_string()).map_or(unused, |it| it.id);
+        let unused = header.masters.iter().map(|master| master.id).max().unwrap_or(0) + 1;
+        let id = header
+            .masters
+            .iter()
+            .find(|master| master.address == own.to_string())
+            .map_or(unused, |master| master.id);
         let masters = vec![pb::JoinPeer { id, name: format!("master-{id}"), address: own.to_string() }];
         let master = Location::new(own, self.further.of(Role::Master, &[Role::Master])?)?;
         let node = Node { master: Some(master), region: self.region.clone(), ..Node::default() };

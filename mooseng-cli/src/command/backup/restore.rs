@@ -94,7 +94,8 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         return Err(usage("in a cluster of `mooseng up`, name one master's configuration with --config"));
     }
     let machine = Machine::this();
-    let path = args.config.clone().or_else(|| Some(machine.config(Role::Master)).filter(|it| it.exists()));
+    let path =
+        args.config.clone().or_else(|| Some(machine.config(Role::Master)).filter(|path| path.exists()));
     let config =
         path.as_deref().map(Config::load).transpose().map_err(|error| Exit::Usage.error(error.into()))?;
     if let Some(path) = &path {
@@ -151,7 +152,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
 
 /// Returns what the operator must do before chunkservers can connect. Until then, all files would count as missing.
 fn steps_before_report(args: &RestoreArgs, header: &pb::BackupHeader, master: &str) -> Vec<String> {
-    let is_new = header.masters.iter().all(|it| it.address != master);
+    let is_new = header.masters.iter().all(|peer| peer.address != master);
     let steps = [
         args.config.is_some().then(|| "start the master".into()),
         args.ignore_signature
@@ -242,7 +243,7 @@ fn prepare(
         }
         None => select(discovery.found(key.as_ref()), args.id.as_deref())?.copies,
     };
-    let data = config.map_or_else(|| machine.data(Role::Master), |it| it.data.clone());
+    let data = config.map_or_else(|| machine.data(Role::Master), |config| config.data.clone());
     let mut prepared = fetch(&copies, &discovery, key.as_ref(), &data).map_err(|error| match args.file {
         None if !error.is::<SpoolError>() => {
             anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from HOST`")
@@ -257,7 +258,7 @@ fn prepare(
         "the backup has format version {version}: use a later release"
     );
     ensure!(
-        config.is_none_or(|it| it.cluster.to_string() == *cluster),
+        config.is_none_or(|config| config.cluster.to_string() == *cluster),
         "the backup is of another cluster, {cluster}"
     );
 
@@ -265,10 +266,11 @@ fn prepare(
         return Ok(Prepared { is_unpacked: true, ..prepared });
     }
     discovery.ask(header.servers.clone());
-    let peers = config.iter().flat_map(|it| &it.peers).map(|it| &it.address);
-    let masters: Vec<String> = header.masters.iter().map(|it| &it.address).chain(peers).cloned().collect();
+    let peers = config.iter().flat_map(|config| &config.peers).map(|peer| &peer.address);
+    let masters: Vec<String> =
+        header.masters.iter().map(|master| &master.address).chain(peers).cloned().collect();
     discovery.ensure_masters_are_lost(&masters)?;
-    let seen = discovery.survey.replies.values().map(|it| it.epoch).fold(header.epoch, u64::max);
+    let seen = discovery.survey.replies.values().map(|reply| reply.epoch).fold(header.epoch, u64::max);
     prepared.epoch_seen =
         seen.saturating_add(if discovery.survey.failures.is_empty() { 0 } else { EPOCHS_UNSEEN });
     Ok(prepared)

@@ -69,7 +69,8 @@ fn verify_stored(
     let survey = admin::survey_backups(&masters)?;
     let id = select(found_in(&survey, None), id)?.header.id;
     // This includes the copies whose headers are damaged.
-    let holders = survey.replies.into_iter().filter(|(_, reply)| reply.backups.iter().any(|it| it.id == id));
+    let holders =
+        survey.replies.into_iter().filter(|(_, reply)| reply.backups.iter().any(|backup| backup.id == id));
     let copies: Vec<Source> =
         holders.map(|(address, _)| Source::Server { address, id: id.clone() }).collect();
     let verify = |copy: &Source| {

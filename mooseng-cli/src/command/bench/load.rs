@@ -71,26 +71,28 @@ impl Load<'_> {
     fn small_files(&self, content: &[u8]) -> Result<Vec<Figure>> {
         let top = File::open(self.directory)?;
         let path = |number| self.directory.join(format!("file-{number}"));
-        let write =
-            self.measure("small_write", FILES_MAX, content.len(), &top, |it| fs::write(path(it), content))?;
+        let write = self.measure("small_write", FILES_MAX, content.len(), &top, |number| {
+            fs::write(path(number), content)
+        })?;
         for entry in fs::read_dir(self.directory)? {
             uncached(&entry?.path())?;
         }
-        let read = self.measure("small_read", write.operations, content.len(), &top, |it| {
-            verify(&fs::read(path(it))?, content)
+        let read = self.measure("small_read", write.operations, content.len(), &top, |number| {
+            verify(&fs::read(path(number))?, content)
         })?;
         let delete =
-            self.measure("small_delete", write.operations, 0, &top, |it| fs::remove_file(path(it)))?;
+            self.measure("small_delete", write.operations, 0, &top, |number| fs::remove_file(path(number)))?;
         Ok(vec![write, read, delete])
     }
 
     fn names(&self) -> Result<Vec<Figure>> {
         let top = File::open(self.directory)?;
         let path = |stem, number| self.directory.join(format!("{stem}-{number}"));
-        let create =
-            self.measure("create", FILES_MAX, 0, &top, |it| File::create_new(path("old", it)).map(drop))?;
-        let rename = self.measure("rename", create.operations, 0, &top, |it| {
-            fs::rename(path("old", it), path("new", it))
+        let create = self.measure("create", FILES_MAX, 0, &top, |number| {
+            File::create_new(path("old", number)).map(drop)
+        })?;
+        let rename = self.measure("rename", create.operations, 0, &top, |number| {
+            fs::rename(path("old", number), path("new", number))
         })?;
         Ok(vec![create, rename])
     }

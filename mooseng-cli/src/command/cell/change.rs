@@ -149,8 +149,8 @@ pub(crate) fn wait_while(
     let _progress = Progress::new("waiting for the cell's masters", "");
     loop {
         let map = admin::call_leader(masters, &pb::ListCellsRequest { current: true })?;
-        let info = map.cells.into_iter().find(|it| it.cell == cell);
-        if info.as_ref().is_none_or(|it| it.phase() != phase) || clock.monotonic() >= TIMEOUT {
+        let info = map.cells.into_iter().find(|info| info.cell == cell);
+        if info.as_ref().is_none_or(|info| info.phase() != phase) || clock.monotonic() >= TIMEOUT {
             return Ok(info);
         }
         clock.sleep(POLL_EVERY);

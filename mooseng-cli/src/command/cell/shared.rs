@@ -105,7 +105,7 @@ pub(super) fn create(masters: &Masters, request: &pb::CreateCellRequest, json: b
 fn junction_at<'a>(cells: &'a Cells, typed: &Path) -> anyhow::Result<&'a pb::Junction> {
     let literal = admin::from_root(cells, typed)?;
     let junction = cells.junction_of(typed)?;
-    let Some(junction) = junction.filter(|it| it.kind() == pb::JunctionKind::Shared) else {
+    let Some(junction) = junction.filter(|junction| junction.kind() == pb::JunctionKind::Shared) else {
         return Err(cells.absent(format!(
             "{} is not a shared directory: other cells gain a region with `mooseng mirror add DIR --region REGION`, and lose it with `mooseng mirror remove DIR --region REGION`",
             output::path(typed)
@@ -136,7 +136,7 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<()> {
     let pb::ChangeCellsReply { mut cells, mut notes } = admin::call_leader(&masters, &request)?;
     if !args.dry_run {
         let all = admin::call_leader(&masters, &pb::ListCellsRequest { current: true })?.cells;
-        let new = all.iter().find(|it| it.junction == junction.id && it.region == request.region);
+        let new = all.iter().find(|cell| cell.junction == junction.id && cell.region == request.region);
         cells = vec![activated(&masters, &junction.path, new.context("the member was removed meanwhile")?)?];
         notes.push("mounts use the member after its first round: see `mooseng cell list`".into());
     }
@@ -150,9 +150,9 @@ pub(super) fn selected<'a>(
     args: &RemoveArgs,
 ) -> anyhow::Result<Option<(&'a pb::Junction, Vec<pb::CellInfo>)>> {
     let found = cells.find(&args.which)?;
-    let is_shared = |it: &&pb::Junction| it.kind() == pb::JunctionKind::Shared;
+    let is_shared = |junction: &&pb::Junction| junction.kind() == pb::JunctionKind::Shared;
     let junction = cells.junction(found).filter(is_shared);
-    let is_number = args.which.to_str().is_some_and(|it| it.parse::<u16>().is_ok());
+    let is_number = args.which.to_str().is_some_and(|text| text.parse::<u16>().is_ok());
     if junction.is_none() && args.region.is_none() {
         return Ok(None);
     }
@@ -164,10 +164,10 @@ pub(super) fn selected<'a>(
         Some(junction) if is_number => junction,
         _ => junction_at(cells, &args.which)?,
     };
-    let all = || cells.map.cells.iter().filter(|it| it.junction == junction.id);
-    let is_named = |it: &&pb::CellInfo| match &args.region {
-        Some(region) => it.region == region.trim(),
-        None => !is_number || it.cell == u32::from(found.raw()),
+    let all = || cells.map.cells.iter().filter(|cell| cell.junction == junction.id);
+    let is_named = |cell: &&pb::CellInfo| match &args.region {
+        Some(region) => cell.region == region.trim(),
+        None => !is_number || cell.cell == u32::from(found.raw()),
     };
     let named: Vec<_> = all().filter(is_named).cloned().collect();
     ensure!(
@@ -181,7 +181,7 @@ pub(super) fn selected<'a>(
         shown(&junction.path)
     );
     // The founders of a directory are given up together.
-    let is_unborn = all().all(|it| it.phase() == pb::CellPhase::Creating);
+    let is_unborn = all().all(|cell| cell.phase() == pb::CellPhase::Creating);
     Ok(Some((junction, if is_unborn { all().cloned().collect() } else { named })))
 }
 
@@ -194,21 +194,26 @@ pub(super) fn remove(
 ) -> anyhow::Result<()> {
     let masters = cells.masters(CellId::ROOT);
     let path = &junction.path[..];
-    let is_whole = cells.map.cells.iter().filter(|it| it.junction == junction.id).count() == members.len();
+    let is_whole =
+        cells.map.cells.iter().filter(|cell| cell.junction == junction.id).count() == members.len();
     let request =
         |info: &pb::CellInfo, dry_run| pb::RemoveCellRequest { cell: info.cell, force: args.force, dry_run };
-    for info in members.iter().filter(|it| is_whole && !args.force && it.phase() != pb::CellPhase::Creating) {
+    for info in
+        members.iter().filter(|member| is_whole && !args.force && member.phase() != pb::CellPhase::Creating)
+    {
         let report = leading_report(info).with_context(|| format!("{} has no leader, so it may have files: start its masters, or destroy the directory with --force", title(path, info)))?;
         ensure!(report.inodes <= 1, "{}", not_empty(path, info));
     }
     // New members depend on older ones, so they go first.
     let mut order: Vec<_> = members.iter().rev().collect();
-    order.sort_by_key(|it| it.phase() != pb::CellPhase::Creating);
+    order.sort_by_key(|member| member.phase() != pb::CellPhase::Creating);
     let first = *order.first().context("the directory has no member")?;
     admin::call_leader(&masters, &request(first, true))?;
     if args.force && !args.dry_run && !args.yes {
-        let fullest =
-            members.iter().max_by_key(|it| leading_report(it).map(|report| report.inodes)).unwrap_or(first);
+        let fullest = members
+            .iter()
+            .max_by_key(|member| leading_report(member).map(|report| report.inodes))
+            .unwrap_or(first);
         ask(&if is_whole {
             format!("{} in all its regions, with {}", shown(path), Summary::new(path, fullest).contents())
         } else {
@@ -245,12 +250,15 @@ fn why_kept(cells: &Cells, path: &[u8], left: &pb::CellInfo) -> anyhow::Result<S
             "{title} has not answered yet; it will be removed if that loses no change: see `mooseng cell list`"
         ));
     }
-    if leading_report(left).and_then(|it| it.shared.as_ref()).is_some_and(|it| it.peers.is_empty()) {
+    if leading_report(left)
+        .and_then(|report| report.shared.as_ref())
+        .is_some_and(|shared| shared.peers.is_empty())
+    {
         return Ok(not_empty(path, left));
     }
     let leader = cells.masters(CellId::from_raw(left.cell.try_into()?));
     let failure =
-        admin::call_leader(&leader, &pb::GetRoleRequest {}).map(|it| it.failure).unwrap_or_default();
+        admin::call_leader(&leader, &pb::GetRoleRequest {}).map(|reply| reply.failure).unwrap_or_default();
     let why = if failure.is_empty() { "it may have changes that no other member has" } else { &failure };
     Ok(format!(
         "{title} was not removed: {}; try again, or discard its changes with --force",

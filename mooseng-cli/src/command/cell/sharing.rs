@@ -40,37 +40,40 @@ fn age(ms: u64) -> String {
 impl Sharing {
     /// Returns `None` for a cell that is not shared.
     pub(super) fn of(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Self> {
-        map.junctions.iter().find(|it| it.id == cell.junction && it.kind() == pb::JunctionKind::Shared)?;
-        let source = |it: &pb::SourceStatus| {
+        map.junctions
+            .iter()
+            .find(|junction| junction.id == cell.junction && junction.kind() == pb::JunctionKind::Shared)?;
+        let source = |status: &pb::SourceStatus| {
             Some(Source {
-                cell: it.source,
-                region: map.cells.iter().find(|peer| peer.cell == it.source)?.region.clone(),
-                recovery_point_age_ms: it
+                cell: status.source,
+                region: map.cells.iter().find(|peer| peer.cell == status.source)?.region.clone(),
+                recovery_point_age_ms: status
                     .recovery_point_age_ms
                     .zip(cell.report_age_ms)
                     .map(|(a, b)| a.saturating_add(b)),
-                rounds: it.rounds,
-                bytes_to_do: it.bytes_to_do,
-                fetched_bytes: it.fetched_bytes,
-                last_error: Some(it.last_error.clone()).filter(|error| !error.is_empty()),
+                rounds: status.rounds,
+                bytes_to_do: status.bytes_to_do,
+                fetched_bytes: status.fetched_bytes,
+                last_error: Some(status.last_error.clone()).filter(|error| !error.is_empty()),
             })
         };
-        let sources: Vec<_> = cell.report.iter().flat_map(|it| &it.sources).filter_map(source).collect();
+        let sources: Vec<_> =
+            cell.report.iter().flat_map(|report| &report.sources).filter_map(source).collect();
         let report = leading_report(cell);
         let data = Completeness::of(cell);
-        let state = match report.and_then(|it| it.role.as_ref()) {
+        let state = match report.and_then(|report| report.role.as_ref()) {
             None => "unknown",
             Some(role) if role.stage() != pb::RoleStage::Steady => "leaving",
             Some(role) if !role.has_data => "joining",
             Some(_) if data.is_lacking() => data.state(),
-            Some(_) if sources.iter().any(|it| it.last_error.is_some()) => "failing",
+            Some(_) if sources.iter().any(|source| source.last_error.is_some()) => "failing",
             Some(_) => data.state(),
         };
-        let status = report.and_then(|it| it.shared.as_ref());
+        let status = report.and_then(|report| report.shared.as_ref());
         Some(Self {
             state,
-            conflicts: status.map(|it| it.conflicts),
-            tombstones: status.map(|it| it.tombstones),
+            conflicts: status.map(|status| status.conflicts),
+            tombstones: status.map(|status| status.tombstones),
             bandwidth_limit: Some(cell.bandwidth_limit).filter(|limit| *limit != 0),
             interval_ms: cell.interval_ms,
             sources,
@@ -79,7 +82,7 @@ impl Sharing {
 
     /// Formats the age of the oldest recovery point, and the state unless it is `ok`.
     pub(super) fn describe(&self) -> String {
-        let ages: Option<Vec<_>> = self.sources.iter().map(|it| it.recovery_point_age_ms).collect();
+        let ages: Option<Vec<_>> = self.sources.iter().map(|source| source.recovery_point_age_ms).collect();
         let behind = ages.into_iter().flatten().max().map(|ms| format!(" {} behind", age(ms)));
         let state = (self.state != "ok").then(|| format!(" ({})", self.state));
         format!("shared{}{}", behind.unwrap_or_default(), state.unwrap_or_default())
@@ -87,13 +90,15 @@ impl Sharing {
 
     /// Prints the rounds from each peer.
     pub(super) fn print_sources(&self) {
-        let row = |it: &Source| {
+        let row = |source: &Source| {
             vec![
-                output::name(&it.region),
-                it.cell.to_string(),
-                it.recovery_point_age_ms.map_or_else(|| "none".to_owned(), |ms| format!("{} ago", age(ms))),
-                output::bytes(it.bytes_to_do),
-                it.last_error.as_deref().map(output::printable).unwrap_or_default(),
+                output::name(&source.region),
+                source.cell.to_string(),
+                source
+                    .recovery_point_age_ms
+                    .map_or_else(|| "none".to_owned(), |ms| format!("{} ago", age(ms))),
+                output::bytes(source.bytes_to_do),
+                source.last_error.as_deref().map(output::printable).unwrap_or_default(),
             ]
         };
         if !self.sources.is_empty() {

@@ -79,21 +79,21 @@ struct Shown<'a> {
 
 /// Returns the path of a cell's junction, or `/` for the root cell.
 pub(super) fn path_of<'a>(map: &'a pb::CellMap, info: &pb::CellInfo) -> &'a [u8] {
-    map.junctions.iter().find(|it| it.id == info.junction).map_or(b"/", |it| &it.path)
+    map.junctions.iter().find(|junction| junction.id == info.junction).map_or(b"/", |junction| &junction.path)
 }
 
 impl Summary {
     pub(crate) fn new(path: &[u8], info: &pb::CellInfo) -> Self {
         let report = leading_report(info);
-        let member = |it: &pb::CellMaster| Member {
-            id: it.number,
-            name: if it.name.is_empty() { format!("id:{}", it.number) } else { it.name.clone() },
-            address: it.address.clone(),
-            region: it.region.clone(),
-            voter: it.voter,
+        let member = |master: &pb::CellMaster| Member {
+            id: master.number,
+            name: if master.name.is_empty() { format!("id:{}", master.number) } else { master.name.clone() },
+            address: master.address.clone(),
+            region: master.region.clone(),
+            voter: master.voter,
         };
         let leader = report.and_then(|report| {
-            report.masters.iter().find(|it| it.number == MasterId::from_raw(report.leader).number())
+            report.masters.iter().find(|master| master.number == MasterId::from_raw(report.leader).number())
         });
         Self {
             cell: info.cell,
@@ -104,13 +104,13 @@ impl Summary {
                 pb::CellPhase::Active => "active",
                 pb::CellPhase::Removing => "removing",
             },
-            leader: leader.map(|it| it.name.clone()),
+            leader: leader.map(|leader| leader.name.clone()),
             masters: info.masters.iter().map(member).collect(),
-            term: report.map(|it| it.term),
-            format_version: report.map(|it| it.level),
-            inodes: report.map(|it| it.inodes),
-            chunks: report.map(|it| it.chunks),
-            used_bytes: report.map(|it| it.used_bytes),
+            term: report.map(|report| report.term),
+            format_version: report.map(|report| report.level),
+            inodes: report.map(|report| report.inodes),
+            chunks: report.map(|report| report.chunks),
+            used_bytes: report.map(|report| report.used_bytes),
             replication: None,
             shared: None,
         }
@@ -131,7 +131,8 @@ impl Summary {
     }
 
     pub(crate) fn voters(&self) -> String {
-        let voters = self.masters.iter().filter(|it| it.voter).map(|it| output::name(&it.name));
+        let voters =
+            self.masters.iter().filter(|master| master.voter).map(|master| output::name(&master.name));
         voters.collect::<Vec<_>>().join(",")
     }
 
@@ -189,14 +190,15 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<()> {
     }
     output::table_with_optional(&HEAD, "REPLICATION", vec![cell.row()]);
     output::line("");
-    let row = |it: &Member| {
+    let row = |member: &Member| {
         let role = match () {
-            () if cell.leader.as_ref() == Some(&it.name) => "leader",
-            () if it.voter => "voter",
+            () if cell.leader.as_ref() == Some(&member.name) => "leader",
+            () if member.voter => "voter",
             () => "learner",
         };
-        let region = or_dash(if it.region.is_empty() { None } else { Some(output::name(&it.region)) });
-        vec![output::name(&it.name), role.to_owned(), region, output::name(&it.address)]
+        let region =
+            or_dash(if member.region.is_empty() { None } else { Some(output::name(&member.region)) });
+        vec![output::name(&member.name), role.to_owned(), region, output::name(&member.address)]
     };
     output::table(
         &["MASTER", "ROLE", "REGION", "ADDRESS"],

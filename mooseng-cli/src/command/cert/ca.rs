@@ -92,13 +92,13 @@ fn show(masters: &Masters, pem: bool, json: bool) -> anyhow::Result<()> {
     } else if json {
         output::json(&Listing { authorities })?;
     } else {
-        let row = |it: &Authority| {
+        let row = |authority: &Authority| {
             vec![
-                super::short(&it.fingerprint).to_owned(),
-                output::name(&it.subject),
-                if it.is_issuing { "issuing" } else { "trusted" }.to_owned(),
-                it.certificates.to_string(),
-                super::date(it.expires_ns),
+                super::short(&authority.fingerprint).to_owned(),
+                output::name(&authority.subject),
+                if authority.is_issuing { "issuing" } else { "trusted" }.to_owned(),
+                authority.certificates.to_string(),
+                super::date(authority.expires_ns),
             ]
         };
         let head = ["FINGERPRINT", "SUBJECT", "STATE", "CERTIFICATES", "EXPIRES"];

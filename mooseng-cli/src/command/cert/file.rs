@@ -93,7 +93,7 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         |is_wrong, text: &str| if is_wrong { Err(Exit::Usage.error(anyhow!("{text}"))) } else { Ok(()) };
     usage(args.export.is_some() && args.role != CertRole::Client, "--export needs --role client")?;
     usage(args.host.is_some() && args.role != CertRole::Chunkserver, "--host needs --role chunkserver")?;
-    usage(args.lifetime.is_some_and(|it| it.as_secs() == 0), "--lifetime must be at least 1s")?;
+    usage(args.lifetime.is_some_and(|lifetime| lifetime.as_secs() == 0), "--lifetime must be at least 1s")?;
     let export = args.export.as_deref().map(|name| export_id(masters, name)).transpose()?;
     check_output(&args.output, args.force)?;
     if export.is_none() && is_for_export(&args.output) {
@@ -112,7 +112,7 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         name: args.name.clone(),
         role: role.into(),
         export: export.unwrap_or(0),
-        lifetime_s: args.lifetime.map_or(0, |it| it.as_secs()),
+        lifetime_s: args.lifetime.map_or(0, |lifetime| lifetime.as_secs()),
     };
     let certificate = if args.dry_run {
         let has_ca = !security::status(masters)?.authorities.is_empty();
@@ -136,10 +136,10 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
     let what =
         format!("the {role} certificate of {} to {}", output::name(&args.name), output::path(&args.output));
     output::line(&match certificate {
-        Some(it) => format!(
+        Some(certificate) => format!(
             "wrote {what}; it has the id {} and expires {}",
-            super::short(&it.id),
-            super::date(it.expires_ns)
+            super::short(&certificate.id),
+            super::date(certificate.expires_ns)
         ),
         None => format!("dry run: write {what}"),
     });
@@ -183,7 +183,7 @@ pub(crate) fn check_output(path: &Path, force: bool) -> anyhow::Result<()> {
             "{shown} is not a certificate file: choose another file"
         );
     }
-    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)
         .map_err(std::io::Error::from)
         .with_context(|| format!("write to {}", output::path(directory)))

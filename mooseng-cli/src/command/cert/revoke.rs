@@ -45,15 +45,24 @@ struct Revoked<'a> {
 
 pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
     let mut chosen = select(&security::certificates(masters)?, &args.certificate)?;
-    let revoke = |it: &Certificate, dry_run| {
-        let node =
-            NodeId::parse(&it.id).context("the leader lists an invalid id")?.as_bytes().to_vec().into();
+    let revoke = |certificate: &Certificate, dry_run| {
+        let node = NodeId::parse(&certificate.id)
+            .context("the leader lists an invalid id")?
+            .as_bytes()
+            .to_vec()
+            .into();
         admin::call_leader(masters, &pb::RevokeCertificateRequest { node, force: args.force, dry_run })
             .map(Certificate::from)
-            .with_context(|| format!("certificate {} of {}", super::short(&it.id), output::name(&it.name)))
+            .with_context(|| {
+                format!(
+                    "certificate {} of {}",
+                    super::short(&certificate.id),
+                    output::name(&certificate.name)
+                )
+            })
     };
     // A machine keeps all of its certificates if one of them cannot be revoked.
-    chosen.iter().try_for_each(|it| revoke(it, true).map(drop))?;
+    chosen.iter().try_for_each(|certificate| revoke(certificate, true).map(drop))?;
     // Afterwards this command's own certificate may be refused.
     let keys = admitting_keys(&chosen, &security::status(masters)?.revoked_keys);
     let count =
@@ -65,8 +74,9 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
         if !args.yes {
             confirm(&format!("revoke {count}"), "revocation is permanent, and closes open connections")?;
         }
-        chosen.sort_by_key(|it| it.role == "admin");
-        chosen = chosen.iter().map(|it| revoke(it, false)).collect::<anyhow::Result<_>>()?;
+        chosen.sort_by_key(|certificate| certificate.role == "admin");
+        chosen =
+            chosen.iter().map(|certificate| revoke(certificate, false)).collect::<anyhow::Result<_>>()?;
     }
     if args.json {
         output::json(&Revoked { dry_run: args.dry_run, certificates: &chosen, admitting_keys: &keys })?;
@@ -78,7 +88,7 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
             "the node has the shared {key} key, with which it can still connect: give the other nodes certificates, and run `mooseng key revoke {key}`"
         ));
     }
-    if chosen.iter().any(|it| it.role == "master") {
+    if chosen.iter().any(|certificate| certificate.role == "master") {
         output::note(
             "a master has the cluster key and a copy of the CA's key; revocation does not take them from it",
         );
@@ -88,16 +98,23 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
 
 /// Returns the shared keys that the holders of these certificates have, and that are not revoked.
 fn admitting_keys(certificates: &[Certificate], revoked: &[&str]) -> BTreeSet<&'static str> {
-    certificates.iter().filter_map(|it| it.enrolled_with).filter(|key| !revoked.contains(key)).collect()
+    certificates
+        .iter()
+        .filter_map(|certificate| certificate.enrolled_with)
+        .filter(|key| !revoked.contains(key))
+        .collect()
 }
 
 /// Returns all certificates with a name, or the one whose id starts with `word`. `id:DIGITS` always means an id.
 fn select(all: &[Certificate], word: &str) -> anyhow::Result<Vec<Certificate>> {
     let digits = word.strip_prefix("id:").unwrap_or(word).to_ascii_lowercase();
-    let matching =
-        |test: &dyn Fn(&Certificate) -> bool| all.iter().filter(|it| test(it)).cloned().collect::<Vec<_>>();
-    let by_id = matching(&|it| digits.len() >= PREFIX_MIN && it.id.starts_with(&digits));
-    let by_name = matching(&|it| it.name == word || it.name.as_bytes() == output::unescape(word.as_bytes()));
+    let matching = |test: &dyn Fn(&Certificate) -> bool| {
+        all.iter().filter(|certificate| test(certificate)).cloned().collect::<Vec<_>>()
+    };
+    let by_id = matching(&|certificate| digits.len() >= PREFIX_MIN && certificate.id.starts_with(&digits));
+    let by_name = matching(&|certificate| {
+        certificate.name == word || certificate.name.as_bytes() == output::unescape(word.as_bytes())
+    });
     let shown = output::name(word);
     match (by_id.len(), by_name.is_empty() || word.starts_with("id:") && !by_id.is_empty()) {
         (0, true) => bail!("no certificate has the name or id {shown}; `mooseng cert list` shows them"),
@@ -125,8 +142,10 @@ mod tests {
     fn name_selects_all_certificates_and_id_exactly_one() {
         let all = [("abcd01", "host"), ("abcd02", "host"), ("beef01", "a\nb"), ("123456", "beef")]
             .map(|(id, name)| certificate(id, name));
-        let ids =
-            |word| select(&all, word).map(|found| found.into_iter().map(|it| it.id).collect::<Vec<_>>());
+        let ids = |word| {
+            select(&all, word)
+                .map(|found| found.into_iter().map(|certificate| certificate.id).collect::<Vec<_>>())
+        };
         assert_eq!(ids("host").unwrap(), ["abcd01", "abcd02"]);
         assert_eq!(ids("ABCD02").unwrap(), ["abcd02"]);
         assert_eq!(ids(r"a\x0ab").unwrap(), ["beef01"]);

@@ -93,24 +93,25 @@ pub(super) struct Change {
 
 impl Change {
     /// Converts a change whose paths begin at `top`, which does not end in a slash.
-    pub(super) fn new(it: schema::HistoryChange, top: &[u8]) -> Self {
+    pub(super) fn new(change: schema::HistoryChange, top: &[u8]) -> Self {
         let path = |below: &[u8]| match below {
             [] => None,
             b"/" if !top.is_empty() => Some(output::raw_name(top)),
             _ => Some(output::raw_name(&[top, below].concat())),
         };
-        let [before, after] = [it.before, it.after]
-            .map(|it| it.map(|schema::Permissions { mode, uid, gid }| Permissions { mode, uid, gid }));
+        let [before, after] = [change.before, change.after].map(|permissions| {
+            permissions.map(|schema::Permissions { mode, uid, gid }| Permissions { mode, uid, gid })
+        });
         Self {
-            action: it.action().into(),
-            time_ns: it.time_ns,
-            inode: it.inode,
-            is_directory: it.kind == u32::from(FileKind::Directory.raw()),
-            path: path(&it.path),
-            new_path: path(&it.new_path),
+            action: change.action().into(),
+            time_ns: change.time_ns,
+            inode: change.inode,
+            is_directory: change.kind == u32::from(FileKind::Directory.raw()),
+            path: path(&change.path),
+            new_path: path(&change.new_path),
             before,
             after,
-            author: it.author.into(),
+            author: change.author.into(),
         }
     }
 

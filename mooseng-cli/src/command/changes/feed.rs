@@ -90,10 +90,10 @@ impl Feed {
         let switched_ns = self.follow_switch();
         let reply = self.ask(self.next, self.since_ns)?;
         self.next = reply.next;
-        let wanted = reply.changes.into_iter().filter(|it| self.wants(it));
+        let wanted = reply.changes.into_iter().filter(|change| self.wants(change));
         Ok(Page {
             gap: switched_ns.or(reply.gap_until_ns).map(|time_ns| self.gap(time_ns)),
-            changes: wanted.map(|it| Change::new(it, &self.top)).collect(),
+            changes: wanted.map(|change| Change::new(change, &self.top)).collect(),
             next_index: reply.next.unwrap_or_default().index,
             has_more: reply.has_more,
         })
@@ -127,7 +127,7 @@ impl Feed {
                 &ListHistoryRequest { directory: 0, path: path.into(), from, since_ns },
             ),
             Source::Mount(directory, _) => {
-                let from = from.map(|it| (it.epoch, it.index, it.ordinal));
+                let from = from.map(|position| (position.epoch, position.index, position.ordinal));
                 let reply = FileRequest::History { from, since_ns, path }.ask(directory);
                 reply.map_err(with_remedy).with_context(|| output::path(directory))
             }

@@ -25,8 +25,8 @@ impl<'a> Scope<'a> {
     /// Interprets a typed path; without one, the scope is all that the caller can see.
     pub(super) fn new(target: &'a Target, typed: Option<&Path>) -> anyhow::Result<Self> {
         // The object may be gone, so a name counts as escaped unless it exists literally.
-        let literal = |it: &Path| paths::unescaped(it) == it || it.symlink_metadata().is_ok();
-        let typed = typed.map(|it| if literal(it) { it.to_owned() } else { paths::unescaped(it) });
+        let literal = |path: &Path| paths::unescaped(path) == path || path.symlink_metadata().is_ok();
+        let typed = typed.map(|path| if literal(path) { path.to_owned() } else { paths::unescaped(path) });
         let is_administrator = admin::masters(target).is_ok_and(|masters| masters.is_administrator());
         let local = typed.as_deref().unwrap_or(Path::new("."));
         if !is_administrator
@@ -61,8 +61,10 @@ impl<'a> Scope<'a> {
             }
             Self::Mount { point, path } => {
                 let usage = FileRequest::Usage.ask::<pb::GetUsageReply>(point).unwrap_or_default();
-                let junctions = usage.junctions.iter().map(|it| point.join(OsStr::from_bytes(&it.path)));
-                let concerned = junctions.filter(|it| it.starts_with(path) || path.starts_with(it));
+                let junctions =
+                    usage.junctions.iter().map(|junction| point.join(OsStr::from_bytes(&junction.path)));
+                let concerned =
+                    junctions.filter(|junction| junction.starts_with(path) || path.starts_with(junction));
                 let feed = |top: PathBuf| {
                     let source = Source::Mount(top.clone(), None);
                     Feed::new(source, top.as_os_str().as_bytes(), path.as_os_str().as_bytes(), since_ns)
@@ -75,7 +77,9 @@ impl<'a> Scope<'a> {
 
 fn is_mirror(cells: &Cells, cell: CellId) -> bool {
     cells.selected.is_none()
-        && cells.junction(cell).is_some_and(|it| ![0, u32::from(cell.raw())].contains(&it.primary))
+        && cells
+            .junction(cell)
+            .is_some_and(|junction| ![0, u32::from(cell.raw())].contains(&junction.primary))
 }
 
 /// Mirrors and the members of a shared directory repeat each other's changes. Only the first cell knows the author.

@@ -107,14 +107,14 @@ fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
     Ok(if unreachable.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn row(it: &QuarantinedCopy) -> Vec<String> {
-    let until = i64::try_from(it.until_unix_s).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
+fn row(copy: &QuarantinedCopy) -> Vec<String> {
+    let until = i64::try_from(copy.until_unix_s).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
     vec![
-        it.name.clone(),
-        format!("{:#x}", it.chunk),
-        if it.shard == 0 { "-".to_owned() } else { it.shard.to_string() },
-        it.version.to_string(),
-        output::bytes(it.length_bytes),
+        copy.name.clone(),
+        format!("{:#x}", copy.chunk),
+        if copy.shard == 0 { "-".to_owned() } else { copy.shard.to_string() },
+        copy.version.to_string(),
+        output::bytes(copy.length_bytes),
         output::time(TimeNs::from_raw(until)),
     ]
 }
@@ -129,16 +129,16 @@ fn pages(masters: &Masters, server: &Server) -> impl Iterator<Item = anyhow::Res
         };
         let last = reply.copies.last().filter(|_| reply.more);
         next = last.map(|last| pb::ListQuarantineRequest { after: Some(last.clone()), limit: 0 });
-        let copy = |it: pb::QuarantinedCopy| QuarantinedCopy {
+        let copy = |copy: pb::QuarantinedCopy| QuarantinedCopy {
             schema: 1,
             server: server.id,
             name: server.name.clone(),
-            chunk: it.chunk,
-            shard: it.index,
-            version: it.version,
-            length_bytes: it.length_bytes,
-            until_unix_s: it.until_unix_s,
-            disk: it.disk,
+            chunk: copy.chunk,
+            shard: copy.index,
+            version: copy.version,
+            length_bytes: copy.length_bytes,
+            until_unix_s: copy.until_unix_s,
+            disk: copy.disk,
         };
         Some(Ok(reply.copies.into_iter().map(copy).collect()))
     })
@@ -149,14 +149,14 @@ fn restore(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
-    let is_selected = |it: &QuarantinedCopy| {
-        it.chunk == chunk && args.copy_version.is_none_or(|version| version == it.version)
+    let is_selected = |copy: &QuarantinedCopy| {
+        copy.chunk == chunk && args.copy_version.is_none_or(|version| version == copy.version)
     };
     let mut found = Vec::new();
     for page in pages(&masters, server) {
         found.extend(page?.into_iter().filter(is_selected));
     }
-    found.sort_by_key(|it| it.version);
+    found.sort_by_key(|copy| copy.version);
     let copy = found.pop().with_context(|| format!("{} has no such copy in quarantine", server.name))?;
     if found.iter().any(|other| other.shard != copy.shard) {
         bail!("{} has several shards of chunk {chunk:#x} in quarantine", server.name);

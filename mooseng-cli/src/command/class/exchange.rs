@@ -108,20 +108,20 @@ impl From<pb::StorageClass> for Definition {
 }
 
 impl From<Definition> for pb::StorageClass {
-    fn from(it: Definition) -> Self {
+    fn from(definition: Definition) -> Self {
         Self {
-            name: it.name,
-            keep: it.keep,
-            create: it.create.unwrap_or_default(),
-            archive: it.archive.unwrap_or_default(),
-            trash: it.trash.unwrap_or_default(),
-            archive_delay_s: it.archive_delay_s,
-            archive_length_min_bytes: it.archive_length_min_bytes,
-            trash_retention_s: it.trash_retention_s,
-            trash_retention_min_s: it.trash_retention_min_s,
-            strictness: it.strictness,
-            priority: it.priority,
-            description: it.description,
+            name: definition.name,
+            keep: definition.keep,
+            create: definition.create.unwrap_or_default(),
+            archive: definition.archive.unwrap_or_default(),
+            trash: definition.trash.unwrap_or_default(),
+            archive_delay_s: definition.archive_delay_s,
+            archive_length_min_bytes: definition.archive_length_min_bytes,
+            trash_retention_s: definition.trash_retention_s,
+            trash_retention_min_s: definition.trash_retention_min_s,
+            strictness: definition.strictness,
+            priority: definition.priority,
+            description: definition.description,
         }
     }
 }

@@ -57,16 +57,16 @@ pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCod
     let inode = object.stat.ino();
     let masters = access.owner(&object)?;
     let reply = admin::call_leader(&masters, &pb::ExplainClassRequest { inodes: vec![inode] })?;
-    let copy = |it: pb::ChosenServer| Copy {
-        copy: it.copy,
-        required: it.asked,
-        matches: it.right,
-        server: it.name,
-        labels: it.labels,
-        region: it.region,
-        rack: it.rack,
-        host: it.host,
-        free_bytes: it.free_bytes,
+    let copy = |chosen: pb::ChosenServer| Copy {
+        copy: chosen.copy,
+        required: chosen.asked,
+        matches: chosen.right,
+        server: chosen.name,
+        labels: chosen.labels,
+        region: chosen.region,
+        rack: chosen.rack,
+        host: chosen.host,
+        free_bytes: chosen.free_bytes,
     };
     let explained = Explanation {
         schema: 1,
@@ -87,13 +87,13 @@ pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(it: &Explanation) {
+fn print(explanation: &Explanation) {
     output::line(&format!(
         "{}: class {}, goal {} ({})",
-        output::printable(&it.path),
-        it.class,
-        it.goal,
-        it.strictness
+        output::printable(&explanation.path),
+        explanation.class,
+        explanation.goal,
+        explanation.strictness
     ));
     let or_none = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let row = |copy: &Copy| {
@@ -110,9 +110,9 @@ fn print(it: &Explanation) {
         ]
     };
     let head = ["COPY", "REQUIRED", "MATCHES", "SERVER", "LABELS", "REGION", "RACK", "HOST", "FREE"];
-    output::table(&head, &it.copies.iter().map(row).collect::<Vec<_>>());
-    it.warnings.iter().for_each(|warning| output::line(warning));
-    if it.must_wait {
+    output::table(&head, &explanation.copies.iter().map(row).collect::<Vec<_>>());
+    explanation.warnings.iter().for_each(|warning| output::line(warning));
+    if explanation.must_wait {
         output::line("a new chunk must wait: the matching servers are overloaded");
     }
     output::line(

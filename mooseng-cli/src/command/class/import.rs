@@ -48,13 +48,14 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
     let done = plan(&classes, &known, args.replace)?;
     let done = ImportReport { schema: 1, dry_run, ..done };
     // Each class that changes, with the name of the one that it replaces.
-    let changes: Vec<(&str, &Definition)> = (classes.iter().filter(|it| !done.unchanged.contains(&it.name)))
-        .map(|it| (if done.changed.contains(&it.name) { it.name.as_str() } else { "" }, it))
-        .collect();
+    let changes: Vec<(&str, &Definition)> =
+        (classes.iter().filter(|class| !done.unchanged.contains(&class.name)))
+            .map(|class| (if done.changed.contains(&class.name) { class.name.as_str() } else { "" }, class))
+            .collect();
     let masters = admin::masters(target)?;
-    for &(replaced, it) in &changes {
-        let name = &it.name;
-        let class = send(&masters, replaced, it.clone(), force, true)
+    for &(replaced, definition) in &changes {
+        let name = &definition.name;
+        let class = send(&masters, replaced, definition.clone(), force, true)
             .with_context(|| format!("nothing was imported: class {name}"))?;
         if !class.is_fulfilled() {
             let reasons: Vec<_> = class.states.iter().flat_map(|state| state.warnings.clone()).collect();
@@ -92,10 +93,10 @@ fn read(path: &Path) -> anyhow::Result<Vec<Definition>> {
         "{shown} defines {} classes; a cluster has at most {CLASSES_MAX}",
         class.len()
     );
-    let canonical = |(number, it): (usize, Definition)| {
-        ensure!(!it.name.is_empty(), "{shown}: [[class]] number {number} has no name");
-        let what = format!("{shown}: class {:.64}", output::name(&it.name));
-        it.canonical().context(what)
+    let canonical = |(number, definition): (usize, Definition)| {
+        ensure!(!definition.name.is_empty(), "{shown}: [[class]] number {number} has no name");
+        let what = format!("{shown}: class {:.64}", output::name(&definition.name));
+        definition.canonical().context(what)
     };
     (1..).zip(class).map(canonical).collect()
 }
@@ -103,11 +104,11 @@ fn read(path: &Path) -> anyhow::Result<Vec<Definition>> {
 /// Sorts the classes into new, changed and unchanged ones, and refuses what can be seen without the masters.
 fn plan(classes: &[Definition], known: &[Definition], replace: bool) -> anyhow::Result<ImportReport> {
     let mut plan = ImportReport::default();
-    for (at, it) in classes.iter().enumerate() {
-        let name = &it.name;
+    for (at, definition) in classes.iter().enumerate() {
+        let name = &definition.name;
         ensure!(classes[..at].iter().all(|other| other.name != *name), "the file defines class {name} twice");
         let list = match known.iter().find(|known| known.name == *name) {
-            Some(known) if known == it => &mut plan.unchanged,
+            Some(known) if known == definition => &mut plan.unchanged,
             Some(_) if replace => &mut plan.changed,
             Some(_) => bail!("class {name} exists with a different definition; use --replace to update it"),
             None => {
@@ -129,17 +130,17 @@ fn plan(classes: &[Definition], known: &[Definition], replace: bool) -> anyhow::
 fn store(masters: &Masters, changes: &[(&str, &Definition)], args: &ImportArgs) -> anyhow::Result<()> {
     let status = admin::cluster_status(masters)?;
     if status.level >= FormatVersion::OPERATIONS.raw().into() {
-        let classes = changes.iter().map(|(_, it)| Definition::clone(it).into()).collect();
+        let classes = changes.iter().map(|(_, definition)| Definition::clone(definition).into()).collect();
         let request = pb::ImportClassesRequest { classes, replace: args.replace, force: args.options.force };
         admin::call_leader(masters, &request)?;
         let names: Vec<_> = changes.iter().map(|(_, class)| class.name.as_str()).collect();
         masters.await_classes(&names, output::note);
         return Ok(());
     }
-    for (stored, &(replaced, it)) in changes.iter().enumerate() {
+    for (stored, &(replaced, definition)) in changes.iter().enumerate() {
         // A server that has failed since the dry run must not stop the import halfway.
-        send(masters, replaced, it.clone(), true, false).with_context(|| {
-            format!("class {}, after {stored} others were stored; run the import again", it.name)
+        send(masters, replaced, definition.clone(), true, false).with_context(|| {
+            format!("class {}, after {stored} others were stored; run the import again", definition.name)
         })?;
     }
     Ok(())

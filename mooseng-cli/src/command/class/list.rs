@@ -64,24 +64,24 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
 }
 
 fn print(class: &Class) {
-    let it = &class.definition;
+    let definition = &class.definition;
     let objects = class.objects.map_or_else(String::new, |objects| format!(", {objects} objects"));
-    output::line(&format!("class {} (id {}){objects}", it.name, class.id));
-    if !it.description.is_empty() {
-        output::line(&it.description);
+    output::line(&format!("class {} (id {}){objects}", definition.name, class.id));
+    if !definition.description.is_empty() {
+        output::line(&definition.description);
     }
-    output::line(&format!("label strictness: {}; priority: {}", it.strictness, it.priority));
+    output::line(&format!("label strictness: {}; priority: {}", definition.strictness, definition.priority));
     output::line(&format!(
         "archive delay: {}; minimum file size for archiving: {}",
-        time::seconds(it.archive_delay_s),
-        output::bytes(it.archive_length_min_bytes)
+        time::seconds(definition.archive_delay_s),
+        output::bytes(definition.archive_length_min_bytes)
     ));
-    output::line(&match it.trash_retention_s {
+    output::line(&match definition.trash_retention_s {
         0 => "trash: disabled".to_owned(),
         kept => format!(
             "trash retention: {}; minimum retention for the trash goal: {}",
             time::seconds(kept),
-            time::seconds(it.trash_retention_min_s)
+            time::seconds(definition.trash_retention_min_s)
         ),
     });
     output::line("");

@@ -66,15 +66,15 @@ impl Class {
 
     /// Formats a table row.
     pub(super) fn row(&self) -> Vec<String> {
-        let it = &self.definition;
+        let definition = &self.definition;
         let goal = |goal: &Option<String>| goal.clone().unwrap_or_else(|| "-".into());
         let losses = self.states.iter().map(|state| state.losses_survived).min().unwrap_or(0);
         vec![
-            it.name.clone(),
-            it.keep.clone(),
-            goal(&it.create),
-            goal(&it.archive),
-            goal(&it.trash),
+            definition.name.clone(),
+            definition.keep.clone(),
+            goal(&definition.create),
+            goal(&definition.archive),
+            goal(&definition.trash),
             self.objects.map_or_else(|| "-".into(), |objects| objects.to_string()),
             losses.to_string(),
             if self.is_fulfilled() { "yes".into() } else { "NO".into() },

@@ -229,7 +229,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     let status = admin::cluster_status(&masters)?;
     let masters = admin::with_discovered(masters, &status);
     let master = status.master_word(&args.name)?;
-    let leads = status.leader().zip(status.find(&master)).filter(|(leader, it)| leader.id == it.id);
+    let leads = status.leader().zip(status.find(&master)).filter(|(leader, named)| leader.id == named.id);
     if let Some((leader, _)) = leads.filter(|_| args.transfer) {
         let name = leader.name.clone();
         let (to, took) = transfer_leadership(&masters, "", args.dry_run)?;
@@ -250,7 +250,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
         }
     };
     if !args.dry_run && masters.cell() == CellId::ROOT {
-        let name = status.find(&master).map_or(&master, |it| &it.name);
+        let name = status.find(&master).map_or(&master, |found| &found.name);
         output::note(&format!("stop {name} now; its data directory is no longer needed"));
     }
     ChangeReport { done: reply.done, dry_run: args.dry_run, master: None, took_ms: None }

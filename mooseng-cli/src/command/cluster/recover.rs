@@ -66,8 +66,8 @@ struct ExcludedMaster {
 impl PlanReport {
     fn new(config: &Config, plan: &Plan) -> Self {
         let excluded = plan.left_out.iter();
-        let excluded =
-            excluded.map(|it| ExcludedMaster { name: it.name.clone(), address: it.address.clone() });
+        let excluded = excluded
+            .map(|master| ExcludedMaster { name: master.name.clone(), address: master.address.clone() });
         Self {
             cluster_id: plan.cluster.to_string(),
             cell: plan.cell.raw(),
@@ -100,7 +100,7 @@ impl PlanReport {
     }
 
     fn names(&self) -> String {
-        let names: Vec<&str> = self.excluded.iter().map(|it| it.name.as_str()).collect();
+        let names: Vec<&str> = self.excluded.iter().map(|master| master.name.as_str()).collect();
         if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     }
 
@@ -111,9 +111,9 @@ impl PlanReport {
             format!("last entry: {last_index} of term {last_term}, {}", self.time()),
             format!("known to be committed: up to entry {committed_index}"),
         ];
-        for it in &self.excluded {
+        for master in &self.excluded {
             let fate = if self.keeps_members { "becomes a learner" } else { "excluded" };
-            lines.push(format!("{fate}: {} at {}", it.name, it.address));
+            lines.push(format!("{fate}: {} at {}", master.name, master.address));
         }
         lines.push(format!(
             "the epoch changes from {epoch} to {next_epoch}, with {} as {}",
@@ -196,7 +196,8 @@ fn cell_number(target: &Target) -> anyhow::Result<CellId> {
 fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     let own = plan.id.number();
     let configured = config.peers.iter().filter(|peer| peer.id != own).map(|peer| peer.address.clone());
-    let members = plan.group.members.iter().filter(|it| it.id != plan.id).map(|it| it.address.clone());
+    let members =
+        plan.group.members.iter().filter(|member| member.id != plan.id).map(|member| member.address.clone());
     let mut addresses: Vec<String> = configured.chain(members).collect();
     addresses.sort();
     addresses.dedup();
@@ -225,10 +226,12 @@ fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
             status.epoch
         );
     }
-    let running = status.masters.iter().filter(|it| !["unreachable", "removed"].contains(&it.role.as_str()));
+    let running =
+        status.masters.iter().filter(|master| !["unreachable", "removed"].contains(&master.role.as_str()));
     if has_cells {
-        let is_running =
-            |voter: &&MasterId| **voter == plan.id || running.clone().any(|it| it.id == voter.number());
+        let is_running = |voter: &&MasterId| {
+            **voter == plan.id || running.clone().any(|master| master.id == voter.number())
+        };
         let voters = plan.group.voters();
         if voters.iter().filter(is_running).count() > voters.len() / 2 {
             bail!(
@@ -238,7 +241,8 @@ fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
         }
         return Ok(());
     }
-    let running: Vec<String> = running.map(|it| format!("{} at {}", it.name, it.address)).collect();
+    let running: Vec<String> =
+        running.map(|master| format!("{} at {}", master.name, master.address)).collect();
     if !running.is_empty() {
         bail!(
             "still running: {}. Nothing was changed; restore a majority if possible; otherwise stop these masters first, and never restart them with their current data directories",

@@ -41,8 +41,11 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         || Exit::NoLeader.error(anyhow!("there is no leader to name the masters: see `mooseng status`"));
     status.leader().ok_or_else(no_leader)?;
     let members = status.masters.iter().filter(|master| master.role != "removed");
-    let peer =
-        |it: &admin::Master| pb::JoinPeer { id: it.id, name: it.name.clone(), address: it.address.clone() };
+    let peer = |master: &admin::Master| pb::JoinPeer {
+        id: master.id,
+        name: master.name.clone(),
+        address: master.address.clone(),
+    };
     let peers: BTreeMap<u64, pb::JoinPeer> = members.map(|master| (master.id, peer(master))).collect();
     let peers: Vec<_> = peers.into_values().collect();
     let machine = Machine::this();

@@ -119,11 +119,11 @@ pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCod
 impl Rollout {
     /// Lists the running daemons in order. Fails if one of them cannot be restarted.
     fn plan(&self, status: &ClusterStatus) -> anyhow::Result<Vec<Step>> {
-        let servers = status.servers.iter().filter(|it| it.state == "up");
-        let mut masters: Vec<_> = status.masters.iter().filter(|it| hazard::is_serving(it)).collect();
+        let servers = status.servers.iter().filter(|server| server.state == "up");
+        let mut masters: Vec<_> = status.masters.iter().filter(|master| hazard::is_serving(master)).collect();
         masters.sort_by_key(|master| master.role == "leader");
-        let servers = servers.map(|it| ("chunkserver", &it.name, &it.address));
-        let all = servers.chain(masters.into_iter().map(|it| ("master", &it.name, &it.address)));
+        let servers = servers.map(|server| ("chunkserver", &server.name, &server.address));
+        let all = servers.chain(masters.into_iter().map(|master| ("master", &master.name, &master.address)));
         let step = |(role, name, address): (&'static str, &String, &String)| match self.ask(role, address, 0)
         {
             Ok(pb::RestartReply { version, instance, .. }) => Ok(Step {

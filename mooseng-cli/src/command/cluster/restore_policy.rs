@@ -32,7 +32,7 @@ pub(crate) struct PolicyArgs {
 pub(super) fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     let shown = output::path(&args.file);
     let file = IdentityFile::load(&args.file)?.with_context(|| format!("{shown} does not exist"))?;
-    let policy = file.policy.filter(|it| !it.record.is_empty());
+    let policy = file.policy.filter(|policy| !policy.record.is_empty());
     let policy = policy
         .with_context(|| format!("{shown} has no policy record: use the identity file of a chunkserver"))?;
     let clock = SystemClock::default();

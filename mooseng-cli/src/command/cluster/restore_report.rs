@@ -62,7 +62,7 @@ struct Entry {
 
 impl Entry {
     fn describe(&self) -> String {
-        let region = self.region.as_deref().map(|it| format!(" (in {})", output::printable(it)));
+        let region = self.region.as_deref().map(|region| format!(" (in {})", output::printable(region)));
         format!("{}  {}{}", self.state, self.file.describe(), region.unwrap_or_default())
     }
 }
@@ -100,7 +100,7 @@ type Sink = fn(&mut Vec<Entry>) -> anyhow::Result<()>;
 pub(super) fn run(target: &Target, args: &ReportArgs) -> anyhow::Result<ExitCode> {
     let (sink, listed): (Sink, _) = match (args.json, args.lines) {
         (false, _) => (print_files, u64::MAX),
-        (true, true) => (|files| files.drain(..).try_for_each(|it| output::json_line(&it)), u64::MAX),
+        (true, true) => (|files| files.drain(..).try_for_each(|file| output::json_line(&file)), u64::MAX),
         (true, false) => (|_| Ok(()), BATCH as u64),
     };
     let extent = Extent { listed: args.limit.unwrap_or(listed), counted: u64::MAX };
@@ -124,7 +124,7 @@ pub(crate) fn print_summary(cells: &Cells, wait: Duration) -> anyhow::Result<Sum
 }
 
 fn print_files(files: &mut Vec<Entry>) -> anyhow::Result<()> {
-    files.drain(..).for_each(|it| output::line(&it.describe()));
+    files.drain(..).for_each(|file| output::line(&file.describe()));
     Ok(())
 }
 
@@ -161,8 +161,8 @@ fn gather(cells: &Cells, wait: Duration, extent: Extent, sink: Sink) -> anyhow::
 
 /// Returns a cell's region, if other cells have the same directory.
 fn region_among_several(map: &pb::CellMap, cell: CellId) -> Option<&str> {
-    let own = map.cells.iter().find(|it| it.cell == u32::from(cell.raw()))?;
-    map.cells.iter().any(|it| it.junction == own.junction && it.cell != own.cell).then_some(&own.region)
+    let own = map.cells.iter().find(|info| info.cell == u32::from(cell.raw()))?;
+    map.cells.iter().any(|cell| cell.junction == own.junction && cell.cell != own.cell).then_some(&own.region)
 }
 
 fn page(masters: &Masters, list: RestoreList, after: u64) -> anyhow::Result<RestoreReportReply> {
@@ -228,7 +228,10 @@ impl Summary {
             let reply = page(masters, RestoreList::Unknown, after)?;
             next = Some(reply.next).filter(|next| *next != 0);
             sampled = sampled + reply.sampled_chunks;
-            reply.sample.into_iter().for_each(|it| by_server.entry(it.address).or_default().extend(it.copy));
+            reply
+                .sample
+                .into_iter()
+                .for_each(|sample| by_server.entry(sample.address).or_default().extend(sample.copy));
         }
         let lengths = admin::in_parallel(&Vec::from_iter(by_server), |(address, copies)| {
             let measure = |copies: &[pb::PartRef]| {
@@ -236,7 +239,7 @@ impl Summary {
                 masters
                     .call_node(Role::Chunkserver, address, &request, MEASURE_TIMEOUT)
                     .ok()
-                    .map(|it| it.bytes)
+                    .map(|reply| reply.bytes)
             };
             copies.chunks(MEASURED_MAX).map(measure).sum::<Option<u64>>()
         });
@@ -327,6 +330,6 @@ mod tests {
             Summary { missing_in_regions: 1, ..lost() },
             Summary { absent_servers: vec!["s1".into()], ..lost() },
         ];
-        assert_eq!(summaries.map(|it| it.describe().contains("delete")), [false, true, true]);
+        assert_eq!(summaries.map(|summary| summary.describe().contains("delete")), [false, true, true]);
     }
 }

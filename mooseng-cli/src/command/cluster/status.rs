@@ -42,7 +42,9 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
             let masters = admin::with_discovered(masters.clone(), &status);
             match health::persistent_findings(&masters, &status) {
                 Ok(findings) => {
-                    findings.iter().for_each(|it| output::line(&format!("warning: {}", it.message)));
+                    findings
+                        .iter()
+                        .for_each(|finding| output::line(&format!("warning: {}", finding.message)));
                 }
                 Err(error) => output::note(&format!("failed to check for further warnings: {error:#}")),
             }
@@ -54,7 +56,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
 fn print(status: &ClusterStatus, scope: &str) {
     let ClusterStatus { cluster_id, epoch, level, .. } = status;
     let [epoch, level] =
-        [*epoch, u64::from(*level)].map(|it| output::or_dash(status.has_metadata().then_some(it)));
+        [*epoch, u64::from(*level)].map(|value| output::or_dash(status.has_metadata().then_some(value)));
     output::line(&format!("cluster {cluster_id}, epoch {epoch}, format version {level}"));
     output::line("");
     print_masters(status);
@@ -114,15 +116,15 @@ fn print_masters(status: &ClusterStatus) {
         })
         .collect();
     output::table_with_optional(&["MASTER", "REGION", "ROLE", "ADDRESS", "TERM", "APPLIED"], "REGION", rows);
-    for it in &status.joining {
+    for master in &status.joining {
         let message = if !status.has_metadata() {
             "it has no usable metadata: start the other masters".to_owned()
-        } else if it.returns {
+        } else if master.returns {
             "it is a returning member and is admitted automatically".to_owned()
         } else {
-            format!("admit it with: mooseng cluster add-master {}", it.name)
+            format!("admit it with: mooseng cluster add-master {}", master.name)
         };
-        output::line(&format!("{} at {} requests to join; {message}", it.name, it.address));
+        output::line(&format!("{} at {} requests to join; {message}", master.name, master.address));
     }
     warnings(status)
         .iter()
@@ -193,8 +195,9 @@ mod tests {
             cache: Vec::new(),
         };
         let masters: Vec<Master> = (1..).zip(roles).map(master).collect();
-        let voters = masters.iter().filter(|it| it.voter).count() as u64;
-        let reachable = masters.iter().filter(|it| it.voter && it.role != "unreachable").count() as u64;
+        let voters = masters.iter().filter(|master| master.voter).count() as u64;
+        let reachable =
+            masters.iter().filter(|master| master.voter && master.role != "unreachable").count() as u64;
         ClusterStatus {
             daemons: Vec::new(),
             cluster_id: String::new(),

@@ -86,23 +86,23 @@ struct Listing {
 }
 
 impl From<pb::JoinTokenStatus> for TokenStatus {
-    fn from(it: pb::JoinTokenStatus) -> Self {
-        let gateway = (it.export == s3::GATEWAY_TOKEN).then_some(crate::machine::gateway::NAME);
+    fn from(status: pb::JoinTokenStatus) -> Self {
+        let gateway = (status.export == s3::GATEWAY_TOKEN).then_some(crate::machine::gateway::NAME);
         Self {
-            id: format!("{:016x}", it.id),
-            roles: Roles::from_wire(&it.roles)
+            id: format!("{:016x}", status.id),
+            roles: Roles::from_wire(&status.roles)
                 .into_iter()
                 .flat_map(Roles::iter)
                 .map(Role::name)
                 .chain(gateway)
                 .collect(),
-            state: it.state,
-            created_ns: it.created_ns,
-            expires_ns: it.expires_ns,
-            uses: it.uses,
-            uses_max: it.uses_max,
-            hosts: it.hosts,
-            export_id: (it.export != 0 && gateway.is_none()).then_some(it.export),
+            state: status.state,
+            created_ns: status.created_ns,
+            expires_ns: status.expires_ns,
+            uses: status.uses,
+            uses_max: status.uses_max,
+            hosts: status.hosts,
+            export_id: (status.export != 0 && gateway.is_none()).then_some(status.export),
         }
     }
 }
@@ -235,14 +235,14 @@ fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
     if json {
         return output::json(&listing);
     }
-    let row = |it: &TokenStatus| {
-        let hosts: Vec<String> = it.hosts.iter().map(|host| output::name(host)).collect();
-        let uses = format!("{}/{}", it.uses, it.uses_max);
-        let expires = TimeNs::from_raw(it.expires_ns);
+    let row = |token: &TokenStatus| {
+        let hosts: Vec<String> = token.hosts.iter().map(|host| output::name(host)).collect();
+        let uses = format!("{}/{}", token.uses, token.uses_max);
+        let expires = TimeNs::from_raw(token.expires_ns);
         vec![
-            it.id.clone(),
-            it.state.clone(),
-            it.export_id.map_or_else(|| it.roles.join(","), |id| format!("client(export:{id})")),
+            token.id.clone(),
+            token.state.clone(),
+            token.export_id.map_or_else(|| token.roles.join(","), |id| format!("client(export:{id})")),
             uses,
             output::time(expires),
             hosts.join(","),

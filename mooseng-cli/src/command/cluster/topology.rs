@@ -64,8 +64,8 @@ struct ServerLocation {
 
 impl TopologyReport {
     fn new(reply: pb::TopologyReply, dry_run: Option<bool>) -> Self {
-        let location = |it: pb::ServerSite| {
-            let pb::ServerSite { name, address, region, rack } = it;
+        let location = |site: pb::ServerSite| {
+            let pb::ServerSite { name, address, region, rack } = site;
             ServerLocation { name, address, region, rack }
         };
         let servers = reply.servers.into_iter().map(location).collect();
@@ -103,9 +103,14 @@ fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitCode> {
         output::json(&reply)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let row = |it: &ServerLocation| {
+    let row = |location: &ServerLocation| {
         let or_none = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-        vec![it.name.clone(), it.address.clone(), or_none(&it.region), or_none(&it.rack)]
+        vec![
+            location.name.clone(),
+            location.address.clone(),
+            or_none(&location.region),
+            or_none(&location.rack),
+        ]
     };
     let rows: Vec<Vec<String>> = reply.servers.iter().map(row).collect();
     output::table(&["CHUNKSERVER", "ADDRESS", "REGION", "RACK"], &rows);

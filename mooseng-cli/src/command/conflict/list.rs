@@ -37,12 +37,13 @@ struct Listed<'a> {
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
     let path = args.path.as_deref().map(|typed| Located::new(&cells, typed)).transpose()?;
-    let is_wanted = |it: &&pb::Junction| {
-        let overlaps =
-            |path: &[u8]| admin::is_at_or_below(path, &it.path) || admin::is_at_or_below(&it.path, path);
-        is_shared(it)
+    let is_wanted = |junction: &&pb::Junction| {
+        let overlaps = |path: &[u8]| {
+            admin::is_at_or_below(path, &junction.path) || admin::is_at_or_below(&junction.path, path)
+        };
+        is_shared(junction)
             && path.as_ref().is_none_or(|path| overlaps(&path.full))
-            && cells.selected.is_none_or(|cell| cells.junction(cell).is_some_and(|own| own.id == it.id))
+            && cells.selected.is_none_or(|cell| cells.junction(cell).is_some_and(|own| own.id == junction.id))
     };
     let mut junctions: Vec<&pb::Junction> = cells.map.junctions.iter().filter(is_wanted).collect();
     if let Some(path) = &path {
@@ -56,11 +57,13 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
             "no shared directories; `mooseng cell create DIR --shared --regions REGION,REGION` creates one",
         );
     }
-    let in_region = |it: &&pb::Junction| member(&cells, it, args.region.as_deref(), None).is_ok();
+    let in_region = |junction: &&pb::Junction| member(&cells, junction, args.region.as_deref(), None).is_ok();
     if args.region.is_some() && junctions.iter().any(in_region) {
         junctions.retain(in_region);
     }
-    let members = junctions.iter().map(|it| Ok(member(&cells, it, args.region.as_deref(), path.as_ref())?.0));
+    let members = junctions
+        .iter()
+        .map(|junction| Ok(member(&cells, junction, args.region.as_deref(), path.as_ref())?.0));
     let members = members.collect::<anyhow::Result<Vec<_>>>()?;
     cells.each_of(&members, |masters| list(&cells, masters, path.as_ref(), args.json))?.require_none()
 }
@@ -70,7 +73,7 @@ fn list(cells: &Cells, masters: &Masters, path: Option<&Located<'_>>, json: bool
     let cell = masters.cell();
     let Some(junction) = cells.junction(cell) else { return Ok(()) };
     let Some(info) = cells.info(cell) else { return Ok(()) };
-    let below = path.map(|it| it.below(junction).to_vec()).unwrap_or_default();
+    let below = path.map(|path| path.below(junction).to_vec()).unwrap_or_default();
     let mut request = pb::ListConflictsRequest { path: below.into(), ..Default::default() };
     let mut count = 0;
     loop {
@@ -99,8 +102,9 @@ fn list(cells: &Cells, masters: &Masters, path: Option<&Located<'_>>, json: bool
             1 => "1 conflict".to_owned(),
             _ => format!("{count} conflicts"),
         };
-        let inside =
-            path.filter(|it| !it.below(junction).is_empty()).map_or(&junction.path[..], |it| &it.full);
+        let inside = path
+            .filter(|path| !path.below(junction).is_empty())
+            .map_or(&junction.path[..], |path| &path.full);
         output::line(&format!(
             "{found} in {}, as region {} sees it",
             shown(inside),
@@ -110,9 +114,9 @@ fn list(cells: &Cells, masters: &Masters, path: Option<&Located<'_>>, json: bool
     Ok(())
 }
 
-fn print(it: &Listed<'_>) {
-    let kind = if it.is_directory { " (a directory has the name)" } else { "" };
-    output::line(&format!("{}{kind}", output::printable(&it.path)));
-    output::table(&Version::HEAD, &it.versions.iter().map(Version::columns).collect::<Vec<_>>());
+fn print(listed: &Listed<'_>) {
+    let kind = if listed.is_directory { " (a directory has the name)" } else { "" };
+    output::line(&format!("{}{kind}", output::printable(&listed.path)));
+    output::table(&Version::HEAD, &listed.versions.iter().map(Version::columns).collect::<Vec<_>>());
     output::line("");
 }

@@ -47,7 +47,7 @@ pub(super) fn run(target: &Target, args: &ResolveArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
     admin::Namesake::Note.check(&args.path)?;
     let path = Located::new(&cells, &args.path)?;
-    let junction = cells.junction_at(&path.full).filter(|it| is_shared(it));
+    let junction = cells.junction_at(&path.full).filter(|junction| is_shared(junction));
     let junction = junction.ok_or_else(|| {
         cells.absent(format!("{} is not in a shared directory: see `mooseng cell list`", shown(&path.full)))
     })?;
@@ -71,8 +71,8 @@ pub(super) fn run(target: &Target, args: &ResolveArgs) -> anyhow::Result<()> {
     let (kept, discarded) = plan(&versions, conflict.is_directory, &args.keep, &args.discard)?;
     let request = pb::ResolveConflictRequest {
         path: conflict.path.clone(),
-        keep: kept.map(|it| it.id),
-        discard: discarded.iter().map(|it| it.id).collect(),
+        keep: kept.map(|version| version.id),
+        discard: discarded.iter().map(|version| version.id).collect(),
         dry_run: args.dry_run,
     };
     admin::call_leader(&masters, &request)?;
@@ -85,14 +85,14 @@ pub(super) fn run(target: &Target, args: &ResolveArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print(it: &Resolved<'_>) {
+fn print(resolved: &Resolved<'_>) {
     let row = |action: &str, version: &Version| [vec![action.to_owned()], version.columns()].concat();
-    let kept = it.kept.map(|version| row("keep", version));
+    let kept = resolved.kept.map(|version| row("keep", version));
     let rows: Vec<_> =
-        kept.into_iter().chain(it.discarded.iter().map(|version| row("delete", version))).collect();
+        kept.into_iter().chain(resolved.discarded.iter().map(|version| row("delete", version))).collect();
     output::table(&[&["ACTION"][..], &Version::HEAD].concat(), &rows);
-    let done = if it.dry_run { "would be resolved" } else { "was resolved" };
-    output::line(&output::printable(&format!("{} {done} in region {}", it.path, it.region)));
+    let done = if resolved.dry_run { "would be resolved" } else { "was resolved" };
+    output::line(&output::printable(&format!("{} {done} in region {}", resolved.path, resolved.region)));
 }
 
 /// Returns the version to keep, which is `None` for the directory, and those to delete.
@@ -107,24 +107,26 @@ fn plan<'a>(
         "a directory has this name: rename a conflict file with mv to keep it, or delete them with --keep current"
     );
     let kept = if is_directory { None } else { Some(select(versions, keep).context("--keep")?) };
-    let is_kept = |it: &Version| kept.is_some_and(|kept| kept.id == it.id);
+    let is_kept = |version: &Version| kept.is_some_and(|kept| kept.id == version.id);
     let named = discard.iter().map(|word| select(versions, word).context("--discard"));
     let named = named.collect::<anyhow::Result<Vec<_>>>()?;
-    ensure!(!named.iter().any(|it| is_kept(it)), "--keep and --discard name the same version");
-    let is_named = |it: &Version| named.is_empty() || named.iter().any(|named| named.id == it.id);
-    Ok((kept, versions.iter().filter(|it| !is_kept(it) && is_named(it)).collect()))
+    ensure!(!named.iter().any(|version| is_kept(version)), "--keep and --discard name the same version");
+    let is_named = |version: &Version| named.is_empty() || named.iter().any(|named| named.id == version.id);
+    Ok((kept, versions.iter().filter(|version| !is_kept(version) && is_named(version)).collect()))
 }
 
 /// Returns the only version that a word stands for.
 fn select<'a>(versions: &'a [Version], word: &str) -> anyhow::Result<&'a Version> {
-    let matches = |it: &&Version| {
-        (word == "current" && it.current)
-            || it.version == word
-            || it.region.as_deref() == Some(word)
-            || it.name == word
-            || output::printable(&it.name) == word
+    let matches = |version: &&Version| {
+        (word == "current" && version.current)
+            || version.version == word
+            || version.region.as_deref() == Some(word)
+            || version.name == word
+            || output::printable(&version.name) == word
     };
-    let describe = |it: &Version| format!("{} ({})", it.version, it.region.as_deref().unwrap_or("removed"));
+    let describe = |version: &Version| {
+        format!("{} ({})", version.version, version.region.as_deref().unwrap_or("removed"))
+    };
     let all = || versions.iter().map(describe).collect::<Vec<_>>().join(", ");
     match versions.iter().filter(matches).collect::<Vec<_>>()[..] {
         [only] => Ok(only),
@@ -147,9 +149,12 @@ mod tests {
             ..Version::default()
         };
         let versions = [(1, "east"), (2, "west"), (3, "east")].map(version);
-        let discard: Vec<String> = discard.iter().map(|it| (*it).to_owned()).collect();
+        let discard: Vec<String> = discard.iter().map(|word| (*word).to_owned()).collect();
         let (kept, discarded) = plan(&versions, is_directory, keep, &discard).ok()?;
-        Some((kept.map(|it| it.id.counter), discarded.iter().map(|it| it.id.counter).collect()))
+        Some((
+            kept.map(|version| version.id.counter),
+            discarded.iter().map(|version| version.id.counter).collect(),
+        ))
     }
 
     #[test]

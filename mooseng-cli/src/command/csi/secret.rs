@@ -39,9 +39,11 @@ pub(super) fn print(target: &Target, args: &SecretArgs) -> Result<()> {
     let export = export(&masters, &Cells::open(target)?, args)?;
     let client = issue(&masters, &export, Role::Client, "nodes")?;
     let admin = issue(&masters, &export, Role::Admin, "controller")?;
-    let addresses: Vec<String> = status.masters.into_iter().map(|it| it.address).collect();
+    let addresses: Vec<String> = status.masters.into_iter().map(|master| master.address).collect();
     mooseng_csi::manifest(&args.name, &addresses, &client, &admin).lines().for_each(output::line);
-    let is_local = |it: &String| it.parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+    let is_local = |address: &String| {
+        address.parse::<std::net::SocketAddr>().is_ok_and(|socket| socket.ip().is_loopback())
+    };
     if addresses.iter().any(is_local) {
         output::note(
             "the masters have loopback addresses, which pods cannot reach: see install.md in the manual",
@@ -55,15 +57,16 @@ fn export(masters: &Masters, cells: &Cells, args: &SecretArgs) -> Result<Export>
     let name = &args.export;
     let path = admin::from_root(cells, &args.path)?;
     ensure!(
-        cells.junction_at(&path).is_none_or(|it| it.primary != 0),
+        cells.junction_at(&path).is_none_or(|junction| junction.primary != 0),
         "a shared directory has neither quotas nor snapshots: choose another directory"
     );
     let root = directory::find(cells, &path, None)?;
-    let Some(old) = list::fetch(masters)?.0.into_iter().find(|it| it.name.eq_ignore_ascii_case(name)) else {
+    let Some(old) = list::fetch(masters)?.0.into_iter().find(|export| export.name.eq_ignore_ascii_case(name))
+    else {
         return put::send(masters, &Export { squash: Squash::None, ..Export::new(name, &path, root) }, false);
     };
     // An export below a junction names its root in the junction's first cell.
-    let first = cells.junction_at(&path).map_or(0, |it| it.id);
+    let first = cells.junction_at(&path).map_or(0, |junction| junction.id);
     ensure!(
         u32::from(old.cell.raw()) == first && old.root.count() == root.count(),
         "export {name} has another directory: choose another name with --export"

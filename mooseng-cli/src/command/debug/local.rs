@@ -26,7 +26,7 @@ const SYSTEM_FILES: [&str; 7] = [
 /// Adds the files of the cluster of `up` in `data`, or else those of the installed node.
 pub(super) fn collect(bundle: &mut Bundle, data: Option<&Path>, machine: &Machine) {
     let with_extension = |dir: &Path, extension: &'static str| {
-        let is_wanted = move |path: &PathBuf| path.extension().is_some_and(|it| it == extension);
+        let is_wanted = move |path: &PathBuf| path.extension().is_some_and(|found| found == extension);
         entries(dir).filter(is_wanted).take(ENTRIES_MAX).collect::<Vec<_>>()
     };
     let log_dir = data.map_or_else(|| machine.log_dir(), |data| data.join("log"));
@@ -42,7 +42,8 @@ pub(super) fn collect(bundle: &mut Bundle, data: Option<&Path>, machine: &Machin
     let layout = data.and_then(|data| Some((data, crate::layout::Layout::load(data).ok()??)));
     if let Some((data, layout)) = layout {
         let mounts = layout.mounts(data).into_iter().map(|mount| mount.name);
-        for node in layout.masters.iter().chain(&layout.chunkservers).map(|it| it.name.clone()).chain(mounts)
+        for node in
+            layout.masters.iter().chain(&layout.chunkservers).map(|daemon| daemon.name.clone()).chain(mounts)
         {
             let config = crate::layout::config_path(data, &node);
             add(bundle, format!("config/{}.toml", name(Path::new(&node))), &config);

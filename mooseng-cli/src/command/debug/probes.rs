@@ -74,8 +74,11 @@ pub(super) fn collect(bundle: &mut Bundle, target: &Target, machine: &Machine, t
 fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, Command)>> {
     let status = admin::cluster_status(&admin::masters(target)?)?;
     bundle.add("cluster/cluster-status.json".into(), output::json_text(&status)?.as_bytes());
-    let (silent, replied): (Vec<_>, Vec<_>) = status.masters.iter().partition(|it| it.role == "unreachable");
-    silent.iter().for_each(|it| bundle.missed(&format!("the state of {}", it.name), "it does not reply"));
+    let (silent, replied): (Vec<_>, Vec<_>) =
+        status.masters.iter().partition(|master| master.role == "unreachable");
+    silent
+        .iter()
+        .for_each(|master| bundle.missed(&format!("the state of {}", master.name), "it does not reply"));
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
     let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
     let program = std::env::current_exe()?;
@@ -86,7 +89,10 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
         command.envs(key_file.iter().map(|path| ("MOOSENG_KEY_FILE", path)));
         command.envs(target.cert_file.iter().map(|path| ("MOOSENG_CERT_FILE", path)));
         command.envs(
-            target.transport.to_possible_value().map(|it| ("MOOSENG_TRANSPORT", it.get_name().to_owned())),
+            target
+                .transport
+                .to_possible_value()
+                .map(|value| ("MOOSENG_TRANSPORT", value.get_name().to_owned())),
         );
         (format!("cluster/{}.json", words.replace(' ', "-")), command)
     };
@@ -117,7 +123,7 @@ impl Probe {
         };
         let content = read(&self.stdout)?;
         let is_error = serde_json::from_slice::<serde_json::Value>(&content)
-            .is_ok_and(|it| it.get("exit_code").is_some());
+            .is_ok_and(|record| record.get("exit_code").is_some());
         if is_error || (content.is_empty() && !status.success()) {
             let errors = read(&self.stderr)?;
             return Err(io::Error::other(

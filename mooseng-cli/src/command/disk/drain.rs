@@ -64,8 +64,8 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     match () {
         () if args.dry_run => {
             let others = disks(&masters, server)?;
-            let open = others.iter().filter(|it| it.disk != *path && it.state == "read-write");
-            let free_bytes = open.map(|it| it.free_bytes).fold(0, u64::saturating_add);
+            let open = others.iter().filter(|disk| disk.disk != *path && disk.state == "read-write");
+            let free_bytes = open.map(|disk| disk.free_bytes).fold(0, u64::saturating_add);
             output::line(&format!(
                 "{} copies would move to other disks of {name} ({} free), and then to other servers",
                 before.copies,

@@ -65,18 +65,18 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn row(it: &Disk) -> Vec<String> {
+fn row(disk: &Disk) -> Vec<String> {
     vec![
-        output::name(&it.name),
-        output::name(&it.disk),
-        it.describe_condition(),
-        it.copies.to_string(),
-        output::bytes(it.free_bytes),
-        output::bytes(it.total_bytes),
-        rate(it.health.read_bytes_per_s),
-        rate(it.health.written_bytes_per_s),
-        latency(it.health.latency_us),
-        output::or_dash(it.health.errors),
+        output::name(&disk.name),
+        output::name(&disk.disk),
+        disk.describe_condition(),
+        disk.copies.to_string(),
+        output::bytes(disk.free_bytes),
+        output::bytes(disk.total_bytes),
+        rate(disk.health.read_bytes_per_s),
+        rate(disk.health.written_bytes_per_s),
+        latency(disk.health.latency_us),
+        output::or_dash(disk.health.errors),
     ]
 }
 

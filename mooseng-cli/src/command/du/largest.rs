@@ -35,9 +35,9 @@ pub(super) fn entries<'a>(
 ) -> Result<Vec<(Totals, Object)>> {
     let source = access.source(directory)?;
     let silent = access.silent_below(directory)?;
-    let cell = |it: &Object| InodeId::from_raw(it.stat.ino()).cell();
-    let is_wanted = |it: &Object| {
-        it.stat.device() == directory.stat.device() && (!args.one_cell || cell(it) == cell(directory))
+    let cell = |object: &Object| InodeId::from_raw(object.stat.ino()).cell();
+    let is_wanted = |object: &Object| {
+        object.stat.device() == directory.stat.device() && (!args.one_cell || cell(object) == cell(directory))
     };
     let mut progress = Progress::new(&format!("measuring {}", output::path(&directory.path)), "entries");
     let mut selection = Selection { access, args, directories: vec![], files: vec![], largest: vec![] };
@@ -70,12 +70,12 @@ impl Selection<'_> {
     }
 
     fn keep_longest_files(&mut self) {
-        self.files.sort_by_key(|it| Reverse(it.stat.length()));
+        self.files.sort_by_key(|file| Reverse(file.stat.length()));
         self.files.truncate(FILES_PER_LINE * self.args.limit);
     }
 
     fn measure(&mut self, batch: Vec<Object>, skipped: &mut Skipped) -> Result<()> {
-        let measure = |it: &Object| super::measure(self.access, it, self.args.one_cell);
+        let measure = |object: &Object| super::measure(self.access, object, self.args.one_cell);
         let measured = in_parallel(&batch.iter().collect::<Vec<_>>(), measure);
         for (totals, object) in measured.into_iter().zip(batch) {
             self.largest.extend(skipped.filter(totals)?.map(|totals| (totals, object)));
@@ -94,6 +94,6 @@ impl Selection<'_> {
     }
 }
 
-fn rank(it: &Totals) -> (Reverse<[u64; 3]>, &str) {
-    (Reverse([it.stored_bytes, it.length_bytes, it.files]), &it.path)
+fn rank(totals: &Totals) -> (Reverse<[u64; 3]>, &str) {
+    (Reverse([totals.stored_bytes, totals.length_bytes, totals.files]), &totals.path)
 }

@@ -26,7 +26,8 @@ pub(crate) fn find(cells: &Cells, path: &[u8], member: Option<CellId>) -> anyhow
     let (cell, below) = match cells.junction_at(path) {
         None => (CellId::ROOT, path),
         Some(junction) => {
-            let is_attached = |cell: &CellId| cells.junction(*cell).is_some_and(|it| it.id == junction.id);
+            let is_attached =
+                |cell: &CellId| cells.junction(*cell).is_some_and(|other| other.id == junction.id);
             let cell = member.filter(is_attached).unwrap_or_else(|| cells.serving(junction));
             (cell, &path[junction.path.len()..])
         }
@@ -38,7 +39,8 @@ pub(crate) fn find(cells: &Cells, path: &[u8], member: Option<CellId>) -> anyhow
 
 /// Whether the export is a subdirectory of a shared directory, which only one member serves.
 pub(super) fn is_in_one_member(cells: &Cells, export: &Export) -> bool {
-    export.root != export.cell.root() && cells.junction_at(&export.path).is_some_and(|it| it.primary == 0)
+    export.root != export.cell.root()
+        && cells.junction_at(&export.path).is_some_and(|junction| junction.primary == 0)
 }
 
 /// Prints a note if only one member of a shared directory serves the export.
@@ -66,8 +68,8 @@ pub(crate) fn look_up(cells: &Cells, export: &Export) -> anyhow::Result<Lookup> 
     let cell = match cells.junction_at(&export.path) {
         _ if export.cell == CellId::ROOT => CellId::ROOT,
         Some(_) if is_in_one_member(cells, export) && cells.info(export.cell).is_some() => export.cell,
-        Some(it) if it.id == u32::from(export.cell.raw()) && !is_in_one_member(cells, export) => {
-            cells.serving(it)
+        Some(junction) if junction.id == u32::from(export.cell.raw()) && !is_in_one_member(cells, export) => {
+            cells.serving(junction)
         }
         _ => return Ok(Lookup::Known(State::Gone)),
     };
@@ -76,7 +78,8 @@ pub(crate) fn look_up(cells: &Cells, export: &Export) -> anyhow::Result<Lookup> 
         return Ok(Lookup::Known(State::InPlace));
     }
     let masters = cells.masters(cell);
-    let below = export.path.get(cells.junction(cell).map_or(0, |it| it.path.len())..).unwrap_or_default();
+    let below =
+        export.path.get(cells.junction(cell).map_or(0, |junction| junction.path.len())..).unwrap_or_default();
     match admin::call_leader(&masters, &pb::FindDirectoryRequest { path: below.to_vec().into() }) {
         Ok(found) if found.inode == root.raw() => Ok(Lookup::Known(State::InPlace)),
         Err(error) if crate::exit::Exit::of(&error) == crate::exit::Exit::NoLeader => Err(error),

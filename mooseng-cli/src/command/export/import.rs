@@ -74,35 +74,37 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
     let cells = Cells::of(&masters)?;
     let existing = list::fetch(&masters)?.0;
     let mut planned = plan::exports(&lines, &mut warnings);
-    plan::name(&mut planned, &existing, &mut |it| {
-        matches!(directory::state(&cells, it), Ok(State::InPlace) | Err(_))
+    plan::name(&mut planned, &existing, &mut |export| {
+        matches!(directory::state(&cells, export), Ok(State::InPlace) | Err(_))
     });
     plan::warn_of_precedence(&lines, &planned, &mut warnings);
-    warnings.iter_mut().for_each(|it| it.message = mooseng_env::excerpt::lines(&it.message));
+    warnings.iter_mut().for_each(|warning| warning.message = mooseng_env::excerpt::lines(&warning.message));
     warnings.sort_by_key(|warning| warning.line);
     check_limits(&planned, &existing)?;
     check_directories(&masters, &cells, &mut planned, &shown)?;
     let file = |export: &Export| args.output_dir.join(format!("{}.pem", export.name));
-    let is_new: Vec<bool> = planned.iter().map(|it| it.export.id == ExportId::NEW).collect();
+    let is_new: Vec<bool> = planned.iter().map(|entry| entry.export.id == ExportId::NEW).collect();
     let files: Vec<PathBuf> = new_exports(&planned).map(file).collect();
     check_files(&args.output_dir, &files, args.dry_run)?;
     // The warnings come first, so that a failure half-way does not hide them.
-    warnings.iter().for_each(|it| output::note(&format!("{shown}, line {}: {}", it.line, it.message)));
+    warnings
+        .iter()
+        .for_each(|warning| output::note(&format!("{shown}, line {}: {}", warning.line, warning.message)));
     if !args.dry_run {
         let mut progress = Progress::new("importing", "exports");
-        for (done, it) in (0..).zip(planned.iter_mut().filter(|it| it.export.id == ExportId::NEW)) {
+        for (done, entry) in (0..).zip(planned.iter_mut().filter(|entry| entry.export.id == ExportId::NEW)) {
             progress.update(done, Some(files.len() as u64));
-            let created = put::create_with_credential(&masters, &it.export, &file(&it.export));
-            it.export = created.context("the import is incomplete, and continues if you repeat it")?.0;
+            let created = put::create_with_credential(&masters, &entry.export, &file(&entry.export));
+            entry.export = created.context("the import is incomplete, and continues if you repeat it")?.0;
         }
     }
-    planned.iter().for_each(|it| directory::note_member(&cells, &it.export));
-    let is_other = |old: &&Export| planned.iter().all(|it| it.export.id != old.id);
+    planned.iter().for_each(|entry| directory::note_member(&cells, &entry.export));
+    let is_other = |old: &&Export| planned.iter().all(|entry| entry.export.id != old.id);
     let others: Vec<&str> = existing.iter().filter(is_other).map(|old| old.name.as_str()).collect();
-    let exports = planned.iter().zip(is_new).map(|(it, is_new)| Imported {
-        export: (&it.export).into(),
-        lines: &it.lines,
-        file: is_new.then(|| output::json_path(&file(&it.export))),
+    let exports = planned.iter().zip(is_new).map(|(entry, is_new)| Imported {
+        export: (&entry.export).into(),
+        lines: &entry.lines,
+        file: is_new.then(|| output::json_path(&file(&entry.export))),
     });
     let report = Report {
         dry_run: args.dry_run,
@@ -124,14 +126,14 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
 }
 
 fn new_exports(planned: &[Planned]) -> impl Iterator<Item = &Export> {
-    planned.iter().map(|it| &it.export).filter(|export| export.id == ExportId::NEW)
+    planned.iter().map(|entry| &entry.export).filter(|export| export.id == ExportId::NEW)
 }
 
 fn refusal(file: &str, errors: &[Remark]) -> anyhow::Error {
     let lines: Vec<String> = errors
         .iter()
         .take(ERRORS_MAX)
-        .map(|it| format!("{file}, line {}: {}", it.line, it.message))
+        .map(|error| format!("{file}, line {}: {}", error.line, error.message))
         .collect();
     anyhow!("nothing was imported:\n{}", lines.join("\n"))
 }
@@ -155,16 +157,16 @@ fn check_directories(
     file: &str,
 ) -> anyhow::Result<()> {
     let mut errors = Vec::new();
-    for it in planned.iter_mut().filter(|it| it.export.id == ExportId::NEW) {
-        match directory::find(cells, &it.export.path, None) {
+    for entry in planned.iter_mut().filter(|entry| entry.export.id == ExportId::NEW) {
+        match directory::find(cells, &entry.export.path, None) {
             Ok(root) => {
-                it.export.root = root;
-                it.export = Export { id: ExportId::NEW, ..put::send(masters, &it.export, true)? };
+                entry.export.root = root;
+                entry.export = Export { id: ExportId::NEW, ..put::send(masters, &entry.export, true)? };
             }
             Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
             Err(error) => {
                 let message = format!("{error:#}: create the directory, or remove the line");
-                errors.push(Remark { line: it.lines[0], message });
+                errors.push(Remark { line: entry.lines[0], message });
             }
         }
     }
@@ -181,19 +183,19 @@ fn check_files(directory: &Path, files: &[PathBuf], dry_run: bool) -> anyhow::Re
 }
 
 fn print(report: &Report<'_>, planned: &[Planned]) {
-    let row = |(it, imported): (&Planned, &Imported<'_>)| {
-        let line = match it.lines.len() {
-            1 => it.lines[0].to_string(),
-            count => format!("{} and {} more", it.lines[0], count - 1),
+    let row = |(entry, imported): (&Planned, &Imported<'_>)| {
+        let line = match entry.lines.len() {
+            1 => entry.lines[0].to_string(),
+            count => format!("{} and {} more", entry.lines[0], count - 1),
         };
         let file = imported.file.clone().unwrap_or_else(|| "(the export exists)".into());
-        [view::row(&it.export), vec![line, file]].concat()
+        [view::row(&entry.export), vec![line, file]].concat()
     };
     let rows: Vec<_> = planned.iter().zip(&report.exports).map(row).collect();
     if !rows.is_empty() {
         output::table(&[&view::HEAD[..], &["LINE", "CREDENTIAL"]].concat(), &rows);
     }
-    let new = report.exports.iter().filter(|it| it.file.is_some()).count();
+    let new = report.exports.iter().filter(|export| export.file.is_some()).count();
     let done = if report.dry_run { "would be created" } else { "created" };
     output::line(&format!(
         "exports {done}: {new}; unchanged: {}; warnings: {}",

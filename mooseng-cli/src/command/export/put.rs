@@ -109,7 +109,7 @@ impl Options {
         export.anon_uid = self.anon_uid.unwrap_or(export.anon_uid);
         export.anon_gid = self.anon_gid.unwrap_or(export.anon_gid);
         if !self.network.is_empty() {
-            export.networks = self.network.iter().flat_map(|it| it.0.iter().copied()).collect();
+            export.networks = self.network.iter().flat_map(|network| network.0.iter().copied()).collect();
         }
         export.check().map_err(|error| Exit::Usage.error(error.into()))
     }
@@ -122,7 +122,7 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
     args.options.apply(&mut export)?;
     let masters = admin::masters(target)?;
     let cells = Cells::open(target)?;
-    let taken = list::fetch(&masters)?.0.into_iter().find(|it| it.name.eq_ignore_ascii_case(name));
+    let taken = list::fetch(&masters)?.0.into_iter().find(|export| export.name.eq_ignore_ascii_case(name));
     if let Some(Export { name, .. }) = taken {
         anyhow::bail!(
             "export {name} exists: change it, or get another credential with `{}`",
@@ -137,7 +137,7 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
     let (export, certificate) = match dry_run {
         true => (send(&masters, &export, true)?, None),
         false => create_with_credential(&masters, &export, &file)
-            .map(|(it, certificate)| (it, Some(certificate)))?,
+            .map(|(export, certificate)| (export, Some(certificate)))?,
     };
     directory::note_member(&cells, &export);
     if args.options.json {
@@ -160,7 +160,7 @@ pub(super) fn change(masters: &Masters, args: &ChangeArgs) -> anyhow::Result<()>
     let name = &args.name;
     let dry_run = args.options.dry_run;
     Export::check_name(name).map_err(|error| Exit::Usage.error(error.into()))?;
-    let old = list::fetch(masters)?.0.into_iter().find(|it| it.name == *name);
+    let old = list::fetch(masters)?.0.into_iter().find(|export| export.name == *name);
     let old = old.with_context(|| format!("there is no export {name}: see `mooseng export list`"))?;
     let mut export = Export { read_only: old.read_only && !args.writable, ..old.clone() };
     if args.any_network {

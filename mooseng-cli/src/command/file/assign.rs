@@ -63,7 +63,7 @@ impl<'a> Assignment<'a> {
             return self.apply_through_mount(objects, skipped);
         }
         // A walk is depth-first, so a cell's objects are adjacent.
-        let cell = |it: &Object| InodeId::from_raw(it.stat.ino()).cell();
+        let cell = |object: &Object| InodeId::from_raw(object.stat.ino()).cell();
         objects.chunk_by(|one, other| cell(one) == cell(other)).try_for_each(|own| self.apply_in_cell(own))
     }
 
@@ -77,9 +77,11 @@ impl<'a> Assignment<'a> {
             known.find(|class| class.name == name).map(|class| class.trash_retention_s)
         };
         // The masters refuse an unknown class under the name that was typed.
-        let lacks_trash = retention_s(self.class).map_or(derived::copies(self.class).is_some(), |it| it == 0);
+        let lacks_trash =
+            retention_s(self.class).map_or(derived::copies(self.class).is_some(), |seconds| seconds == 0);
         self.sets_retention.get_or_insert(!lacks_trash);
-        let request = pb::ExplainClassRequest { inodes: objects.iter().map(|it| it.stat.ino()).collect() };
+        let request =
+            pb::ExplainClassRequest { inodes: objects.iter().map(|object| object.stat.ino()).collect() };
         let mut groups = BTreeMap::<String, Vec<u64>>::new();
         for object in admin::call_leader(&masters, &request)?.objects {
             groups.entry(self.name(retention_s(&object.class).unwrap_or(0))).or_default().push(object.inode);

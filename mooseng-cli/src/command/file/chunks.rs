@@ -136,7 +136,7 @@ fn check_tree(access: &Access<'_>, root: &Object, json: bool) -> anyhow::Result<
     let mut unhealthy_files = 0;
     let mut skipped = Skipped::default();
     walk(access, root, "checking", &mut skipped, |batch, skipped| {
-        let regular: Vec<&Object> = batch.iter().filter(|it| it.stat.is_file()).collect();
+        let regular: Vec<&Object> = batch.iter().filter(|object| object.stat.is_file()).collect();
         for file in in_parallel(&regular, |object| File::query(access, object)) {
             let Some(file) = skipped.filter(file)? else { continue };
             files += 1;

@@ -67,7 +67,8 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
             visit(&[root], &mut skipped)?;
         }
     }
-    if let Some((class, done)) = args.set.as_ref().zip(assignment.filter(|it| it.objects > 0)) {
+    if let Some((class, done)) = args.set.as_ref().zip(assignment.filter(|assignment| assignment.objects > 0))
+    {
         let Assignment { objects, changed, retained, .. } = done;
         let dry_run = args.dry_run;
         if args.json {
@@ -94,7 +95,7 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
 }
 
 fn show(access: &Access<'_>, objects: &[Object], json: bool, skipped: &mut Skipped) -> anyhow::Result<()> {
-    let classes = in_parallel(&objects.iter().collect::<Vec<_>>(), |it| access.class(it));
+    let classes = in_parallel(&objects.iter().collect::<Vec<_>>(), |object| access.class(object));
     for (Object { path, stat }, class) in objects.iter().zip(classes) {
         // An object that was removed meanwhile has no class.
         let Some(class) = skipped.filter(class)?.filter(|class| !class.is_empty()) else { continue };

@@ -46,14 +46,14 @@ pub(super) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
     let mut skipped = Skipped::default();
     let mut rows = Vec::new();
     for root in &roots {
-        let it = measure(&access, root)?;
-        skipped.0 += it.skipped;
+        let usage = measure(&access, root)?;
+        skipped.0 += usage.skipped;
         if args.json {
-            output::json_line(&it)?;
+            output::json_line(&usage)?;
         }
-        let counts = [it.files, it.directories, it.chunks].map(|count| count.to_string());
-        let sizes = [it.length_bytes, it.stored_bytes].map(output::bytes);
-        rows.push(sizes.into_iter().chain(counts).chain([it.path]).collect());
+        let counts = [usage.files, usage.directories, usage.chunks].map(|count| count.to_string());
+        let sizes = [usage.length_bytes, usage.stored_bytes].map(output::bytes);
+        rows.push(sizes.into_iter().chain(counts).chain([usage.path]).collect());
     }
     if !args.json {
         output::table(&["LENGTH", "STORED", "FILES", "DIRECTORIES", "CHUNKS", "PATH"], &rows);
@@ -68,13 +68,13 @@ fn measure(access: &Access<'_>, root: &Object) -> anyhow::Result<Usage> {
     let mut linked = HashSet::new();
     walk(access, root, "measuring", &mut skipped, |batch, skipped| {
         let mut files = Vec::new();
-        for it in batch {
-            if it.stat.is_dir() {
+        for object in batch {
+            if object.stat.is_dir() {
                 usage.directories += 1;
-            } else if !it.stat.is_file() {
+            } else if !object.stat.is_file() {
                 usage.others += 1;
-            } else if it.stat.nlink() == 1 || linked.insert(it.stat.ino()) {
-                files.push(it);
+            } else if object.stat.nlink() == 1 || linked.insert(object.stat.ino()) {
+                files.push(object);
             }
         }
         for (file, chunks) in files.iter().zip(in_parallel(&files, |file| access.chunks(file))) {
@@ -83,8 +83,10 @@ fn measure(access: &Access<'_>, root: &Object) -> anyhow::Result<Usage> {
             usage.files += 1;
             usage.chunks += chunks.len() as u64;
             usage.length_bytes = usage.length_bytes.saturating_add(length);
-            usage.stored_bytes +=
-                chunks.iter().map(|it| stored(length, it.index, it.live, it.data_shards)).sum::<u64>();
+            usage.stored_bytes += chunks
+                .iter()
+                .map(|chunk| stored(length, chunk.index, chunk.live, chunk.data_shards))
+                .sum::<u64>();
         }
         Ok(())
     })?;

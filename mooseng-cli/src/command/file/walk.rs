@@ -95,7 +95,7 @@ pub(crate) fn in_parallel<T: Send>(objects: &[&Object], work: impl Fn(&Object) -
     thread::scope(|scope| {
         let shares = objects.chunks(objects.len().div_ceil(CONCURRENCY).max(1));
         let threads: Vec<_> = shares
-            .map(|share| scope.spawn(move || share.iter().map(|it| work(it)).collect::<Vec<T>>()))
+            .map(|share| scope.spawn(move || share.iter().map(|item| work(item)).collect::<Vec<T>>()))
             .collect();
         let joined = threads.into_iter().map(|thread| thread.join());
         joined.flat_map(|results| results.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()

@@ -23,7 +23,7 @@ pub(super) fn led_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
     let no_leader =
         || Exit::NoLeader.error(anyhow!("{} has no leader: see `mooseng status`", masters.cell_name()));
     poll(ELECTION_MAX, || {
-        Some(admin::quick_status(masters)?).filter(|it| it.leader().is_some()).ok_or_else(no_leader)
+        Some(admin::quick_status(masters)?).filter(|status| status.leader().is_some()).ok_or_else(no_leader)
     })
 }
 
@@ -37,8 +37,10 @@ pub(super) fn check(cells: &Cells, host: &Selection) -> anyhow::Result<Vec<Strin
         check_chunks(&masters, &root, host)?;
         check_mounts(&masters, host)?;
     }
-    for server in
-        root.servers.iter().filter(|it| host.has(Role::Chunkserver, it.id.into()) && it.mode != "draining")
+    for server in root
+        .servers
+        .iter()
+        .filter(|server| host.has(Role::Chunkserver, server.id.into()) && server.mode != "draining")
     {
         let warnings = admin::call_leader(&cells.chosen(), &drain_request(server.id, true))?.warnings;
         ensure!(
@@ -87,15 +89,18 @@ fn check_voters(
     status: &ClusterStatus,
     host: &Selection,
 ) -> anyhow::Result<Option<String>> {
-    let (leaving, staying): (Vec<_>, Vec<_>) =
-        status.masters.iter().filter(|it| it.voter).partition(|it| host.has(Role::Master, it.id));
+    let (leaving, staying): (Vec<_>, Vec<_>) = status
+        .masters
+        .iter()
+        .filter(|master| master.voter)
+        .partition(|master| host.has(Role::Master, master.id));
     let cell = masters.cell_name();
     let voters = staying.len();
     let remedy = match masters.cell().raw() {
         0 => "join another master".to_owned(),
         number => format!("add a voter with `mooseng --cell {number} cluster add-master NAME`"),
     };
-    let up = staying.iter().filter(|it| it.role != "unreachable").count();
+    let up = staying.iter().filter(|master| master.role != "unreachable").count();
     ensure!(voters > 0, "{cell} would have no master left: first {remedy}");
     ensure!(
         up > voters / 2,
@@ -107,8 +112,8 @@ fn check_voters(
 
 fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> anyhow::Result<()> {
     let (leaving, staying): (Vec<_>, Vec<_>) =
-        root.servers.iter().partition(|it| host.has(Role::Chunkserver, it.id.into()));
-    if leaving.iter().all(|it| it.empty == Some(true)) {
+        root.servers.iter().partition(|server| host.has(Role::Chunkserver, server.id.into()));
+    if leaving.iter().all(|server| server.empty == Some(true)) {
         return Ok(());
     }
     let chunks = poll(COUNT_MAX, || {
@@ -120,15 +125,20 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
         Ok(ChunkHealth::from(reply))
     })?;
     let missing = chunks.count("missing");
-    if let Some(down) = leaving.iter().find(|it| it.state != "up" && missing > 0) {
+    if let Some(down) = leaving.iter().find(|server| server.state != "up" && missing > 0) {
         bail!(
             "{missing} chunks are missing, and {} may have their only copies: bring it back, or adopt its disks with `mooseng disk add DIR`. If those are destroyed, give the chunks up (`mooseng chunk list --missing`, `mooseng file repair FILE`)",
             down.name
         );
     }
-    let left = staying.iter().filter(|it| it.state == "up" && it.mode != "draining").count();
-    let wanted =
-        chunks.matrix.iter().filter(|it| it.chunks > 0).map(|it| it.wanted as usize).max().unwrap_or(1);
+    let left = staying.iter().filter(|server| server.state == "up" && server.mode != "draining").count();
+    let wanted = chunks
+        .matrix
+        .iter()
+        .filter(|count| count.chunks > 0)
+        .map(|count| count.wanted as usize)
+        .max()
+        .unwrap_or(1);
     ensure!(
         left >= wanted,
         "chunks need {wanted} chunkservers, and {left} would be left: add a chunkserver first, or lower the goal"
@@ -140,9 +150,12 @@ fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> an
 pub(super) fn check_mounts(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
     // A gateway has acknowledged nothing that is unwritten.
     let is_mount = |name: &str| !mooseng_protocol::s3::is_gateway_session(name);
-    for session in admin::sessions(masters)?.iter().filter(|it| it.state == "active" && is_mount(&it.name)) {
+    for session in admin::sessions(masters)?
+        .iter()
+        .filter(|session| session.state == "active" && is_mount(&session.name))
+    {
         ensure!(
-            host.certificates.iter().all(|it| it.id != session.certificate),
+            host.certificates.iter().all(|certificate| certificate.id != session.certificate),
             "{} is mounted, and would lose its unwritten data: run `mooseng umount DIR` there; if the host is dead, repeat the command when its session has lapsed",
             session.name
         );

@@ -149,7 +149,7 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
         if !args.options.force {
             check_others(&host.client(target)?, own.id, &host.daemons[&Role::Master].announced)?;
         }
-        host.masters.retain(|it| *it != own.announced.to_string());
+        host.masters.retain(|address| *address != own.announced.to_string());
     }
     host.apply(target, &args.options)
 }
@@ -221,16 +221,20 @@ impl AddressArgs {
 
 /// Refuses the move of one master if the others serve, and could not record it.
 fn check_others(masters: &Masters, id: u64, to: &Address) -> anyhow::Result<()> {
-    let Some(status) = admin::cluster_status(masters).ok().filter(|it| it.leader().is_some()) else {
+    let Some(status) = admin::cluster_status(masters).ok().filter(|status| status.leader().is_some()) else {
         return Ok(());
     };
-    let others =
-        status.masters.iter().filter(|it| it.id != id && it.voter && it.role != "unreachable").count() as u64;
-    if status.masters.iter().any(|it| it.id == id && it.address == to.to_string()) {
+    let others = status
+        .masters
+        .iter()
+        .filter(|master| master.id != id && master.voter && master.role != "unreachable")
+        .count() as u64;
+    if status.masters.iter().any(|master| master.id == id && master.address == to.to_string()) {
         return Ok(());
     }
-    let is_other =
-        |address: &str| status.masters.iter().any(|it| it.id != id && it.voter && it.address == address);
+    let is_other = |address: &str| {
+        status.masters.iter().any(|master| master.id != id && master.voter && master.address == address)
+    };
     for (address, reply) in admin::replies(&admin::with_discovered(masters.clone(), &status))? {
         ensure!(
             reply.master_number > 0 || !is_other(&address),
@@ -286,7 +290,7 @@ impl Host {
         let own = self
             .daemons
             .get(&Role::Master)
-            .map(|it| it.announced.to_string())
+            .map(|daemon| daemon.announced.to_string())
             .filter(|_| self.masters.is_empty());
         admin::masters(&Target {
             master: self.masters.iter().cloned().chain(own).collect(),
@@ -295,7 +299,7 @@ impl Host {
     }
 
     fn apply(mut self, target: &Target, options: &Options) -> anyhow::Result<()> {
-        let own = self.daemons.get(&Role::Master).map(|it| it.announced.to_string());
+        let own = self.daemons.get(&Role::Master).map(|daemon| daemon.announced.to_string());
         known_masters::extend(&mut self.masters, own.iter().cloned().collect());
         let masters = self.client(target)?;
         let replies =
@@ -324,9 +328,9 @@ impl Host {
         let daemons = self
             .daemons
             .iter()
-            .map(|(role, it)| (role.name(), it))
-            .chain(self.gateway.iter().map(|it| (gateway::NAME, it)));
-        let daemons = daemons.map(|(name, it)| (name, it.announced.to_string())).collect();
+            .map(|(role, daemon)| (role.name(), daemon))
+            .chain(self.gateway.iter().map(|gateway| (gateway::NAME, gateway)));
+        let daemons = daemons.map(|(name, daemon)| (name, daemon.announced.to_string())).collect();
         let further_servers = self.further_servers()?;
         let report = Report { masters: self.masters, daemons, serving };
         if options.json {
@@ -348,7 +352,9 @@ impl Host {
             }
         }
         output::line(&format!("this machine knows the masters {}", report.masters.join(", ")));
-        if let Some(server) = self.daemons.get(&Role::Chunkserver).filter(|it| it.announced.ip().is_none()) {
+        if let Some(server) =
+            self.daemons.get(&Role::Chunkserver).filter(|daemon| daemon.announced.ip().is_none())
+        {
             output::line(&format!("not checked: every other host must resolve {}", server.announced.host()));
         }
         if !serving {
@@ -400,15 +406,16 @@ impl Host {
             let replies = admin::replies(masters).unwrap_or_default();
             if let Some((own, text)) = self.daemons.get(&Role::Master).zip(text.as_mut()) {
                 ensure!(
-                    replies.iter().any(|(_, it)| it.master_number == own.id),
+                    replies.iter().any(|(_, reply)| reply.master_number == own.id),
                     "the master does not reply"
                 );
                 // Masters that move at the same moment have not found each other before their start. The edits add
                 // up: to forget a master while it restarts would make the two restart each other.
                 let current = self.edited(Role::Master, text, &replies)?;
                 if current != *text
-                    && !replies.iter().any(|(_, it)| {
-                        it.master_number == own.id && it.masters.iter().any(|it| it.role == "leader")
+                    && !replies.iter().any(|(_, reply)| {
+                        reply.master_number == own.id
+                            && reply.masters.iter().any(|master| master.role == "leader")
                     })
                 {
                     files::replace(&machine.config(Role::Master), &current)?;
@@ -433,11 +440,9 @@ impl Host {
         )?;
         if let Some(own) = self.daemons.get(&Role::Master) {
             let address = own.announced.to_string();
-            let is_member = status
-                .reply
-                .masters
-                .iter()
-                .any(|it| it.id == own.id && it.address == address && it.role != "unreachable");
+            let is_member = status.reply.masters.iter().any(|master| {
+                master.id == own.id && master.address == address && master.role != "unreachable"
+            });
             ensure!(
                 is_member,
                 "the leader does not reach the master at {address}: check that the other hosts resolve and reach it, that no copy runs at the old address, and that all masters are upgraded; or set the old address again"
@@ -445,15 +450,17 @@ impl Host {
             let map = admin::map_after(masters, &status)?;
             let mut members = map.cells.iter().filter_map(leading_report).flat_map(|report| &report.masters);
             ensure!(
-                members.all(|it| it.number != own.id || it.address == address),
+                members.all(|member| member.number != own.id || member.address == address),
                 "a cell has not recorded {address}"
             );
         }
         let further_servers = self.further_servers()?;
         let servers = self.daemons.get(&Role::Chunkserver).into_iter().chain(&further_servers);
         for own in servers.filter(|server| !server.announced.is_wildcard()) {
-            let is_up =
-                status.servers.iter().any(|it| it.address == own.announced.to_string() && it.state == "up");
+            let is_up = status
+                .servers
+                .iter()
+                .any(|server| server.address == own.announced.to_string() && server.state == "up");
             ensure!(is_up, "the chunkserver has not registered with the masters: see its log");
         }
         if let Some(own) = &self.gateway {
@@ -467,13 +474,13 @@ impl Host {
 
 /// Whether most voters have replied, in the view of any of them.
 fn has_majority(replies: &Replies) -> bool {
-    let has_replied = |it: &&pb::MasterStatus| {
+    let has_replied = |master: &&pb::MasterStatus| {
         replies.iter().any(|(address, reply)| {
-            reply.master_number == it.id || (reply.master_number == 0 && *address == it.address)
+            reply.master_number == master.id || (reply.master_number == 0 && *address == master.address)
         })
     };
     replies.iter().any(|(_, reply)| {
-        let voters = || reply.masters.iter().filter(|it| it.voter);
+        let voters = || reply.masters.iter().filter(|master| master.voter);
         voters().filter(has_replied).count() > voters().count() / 2
     })
 }

@@ -59,7 +59,10 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
     let mut host = Selection::of(&args.names, &Daemon::all(&status, &certificates), &certificates)?;
     let cells = Cells::of(&masters)?;
     let notes = checks::check(&cells, &host).context("nothing was changed")?;
-    host.certificates.iter().try_for_each(|it| revoke(&masters, it, true)).context("nothing was changed")?;
+    host.certificates
+        .iter()
+        .try_for_each(|certificate| revoke(&masters, certificate, true))
+        .context("nothing was changed")?;
     let local = if target.data.is_none() { local_roles(&host, &status.cluster_id) } else { Vec::new() };
     host.notes.extend([notes, remains(&host, &policy, &local)].concat());
     host.notes.extend(gateway_note(&masters, &host, &local)?);
@@ -68,11 +71,16 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
             output::line(text)
         }
     };
-    for it in &host.daemons {
-        say(&format!("remove the {} {} at {}", it.role, output::name(&it.name), it.address));
+    for daemon in &host.daemons {
+        say(&format!("remove the {} {} at {}", daemon.role, output::name(&daemon.name), daemon.address));
     }
-    for it in &host.certificates {
-        say(&format!("revoke the {} certificate {} of {}", it.role, it.id, output::name(&it.name)));
+    for certificate in &host.certificates {
+        say(&format!(
+            "revoke the {} certificate {} of {}",
+            certificate.role,
+            certificate.id,
+            output::name(&certificate.name)
+        ));
     }
     let name = args.names.join(", ");
     if host.daemons.is_empty() && host.certificates.is_empty() {
@@ -85,7 +93,7 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
         }
         retire(&cells, &host, &local)
             .context("the host is not retired yet; repeat the command to continue")?;
-        host.certificates.iter_mut().for_each(|it| it.state = "revoked".into());
+        host.certificates.iter_mut().for_each(|certificate| certificate.state = "revoked".into());
         say(&format!("retired {name}"));
     }
     if args.json {
@@ -99,14 +107,16 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
 fn local_roles(host: &Selection, cluster_id: &str) -> Vec<Role> {
     let machine = Machine::this();
     let is_local = |role: Role| {
-        let config =
-            machine.configured(role).ok()?.filter(|it| it.cluster_id.eq_ignore_ascii_case(cluster_id))?;
-        if host.with_role(role).any(|it| it.address == config.address()) {
+        let config = machine
+            .configured(role)
+            .ok()?
+            .filter(|configured| configured.cluster_id.eq_ignore_ascii_case(cluster_id))?;
+        if host.with_role(role).any(|daemon| daemon.address == config.address()) {
             return Some(role);
         }
         let id =
             IdentityFile::load(&machine.configured_certificate(role).ok()?).ok()??.key.node().to_string();
-        host.certificates.iter().any(|it| it.id == id).then_some(role)
+        host.certificates.iter().any(|certificate| certificate.id == id).then_some(role)
     };
     [Role::Client, Role::Chunkserver, Role::Master].into_iter().filter_map(is_local).collect()
 }
@@ -115,7 +125,7 @@ fn local_roles(host: &Selection, cluster_id: &str) -> Vec<Role> {
 fn gateway_note(masters: &Masters, host: &Selection, local: &[Role]) -> anyhow::Result<Option<String>> {
     let has_gateway = admin::sessions(masters)?.iter().any(|session| {
         mooseng_protocol::s3::is_gateway_session(&session.name)
-            && host.certificates.iter().any(|it| it.id == session.certificate)
+            && host.certificates.iter().any(|certificate| certificate.id == session.certificate)
     });
     let stop =
         if local.contains(&Role::Client) { "" } else { "run `systemctl disable --now mooseng-s3` there, " };
@@ -125,9 +135,10 @@ fn gateway_note(masters: &Masters, host: &Selection, local: &[Role]) -> anyhow::
 /// Says what a retired host still has.
 fn remains(host: &Selection, policy: &security::Security, local: &[Role]) -> Vec<String> {
     let had = |role: Role| {
-        host.with_role(role).next().is_some() || host.certificates.iter().any(|it| it.role == role.name())
+        host.with_role(role).next().is_some()
+            || host.certificates.iter().any(|certificate| certificate.role == role.name())
     };
-    let has_key = |key| host.certificates.iter().any(|it| it.enrolled_with == Some(key));
+    let has_key = |key| host.certificates.iter().any(|certificate| certificate.enrolled_with == Some(key));
     let units: Vec<_> = [Role::Master, Role::Chunkserver]
         .into_iter()
         .filter(|role| had(*role) && !local.contains(role))
@@ -147,13 +158,13 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
     let cut_off = |root: &Masters, role: Role| {
         host.certificates
             .iter()
-            .filter(|it| it.role == role.name())
-            .try_for_each(|it| revoke(root, it, false))?;
+            .filter(|certificate| certificate.role == role.name())
+            .try_for_each(|certificate| revoke(root, certificate, false))?;
         if local.contains(&role) { Service::disable(&Machine::this(), role.name()) } else { Ok(()) }
     };
     let mut servers = led_status(&root)?.servers;
-    servers.retain(|it| host.has(Role::Chunkserver, it.id.into()));
-    for server in servers.iter().filter(|it| it.mode != "draining") {
+    servers.retain(|server| host.has(Role::Chunkserver, server.id.into()));
+    for server in servers.iter().filter(|server| server.mode != "draining") {
         admin::call_leader(&root, &checks::drain_request(server.id, false))?;
     }
     servers.iter().try_for_each(|server| drain::wait(&root, server.id))?;
@@ -171,7 +182,7 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
     for cell in cells.covered().into_iter().rev().filter(|_| host.with_role(Role::Master).next().is_some()) {
         poll(SETTLE_MAX, || remove_masters(&cells.masters(cell), host))?;
     }
-    root.addresses.retain(|address| host.daemons.iter().all(|it| it.address != *address));
+    root.addresses.retain(|address| host.daemons.iter().all(|daemon| daemon.address != *address));
     cut_off(&root, Role::Master)
 }
 
@@ -179,17 +190,20 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
 fn remove_masters(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
     let status = led_status(masters)?;
     let masters = admin::with_discovered(masters.clone(), &status);
-    let members = status.masters.iter().filter(|it| it.role != "removed");
-    let (mut leaving, staying): (Vec<_>, Vec<_>) = members.partition(|it| host.has(Role::Master, it.id));
-    if leaving.iter().any(|it| it.role == "leader") {
-        let Some(successor) =
-            staying.iter().filter(|it| it.role == "follower").max_by_key(|it| it.applied_index)
+    let members = status.masters.iter().filter(|master| master.role != "removed");
+    let (mut leaving, staying): (Vec<_>, Vec<_>) =
+        members.partition(|member| host.has(Role::Master, member.id));
+    if leaving.iter().any(|master| master.role == "leader") {
+        let Some(successor) = staying
+            .iter()
+            .filter(|master| master.role == "follower")
+            .max_by_key(|master| master.applied_index)
         else {
             bail!("no other voter of {} responds", masters.cell_name());
         };
         transfer_leadership(&masters, &format!("id:{}", successor.id), false)?;
     }
-    leaving.sort_by_key(|it| it.role != "unreachable");
+    leaving.sort_by_key(|master| master.role != "unreachable");
     for master in leaving {
         admin::call_leader(
             &masters,
@@ -199,8 +213,9 @@ fn remove_masters(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn revoke(masters: &Masters, it: &Certificate, dry_run: bool) -> anyhow::Result<()> {
-    let node = NodeId::parse(&it.id).context("the leader lists an invalid id")?.as_bytes().to_vec().into();
+fn revoke(masters: &Masters, certificate: &Certificate, dry_run: bool) -> anyhow::Result<()> {
+    let node =
+        NodeId::parse(&certificate.id).context("the leader lists an invalid id")?.as_bytes().to_vec().into();
     // During the trial, a master still votes.
     admin::call_leader(masters, &pb::RevokeCertificateRequest { node, force: dry_run, dry_run }).map(drop)
 }

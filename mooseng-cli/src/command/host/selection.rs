@@ -44,12 +44,14 @@ pub(super) struct Selection {
 impl Daemon {
     /// Lists the cluster's daemons, and the removed ones that a master remembers.
     pub(super) fn all(status: &ClusterStatus, certificates: &[Certificate]) -> Vec<Self> {
-        let members = status.masters.iter().filter(|it| it.role != "removed");
-        let masters = members.map(|it| (Role::Master, it.id, &it.name, it.address.as_str()));
-        let servers =
-            status.servers.iter().map(|it| (Role::Chunkserver, it.id.into(), &it.name, it.address.as_str()));
+        let members = status.masters.iter().filter(|master| master.role != "removed");
+        let masters = members.map(|member| (Role::Master, member.id, &member.name, member.address.as_str()));
+        let servers = status
+            .servers
+            .iter()
+            .map(|server| (Role::Chunkserver, server.id.into(), &server.name, server.address.as_str()));
         let role = |name: &str| if name == Role::Master.name() { Role::Master } else { Role::Chunkserver };
-        let removed = status.daemons.iter().map(|it| (role(&it.role), it.id, &it.name, ""));
+        let removed = status.daemons.iter().map(|daemon| (role(&daemon.role), daemon.id, &daemon.name, ""));
         let mut listed = BTreeSet::new();
         let all = masters.chain(servers).chain(removed).filter(|(role, id, ..)| listed.insert((*role, *id)));
         all.map(|(role, id, name, address)| {
@@ -60,9 +62,11 @@ impl Daemon {
                 .filter(|(_, end)| end.len() == 6 && u32::from_str_radix(end, 16).is_ok());
             let host = default.filter(|_| seen.host.is_empty()).map_or(seen.host, |(host, _)| host.into());
             let certificate = hex(&seen.certificate);
-            let own = certificates.iter().find(|it| it.id == certificate && it.name != *name);
-            let joined_as =
-                own.map(|it| it.name.clone()).or(default.map(|(host, _)| host.into())).unwrap_or_default();
+            let own = certificates.iter().find(|known| known.id == certificate && known.name != *name);
+            let joined_as = own
+                .map(|certificate| certificate.name.clone())
+                .or(default.map(|(host, _)| host.into()))
+                .unwrap_or_default();
             Self {
                 role: role.name(),
                 id,
@@ -82,33 +86,36 @@ impl Daemon {
     }
 
     /// Whether a certificate has its name or its host's. A mount with the client key enrols as `HOST:DIRECTORY`.
-    fn may_own(&self, it: &Certificate) -> bool {
-        let is_own_role = it.role == self.role;
-        (is_own_role && it.name == self.name)
-            || ((is_own_role || it.role == "client")
-                && (is_of_host(it, &self.host) || is_of_host(it, &self.joined_as)))
+    fn may_own(&self, certificate: &Certificate) -> bool {
+        let is_own_role = certificate.role == self.role;
+        (is_own_role && certificate.name == self.name)
+            || ((is_own_role || certificate.role == "client")
+                && (is_of_host(certificate, &self.host) || is_of_host(certificate, &self.joined_as)))
     }
 }
 
-fn is_of_host(it: &Certificate, host: &str) -> bool {
-    !host.is_empty() && it.name.split(':').next().is_some_and(|name| name.eq_ignore_ascii_case(host))
+fn is_of_host(certificate: &Certificate, host: &str) -> bool {
+    !host.is_empty() && certificate.name.split(':').next().is_some_and(|name| name.eq_ignore_ascii_case(host))
 }
 
 /// Returns the daemons on the host that `word` names, or else the one that it names.
 fn daemons_of<'a>(all: &'a [Daemon], word: &str) -> anyhow::Result<Vec<&'a Daemon>> {
-    let is_there = |it: &Daemon| {
-        it.host.eq_ignore_ascii_case(word)
-            || it.joined_as.eq_ignore_ascii_case(word)
-            || it.machine().is_some_and(|host| host.eq_ignore_ascii_case(word))
+    let is_there = |daemon: &Daemon| {
+        daemon.host.eq_ignore_ascii_case(word)
+            || daemon.joined_as.eq_ignore_ascii_case(word)
+            || daemon.machine().is_some_and(|host| host.eq_ignore_ascii_case(word))
     };
-    let named: Vec<_> = all.iter().filter(|it| it.name == word || it.address == word).collect();
-    let machines: BTreeSet<_> = all.iter().filter(|it| is_there(it)).filter_map(Daemon::machine).collect();
+    let named: Vec<_> = all.iter().filter(|daemon| daemon.name == word || daemon.address == word).collect();
+    let machines: BTreeSet<_> =
+        all.iter().filter(|daemon| is_there(daemon)).filter_map(Daemon::machine).collect();
     let there: Vec<_> = all
         .iter()
-        .filter(|it| is_there(it) || it.machine().is_some_and(|it| machines.contains(&it)))
+        .filter(|daemon| {
+            is_there(daemon) || daemon.machine().is_some_and(|machine| machines.contains(&machine))
+        })
         .collect();
     let found = if there.is_empty() { named } else { there };
-    let machines: BTreeSet<_> = found.iter().filter_map(|it| it.machine()).collect();
+    let machines: BTreeSet<_> = found.iter().filter_map(|daemon| daemon.machine()).collect();
     ensure!(
         machines.len() <= 1,
         "{word} is the name of several hosts: give the address of one, {}",
@@ -125,39 +132,46 @@ impl Selection {
             if let Some(digits) = word.strip_prefix("id:") {
                 let found: Vec<_> = certificates
                     .iter()
-                    .filter(|it| it.id.starts_with(&digits.to_ascii_lowercase()))
+                    .filter(|certificate| certificate.id.starts_with(&digits.to_ascii_lowercase()))
                     .collect();
                 ensure!(
                     found.len() == 1 && digits.len() >= PREFIX_MIN,
                     "{word} does not name one certificate: see `mooseng cert list`"
                 );
                 by_id.push(&found[0].id);
-                leaving.extend(all.iter().filter(|it| it.certificate == found[0].id));
+                leaving.extend(all.iter().filter(|daemon| daemon.certificate == found[0].id));
                 continue;
             }
             let found = daemons_of(all, word)?;
             ensure!(
-                !found.is_empty() || certificates.iter().any(|it| is_of_host(it, word)),
+                !found.is_empty() || certificates.iter().any(|certificate| is_of_host(certificate, word)),
                 "no daemon or certificate belongs to {word}: it is retired already, or `mooseng cluster status` and `mooseng cert list` show another name"
             );
             leaving.extend(found);
         }
         let staying: Vec<_> =
-            all.iter().filter(|it| !leaving.contains(it) && !it.address.is_empty()).collect();
-        let daemons =
-            all.iter().filter(|it| leaving.contains(it) && !it.address.is_empty()).cloned().collect();
+            all.iter().filter(|daemon| !leaving.contains(daemon) && !daemon.address.is_empty()).collect();
+        let daemons = all
+            .iter()
+            .filter(|daemon| leaving.contains(daemon) && !daemon.address.is_empty())
+            .cloned()
+            .collect();
         let mut selection = Self { daemons, ..Self::default() };
-        for it in certificates.iter().filter(|it| it.state != "revoked" && it.role != "admin") {
-            if staying.iter().any(|other| other.certificate == it.id) {
+        for certificate in certificates
+            .iter()
+            .filter(|certificate| certificate.state != "revoked" && certificate.role != "admin")
+        {
+            if staying.iter().any(|other| other.certificate == certificate.id) {
                 continue;
             }
-            let is_certain = by_id.contains(&&it.id) || leaving.iter().any(|own| own.certificate == it.id);
-            let is_named =
-                leaving.iter().any(|own| own.may_own(it)) || words.iter().any(|word| is_of_host(it, word));
-            if is_certain || (is_named && !staying.iter().any(|other| other.may_own(it))) {
-                selection.certificates.push(it.clone());
+            let is_certain = by_id.contains(&&certificate.id)
+                || leaving.iter().any(|own| own.certificate == certificate.id);
+            let is_named = leaving.iter().any(|own| own.may_own(certificate))
+                || words.iter().any(|word| is_of_host(certificate, word));
+            if is_certain || (is_named && !staying.iter().any(|other| other.may_own(certificate))) {
+                selection.certificates.push(certificate.clone());
             } else if is_named {
-                selection.notes.push(format!("{} certificates named {} stay valid, because a host of that name keeps a daemon: see `mooseng cert list`", it.role, it.name));
+                selection.notes.push(format!("{} certificates named {} stay valid, because a host of that name keeps a daemon: see `mooseng cert list`", certificate.role, certificate.name));
             }
         }
         selection.notes.dedup();
@@ -172,21 +186,22 @@ impl Selection {
         staying: &[&Daemon],
         has_tls: bool,
     ) -> anyhow::Result<()> {
-        let has_certificate = |role| self.certificates.iter().any(|it| it.role == role);
-        for it in staying.iter().filter(|it| it.host.is_empty() && it.certificate.is_empty()) {
-            if leaving.iter().all(|own| own.role != it.role) {
+        let has_certificate = |role| self.certificates.iter().any(|certificate| certificate.role == role);
+        for daemon in staying.iter().filter(|daemon| daemon.host.is_empty() && daemon.certificate.is_empty())
+        {
+            if leaving.iter().all(|own| own.role != daemon.role) {
                 let note = format!(
                     "the host of {} at {} is unknown: if it is this one, add that name to the command",
-                    it.name, it.address
+                    daemon.name, daemon.address
                 );
-                ensure!(!has_certificate(it.role), "{note}; otherwise start it first");
+                ensure!(!has_certificate(daemon.role), "{note}; otherwise start it first");
                 self.notes.push(note);
             }
         }
         if has_tls
             && !has_certificate("client")
             && !leaving.is_empty()
-            && leaving.iter().all(|it| it.host.is_empty())
+            && leaving.iter().all(|daemon| daemon.host.is_empty())
         {
             self.notes.push("the host's name is unknown, so its certificates may stay valid: repeat the command with its name in `mooseng cert list`".into());
         }
@@ -195,11 +210,11 @@ impl Selection {
 
     /// Whether the daemon with this role and number leaves.
     pub(super) fn has(&self, role: Role, id: u64) -> bool {
-        self.with_role(role).any(|it| it.id == id)
+        self.with_role(role).any(|daemon| daemon.id == id)
     }
 
     pub(super) fn with_role(&self, role: Role) -> impl Iterator<Item = &Daemon> {
-        self.daemons.iter().filter(move |it| it.role == role.name())
+        self.daemons.iter().filter(move |daemon| daemon.role == role.name())
     }
 }
 
@@ -240,8 +255,13 @@ mod tests {
         let found =
             Selection::of(&words.split(' ').map(str::to_owned).collect::<Vec<_>>(), daemons, certificates)
                 .ok()?;
-        let names = found.daemons.into_iter().map(|it| it.name);
-        Some(names.chain(found.certificates.into_iter().map(|it| it.id)).collect::<Vec<_>>().join(" "))
+        let names = found.daemons.into_iter().map(|daemon| daemon.name);
+        Some(
+            names
+                .chain(found.certificates.into_iter().map(|certificate| certificate.id))
+                .collect::<Vec<_>>()
+                .join(" "),
+        )
     }
 
     #[test]
@@ -260,7 +280,9 @@ mod tests {
     #[test]
     fn renamed_host_has_both_names() {
         let mut cluster = cluster(["a", "b"]);
-        cluster.0[2..].iter_mut().for_each(|it| it.joined_as = std::mem::replace(&mut it.host, "c".into()));
+        cluster.0[2..]
+            .iter_mut()
+            .for_each(|daemon| daemon.joined_as = std::mem::replace(&mut daemon.host, "c".into()));
         for word in ["b", "c"] {
             assert_eq!(
                 select(&cluster, word).unwrap(),
@@ -289,9 +311,9 @@ mod tests {
     #[test]
     fn removed_master_still_leads_to_its_renewed_certificate() {
         let mut cluster = cluster(["a", "b"]);
-        cluster.0[2..].iter_mut().for_each(|it| it.address.clear());
+        cluster.0[2..].iter_mut().for_each(|daemon| daemon.address.clear());
         cluster.1[3].name = "master-2".into();
-        cluster.1[4..].iter_mut().for_each(|it| it.state = "revoked".into());
+        cluster.1[4..].iter_mut().for_each(|certificate| certificate.state = "revoked".into());
         assert_eq!(select(&cluster, "b").unwrap(), "master2");
     }
 }

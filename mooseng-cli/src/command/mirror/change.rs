@@ -110,7 +110,7 @@ pub(super) fn add(
     } else {
         admin::call_leader(&masters, &pb::ListCellsRequest { current: true })?.cells
     };
-    let is_new = |it: &pb::CellInfo| it.junction == junction.id && it.region == request.region;
+    let is_new = |cell: &pb::CellInfo| cell.junction == junction.id && cell.region == request.region;
     let mut info = map.into_iter().find(is_new).context("the mirror was removed meanwhile")?;
     let voters = Summary::new(&junction.path, &info).voters();
     if !which.dry_run {

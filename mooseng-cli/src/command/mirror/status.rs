@@ -60,12 +60,12 @@ struct Listed<'a> {
 impl Row {
     fn new(map: &pb::CellMap, junction: &pb::Junction, cell: &pb::CellInfo) -> Option<Self> {
         let mirror = Mirror::of(map, cell);
-        let status = mirror.and_then(|it| it.status);
-        let phase = |it: &pb::SourceStatus| {
-            it.phase().as_str_name().trim_start_matches("ROUND_PHASE_").to_lowercase()
+        let status = mirror.and_then(|mirror| mirror.status);
+        let phase = |status: &pb::SourceStatus| {
+            status.phase().as_str_name().trim_start_matches("ROUND_PHASE_").to_lowercase()
         };
         let last = status.cloned().unwrap_or_default();
-        let role = cell.report.as_ref().and_then(|it| it.role.as_ref());
+        let role = cell.report.as_ref().and_then(|report| report.role.as_ref());
         let (missing_chunks, omitted_files) = match Completeness::of(cell) {
             Completeness::Lacking { chunks, files } => (chunks, files),
             _ => (0, 0),
@@ -78,7 +78,7 @@ impl Row {
             region: cell.region.clone(),
             cell: cell.cell,
             generation: junction.generation,
-            complete: role.map_or(mirror.is_none(), |it| it.has_data),
+            complete: role.map_or(mirror.is_none(), |role| role.has_data),
             report_age_ms: cell.report_age_ms,
             phase: health::leading_report(cell).and(status).map(phase),
             full_round: last.full,
@@ -90,7 +90,7 @@ impl Row {
             last_round_ms: last.last_round_ms,
             last_round_objects: last.last_round_objects,
             last_round_bytes: last.last_round_bytes,
-            last_error: mirror.and_then(|it| it.last_error()).map(str::to_owned),
+            last_error: mirror.and_then(|mirror| mirror.last_error()).map(str::to_owned),
             bandwidth_limit: Some(cell.bandwidth_limit).filter(|limit| *limit != 0),
             interval_ms: cell.interval_ms,
         })
@@ -162,10 +162,10 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<()> {
         .map
         .junctions
         .iter()
-        .filter(|it| it.kind() == pb::JunctionKind::Local)
-        .filter(|it| chosen.is_none_or(|chosen| chosen.id == it.id))
+        .filter(|junction| junction.kind() == pb::JunctionKind::Local)
+        .filter(|junction| chosen.is_none_or(|chosen| chosen.id == junction.id))
     {
-        let members = cells.map.cells.iter().filter(|it| it.junction == junction.id);
+        let members = cells.map.cells.iter().filter(|cell| cell.junction == junction.id);
         rows.extend(members.filter_map(|cell| Row::new(&cells.map, junction, cell)));
     }
     rows.sort_by_key(|row| (row.path.clone(), !row.replication.primary));

@@ -69,9 +69,11 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
                 source.cell_name()
             );
             if !reply.done {
-                let pending = cells.map.cells.iter().filter(|it| reply.pending.contains(&it.cell));
-                regions.extend(pending.map(|it| output::name(&it.region)));
-                problems.extend(reply.problems.iter().map(|it| format!(" ({})", output::printable(it))));
+                let pending = cells.map.cells.iter().filter(|cell| reply.pending.contains(&cell.cell));
+                regions.extend(pending.map(|cell| output::name(&cell.region)));
+                problems.extend(
+                    reply.problems.iter().map(|problem| format!(" ({})", output::printable(problem))),
+                );
                 left.push((cell, pb::AwaitRoundRequest { token: reply.token, ..request }));
             }
         }
@@ -93,12 +95,15 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
 
 /// Returns the cells that hold the mount's changes at or below `path`, and that other cells replicate.
 fn sources(cells: &Cells, path: &Path) -> anyhow::Result<Vec<CellId>> {
-    let is_replicated =
-        |junction: &&pb::Junction| cells.map.cells.iter().filter(|it| it.junction == junction.id).count() > 1;
+    let is_replicated = |junction: &&pb::Junction| {
+        cells.map.cells.iter().filter(|cell| cell.junction == junction.id).count() > 1
+    };
     let own = cell_of(path)?;
     let mut found = Vec::new();
     if let Some(junction) = cells.junction(own) {
-        found.extend(Some(junction).filter(is_replicated).map(|it| source(it, || Ok(own))).transpose()?);
+        found.extend(
+            Some(junction).filter(is_replicated).map(|junction| source(junction, || Ok(own))).transpose()?,
+        );
     } else {
         let above = admin::from_root(cells, path)?;
         for junction in cells.map.junctions.iter().filter(is_replicated) {

@@ -145,7 +145,9 @@ pub(super) fn set(target: &Target, args: &SetArgs) -> anyhow::Result<()> {
         ));
     }
     let used = quota::amount(reply.used);
-    if hard_bytes.is_some_and(|it| it <= used.bytes) || hard_inodes.is_some_and(|it| it <= used.inodes) {
+    if hard_bytes.is_some_and(|limit| limit <= used.bytes)
+        || hard_inodes.is_some_and(|limit| limit <= used.inodes)
+    {
         output::note("the hard limit leaves no room, so programs get EDQUOT; `none` removes a limit");
     }
     report(&args.account, &name, &reply, "set")

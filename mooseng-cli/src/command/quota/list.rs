@@ -92,13 +92,14 @@ impl Row {
 pub(crate) type Listed = (pb::QuotaStatus, ByteCount);
 
 pub(crate) fn listed(schema::QuotasReply { quotas, counting_allocated }: schema::QuotasReply) -> Vec<Listed> {
-    let counts =
-        |it: &pb::QuotaStatus| ByteCount::of(it.account.is_some_and(|it| counting_allocated.contains(&it)));
-    quotas.iter().map(|it| (it.clone(), counts(it))).collect()
+    let counts = |quota: &pb::QuotaStatus| {
+        ByteCount::of(quota.account.is_some_and(|account| counting_allocated.contains(&account)))
+    };
+    quotas.iter().map(|quota| (quota.clone(), counts(quota))).collect()
 }
 
 fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
-    let id = |it: &pb::QuotaStatus| it.account.unwrap_or_default().id;
+    let id = |quota: &pb::QuotaStatus| quota.account.unwrap_or_default().id;
     let mut after = None;
     loop {
         let mut reply = admin::call_leader(masters, &schema::ListQuotasRequest { after })?;
@@ -106,11 +107,11 @@ fn of_cell(masters: &Masters, all: &mut Vec<Listed>) -> anyhow::Result<()> {
         let Some(last) = page.last() else { return Ok(()) };
         after = last.account;
         let moved =
-            admin::moved_directories(masters, page.iter().filter(|it| it.has_moved).map(id).collect())?;
-        for it in page.iter_mut().filter(|it| !it.path.is_empty()) {
-            let found = moved.get(&id(it));
-            it.has_moved &= found.is_none();
-            it.path = masters.full_path(found.map_or(&it.path, |path| path)).into();
+            admin::moved_directories(masters, page.iter().filter(|quota| quota.has_moved).map(id).collect())?;
+        for quota in page.iter_mut().filter(|quota| !quota.path.is_empty()) {
+            let found = moved.get(&id(quota));
+            quota.has_moved &= found.is_none();
+            quota.path = masters.full_path(found.map_or(&quota.path, |path| path)).into();
         }
         all.extend(listed(reply));
     }
@@ -127,7 +128,8 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
     } else {
         unanswered = Some(Cells::open(target)?.each(|masters| of_cell(masters, &mut quotas))?);
     }
-    let rows: Vec<Row> = quotas.iter().filter(|(it, _)| it.is_near || !args.near).map(Row::new).collect();
+    let rows: Vec<Row> =
+        quotas.iter().filter(|(quota, _)| quota.is_near || !args.near).map(Row::new).collect();
     if args.json {
         output::json(&serde_json::json!({ "quotas": rows }))?;
     } else {

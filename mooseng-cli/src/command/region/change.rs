@@ -127,8 +127,8 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
         !known.is_empty() || args.settings.rtt_max.is_some(),
         "the first regions need --rtt-max, the longest round-trip time between two regions, such as 100ms"
     );
-    known.extend(status.masters.iter().map(|it| it.region.clone()));
-    known.extend(status.servers.iter().map(|it| it.region.clone()));
+    known.extend(status.masters.iter().map(|master| master.region.clone()));
+    known.extend(status.servers.iter().map(|server| server.region.clone()));
     let named =
         args.regions.iter().map(|name| (name, true)).chain(args.tiebreaker.iter().map(|name| (name, false)));
     let mut request = args.settings.request();

@@ -43,20 +43,20 @@ struct StatusJson<'a> {
 
 pub(super) fn list(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
     let status = admin::region_status(&admin::masters(target)?)?;
-    let regions = status.regions.iter().map(|it| Listed {
-        name: &it.name,
-        holds_data: it.holds_data,
-        masters: &it.masters,
-        servers: it.servers,
+    let regions = status.regions.iter().map(|region| Listed {
+        name: &region.name,
+        holds_data: region.holds_data,
+        masters: &region.masters,
+        servers: region.servers,
     });
     if args.json {
         output::json(&ListJson { schema: 1, settings: &status.settings, regions: regions.collect() })?;
     } else if status.regions.is_empty() {
         output::note(NO_REGIONS);
     } else {
-        let row = |it: Listed<'_>| {
-            let masters = output::name(&it.masters.join(","));
-            vec![it.name.to_owned(), holds(it.holds_data), masters, it.servers.to_string()]
+        let row = |listed: Listed<'_>| {
+            let masters = output::name(&listed.masters.join(","));
+            vec![listed.name.to_owned(), holds(listed.holds_data), masters, listed.servers.to_string()]
         };
         output::table(&["REGION", "DATA", "MASTERS", "CHUNKSERVERS"], &regions.map(row).collect::<Vec<_>>());
         output::line("");
@@ -89,25 +89,25 @@ fn print(status: &RegionStatus) {
     output::line(&describe_state(status));
     output::line(&describe_settings(&status.settings));
     output::line("");
-    let rows = status.regions.iter().map(|it| {
-        let is = |name: &Option<String>| name.as_ref() == Some(&it.name);
+    let rows = status.regions.iter().map(|region| {
+        let is = |name: &Option<String>| name.as_ref() == Some(&region.name);
         let roles = [(is(&status.leader_region), "leader"), (is(&status.degraded), "left out")];
         let roles: Vec<&str> = roles.into_iter().filter_map(|(has, role)| has.then_some(role)).collect();
         vec![
-            it.name.clone(),
-            holds(it.holds_data),
-            format!("{} of {}", it.voters_reachable, it.voters),
-            format!("{} of {}", it.servers_up, it.servers),
+            region.name.clone(),
+            holds(region.holds_data),
+            format!("{} of {}", region.voters_reachable, region.voters),
+            format!("{} of {}", region.servers_up, region.servers),
             roles.join(", "),
         ]
     });
     output::table(&["REGION", "DATA", "VOTERS UP", "CHUNKSERVERS UP", "ROLE"], &rows.collect::<Vec<_>>());
     if !status.links.is_empty() {
         let ms = |us: Option<f64>| us.map_or_else(|| "-".to_owned(), |us| format!("{:.1} ms", us / 1e3));
-        let rows = status.links.iter().map(|it| {
-            let rtt = ms(it.rtt_us.map(|us| us as f64));
-            let skew = ms(it.clock_skew_us.map(|us| us as f64));
-            vec![output::name(&it.from), output::name(&it.to), it.state.to_owned(), rtt, skew]
+        let rows = status.links.iter().map(|link| {
+            let rtt = ms(link.rtt_us.map(|us| us as f64));
+            let skew = ms(link.clock_skew_us.map(|us| us as f64));
+            vec![output::name(&link.from), output::name(&link.to), link.state.to_owned(), rtt, skew]
         });
         output::line("");
         output::table(&["FROM", "TO", "LINK", "ROUND TRIP", "CLOCK SKEW"], &rows.collect::<Vec<_>>());
@@ -127,7 +127,10 @@ fn holds(holds_data: bool) -> String {
 
 /// The state, and what it means for the data.
 pub(super) fn describe_state(status: &RegionStatus) -> String {
-    let silent = status.regions.iter().find(|it| it.holds_data && it.servers > 0 && it.servers_up == 0);
+    let silent = status
+        .regions
+        .iter()
+        .find(|region| region.holds_data && region.servers > 0 && region.servers_up == 0);
     if let Some(region) = silent.filter(|_| status.degraded.is_none()) {
         return format!("{}, but {} is unreachable and not yet declared lost", status.state, region.name);
     }

@@ -126,7 +126,7 @@ pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     let mut unchanged = (None, 0);
     loop {
         let status = admin::cluster_status(masters)?;
-        let Some(server) = status.servers.iter().find(|it| it.id == id) else {
+        let Some(server) = status.servers.iter().find(|server| server.id == id) else {
             bail!("the server is no longer registered");
         };
         if server.mode != "draining" {

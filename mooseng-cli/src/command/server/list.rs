@@ -41,26 +41,26 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
     Ok(exit.into())
 }
 
-fn row(it: &Server) -> Vec<String> {
+fn row(server: &Server) -> Vec<String> {
     vec![
-        it.id.to_string(),
-        output::name(&it.name),
-        output::name(&it.region),
-        it.state.clone(),
-        mode(it),
-        output::or_dash(it.chunks),
-        output::bytes_or_dash(it.usable_bytes()),
-        output::bytes_or_dash(it.total_bytes),
-        it.labels.join(","),
+        server.id.to_string(),
+        output::name(&server.name),
+        output::name(&server.region),
+        server.state.clone(),
+        mode(server),
+        output::or_dash(server.chunks),
+        output::bytes_or_dash(server.usable_bytes()),
+        output::bytes_or_dash(server.total_bytes),
+        server.labels.join(","),
     ]
 }
 
 /// Describes a server's mode for display.
-fn mode(it: &Server) -> String {
-    match it.mode {
-        "draining" if it.empty == Some(true) => "draining: safe to pull now".to_owned(),
+fn mode(server: &Server) -> String {
+    match server.mode {
+        "draining" if server.empty == Some(true) => "draining: safe to pull now".to_owned(),
         "maintenance" => {
-            let until = mooseng_types::TimeNs::from_raw(it.maintenance_until_ns);
+            let until = mooseng_types::TimeNs::from_raw(server.maintenance_until_ns);
             format!("maintenance until {}", output::time(until))
         }
         mode => mode.to_owned(),

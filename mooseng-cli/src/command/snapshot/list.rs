@@ -56,17 +56,17 @@ pub(super) fn paths<'a>(
     roots: impl Iterator<Item = &'a pb::SnapshotRoot> + Clone,
 ) -> Result<BTreeMap<u64, String>> {
     let mut found: BTreeMap<_, _> =
-        roots.clone().filter(|it| !it.has_moved).map(|it| (it.inode, it.path.to_vec())).collect();
+        roots.clone().filter(|root| !root.has_moved).map(|root| (root.inode, root.path.to_vec())).collect();
     let moved: BTreeSet<u64> =
-        roots.clone().map(|it| it.inode).filter(|it| !found.contains_key(it)).collect();
+        roots.clone().map(|root| root.inode).filter(|inode| !found.contains_key(inode)).collect();
     for inodes in Vec::from_iter(moved).chunks(200) {
         found.extend(admin::moved_directories(masters, inodes.to_vec())?);
     }
     Ok(roots
-        .map(|it| {
+        .map(|root| {
             (
-                it.inode,
-                output::raw_name(&masters.full_path(found.get(&it.inode).map_or(&it.path, |path| path))),
+                root.inode,
+                output::raw_name(&masters.full_path(found.get(&root.inode).map_or(&root.path, |path| path))),
             )
         })
         .collect())
@@ -77,7 +77,7 @@ fn fetch(masters: &Masters, directory: u64) -> Result<Vec<pb::SnapshotStatus>> {
     loop {
         let page = admin::call_leader(
             masters,
-            &pb::ListSnapshotsRequest { after: all.last().map_or(0, |it| it.number), directory },
+            &pb::ListSnapshotsRequest { after: all.last().map_or(0, |snapshot| snapshot.number), directory },
         )?;
         if page.snapshots.is_empty() {
             return Ok(all);
@@ -97,11 +97,15 @@ fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::Snapsho
     if masters.cell() != CellId::ROOT && !found.as_ref().is_err_and(|error| Exit::of(error) == Exit::NoLeader)
     {
         let mut moved = fetch(&masters, 0)?;
-        moved.retain(|it| it.root.as_ref().is_some_and(|root| root.has_moved && root.path == path));
-        let now = paths(&masters, moved.iter().flat_map(|it| &it.root))?;
+        moved.retain(|snapshot| {
+            snapshot.root.as_ref().is_some_and(|root| root.has_moved && root.path == path)
+        });
+        let now = paths(&masters, moved.iter().flat_map(|snapshot| &snapshot.root))?;
         let shown = output::raw_name(&masters.full_path(&path));
         snapshots.extend(
-            moved.into_iter().filter(|it| it.root.as_ref().is_some_and(|root| now[&root.inode] == shown)),
+            moved
+                .into_iter()
+                .filter(|snapshot| snapshot.root.as_ref().is_some_and(|root| now[&root.inode] == shown)),
         );
     }
     if snapshots.is_empty() {
@@ -111,24 +115,28 @@ fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::Snapsho
 }
 
 impl Row {
-    pub(crate) fn new(masters: &Masters, it: &pb::SnapshotStatus, path: String) -> Self {
+    pub(crate) fn new(masters: &Masters, status: &pb::SnapshotStatus, path: String) -> Self {
         Self {
             path,
             cell: masters.cell().raw(),
-            name: output::raw_name(&it.name),
-            origin: it.origin().as_str_name().trim_start_matches("SNAPSHOT_ORIGIN_").to_lowercase(),
-            created_ns: it.created_ns,
-            files: it.files,
-            length_bytes: it.length_bytes,
-            held_bytes: it.held_bytes,
+            name: output::raw_name(&status.name),
+            origin: status.origin().as_str_name().trim_start_matches("SNAPSHOT_ORIGIN_").to_lowercase(),
+            created_ns: status.created_ns,
+            files: status.files,
+            length_bytes: status.length_bytes,
+            held_bytes: status.held_bytes,
         }
     }
 }
 
 fn rows(masters: &Masters, snapshots: &[pb::SnapshotStatus]) -> Result<Vec<Row>> {
-    let paths = paths(masters, snapshots.iter().flat_map(|it| &it.root))?;
-    let row = |it: &pb::SnapshotStatus| {
-        Row::new(masters, it, it.root.as_ref().map(|root| paths[&root.inode].clone()).unwrap_or_default())
+    let paths = paths(masters, snapshots.iter().flat_map(|snapshot| &snapshot.root))?;
+    let row = |snapshot: &pb::SnapshotStatus| {
+        Row::new(
+            masters,
+            snapshot,
+            snapshot.root.as_ref().map(|root| paths[&root.inode].clone()).unwrap_or_default(),
+        )
     };
     Ok(snapshots.iter().map(row).collect())
 }
@@ -147,15 +155,15 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> Result<()> {
     if args.json {
         output::json(&json!({ "snapshots": all }))?;
     } else {
-        let cells = |it: Row| {
-            let [length, held] = [it.length_bytes, it.held_bytes].map(output::bytes);
+        let cells = |row: Row| {
+            let [length, held] = [row.length_bytes, row.held_bytes].map(output::bytes);
             vec![
-                it.path,
-                it.cell.to_string(),
-                it.name,
-                it.origin,
-                output::time(TimeNs::from_raw(it.created_ns)),
-                it.files.to_string(),
+                row.path,
+                row.cell.to_string(),
+                row.name,
+                row.origin,
+                output::time(TimeNs::from_raw(row.created_ns)),
+                row.files.to_string(),
                 length,
                 held,
             ]
@@ -172,9 +180,9 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> Result<()> {
     admin::Namesake::Note.check(&args.path)?;
     let (masters, snapshots) = of_directory(&Cells::open(target)?, &args.path)?;
     let number = |name: &String| {
-        let named = |name: &[u8]| snapshots.iter().find(|it| it.name == name);
+        let named = |name: &[u8]| snapshots.iter().find(|snapshot| snapshot.name == name);
         let found = named(name.as_bytes()).or_else(|| named(&output::unescape(name.as_bytes())));
-        found.map(|it| it.number).with_context(|| {
+        found.map(|snapshot| snapshot.number).with_context(|| {
             format!(
                 "{} has no snapshot {}: see `mooseng snapshot list`, and select a former primary with --cell",
                 output::path(&args.path),

@@ -59,16 +59,16 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn new(masters: &Masters, it: &pb::SnapshotSchedule, path: String) -> Self {
+    pub(crate) fn new(masters: &Masters, schedule: &pb::SnapshotSchedule, path: String) -> Self {
         Self {
             path,
             cell: masters.cell().raw(),
-            every_s: it.every_s,
-            last: it.keep_last,
-            hourly: it.keep_hourly,
-            daily: it.keep_daily,
-            weekly: it.keep_weekly,
-            monthly: it.keep_monthly,
+            every_s: schedule.every_s,
+            last: schedule.keep_last,
+            hourly: schedule.keep_hourly,
+            daily: schedule.keep_daily,
+            weekly: schedule.keep_weekly,
+            monthly: schedule.keep_monthly,
         }
     }
 }
@@ -77,10 +77,12 @@ fn of_cell(masters: &Masters, rows: &mut Vec<Row>) -> Result<()> {
     let mut after = 0;
     loop {
         let page = admin::call_leader(masters, &pb::ListSchedulesRequest { after })?.schedules;
-        let paths = super::list::paths(masters, page.iter().flat_map(|it| &it.root))?;
+        let paths = super::list::paths(masters, page.iter().flat_map(|schedule| &schedule.root))?;
         let Some(last) = paths.keys().next_back() else { return Ok(()) };
         after = *last;
-        rows.extend(page.iter().zip(paths.into_values()).map(|(it, path)| Row::new(masters, it, path)));
+        rows.extend(
+            page.iter().zip(paths.into_values()).map(|(schedule, path)| Row::new(masters, schedule, path)),
+        );
     }
 }
 
@@ -147,9 +149,11 @@ pub(super) fn run(target: &Target, args: &ScheduleArgs) -> Result<()> {
     if args.json {
         output::json(&json!({ "schedules": rows }))?;
     } else {
-        let cells = |it: Row| {
-            let counts = [it.last, it.hourly, it.daily, it.weekly, it.monthly].map(|count| count.to_string());
-            [&[it.path, it.cell.to_string(), mooseng_types::time::seconds(it.every_s)][..], &counts].concat()
+        let cells = |row: Row| {
+            let counts =
+                [row.last, row.hourly, row.daily, row.weekly, row.monthly].map(|count| count.to_string());
+            [&[row.path, row.cell.to_string(), mooseng_types::time::seconds(row.every_s)][..], &counts]
+                .concat()
         };
         output::table(
             &["PATH", "CELL", "EVERY", "LAST", "HOURLY", "DAILY", "WEEKLY", "MONTHLY"],

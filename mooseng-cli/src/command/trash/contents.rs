@@ -49,18 +49,18 @@ impl Deleted {
 }
 
 impl Deleted {
-    fn new(masters: &Masters, it: &schema::TrashedObject) -> Self {
+    fn new(masters: &Masters, object: &schema::TrashedObject) -> Self {
         Self {
-            inode: it.inode,
-            is_directory: it.kind == u32::from(FileKind::Directory.raw()),
-            length_bytes: it.length,
-            uid: it.uid,
-            path: masters.full_path(&it.path),
-            parent: it.parent,
-            is_parent_deleted: it.is_parent_deleted,
-            deleted: TimeNs::from_raw(it.deleted_ns),
-            end: TimeNs::from_raw(it.end_ns),
-            deleter: it.deleter.clone().into(),
+            inode: object.inode,
+            is_directory: object.kind == u32::from(FileKind::Directory.raw()),
+            length_bytes: object.length,
+            uid: object.uid,
+            path: masters.full_path(&object.path),
+            parent: object.parent,
+            is_parent_deleted: object.is_parent_deleted,
+            deleted: TimeNs::from_raw(object.deleted_ns),
+            end: TimeNs::from_raw(object.end_ns),
+            deleter: object.deleter.clone().into(),
         }
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn at(cells: &Cells, typed: &[PathBuf]) -> anyhow::Result<Contents> {
 
 /// Whether a cell's trash is a copy of another's.
 pub(super) fn is_mirror(cells: &Cells, cell: CellId) -> bool {
-    cells.junction(cell).is_some_and(|it| ![0, u32::from(cell.raw())].contains(&it.primary))
+    cells.junction(cell).is_some_and(|junction| ![0, u32::from(cell.raw())].contains(&junction.primary))
 }
 
 /// Returns the paths from a cell's root that cover these from the file system root; none if that takes all of the cell.
@@ -118,7 +118,11 @@ fn inside(masters: &Masters, paths: &[Vec<u8>]) -> Vec<Vec<u8>> {
 pub(super) fn around(cells: &Cells, cell: CellId, inode: u64) -> anyhow::Result<Contents> {
     let masters = cells.masters(cell);
     let page = call_scan(&masters, &pb::ListTrashRequest { from: inode }, "listing the trash")?;
-    let found = page.objects.first().filter(|it| it.inode == inode).map(|it| masters.full_path(&it.path));
+    let found = page
+        .objects
+        .first()
+        .filter(|object| object.inode == inode)
+        .map(|object| masters.full_path(&object.path));
     of(cells, &Vec::from_iter(found.is_some().then_some(cell)), found.as_slice())
 }
 
@@ -134,7 +138,7 @@ fn of(cells: &Cells, wanted: &[CellId], paths: &[Vec<u8>]) -> anyhow::Result<Con
                 paths: inside(masters, paths).into_iter().map(Into::into).collect(),
             };
             let reply = call_scan(masters, &request, "listing the trash")?;
-            own.extend(reply.objects.iter().map(|it| Deleted::new(masters, it)));
+            own.extend(reply.objects.iter().map(|object| Deleted::new(masters, object)));
             if reply.next <= from {
                 all.extend(own);
                 return Ok(());
@@ -154,8 +158,9 @@ fn publish_removals(path: &Path) {
 /// Converts a typed path to one from the file system root. It is taken literally or as an escaped name, whichever
 /// matches something in `all`.
 fn select(cells: &Cells, all: &[Deleted], typed: &Path) -> anyhow::Result<Vec<u8>> {
-    let matches =
-        |path: &Path| from_root(cells, path).is_ok_and(|path| all.iter().any(|it| it.is_at_or_below(&path)));
+    let matches = |path: &Path| {
+        from_root(cells, path).is_ok_and(|path| all.iter().any(|object| object.is_at_or_below(&path)))
+    };
     from_root(cells, &objects::choose(typed, matches)?)
 }
 

@@ -35,20 +35,20 @@ struct Listed<'a> {
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let cells = admin::Cells::open(target)?;
     let Contents { all: mut found, paths, unanswered } = contents::at(&cells, args.path.as_slice())?;
-    found.retain(|it| paths.iter().all(|path| it.is_at_or_below(path)));
+    found.retain(|object| paths.iter().all(|path| object.is_at_or_below(path)));
     found.sort_by(|one, other| (one.deleted, &one.path).cmp(&(other.deleted, &other.path)));
     if args.json {
-        found.iter().try_for_each(|it| {
+        found.iter().try_for_each(|object| {
             output::json_line(&Listed {
                 schema: 1,
-                inode: it.inode,
-                path: &output::raw_name(&it.path),
-                is_directory: it.is_directory,
-                length_bytes: it.length_bytes,
-                uid: it.uid,
-                deleted_unix_s: it.deleted.timespec().0,
-                kept_until_unix_s: it.end.timespec().0,
-                deleted_by: &it.deleter,
+                inode: object.inode,
+                path: &output::raw_name(&object.path),
+                is_directory: object.is_directory,
+                length_bytes: object.length_bytes,
+                uid: object.uid,
+                deleted_unix_s: object.deleted.timespec().0,
+                kept_until_unix_s: object.end.timespec().0,
+                deleted_by: &object.deleter,
             })
         })?;
     } else if found.is_empty() && unanswered.is_empty() {
@@ -61,21 +61,21 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
         let mut users = UserNames::default();
         output::table(
             &["DELETED", "EXPIRES", "INODE", "LENGTH", "USER", "CLIENT", "PATH"],
-            &found.iter().map(|it| row(it, &mut users)).collect::<Vec<_>>(),
+            &found.iter().map(|object| row(object, &mut users)).collect::<Vec<_>>(),
         );
     }
     unanswered.require_none()?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(it: &Deleted, users: &mut UserNames) -> Vec<String> {
+fn row(deleted: &Deleted, users: &mut UserNames) -> Vec<String> {
     vec![
-        output::time(it.deleted),
-        output::time(it.end),
-        it.inode.to_string(),
-        if it.is_directory { "-".to_owned() } else { output::bytes(it.length_bytes) },
-        users.show(it.deleter.uid),
-        it.deleter.shown_client(),
-        format!("{}{}", it.display_path(), if it.is_directory { "/" } else { "" }),
+        output::time(deleted.deleted),
+        output::time(deleted.end),
+        deleted.inode.to_string(),
+        if deleted.is_directory { "-".to_owned() } else { output::bytes(deleted.length_bytes) },
+        users.show(deleted.deleter.uid),
+        deleted.deleter.shown_client(),
+        format!("{}{}", deleted.display_path(), if deleted.is_directory { "/" } else { "" }),
     ]
 }

@@ -42,21 +42,21 @@ pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode>
     args.paths.iter().try_for_each(|path| admin::Namesake::Note.check(path))?;
     let cells = admin::Cells::open(target)?;
     let Contents { all: mut found, paths: below, unanswered } = contents::at(&cells, &args.paths)?;
-    found.retain(|it| args.all || below.iter().any(|path| it.is_at_or_below(path)));
+    found.retain(|object| args.all || below.iter().any(|path| object.is_at_or_below(path)));
     if !args.dry_run {
         let mut progress = output::Progress::new("purging", "objects");
-        let cell = |it: &Deleted| InodeId::from_raw(it.inode).cell();
+        let cell = |object: &Deleted| InodeId::from_raw(object.inode).cell();
         let mut done = 0;
         for some in
             found.chunk_by(|one, other| cell(one) == cell(other)).flat_map(|own| own.chunks(INODES_MAX))
         {
             progress.update(done, Some(found.len() as u64));
             done += some.len() as u64;
-            let inodes = some.iter().map(|it| it.inode).collect();
+            let inodes = some.iter().map(|object| object.inode).collect();
             admin::call_leader(&cells.owner(some[0].inode), &pb::PurgeTrashRequest { inodes })?;
         }
     }
-    let length_bytes = found.iter().map(|it| it.length_bytes).sum();
+    let length_bytes = found.iter().map(|object| object.length_bytes).sum();
     if args.json {
         output::json(&Purged { schema: 1, dry_run: args.dry_run, objects: found.len(), length_bytes })?;
     } else {

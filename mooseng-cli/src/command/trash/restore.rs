@@ -45,30 +45,37 @@ struct Restored<'a> {
 pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
     let cells = access.cells()?;
-    let to = args.to.as_deref().map(|to| access.object(to).map(|it| it.stat.ino())).transpose()?;
+    let to = args.to.as_deref().map(|to| access.object(to).map(|object| object.stat.ino())).transpose()?;
     let Contents { all, paths, unanswered } = match args.inode {
         Some(inode) => contents::around(cells, cells.selected.unwrap_or(cell_of(inode)), inode)?,
         None => contents::at(cells, &args.paths)?,
     };
     let wanted = match args.inode {
-        Some(inode) => all.iter().filter(|it| it.inode == inode).collect(),
+        Some(inode) => all.iter().filter(|object| object.inode == inode).collect(),
         None => newest(&all, &paths),
     };
     if wanted.is_empty() {
         unanswered.require_none()?;
         bail!("no matching entry is in the trash; see mooseng trash list");
     }
-    let directories = all.iter().filter(|it| it.is_directory).map(|it| (it.inode, it)).collect();
+    let directories =
+        all.iter().filter(|object| object.is_directory).map(|object| (object.inode, object)).collect();
     let restorer = Restorer::new(cells, directories, to, args.dry_run);
     let mut failed = 0;
-    for (it, outcome) in wanted.iter().zip(restorer.restore_all(&wanted)) {
+    for (object, outcome) in wanted.iter().zip(restorer.restore_all(&wanted)) {
         let error = outcome.err();
         failed += usize::from(error.is_some());
         if args.json {
-            let path = &output::raw_name(&it.path);
-            output::json_line(&Restored { schema: 1, inode: it.inode, path, dry_run: args.dry_run, error })?;
+            let path = &output::raw_name(&object.path);
+            output::json_line(&Restored {
+                schema: 1,
+                inode: object.inode,
+                path,
+                dry_run: args.dry_run,
+                error,
+            })?;
         } else if let Some(error) = error {
-            output::note(&format!("{}: {error}", it.display_path()));
+            output::note(&format!("{}: {error}", object.display_path()));
         }
     }
     if !args.json {
@@ -82,10 +89,10 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
 /// Returns the most recently deleted entry for each path at or below `paths`.
 fn newest<'a>(all: &'a [Deleted], paths: &[Vec<u8>]) -> Vec<&'a Deleted> {
     let mut newest: BTreeMap<&[u8], &Deleted> = BTreeMap::new();
-    for it in all.iter().filter(|it| paths.iter().any(|path| it.is_at_or_below(path))) {
-        let last = newest.entry(&it.path).or_insert(it);
-        if last.deleted < it.deleted {
-            *last = it;
+    for object in all.iter().filter(|object| paths.iter().any(|path| object.is_at_or_below(path))) {
+        let last = newest.entry(&object.path).or_insert(object);
+        if last.deleted < object.deleted {
+            *last = object;
         }
     }
     // Path order puts a directory before its contents.
@@ -107,7 +114,7 @@ mod tests {
             deleted(6, "/ab", (1, false)),
         ];
         let found = |path: &str| -> Vec<u64> {
-            newest(&all, &[path.as_bytes().to_vec()]).into_iter().map(|it| it.inode).collect()
+            newest(&all, &[path.as_bytes().to_vec()]).into_iter().map(|object| object.inode).collect()
         };
         assert_eq!(found("/a"), [7, 8, 9]);
         assert_eq!(found("/a/b/file"), [9]);

@@ -59,21 +59,21 @@ impl<'a> Restorer<'a> {
         }
         wanted
             .iter()
-            .map(|it| self.outcomes.get(&it.inode).cloned().unwrap_or_else(|| Err(REMEDY.into())))
+            .map(|object| self.outcomes.get(&object.inode).cloned().unwrap_or_else(|| Err(REMEDY.into())))
             .collect()
     }
 
-    fn deleted_parent(&self, it: &Deleted) -> Option<&'a Deleted> {
-        self.directories.get(&it.parent).copied().filter(|_| it.is_parent_deleted)
+    fn deleted_parent(&self, deleted: &Deleted) -> Option<&'a Deleted> {
+        self.directories.get(&deleted.parent).copied().filter(|_| deleted.is_parent_deleted)
     }
 
     /// Groups the objects by the deleted directories above them, and adds those unless the objects go elsewhere.
     fn levels(&self, wanted: &[&'a Deleted]) -> BTreeMap<usize, Vec<&'a Deleted>> {
         let mut levels = BTreeMap::<usize, Vec<_>>::new();
         let mut seen = BTreeSet::new();
-        for it in wanted {
+        for deleted in wanted {
             // Pages of different times could show a cycle.
-            let chain = std::iter::successors(Some(*it), |it| self.deleted_parent(it))
+            let chain = std::iter::successors(Some(*deleted), |object| self.deleted_parent(object))
                 .take(self.directories.len() + 1);
             let chain: Vec<&Deleted> = chain.collect();
             let needed =
@@ -83,44 +83,44 @@ impl<'a> Restorer<'a> {
             }
         }
         // Of the directories with one name, the last that was deleted gets it, with its owner and mode.
-        let order = |it: &&Deleted| (cell_of(it.inode), Reverse(it.deleted), it.inode);
+        let order = |object: &&Deleted| (cell_of(object.inode), Reverse(object.deleted), object.inode);
         levels.values_mut().for_each(|level| level.sort_by_key(order));
         levels
     }
 
     /// Returns the request for an object whose deleted directory has had its turn.
-    fn request(&self, it: &Deleted) -> Result<pb::RestoreTrashRequest> {
-        let above = self.deleted_parent(it).and_then(|above| self.outcomes.get(&above.inode));
+    fn request(&self, deleted: &Deleted) -> Result<pb::RestoreTrashRequest> {
+        let above = self.deleted_parent(deleted).and_then(|above| self.outcomes.get(&above.inode));
         let parent = match (above, self.to) {
             // The contents of a directory restored elsewhere follow it.
             (Some(Ok(directory)), _) => *directory,
             (_, Some(to)) => to,
             (Some(Err(why)), None) => anyhow::bail!("{why}"),
-            _ if it.is_parent_deleted => {
+            _ if deleted.is_parent_deleted => {
                 anyhow::bail!("its directory was purged; choose another one with --to")
             }
-            _ => it.parent,
+            _ => deleted.parent,
         };
         ensure!(
-            !contents::is_mirror(self.cells, cell_of(it.inode)),
+            !contents::is_mirror(self.cells, cell_of(deleted.inode)),
             "this entry is in a mirror: restore it by its path, without --cell and --inode, or promote the mirror"
         );
         ensure!(
-            cell_of(parent) == cell_of(it.inode),
+            cell_of(parent) == cell_of(deleted.inode),
             "it can only be restored within {}: choose a directory there with --to",
-            self.cells.owner(it.inode).cell_name()
+            self.cells.owner(deleted.inode).cell_name()
         );
-        Ok(pb::RestoreTrashRequest { inode: it.inode, parent, name: it.name().to_vec().into() })
+        Ok(pb::RestoreTrashRequest { inode: deleted.inode, parent, name: deleted.name().to_vec().into() })
     }
 
     /// Restores objects of one cell.
     fn restore_batch(&mut self, batch: &[&Deleted]) {
         let mut requests = Vec::new();
-        for it in batch {
-            match self.request(it) {
-                Ok(_) if self.dry_run => drop(self.outcomes.insert(it.inode, Ok(it.inode))),
+        for object in batch {
+            match self.request(object) {
+                Ok(_) if self.dry_run => drop(self.outcomes.insert(object.inode, Ok(object.inode))),
                 Ok(request) => requests.push(request),
-                Err(error) => drop(self.outcomes.insert(it.inode, Err(format!("{error:#}")))),
+                Err(error) => drop(self.outcomes.insert(object.inode, Err(format!("{error:#}")))),
             }
         }
         let Some(masters) = requests.first().map(|first| self.cells.owner(first.inode)) else { return };
@@ -133,8 +133,9 @@ impl<'a> Restorer<'a> {
             let outcomes =
                 if takes_batches { send_together(&masters, rest) } else { send_singly(&masters, rest) };
             let (done, later) = rest.split_at(outcomes.len().clamp(1, rest.len()));
-            let explained = outcomes.into_iter().map(|it| it.map_err(|why| format!("{REMEDY}: {why}")));
-            self.outcomes.extend(done.iter().map(|it| it.inode).zip(explained));
+            let explained =
+                outcomes.into_iter().map(|outcome| outcome.map_err(|why| format!("{REMEDY}: {why}")));
+            self.outcomes.extend(done.iter().map(|object| object.inode).zip(explained));
             rest = later;
         }
     }
@@ -142,8 +143,8 @@ impl<'a> Restorer<'a> {
 
 /// Returns the outcomes of the first requests.
 fn send_together(masters: &Masters, requests: &[pb::RestoreTrashRequest]) -> Vec<Outcome> {
-    let outcome = |it: schema::RestoredObject| match it.errno {
-        0 => Ok(it.inode),
+    let outcome = |restored: schema::RestoredObject| match restored.errno {
+        0 => Ok(restored.inode),
         errno => Err(io::Error::from_raw_os_error(errno.cast_signed()).to_string()),
     };
     match admin::call_leader(masters, &schema::RestoreTrashBatchRequest { objects: requests.to_vec() }) {

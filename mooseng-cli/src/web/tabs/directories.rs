@@ -71,22 +71,22 @@ pub(super) fn fetch(
     });
     let mut entries = Vec::new();
     for batch in part.kept.chunks(CALLS_AT_ONCE) {
-        let ask = |it: &pb::DirEntry| persistently(&masters, &pb::GetUsageRequest { inode: it.inode });
-        for (it, usage) in batch.iter().zip(admin::in_parallel(batch, ask)) {
+        let ask = |entry: &pb::DirEntry| persistently(&masters, &pb::GetUsageRequest { inode: entry.inode });
+        for (entry, usage) in batch.iter().zip(admin::in_parallel(batch, ask)) {
             let usage = match usage {
                 Ok(usage) => usage,
                 Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
                 // It was deleted since it was listed.
                 Err(_) => continue,
             };
-            let path = [path.strip_suffix(b"/").unwrap_or(path), b"/", &it.name].concat();
-            let name = output::raw_name(&it.name);
-            let is_directory = is(it, FileKind::Directory);
+            let path = [path.strip_suffix(b"/").unwrap_or(path), b"/", &entry.name].concat();
+            let name = output::raw_name(&entry.name);
+            let is_directory = is(entry, FileKind::Directory);
             entries.push(Entry { name, is_directory, totals: totals(&path, &usage) });
         }
     }
-    entries.sort_by_cached_key(|it| {
-        (Reverse((it.totals.stored_bytes, it.totals.length_bytes)), it.name.clone())
+    entries.sort_by_cached_key(|entry| {
+        (Reverse((entry.totals.stored_bytes, entry.totals.length_bytes)), entry.name.clone())
     });
     Ok(json!({
         "directory": totals(path, &own),
@@ -111,8 +111,11 @@ fn persistently<R: Rpc>(masters: &Masters, request: &R) -> Result<R::Reply> {
 fn cells_below(cells: &Cells, path: &[u8], notes: &mut Vec<String>) -> BTreeMap<Vec<u8>, pb::GetUsageReply> {
     let mut trees = BTreeMap::new();
     let silent = cells.silent();
-    for junction in
-        cells.map.junctions.iter().filter(|it| it.path != path && admin::is_at_or_below(&it.path, path))
+    for junction in cells
+        .map
+        .junctions
+        .iter()
+        .filter(|junction| junction.path != path && admin::is_at_or_below(&junction.path, path))
     {
         let cell = cells.serving(junction);
         let masters = cells.masters(cell);
@@ -155,7 +158,7 @@ fn list(masters: &Masters, clients: &[Credentials], inode: u64, cookie: u64) -> 
 fn read(mut cookie: u64, mut page_after: impl FnMut(u64) -> Result<pb::ReaddirReply>) -> Result<Part> {
     let mut part = Part::default();
     let mut files = Vec::new();
-    let allocated = |it: &pb::Attr| it.blocks.map_or(it.size, |blocks| blocks.saturating_mul(512));
+    let allocated = |attr: &pb::Attr| attr.blocks.map_or(attr.size, |blocks| blocks.saturating_mul(512));
     loop {
         let page = page_after(cookie)?;
         part.next_cookie = page.entries.last().map(|last| last.cookie).filter(|_| !page.end);
@@ -167,7 +170,7 @@ fn read(mut cookie: u64, mut page_after: impl FnMut(u64) -> Result<pb::ReaddirRe
                 files.push(entry);
             }
         }
-        files.sort_by_key(|it| Reverse(it.attr.as_ref().map(allocated)));
+        files.sort_by_key(|file| Reverse(file.attr.as_ref().map(allocated)));
         files.truncate(FILES_MAX);
         match part.next_cookie {
             Some(next) if part.entries_read < ENTRIES_MAX && part.kept.len() < DIRECTORIES_MAX => {
@@ -206,7 +209,10 @@ mod tests {
     fn huge_directory_is_read_one_bounded_part_at_a_time() {
         let files = part(FileKind::File, 0);
         assert_eq!((files.entries_read, files.next_cookie), (ENTRIES_MAX, Some(20_000)));
-        assert!(files.kept.iter().map(|it| it.cookie).eq((19_951..=20_000).rev()), "the largest are kept");
+        assert!(
+            files.kept.iter().map(|file| file.cookie).eq((19_951..=20_000).rev()),
+            "the largest are kept"
+        );
         let directories = part(FileKind::Directory, 500);
         assert_eq!((directories.kept.len(), directories.next_cookie), (DIRECTORIES_MAX, Some(1000)));
         let last = part(FileKind::Directory, 999_990);

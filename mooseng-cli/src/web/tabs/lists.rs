@@ -94,15 +94,15 @@ pub(super) fn quotas(cells: &Cells, notes: &mut Vec<String>) -> Result<Value> {
     let count = cells.covered().len();
     each(cells, notes, |masters| {
         let mut after = None;
-        let ranked = |(mut it, counts): quota::list::Listed| {
+        let ranked = |(mut status, counts): quota::list::Listed| {
             let permille =
                 |(_, used, limit): (_, u64, u64)| u128::from(used) * 1000 / u128::from(limit.max(1));
-            let rank = Reverse((it.is_full(), it.resources().map(permille).max()));
-            let has_moved = std::mem::take(&mut it.has_moved);
-            if !it.path.is_empty() {
-                it.path = masters.full_path(&it.path).into();
+            let rank = Reverse((status.is_full(), status.resources().map(permille).max()));
+            let has_moved = std::mem::take(&mut status.has_moved);
+            if !status.path.is_empty() {
+                status.path = masters.full_path(&status.path).into();
             }
-            (rank, Placed { row: quota::list::Row::new(&(it, counts)), has_moved })
+            (rank, Placed { row: quota::list::Row::new(&(status, counts)), has_moved })
         };
         quotas.read(count, || {
             let reply = admin::call_recent(masters, &schema::ListQuotasRequest { after })?;
@@ -119,18 +119,19 @@ pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value>
     let count = cells.covered().len();
     each(cells, notes, |masters| {
         let place = |root: Option<&pb::SnapshotRoot>| {
-            root.map(|it| (output::raw_name(&masters.full_path(&it.path)), it.has_moved)).unwrap_or_default()
+            root.map(|root| (output::raw_name(&masters.full_path(&root.path)), root.has_moved))
+                .unwrap_or_default()
         };
         let mut after = 0;
         snapshots.read(count, || {
             let page =
                 admin::call_recent(masters, &pb::ListSnapshotsRequest { after, directory: 0 })?.snapshots;
             after = page.last().map_or(after, |last| last.number);
-            let ranked = |it: &pb::SnapshotStatus| {
-                let (path, has_moved) = place(it.root.as_ref());
+            let ranked = |snapshot: &pb::SnapshotStatus| {
+                let (path, has_moved) = place(snapshot.root.as_ref());
                 (
-                    Reverse(it.created_ns),
-                    Placed { row: snapshot::list::Row::new(masters, it, path), has_moved },
+                    Reverse(snapshot.created_ns),
+                    Placed { row: snapshot::list::Row::new(masters, snapshot, path), has_moved },
                 )
             };
             Ok(page.iter().map(ranked).collect())
@@ -138,10 +139,14 @@ pub(super) fn snapshots(cells: &Cells, notes: &mut Vec<String>) -> Result<Value>
         let mut after = 0;
         schedules.read(count, || {
             let page = admin::call_recent(masters, &pb::ListSchedulesRequest { after })?.schedules;
-            after = page.iter().flat_map(|it| &it.root).map(|root| root.inode).max().unwrap_or(after);
-            let ranked = |it: &pb::SnapshotSchedule| {
-                let (path, has_moved) = place(it.root.as_ref());
-                (path.clone(), Placed { row: snapshot::schedule::Row::new(masters, it, path), has_moved })
+            after =
+                page.iter().flat_map(|snapshot| &snapshot.root).map(|root| root.inode).max().unwrap_or(after);
+            let ranked = |schedule: &pb::SnapshotSchedule| {
+                let (path, has_moved) = place(schedule.root.as_ref());
+                (
+                    path.clone(),
+                    Placed { row: snapshot::schedule::Row::new(masters, schedule, path), has_moved },
+                )
             };
             Ok(page.iter().map(ranked).collect())
         })

@@ -22,8 +22,8 @@ pub(crate) fn prefer_users_credentials(client: &mut ClientOptions, overrides: &[
     if is_named || !is_installed {
         return;
     }
-    let is_denied =
-        std::fs::File::open(&certificate).is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
+    let is_denied = std::fs::File::open(&certificate)
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
     if let Some(own) = users_file("client.pem") {
         *certificate = own;
     } else if is_denied && client.config.client_key_file.exists() {

@@ -136,8 +136,9 @@ impl ClientOptions {
             let mut options = Self::parse_with(text, overrides)?;
             options.config.name = config::parse_with::<Named>(text, overrides)?.name.unwrap_or_default();
             // Overrides that name only other masters may mean another cluster.
-            let in_file =
-                config::parse::<Named>(text).and_then(|it| config::masters(&it.masters)).unwrap_or_default();
+            let in_file = config::parse::<Named>(text)
+                .and_then(|named| config::masters(&named.masters))
+                .unwrap_or_default();
             let is_same = options.config.masters.iter().any(|master| in_file.contains(master));
             options.source_file =
                 file.filter(|path| is_same && path.is_file()).and_then(|path| std::path::absolute(path).ok());

@@ -44,7 +44,7 @@ impl Log {
 
     /// Adds an entry, whose text is a file name or an address.
     pub(crate) fn push(&mut self, number: u64, text: &[u8]) {
-        let Some(table) = self.table.as_ref().filter(|it| !it.has_overflowed()) else { return };
+        let Some(table) = self.table.as_ref().filter(|table| !table.has_overflowed()) else { return };
         let needed = 2 + text.len().div_ceil(8);
         let place = |page: &Slot| {
             let at = load(page.words().get(1)?) as usize;
@@ -53,7 +53,7 @@ impl Log {
         if self.pages.last().and_then(place).is_none() {
             self.pages.push(table.insert(&[self.topic as u64, HEADER_WORDS as u64]));
         }
-        let Some((page, at)) = self.pages.last().and_then(|it| Some((it.words(), place(it)?))) else {
+        let Some((page, at)) = self.pages.last().and_then(|page| Some((page.words(), place(page)?))) else {
             return;
         };
         let pack = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));

@@ -207,7 +207,7 @@ impl Record {
             7 => {
                 let program = Program { process: c.try_into().ok(), uid: d.try_into().ok() };
                 let all = [Standing::Holding, Standing::Unsettled, Standing::Fenced, Standing::Forfeited];
-                Self::Owner(inode, owner, program, all.into_iter().find(|it| *it as u64 == e)?)
+                Self::Owner(inode, owner, program, all.into_iter().find(|variant| *variant as u64 == e)?)
             }
             8 => Self::Torn(inode),
             9 => {

@@ -96,8 +96,9 @@ impl Junctions {
         reported.into_iter().chain(sent).max_by_key(|attr| attr.ctime).unwrap_or_else(|| {
             // The kernel lets the owner change the mode without asking again, and the owner may have changed.
             let uid = if map.is_silent(cell, self.namespace.clock().monotonic()) { 0 } else { junction.uid };
-            junction
-                .with(|it| (it.inode, it.generation, it.mode, it.rdev, it.uid) = (cell.root(), 0, 0, 0, uid))
+            junction.with(|attr| {
+                (attr.inode, attr.generation, attr.mode, attr.rdev, attr.uid) = (cell.root(), 0, 0, 0, uid)
+            })
         })
     }
 

@@ -47,8 +47,8 @@ fn permissions(attr: &Attributes) -> (u16, u32, u32, bool) {
 /// Returns the access ACL that goes with `attr`, or `None` if the caller must wait for the cell. Permissions that no
 /// report confirms are shown only to the superuser, for whom they decide nothing.
 fn known_acl(attr: &Attributes, reported: Option<&PinnedDirectory>, uid: Option<u32>) -> Option<Bytes> {
-    let confirming = reported.filter(|it| permissions(&it.attributes()) == permissions(attr));
-    confirming.map(|it| it.access_acl.clone()).or_else(|| (uid == Some(0)).then(Bytes::new))
+    let confirming = reported.filter(|root| permissions(&root.attributes()) == permissions(attr));
+    confirming.map(|root| root.access_acl.clone()).or_else(|| (uid == Some(0)).then(Bytes::new))
 }
 
 #[cfg(test)]
@@ -64,8 +64,8 @@ mod tests {
         let access_acl = Bytes::from_static(b"acl");
         let reported =
             PinnedDirectory { attr: attr.into(), parent: InodeId::ROOT, name: Bytes::new(), access_acl };
-        assert_eq!(known_acl(&attr.with(|it| it.size = 3), Some(&reported), Some(1000)).unwrap(), "acl");
-        assert_eq!(known_acl(&attr.with(|it| it.mode = 0o700), Some(&reported), Some(1000)), None);
+        assert_eq!(known_acl(&attr.with(|attr| attr.size = 3), Some(&reported), Some(1000)).unwrap(), "acl");
+        assert_eq!(known_acl(&attr.with(|attr| attr.mode = 0o700), Some(&reported), Some(1000)), None);
         assert_eq!(known_acl(&attr, None, Some(1000)), None);
         assert_eq!(known_acl(&attr, None, Some(0)), Some(Bytes::new()));
     }

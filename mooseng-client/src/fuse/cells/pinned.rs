@@ -56,7 +56,11 @@ impl Router {
             }
             let map = router.namespace.map();
             let root = router.cell_root(&map, request);
-            match map.directory(object).or(root.as_ref()).map(|it| from_map(router, &map, it, arguments)) {
+            match map
+                .directory(object)
+                .or(root.as_ref())
+                .map(|directory| from_map(router, &map, directory, arguments))
+            {
                 None => ask(),
                 Some(None) => router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments)),
                 Some(Some(_)) if router.ask_leader(cell, call, ask) => {}

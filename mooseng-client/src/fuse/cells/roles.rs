@@ -17,7 +17,7 @@ impl Router {
 
     /// Returns the mount's root as the requests for one cell see it.
     pub(crate) fn root_for(&self, cell: CellId) -> Root {
-        let junction = self.namespace.map().junction_of(cell).map(|it| it.id);
+        let junction = self.namespace.map().junction_of(cell).map(|junction| junction.id);
         if junction.is_some() && junction == self.junction_of_root {
             self.root.in_cell(cell)
         } else {
@@ -39,7 +39,9 @@ impl Router {
     /// Moves the root of a mount below a junction to the cell that the junction leads to. An object has the same count in
     /// all of them.
     pub(crate) fn follow_root(&self) {
-        let chosen = self.junction_of_root.and_then(|it| self.namespace.cell_at(&self.namespace.map(), it));
+        let chosen = self
+            .junction_of_root
+            .and_then(|junction| self.namespace.cell_at(&self.namespace.map(), junction));
         let Some(chosen) = chosen else { return };
         let previous = CellId::from_raw(self.cell_of_root.swap(chosen.raw(), Ordering::AcqRel));
         if previous != chosen {

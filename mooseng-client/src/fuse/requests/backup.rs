@@ -33,7 +33,11 @@ pub(crate) struct Original {
 
 impl Original {
     pub(crate) fn apply(this: Option<Self>, attr: FileAttr) -> FileAttr {
-        this.map_or(attr, |it| FileAttr { ino: INodeNo(it.inode), perm: it.mode, ..attr })
+        this.map_or(attr, |directory| FileAttr {
+            ino: INodeNo(directory.inode),
+            perm: directory.mode,
+            ..attr
+        })
     }
 }
 
@@ -68,7 +72,7 @@ impl FuseFs {
     pub(crate) fn capabilities(&self, inode: InodeId) -> Result<Bytes> {
         let asks = !self.client.attrs.current_attr(inode)?.no_xattrs;
         let found = asks.then(|| self.client.masters.original(inode)).transpose()?;
-        Ok(found.and_then(|it| it.capabilities).ok_or(FsError::NoAttribute)?)
+        Ok(found.and_then(|attributes| attributes.capabilities).ok_or(FsError::NoAttribute)?)
     }
 
     /// Completes the names of an object's extended attributes.

@@ -82,7 +82,7 @@ impl Router {
         self.sync_only(cell)?;
         let Some(cell) = cell else { return Ok(()) };
         let map = self.namespace.map();
-        let junction = |cell| map.junction_of(cell).map(|it| it.id);
+        let junction = |cell| map.junction_of(cell).map(|junction| junction.id);
         let open = self.namespace.clients().into_iter().map(|client| client.cell());
         open.filter(|other| *other != cell && junction(cell).is_some_and(|id| junction(*other) == Some(id)))
             .try_for_each(|other| self.sync_only(Some(other)))

@@ -212,7 +212,8 @@ impl FuseFs {
             let is_root = dir.inode == self.root.0;
             let above = is_cell_root(dir.inode).then(|| self.junctions.parent_of(dir.inode.cell())).flatten();
             let (page, _) = self.page(dir, DOT_DOT, plus)?;
-            let parent = if is_root { self.root.0 } else { above.map_or(page.page.parent, |it| it.inode) };
+            let parent =
+                if is_root { self.root.0 } else { above.map_or(page.page.parent, |above| above.inode) };
             if add(&dot(parent, DOT_DOT, b"..", plus)) {
                 return Ok(());
             }

@@ -239,7 +239,7 @@ impl FuseFs {
         });
         if inode == self.root.0 && result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
             // Another client has removed the mounted subdirectory. Syncing and unmounting still need to open it.
-            return Ok((blank_directory(inode).with(|it| it.nlink = 0), Duration::ZERO));
+            return Ok((blank_directory(inode).with(|attr| attr.nlink = 0), Duration::ZERO));
         }
         let is_gone = match &result {
             Ok((attr, _)) if self.has_used_stale_name(attr) => true,

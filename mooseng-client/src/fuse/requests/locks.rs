@@ -169,12 +169,15 @@ impl LockUsers {
             self.check_descriptors(inode, None);
         }
         let files = self.files.lock();
-        let mut uncertain =
-            files.get(&inode).into_iter().flatten().filter(|it| it.is_flushed || it.closes_silently);
+        let mut uncertain = files
+            .get(&inode)
+            .into_iter()
+            .flatten()
+            .filter(|lock_use| lock_use.is_flushed || lock_use.closes_silently);
         let matters = |held: &Lock| wanted.is_none_or(|wanted| held.conflicts_with(&wanted));
-        uncertain.any(|it| {
+        uncertain.any(|lock_use| {
             self.service.inspect(|locks| {
-                locks.held(inode).is_some_and(|held| held.of_owner(it.owner).iter().any(matters))
+                locks.held(inode).is_some_and(|held| held.of_owner(lock_use.owner).iter().any(matters))
             })
         })
     }
@@ -196,15 +199,17 @@ impl LockUsers {
         let inode = file.inode();
         let LockRequest { owner, handle, .. } = *request;
         let is_known = |files: &Files| {
-            files
-                .get(&inode)
-                .is_some_and(|uses| uses.iter().any(|it| (it.owner, it.handle) == (owner, handle)))
+            files.get(&inode).is_some_and(|uses| {
+                uses.iter().any(|lock_use| (lock_use.owner, lock_use.handle) == (owner, handle))
+            })
         };
         let is_watched =
             owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
         let is_wanted = is_watched && !is_known(&self.files.lock());
         let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
-        let siblings = descriptor.as_ref().map_or_else(Vec::new, |it| it.read_only_siblings(request.thread));
+        let siblings = descriptor
+            .as_ref()
+            .map_or_else(Vec::new, |descriptor| descriptor.read_only_siblings(request.thread));
         let skips_flush = file.skips_flush.load(Ordering::Relaxed);
         let descriptor = descriptor.filter(|_| skips_flush);
         let closes_silently = skips_flush && descriptor.is_none();
@@ -212,7 +217,7 @@ impl LockUsers {
         let mut files = self.files.lock();
         let call = self.next_id.fetch_add(1, Ordering::Relaxed);
         let uses = files.entry(inode).or_default();
-        match uses.iter_mut().find(|it| (it.owner, it.handle) == (owner, handle)) {
+        match uses.iter_mut().find(|lock_use| (lock_use.owner, lock_use.handle) == (owner, handle)) {
             Some(known) => {
                 known.is_flushed = false;
                 known.call = call;
@@ -229,8 +234,12 @@ impl LockUsers {
     /// Releases the POSIX locks of a process that closes a descriptor.
     pub(crate) fn flush(&self, inode: InodeId, handle: FileHandle, owner: LockOwner) -> Unlocking {
         let mut files = self.files.lock();
-        files.get_mut(&inode).into_iter().flatten().for_each(|it| it.is_flushed |= it.handle == handle);
-        if !files.get(&inode).is_some_and(|uses| uses.iter().any(|it| it.owner == owner)) {
+        files
+            .get_mut(&inode)
+            .into_iter()
+            .flatten()
+            .for_each(|lock_use| lock_use.is_flushed |= lock_use.handle == handle);
+        if !files.get(&inode).is_some_and(|uses| uses.iter().any(|lock_use| lock_use.owner == owner)) {
             return Unlocking(None);
         }
         let (sender, receiver) = sync_channel(1);
@@ -250,7 +259,7 @@ impl LockUsers {
             }
             return self.unlock(inode, owner, done);
         }
-        forget(files, inode, |it| it.owner == owner);
+        forget(files, inode, |lock_use| lock_use.owner == owner);
         self.unlock(inode, owner, done);
     }
 
@@ -258,11 +267,14 @@ impl LockUsers {
     pub(crate) fn release(&self, inode: InodeId, handle: FileHandle) {
         let mut files = self.files.lock();
         let Some(uses) = files.get(&inode) else { return };
-        let has_other = |owner| uses.iter().any(|it| it.owner == owner && it.handle != handle);
+        let has_other =
+            |owner| uses.iter().any(|lock_use| lock_use.owner == owner && lock_use.handle != handle);
         // A watched descriptor is one of a process, whose locks end with any close.
-        let ends = |it: &&Use| it.handle == handle && (it.descriptor.is_some() || !has_other(it.owner));
-        let owners: Vec<LockOwner> = uses.iter().filter(ends).map(|it| it.owner).collect();
-        forget(&mut files, inode, |it| it.handle == handle);
+        let ends = |lock_use: &&Use| {
+            lock_use.handle == handle && (lock_use.descriptor.is_some() || !has_other(lock_use.owner))
+        };
+        let owners: Vec<LockOwner> = uses.iter().filter(ends).map(|lock_use| lock_use.owner).collect();
+        forget(&mut files, inode, |lock_use| lock_use.handle == handle);
         owners.into_iter().for_each(|owner| self.unlock(inode, owner, Box::new(drop)));
     }
 
@@ -275,7 +287,7 @@ impl LockUsers {
 
 fn forget(files: &mut Files, inode: InodeId, is_over: impl Fn(&Use) -> bool) {
     let uses = files.entry(inode).or_default();
-    uses.retain(|it| !is_over(it));
+    uses.retain(|lock_use| !is_over(lock_use));
     if uses.is_empty() {
         files.remove(&inode);
     }
@@ -360,7 +372,9 @@ impl FuseFs {
         let watch = (!is_interruptible).then(|| self.killable.watch(request.id, request.thread));
         let traced = self.begin_trace(request, kind);
         move |result| {
-            traced.into_iter().for_each(|it| it.end(result.as_ref().map_or_else(ClientError::errno, |_| 0)));
+            traced
+                .into_iter()
+                .for_each(|call| call.end(result.as_ref().map_or_else(ClientError::errno, |_| 0)));
             done(result);
             drop(watch);
         }

@@ -85,12 +85,12 @@ impl Writers {
     /// Notes the flags of a write, which `fcntl` may have changed since the open.
     pub(crate) fn note_write(&self, handle: FileHandle, flags: OpenFlags) {
         if is_direct(flags) {
-            self.0.lock().entry(handle).and_modify(|it| it.is_direct = true);
+            self.0.lock().entry(handle).and_modify(|writer| writer.is_direct = true);
         }
     }
 
     fn note_truncation(&self, handle: FileHandle, foreign_changes: u64) {
-        self.0.lock().entry(handle).and_modify(|it| it.foreign_changes = Some(foreign_changes));
+        self.0.lock().entry(handle).and_modify(|writer| writer.foreign_changes = Some(foreign_changes));
     }
 
     fn evidence(&self, handle: FileHandle) -> Evidence {

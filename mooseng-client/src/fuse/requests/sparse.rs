@@ -81,13 +81,13 @@ impl FuseFs {
     /// that ends after the last `close` does not invalidate it.
     pub(crate) fn has_estimated_blocks(&self, attr: &Attributes) -> bool {
         attr.allocated().is_some()
-            && self.client.inodes.get(attr.inode).is_some_and(|it| !it.lock().file.is_clean())
+            && self.client.inodes.get(attr.inode).is_some_and(|open| !open.lock().file.is_clean())
     }
 
     /// Returns `st_blocks`. It is not 0 if the kernel may have dirty pages, because `tar` would then read nothing.
     pub(crate) fn blocks(&self, attr: &Attributes) -> u64 {
         let was_read =
-            || self.client.inodes.get(attr.inode).is_some_and(|it| it.was_read.load(Ordering::Relaxed));
+            || self.client.inodes.get(attr.inode).is_some_and(|open| open.was_read.load(Ordering::Relaxed));
         let may_be_dirty = attr.blocks() == 0
             && attr.kind == FileKind::File
             && (self.features.writes_back || attr.size > 0)

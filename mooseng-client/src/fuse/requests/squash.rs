@@ -20,7 +20,9 @@ impl FuseFs {
     /// anonymous identity must be known to have search permission. Never waits.
     pub(crate) fn may_cache_names(&self, directory: InodeId) -> bool {
         let is_squashed = |squash| squash != Squash::None || !self.features.kernel_checks;
-        let Some(export) = self.client.export().filter(|it| is_squashed(it.squash)) else { return true };
+        let Some(export) = self.client.export().filter(|export| is_squashed(export.squash)) else {
+            return true;
+        };
         let mut cache = self.client.meta_cache.enter();
         let now = self.client.meta_cache.now();
         let Some(attr) = cache.attributes(directory, now).map(|cached| cached.attr) else { return false };

@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn only_the_first_lookups_of_files_prolong_a_retry() {
         let retry = StaleRetries::default();
-        let file = attr(7).with(|it| it.kind = FileKind::File);
+        let file = attr(7).with(|attr| attr.kind = FileKind::File);
         retry.note(1, NOW);
         let at = |lookups: u8| NOW + TRIES_FOR / 2 * lookups.into();
         for lookups in 1..=FILE_LOOKUPS_MAX {

@@ -90,7 +90,8 @@ pub(crate) fn is_umount(thread: u32) -> bool {
 
 /// Whether the thread is known to be blocked in a system call other than `umount(2)`.
 pub(crate) fn is_outside_unmount(thread: u32) -> bool {
-    let number = read(thread, "syscall").split(' ').next().and_then(|it| it.parse::<libc::c_long>().ok());
+    let number =
+        read(thread, "syscall").split(' ').next().and_then(|number| number.parse::<libc::c_long>().ok());
     number.is_some_and(|number| number != libc::SYS_umount2)
 }
 
@@ -129,13 +130,17 @@ fn has_mount_below(table: &str, name: &str) -> bool {
     // The fields are the id, the parent's id, two others and the mount point. The type follows a dash.
     let mounts: Vec<Vec<&str>> = table.lines().map(|line| line.split(' ').collect()).collect();
     let is_fuse = |mount: &&Vec<&str>| {
-        mount.iter().skip_while(|it| **it != "-").nth(1).is_some_and(|it| it.starts_with("fuse"))
+        mount
+            .iter()
+            .skip_while(|field| **field != "-")
+            .nth(1)
+            .is_some_and(|file_system| file_system.starts_with("fuse"))
     };
     let escaped =
         name.replace('\\', r"\134").replace(' ', r"\040").replace('\t', r"\011").replace('\n', r"\012");
     mounts.iter().filter(is_fuse).any(|outer| {
-        let inner = mounts.iter().filter(|it| it.get(1) == outer.first());
-        let mut paths = inner.filter_map(|it| it.get(4)?.strip_prefix(outer.get(4)?));
+        let inner = mounts.iter().filter(|mount| mount.get(1) == outer.first());
+        let mut paths = inner.filter_map(|mount| mount.get(4)?.strip_prefix(outer.get(4)?));
         paths.any(|path| path.split('/').any(|component| component == escaped))
     })
 }
@@ -182,8 +187,14 @@ mod tests {
                 bit(signal)
             ))
         };
-        assert_eq!([libc::SIGKILL, libc::SIGTERM, libc::SIGQUIT].map(|it| is_fatal(it, "")), [true; 3]);
-        assert_eq!([libc::SIGALRM, libc::SIGCHLD, libc::SIGTSTP].map(|it| is_fatal(it, "")), [false; 3]);
+        assert_eq!(
+            [libc::SIGKILL, libc::SIGTERM, libc::SIGQUIT].map(|signal| is_fatal(signal, "")),
+            [true; 3]
+        );
+        assert_eq!(
+            [libc::SIGALRM, libc::SIGCHLD, libc::SIGTSTP].map(|signal| is_fatal(signal, "")),
+            [false; 3]
+        );
         for more in ["SigBlk:\t4000", "SigIgn:\t4000", "TracerPid:\t9"] {
             assert!(!is_fatal(libc::SIGTERM, more) && is_fatal(libc::SIGKILL, more), "{more}");
         }

@@ -25,8 +25,8 @@ impl Authors {
         let mut dirty = BTreeSet::new();
         for record in records {
             match *record {
-                Record::Handle(it) if OpenFlags(it.flags).acc_mode() != OpenAccMode::O_RDONLY => {
-                    written.insert(it.inode);
+                Record::Handle(handle) if OpenFlags(handle.flags).acc_mode() != OpenAccMode::O_RDONLY => {
+                    written.insert(handle.inode);
                 }
                 Record::AtRisk([inode, ..], risks) if risks.has_any(Risks::DIRTY) => {
                     dirty.insert(inode);
@@ -45,7 +45,7 @@ impl Authors {
     /// Whether this change of a process has to fail.
     pub(super) fn take_loss(&self, process: u32, now: Duration) -> bool {
         now < *self.first_change.get_or_init(|| now) + REPORT_WITHIN
-            && self.is_unreported.get(&process).is_some_and(|it| it.swap(false, Ordering::Relaxed))
+            && self.is_unreported.get(&process).is_some_and(|flag| flag.swap(false, Ordering::Relaxed))
     }
 }
 

@@ -66,9 +66,9 @@ impl Renewed {
 impl FuseFs {
     /// Returns the generation by which the kernel knows an object.
     pub(crate) fn generation(&self, attr: &Attributes) -> Generation {
-        let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |it| {
-            it.is_sent.store(true, Ordering::Relaxed);
-            it.by
+        let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |renewal| {
+            renewal.is_sent.store(true, Ordering::Relaxed);
+            renewal.by
         });
         Generation(convert::generation(attr).0.wrapping_add(by.into()))
     }
@@ -76,7 +76,7 @@ impl FuseFs {
     /// Whether an open may be for the kernel's inode from before the loss, where appends would leave a hole.
     pub(crate) fn opens_former_inode(&self, inode: InodeId, request: u64) -> bool {
         let renewal = self.succession.renewed.0.get(&inode);
-        renewal.is_some_and(|it| request & RESENT != 0 || !it.is_sent.load(Ordering::Relaxed))
+        renewal.is_some_and(|renewal| request & RESENT != 0 || !renewal.is_sent.load(Ordering::Relaxed))
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn invalidate_inherited(
     let file = |record| if let Record::Handle(handle) = record { Some(handle.inode) } else { None };
     let open: BTreeSet<InodeId> = ledger.inherited(None).into_iter().filter_map(file).collect();
     let objects: BTreeSet<InodeId> =
-        entries.iter().map(|it| InodeId::from_raw(it.0)).chain(open.iter().copied()).collect();
+        entries.iter().map(|entry| InodeId::from_raw(entry.0)).chain(open.iter().copied()).collect();
     objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
     let threads = Threads::default();
     let (working, ended) = sync_channel::<()>(0);

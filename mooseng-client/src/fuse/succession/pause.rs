@@ -31,7 +31,11 @@ fn save_rest(client: &Arc<Client>) -> crate::Result<()> {
     let deadline = client.clock.monotonic() + PAUSE_MAX;
     while client.clock.monotonic() < deadline {
         client.syncer.save_for_successor()?;
-        if !client.inodes.all().iter().any(|it| it.lock().file.risks().has_any(Risks::LEASED | Risks::DIRTY))
+        if !client
+            .inodes
+            .all()
+            .iter()
+            .any(|inode| inode.lock().file.risks().has_any(Risks::LEASED | Risks::DIRTY))
         {
             return Ok(());
         }

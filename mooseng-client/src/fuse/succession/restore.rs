@@ -50,14 +50,14 @@ impl Inheritance {
                 },
                 Record::AtRisk(objects, risks) => {
                     for object in objects {
-                        all.risks.entry(object).and_modify(|it| *it = *it | risks).or_insert(risks);
+                        all.risks.entry(object).and_modify(|known| *known = *known | risks).or_insert(risks);
                     }
                 }
                 Record::LockUse(used) => all.lock_uses.push(used),
                 _ => {}
             }
         }
-        all.lock_uses.retain(|it| all.handles.contains_key(&it.handle));
+        all.lock_uses.retain(|lock_use| all.handles.contains_key(&lock_use.handle));
         all
     }
 
@@ -65,10 +65,13 @@ impl Inheritance {
     fn report_losses(&mut self, fs: &FuseFs) {
         let mut with_writers = BTreeSet::new();
         let queue = fs.client.masters.op_queue();
-        for handle in
-            self.handles.values_mut().filter(|it| OpenFlags(it.flags).acc_mode() != OpenAccMode::O_RDONLY)
+        for handle in self
+            .handles
+            .values_mut()
+            .filter(|handle| OpenFlags(handle.flags).acc_mode() != OpenAccMode::O_RDONLY)
         {
-            handle.is_fenced |= self.risks.get(&handle.inode).is_some_and(|it| it.has_any(Risks::DIRTY));
+            handle.is_fenced |=
+                self.risks.get(&handle.inode).is_some_and(|risks| risks.has_any(Risks::DIRTY));
             with_writers.extend((handle.is_fenced || handle.has_error).then_some(handle.inode));
         }
         for (&inode, risks) in &self.risks {
@@ -78,7 +81,7 @@ impl Inheritance {
             if is_unreported || is_damaged {
                 fs.client.inodes.kept_losses().inherit(inode, is_unreported, is_damaged);
             } else if risks.has_any(Risks::FSYNC) {
-                queue.with_rejections(|it| it.inherit(inode));
+                queue.with_rejections(|rejections| rejections.inherit(inode));
             }
             if risks.has_any(Risks::SYNC) {
                 tracing::error!(%inode, "the previous process had not saved all changes; they may be lost");
@@ -92,7 +95,7 @@ impl Inheritance {
     fn load_files(&mut self, fs: &FuseFs) -> Result<()> {
         let client = &fs.client;
         let gone = Mutex::new(BTreeSet::new());
-        let files = Vec::from_iter(BTreeSet::from_iter(self.handles.values().map(|it| it.inode)));
+        let files = Vec::from_iter(BTreeSet::from_iter(self.handles.values().map(|handle| handle.inode)));
         let is_leased = (0..LEASE_CHECKS.0).any(|_| {
             client.clock.sleep(LEASE_CHECKS.1);
             client.meta_cache.are_leased()
@@ -119,14 +122,15 @@ impl Inheritance {
             // The kernel caches their pages, so they need read leases. A new epoch requests them.
             client.meta_cache.enter().new_epoch();
         }
-        self.handles.values_mut().for_each(|it| it.is_fenced |= gone.lock().contains(&it.inode));
+        self.handles.values_mut().for_each(|handle| handle.is_fenced |= gone.lock().contains(&handle.inode));
         Ok(())
     }
 
     /// Keeps the locks of owners that have lost nothing, and fences the handles of the others.
     fn restore_locks(&mut self, fs: &FuseFs, records: &[Record]) {
         let session = fs.client.masters.session().id;
-        let has_ended = records.iter().any(|it| matches!(it, Record::Session(_, id) if *id != session));
+        let has_ended =
+            records.iter().any(|record| matches!(record, Record::Session(_, id) if *id != session));
         let lost_file = |record: &Record| match *record {
             Record::Torn(inode) => Some(inode),
             Record::Locked { inode, is_local: false, .. } if has_ended => Some(inode),
@@ -147,7 +151,7 @@ impl Inheritance {
             fs.lock_users.inherit(*used);
             if fs.client.locks.inspect(|locks| locks.has_lost(used.inode, used.owner)) {
                 tracing::error!(inode = %used.inode, "a program has lost its lock, and must close the file");
-                self.handles.entry(used.handle).and_modify(|it| it.is_fenced = true);
+                self.handles.entry(used.handle).and_modify(|handle| handle.is_fenced = true);
             }
         }
     }
@@ -181,7 +185,10 @@ impl Router {
     fn restore_cell(&self, cell: CellId) {
         let records = self.succession.ledger.inherited(Some(cell));
         let Some(client) = self.retry(cell, || self.namespace.client(cell)) else {
-            if records.iter().any(|it| matches!(it, Record::AtRisk(_, risks) if risks.has_any(Risks::SYNC))) {
+            if records
+                .iter()
+                .any(|record| matches!(record, Record::AtRisk(_, risks) if risks.has_any(Risks::SYNC)))
+            {
                 self.unreported.keep(Scope::Mount, Loss::Restarted.into());
             }
             return;

@@ -129,7 +129,9 @@ impl<'a> StandIn<'a> {
         };
         if id & RESENT != 0 {
             // The kernel never got the handle of an open that it repeats.
-            self.ledger.drop_inherited(|it| matches!(it, Record::Handle(it) if it.request | RESENT == id));
+            self.ledger.drop_inherited(
+                |ledger| matches!(ledger, Record::Handle(ledger) if ledger.request | RESENT == id),
+            );
         }
         let (errno, value) = match &value {
             Some(text) if word(40)? as usize >= VALUE_MAX => {
@@ -146,7 +148,8 @@ impl<'a> StandIn<'a> {
         let is_loss = |record| matches!(record, Record::AtRisk(_, risks) if risks.has_any(Risks::SYNC));
         Some(match str::from_utf8(name).ok()? {
             STATUS => {
-                let open_files = records().filter(|it| matches!(it, Record::Handle(_))).count() as u64;
+                let open_files =
+                    records().filter(|record| matches!(record, Record::Handle(_))).count() as u64;
                 Status { received: 0, in_progress: 0, open_files, writes_pages_back: false }.encode()
             }
             SYNC if !records().any(is_loss) => SYNCED.into(),

@@ -30,7 +30,7 @@ impl Entry {
     fn blocks(&self, id: u64, objects: &[InodeId]) -> bool {
         (self.is_exclusive && (self.is_running || self.id < id) || self.is_abandoned())
             && self.id != id
-            && self.objects.iter().any(|it| objects.contains(it))
+            && self.objects.iter().any(|object| objects.contains(object))
     }
 }
 
@@ -59,11 +59,11 @@ impl Changes {
     pub(super) fn lock(&self, objects: &[InodeId]) -> Result<Running<'_>> {
         let running = self.add(objects, true);
         let mut state = self.state.lock();
-        while state.entries.iter().any(|it| it.blocks(running.1, objects)) {
+        while state.entries.iter().any(|entry| entry.blocks(running.1, objects)) {
             interrupt::check()?;
             self.ended.wait_for(&mut state, POLL_INTERVAL);
         }
-        state.entries.iter_mut().for_each(|it| it.is_running |= it.id == running.1);
+        state.entries.iter_mut().for_each(|entry| entry.is_running |= entry.id == running.1);
         drop(state);
         // Either this check fails, or the caller's next call finds the entry.
         interrupt::check().map(|()| running)
@@ -97,7 +97,11 @@ impl Changes {
     /// Waits until no object that `matters` has an abandoned call.
     pub(super) fn await_abandoned(&self, matters: impl Fn(InodeId) -> bool) -> Result<()> {
         let mut state = self.state.lock();
-        while state.entries.iter().any(|it| it.is_abandoned() && it.objects.iter().copied().any(&matters)) {
+        while state
+            .entries
+            .iter()
+            .any(|entry| entry.is_abandoned() && entry.objects.iter().copied().any(&matters))
+        {
             interrupt::check()?;
             self.ended.wait_for(&mut state, POLL_INTERVAL);
         }
@@ -128,7 +132,7 @@ impl Drop for Running<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         let abandoned =
-            state.entries.extract_if(.., |it| it.id == self.1).filter(Entry::is_abandoned).count();
+            state.entries.extract_if(.., |entry| entry.id == self.1).filter(Entry::is_abandoned).count();
         state.abandoned_ends += abandoned as u64;
         self.0.ended.notify_all();
     }
@@ -146,7 +150,8 @@ mod tests {
         let token = Interrupt::default();
         let [a, b, c] = [2, 3, 4].map(InodeId::from_raw);
         let waits = |object| {
-            interrupt::within(Duration::ZERO, || changes.await_abandoned(|it| it == object)).is_err()
+            interrupt::within(Duration::ZERO, || changes.await_abandoned(|changed| changed == object))
+                .is_err()
         };
         let running = token.run(|| changes.lock(&[a, b])).unwrap();
         assert_eq!([a, b, c].map(waits), [false; 3]);
@@ -163,7 +168,7 @@ mod tests {
         let changes = Changes::default();
         let [parent, directory] = [2, 3].map(InodeId::from_raw);
         let _sync = changes.begin_sync(directory).unwrap();
-        let [removal, create] = [parent, directory].map(|it| changes.lock(&[it]).unwrap());
+        let [removal, create] = [parent, directory].map(|inode| changes.lock(&[inode]).unwrap());
         assert!(!removal.try_extend(&[directory]));
         drop(create);
         assert!(removal.try_extend(&[directory]));

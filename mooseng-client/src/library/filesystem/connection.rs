@@ -99,7 +99,7 @@ impl Connection {
             Duties { has_acls: self.namespace.options().acl, drops_privileges: true, kernel_checks: false };
         let cell = self.cells.enter(object.cell(), |client| CellFs::new(client, duties, NoCaches))?;
         self.cells.await_mirror(&cell)?;
-        self.changes.await_abandoned(|it| it == object)?;
+        self.changes.await_abandoned(|changed| changed == object)?;
         Ok(cell)
     }
 

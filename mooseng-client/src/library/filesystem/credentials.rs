@@ -32,7 +32,7 @@ impl Credentials {
     pub fn of_process() -> io::Result<Self> {
         // `umask(2)` cannot read the mask without changing it for other threads.
         let status = procfs::own_status();
-        let umask = procfs::field(&status, "Umask:").and_then(|it| u16::from_str_radix(it, 8).ok());
+        let umask = procfs::field(&status, "Umask:").and_then(|mask| u16::from_str_radix(mask, 8).ok());
         Ok(Self::new(geteuid().as_raw(), getegid().as_raw())
             .with_groups(getgroups()?.iter().map(|group| group.as_raw()))
             .with_umask(umask.unwrap_or(DEFAULT_UMASK)))

@@ -95,10 +95,10 @@ impl Iterator for ReadDir {
 
     fn next(&mut self) -> Option<Self::Item> {
         let entry = self.listing.next(&self.fs).transpose()?;
-        Some(entry.map(|it| Entry {
+        Some(entry.map(|entry| Entry {
             fs: self.fs.clone(),
-            path: self.path.join(OsStr::from_bytes(&it.name)),
-            kind: it.kind,
+            path: self.path.join(OsStr::from_bytes(&entry.name)),
+            kind: entry.kind,
         }))
     }
 }

@@ -45,7 +45,8 @@ impl FileSystem {
         new: Option<(&File, (&'static str, Bytes))>,
     ) -> io::Result<()> {
         let name = FileName::parse(name.as_bytes()).map_err(ClientError::from)?;
-        let expected = expected.map(|old| old.map_or((0, 0), |it| (it.inode.raw(), it.content_version)));
+        let expected = expected
+            .map(|old| old.map_or((0, 0), |expected| (expected.inode.raw(), expected.content_version)));
         let (new, xattr) = new.map(|(file, xattr)| (file.handle().file.inode(), xattr)).unzip();
         let replacement = Replacement { expected, new, xattr: xattr.unwrap_or_default() };
         self.walk("replace", move |walk| {
@@ -93,8 +94,8 @@ impl FileSystem {
     /// Whether a subdirectory has a quota of its own.
     pub fn has_quota(&self, name: &str) -> io::Result<bool> {
         let parent = self.metadata("/")?.inode;
-        self.query("has_quota", name.into(), move |_, cell, it| {
-            Ok(!cell.client.quotas.are_alike(parent, it.inode)?)
+        self.query("has_quota", name.into(), move |_, cell, object| {
+            Ok(!cell.client.quotas.are_alike(parent, object.inode)?)
         })
     }
 
@@ -115,7 +116,7 @@ impl FileSystem {
                 .masters
                 .describe_names(directory.inode, &names, xattr)?
                 .into_iter()
-                .map(|it| it.map(screen))
+                .map(|described| described.map(screen))
                 .collect())
         })
     }

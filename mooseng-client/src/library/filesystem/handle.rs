@@ -92,7 +92,7 @@ impl Handle {
         let inode = self.file.inode();
         let is_last = self.files.fetch_sub(1, Ordering::AcqRel) == 1;
         self.connection.check_open()?;
-        interrupt::detached(|| changes.await_abandoned(|it| it == inode))?;
+        interrupt::detached(|| changes.await_abandoned(|changed| changed == inode))?;
         let _running = changes.begin_close(inode);
         interrupt::detached(|| {
             let flushed =

@@ -53,8 +53,13 @@ impl Limits {
 
     /// Returns the time until the deadline, or the error for a limit that is reached.
     pub(super) fn remaining(&self) -> io::Result<Duration> {
-        ensure(!self.cancellation.as_ref().is_some_and(|it| it.0.is_raised()), libc::ECANCELED)?;
-        let left = self.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()));
+        ensure(
+            !self.cancellation.as_ref().is_some_and(|cancellation| cancellation.0.is_raised()),
+            libc::ECANCELED,
+        )?;
+        let left = self
+            .deadline
+            .map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
         ensure(!left.is_zero(), libc::ETIMEDOUT).map(|()| left)
     }
 

@@ -32,7 +32,7 @@ impl FileSystem {
             created => created,
         };
         let path: PathBuf = path.as_ref().components().collect();
-        for path in path.ancestors().filter(|it| !it.as_os_str().is_empty()) {
+        for path in path.ancestors().filter(|ancestor| !ancestor.as_os_str().is_empty()) {
             match create(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(path),
                 Err(error) => return Err(error),

@@ -76,7 +76,8 @@ impl Seek for &File {
             SeekFrom::Current(distance) => position.checked_add_signed(distance),
             SeekFrom::End(distance) => self.metadata()?.len().checked_add_signed(distance),
         };
-        *position = wanted.filter(|it| i64::try_from(*it).is_ok()).ok_or_else(|| os(libc::EINVAL))?;
+        *position =
+            wanted.filter(|position| i64::try_from(*position).is_ok()).ok_or_else(|| os(libc::EINVAL))?;
         Ok(*position)
     }
 }

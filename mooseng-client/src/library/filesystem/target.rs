@@ -68,7 +68,7 @@ impl FileSystem {
         call: impl Fn(&Self, &CellFs, &Attributes) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.walk(name, move |walk| {
-            target.with(walk, |it| call(walk.fs, &*walk.fs.connection.cell(it.inode)?, it))
+            target.with(walk, |object| call(walk.fs, &*walk.fs.connection.cell(object.inode)?, object))
         })
     }
 
@@ -79,7 +79,9 @@ impl FileSystem {
         target: Target,
         call: impl Fn(&Self, &CellFs, &Attributes) -> Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        self.query(name, target, move |fs, _, it| Ok(fs.change([it.inode; 2], |cell| call(fs, cell, it))?))
+        self.query(name, target, move |fs, _, object| {
+            Ok(fs.change([object.inode; 2], |cell| call(fs, cell, object))?)
+        })
     }
 
     pub(super) fn change<T>(

@@ -35,7 +35,7 @@ impl Subtree {
     }
 
     fn current(self, namespace: &Namespace) -> InodeId {
-        let cell = self.junction.and_then(|it| namespace.cell_at(&namespace.map(), it));
+        let cell = self.junction.and_then(|junction| namespace.cell_at(&namespace.map(), junction));
         cell.map_or(self.root, |cell| self.root.in_cell(cell)).0
     }
 }
@@ -87,7 +87,7 @@ impl Place {
             .iter()
             .map(|(directory, _)| directory)
             .chain([&self.directory])
-            .any(|it| it.inode == object.inode)
+            .any(|visited| visited.inode == object.inode)
     }
 
     /// Whether another user may have planted the object for this caller, in a sticky directory that `writers` may change.
@@ -111,7 +111,7 @@ pub(super) struct Walk<'a> {
 /// Makes an error about an object that a walk has just found cause a retry.
 pub(super) fn stale_if_gone(error: impl Into<io::Error>) -> io::Error {
     Some(error.into())
-        .filter(|it| it.raw_os_error() != Some(libc::ENOENT))
+        .filter(|failure| failure.raw_os_error() != Some(libc::ENOENT))
         .unwrap_or_else(|| os(libc::ESTALE))
 }
 
@@ -151,7 +151,11 @@ impl FileSystem {
 
 /// Puts the names of a path on a stack, the first on top.
 fn push_names(stack: &mut Vec<Bytes>, path: &Bytes) {
-    stack.extend(path.rsplit(|byte| *byte == b'/').filter(|it| !it.is_empty()).map(|it| path.slice_ref(it)));
+    stack.extend(
+        path.rsplit(|byte| *byte == b'/')
+            .filter(|component| !component.is_empty())
+            .map(|component| path.slice_ref(component)),
+    );
 }
 
 /// Checks a path, or the target of a symbolic link.
@@ -168,7 +172,7 @@ impl Walk<'_> {
         let changes = &self.fs.connection.changes;
         let ended = changes.abandoned_ends();
         let place = self.follow(path, last_link)?;
-        changes.await_abandoned(|it| place.object.is_some_and(|object| object.inode == it))?;
+        changes.await_abandoned(|changed| place.object.is_some_and(|object| object.inode == changed))?;
         if changes.abandoned_ends() == ended { Ok(place) } else { self.follow(path, last_link) }
     }
 
@@ -226,8 +230,9 @@ impl Walk<'_> {
 
     fn root(self) -> Result<Attributes> {
         let namespace = &self.fs.connection.namespace;
-        let root = self.fs.subtree.map_or_else(|| namespace.root(), |it| Ok(it.current(namespace)))?;
-        let from_map = namespace.map().directory(root).map(|it| it.attributes());
+        let root =
+            self.fs.subtree.map_or_else(|| namespace.root(), |subtree| Ok(subtree.current(namespace)))?;
+        let from_map = namespace.map().directory(root).map(|pinned| pinned.attributes());
         self.cross(self.leader_or_map(from_map, || self.attributes(root))?)
     }
 
@@ -238,8 +243,11 @@ impl Walk<'_> {
     fn check_search(self, directory: &Attributes) -> Result<()> {
         let ids = self.fs.ids();
         let connection = &self.fs.connection;
-        let from_map =
-            connection.namespace.map().directory(directory.inode).is_some_and(|it| ids.may_search(it));
+        let from_map = connection
+            .namespace
+            .map()
+            .directory(directory.inode)
+            .is_some_and(|pinned| ids.may_search(pinned));
         self.leader_or_map(from_map.then_some(()), || {
             connection.cell(directory.inode)?.check_access_to(ids, directory, SEARCH)
         })
@@ -249,7 +257,8 @@ impl Walk<'_> {
         self.check_search(directory)?;
         let connection = &self.fs.connection;
         let parent = directory.inode;
-        let from_map = connection.namespace.map().child(parent, name.as_bytes()).map(|it| it.attributes());
+        let from_map =
+            connection.namespace.map().child(parent, name.as_bytes()).map(|pinned| pinned.attributes());
         let found = self.leader_or_map(from_map, || {
             let cell = connection.cell(parent)?;
             match self.is_retry {

@@ -53,7 +53,7 @@ impl FileSystem {
             Ok(cell
                 .list_xattrs(fs.ids(), object.inode)?
                 .iter()
-                .map(|it| OsStr::from_bytes(it).into())
+                .map(|name| OsStr::from_bytes(name).into())
                 .collect())
         })
     }

@@ -31,7 +31,8 @@ impl Namespace {
                 return Some(export.root);
             }
             // A junction has the number of its first cell, which may have been removed since.
-            let junction = map.junction_of(export.cell).map_or(export.cell.raw().into(), |it| it.id);
+            let junction =
+                map.junction_of(export.cell).map_or(export.cell.raw().into(), |junction| junction.id);
             Some(root_in(export, self.cell_at(map, junction)?))
         })
     }

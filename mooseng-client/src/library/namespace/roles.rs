@@ -49,7 +49,7 @@ impl Namespace {
     /// Returns what the locks of a cell are worth, by the map that also routes requests.
     pub(crate) fn cell_role(&self, cell: CellId) -> CellRole {
         let map = self.map();
-        match map.junction_of(cell).and_then(|it| Some((it, it.primary?))) {
+        match map.junction_of(cell).and_then(|junction| Some((junction, junction.primary?))) {
             None if cell != CellId::ROOT && map.cell(cell).is_none() => CellRole::Superseded,
             None => CellRole::Serving(1),
             Some((junction, primary)) if primary == cell => CellRole::Serving(junction.generation),
@@ -67,7 +67,7 @@ impl Namespace {
     pub(super) fn new_link(&self, cell: CellId) -> Arc<CellLink> {
         let namespace = Weak::clone(&self.roles.namespace);
         let link = CellLink::with_refresh(cell, move || {
-            namespace.upgrade().iter().for_each(|it| it.refresh_roles())
+            namespace.upgrade().iter().for_each(|namespace| namespace.refresh_roles())
         });
         self.update_link(&self.map(), &link);
         link
@@ -97,8 +97,14 @@ impl Namespace {
             let namespace = Arc::clone(self);
             let flushing = Arc::clone(&client);
             let flush = move || {
-                let pages =
-                    || namespace.roles.page_writer.get().into_iter().for_each(|it| it(flushing.cell()));
+                let pages = || {
+                    namespace
+                        .roles
+                        .page_writer
+                        .get()
+                        .into_iter()
+                        .for_each(|write_pages| write_pages(flushing.cell()))
+                };
                 flushing.syncer.flush_for_switch(attempt, pages);
             };
             if let Err(error) = self.threads.spawn("flush-cell", flush) {

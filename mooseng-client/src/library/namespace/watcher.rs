@@ -86,7 +86,9 @@ impl Namespace {
         if self.open_client(cell).is_some() {
             return Ok(());
         }
-        self.open_soon(cell, |namespace, _, cell| drop(namespace.upgrade().map(|it| it.client(cell))));
+        self.open_soon(cell, |namespace, _, cell| {
+            drop(namespace.upgrade().map(|namespace| namespace.client(cell)))
+        });
         mooseng_env::waits::begin();
         let mut state = self.watcher.state.lock();
         while state.opening.contains(&cell) {
@@ -123,7 +125,9 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
     while watcher.pause()
         && let Some(is_due) = watcher.await_due()
     {
-        let Some(namespace) = namespace.upgrade().filter(|it| !it.resources.failure.has_occurred()) else {
+        let Some(namespace) =
+            namespace.upgrade().filter(|namespace| !namespace.resources.failure.has_occurred())
+        else {
             return;
         };
         if namespace.resources.identity.throttle.is_limited() {

@@ -105,7 +105,11 @@ impl AccessTimeWriter {
 
     /// Sends the access times for a sync. In an outage they stay queued, so that a mount which has only read can stop.
     pub(super) fn save(self: &Arc<Self>) -> Result<()> {
-        if self.relatime.as_ref().is_none_or(|it| it.times.lock().batch(InodeId::from_raw(0), 1).is_empty()) {
+        if self
+            .relatime
+            .as_ref()
+            .is_none_or(|relatime| relatime.times.lock().batch(InodeId::from_raw(0), 1).is_empty())
+        {
             return Ok(());
         }
         // A thread that has sent a change waits for its reply, however long that takes.
@@ -140,7 +144,7 @@ impl AccessTimeWriter {
                 Err(error)
                     if ![FsError::NotSupported, FsError::ReadOnly, FsError::Stale]
                         .iter()
-                        .any(|it| error.is(*it)) =>
+                        .any(|refusal| error.is(*refusal)) =>
                 {
                     return Err(error);
                 }

@@ -45,7 +45,7 @@ impl Admission {
             root: shared
                 .export
                 .get()
-                .map_or(InodeId::ROOT, |it| root_in(&it.export(), services.masters.cell().id)),
+                .map_or(InodeId::ROOT, |export| root_in(&export.export(), services.masters.cell().id)),
             is_reexported: shared.options.reexport,
             config: Arc::clone(&services.config),
             clock: Arc::clone(&services.clock),

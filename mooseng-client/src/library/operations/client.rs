@@ -140,7 +140,7 @@ impl Client {
 
     fn start_alone(shared: &Resources) -> Result<Arc<Self>> {
         shared.load_export()?;
-        if shared.export.get().is_some_and(|it| it.export().cell != CellId::ROOT) {
+        if shared.export.get().is_some_and(|export| export.export().cell != CellId::ROOT) {
             let message = "the export is not in the root cell: connect with `Namespace`".into();
             return Err(ClientError::Rejected { what: "open a session", message });
         }
@@ -273,7 +273,7 @@ impl Client {
         let executor = Arc::downgrade(&self.executor);
         self.queues
             .write_recalls
-            .start(move |what| executor.upgrade().is_none_or(|it| it.serve_write_recall(what)))?;
+            .start(move |what| executor.upgrade().is_none_or(|executor| executor.serve_write_recall(what)))?;
         let background = Arc::downgrade(&self.background);
         self.queues.write_back.start(move |job| {
             if let Some(background) = background.upgrade() {

@@ -129,7 +129,7 @@ impl Directories {
         let page = self
             .masters
             .readdir(inode, cookie, entries_max, plus)
-            .map_err(|it| it.stale_in_snapshot(inode))?;
+            .map_err(|error| error.stale_in_snapshot(inode))?;
         Ok(FetchedPage { page, requested_at, origin: Origin::Leader(cookie) })
     }
 

@@ -175,7 +175,7 @@ impl Executor {
     pub(crate) fn execute(&self, inode: InodeId, action: Action) -> Event<Attributes> {
         match action {
             Action::Grant(key, params) => {
-                let report = self.inodes.get(inode).map(|it| it.lock().file.chain_report(key));
+                let report = self.inodes.get(inode).map(|open| open.lock().file.chain_report(key));
                 let report = report.unwrap_or_default();
                 let mut granted = self.masters.grant_write(inode, key.index, &params, &report);
                 if let Ok(granted) = &mut granted {

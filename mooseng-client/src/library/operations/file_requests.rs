@@ -55,7 +55,10 @@ impl FileRequests {
                 _ => false,
             };
         if !is_permitted
-            && self.admission.export().is_some_and(|it| it.squash != Squash::None && uid == Some(it.anon_uid))
+            && self
+                .admission
+                .export()
+                .is_some_and(|export| export.squash != Squash::None && uid == Some(export.anon_uid))
         {
             return Ok(vec![CONFINED]);
         }

@@ -174,7 +174,7 @@ impl Core {
             let known = self.author.take();
             let new = || ledger.keep_author(self.file.id(), Revocations::program());
             self.author = risks.has_any(Risks::DIRTY).then(|| known.unwrap_or_else(new));
-            self.recorded = (risks, risks.of(self.file.id()).map(|it| ledger.keep(it)));
+            self.recorded = (risks, risks.of(self.file.id()).map(|record| ledger.keep(record)));
         }
     }
 

@@ -230,7 +230,9 @@ impl InodeTable {
     pub(crate) fn pages_follow(&self, attr: &Attributes) -> bool {
         let is_watched = self.opens().is_watched(attr.inode);
         let pages = || {
-            self.get(attr.inode).and_then(|it| it.lock().file.pages()).or_else(|| self.remembered(attr.inode))
+            self.get(attr.inode)
+                .and_then(|open| open.lock().file.pages())
+                .or_else(|| self.remembered(attr.inode))
         };
         is_watched || pages() == Some(attr.content_version)
     }

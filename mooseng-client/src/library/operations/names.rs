@@ -221,7 +221,7 @@ impl Names {
             LookupResult::Unknown => return false,
         };
         let actor = Actor::One(Accessor { uid, groups: &[] });
-        cache.attributes(parent, now).is_some_and(|it| actor.check_sticky(&it.attr, &object).is_ok())
+        cache.attributes(parent, now).is_some_and(|cached| actor.check_sticky(&cached.attr, &object).is_ok())
     }
 
     /// Returns the inode that a name refers to in the cache.

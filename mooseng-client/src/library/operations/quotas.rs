@@ -102,7 +102,7 @@ impl Quotas {
         if let Some(tree) = self.masters.credits.lock().tree(inode) {
             return Ok(tree);
         }
-        let tree: Tree = self.masters.directory_quotas(inode)?.iter().map(|it| it.account).collect();
+        let tree: Tree = self.masters.directory_quotas(inode)?.iter().map(|quota| quota.account).collect();
         self.masters.credits.lock().set_tree(inode, Arc::clone(&tree), summary);
         Ok(tree)
     }
@@ -121,7 +121,8 @@ impl Quotas {
     pub(crate) fn may_limit(&self, inode: InodeId) -> bool {
         let accounts = || self.accounts(inode, owners(&self.attrs.current_attr(inode)?));
         self.exist()
-            && accounts().map_or(true, |all| all.iter().any(|it| self.masters.credits.lock().may_limit(*it)))
+            && accounts()
+                .map_or(true, |all| all.iter().any(|account| self.masters.credits.lock().may_limit(*account)))
     }
 
     /// Spends the credit for a new object. Returns `None` if there is none: the masters must then decide, because the name
@@ -133,7 +134,9 @@ impl Quotas {
             }
             let has_owners = self.masters.credits.lock().summary().has_owners;
             let directory = has_owners.then(|| self.attrs.current_attr(parent)).transpose()?;
-            let gid = directory.filter(|it| it.mode & SET_GID != 0).map_or(caller.gid, |it| it.gid);
+            let gid = directory
+                .filter(|directory| directory.mode & SET_GID != 0)
+                .map_or(caller.gid, |directory| directory.gid);
             let accounts = self.accounts(parent, [Account::User(caller.uid), Account::Group(gid)])?;
             Ok(Some((accounts, Amount::object(0).into())))
         });
@@ -230,7 +233,7 @@ impl Quotas {
                 return self.growth(&attr, size, || Ok(0));
             }
             let new = change.uid.map(Account::User).into_iter().chain(change.gid.map(Account::Group));
-            Ok(Some((new.filter(|it| !owners(&attr).contains(it)).collect(), whole(&attr))))
+            Ok(Some((new.filter(|account| !owners(&attr).contains(account)).collect(), whole(&attr))))
         })
     }
 
@@ -296,7 +299,7 @@ impl Quotas {
             Err(error) if error.is(FsError::Stale) => credits.void(),
             Err(error) => return Err(error),
             Ok(_) if is_short => {}
-            Ok(_) => returned.retain(|it| *it != account),
+            Ok(_) => returned.retain(|other| *other != account),
         }
         Ok(!is_short)
     }
@@ -319,7 +322,7 @@ impl Quotas {
                 .and_then(|core| core.visible());
             let is_charged = |attr: Attributes| match account {
                 Account::Directory(_) => {
-                    self.masters.credits.lock().tree(file.id).is_none_or(|it| it.contains(&account))
+                    self.masters.credits.lock().tree(file.id).is_none_or(|tree| tree.contains(&account))
                 }
                 owner => owners(&attr).contains(&owner),
             };
@@ -359,15 +362,15 @@ impl Quotas {
             quotas => quotas.transpose()?.unwrap_or_default(),
         };
         let tightest = |resource: fn(Amount) -> u64| {
-            let limited = quotas.iter().filter(|it| resource(it.limit) != UNLIMITED);
-            limited.map(|it| (resource(it.limit - it.used), resource(it.used))).min()
+            let limited = quotas.iter().filter(|quota| resource(quota.limit) != UNLIMITED);
+            limited.map(|quota| (resource(quota.limit - quota.used), resource(quota.used))).min()
         };
-        if let Some((free, used)) = tightest(|it| it.bytes) {
+        if let Some((free, used)) = tightest(|quota| quota.bytes) {
             stats.free_bytes = stats.free_bytes.min(free);
             stats.used_bytes = used;
             stats.total_bytes = stats.free_bytes + used;
         }
-        let inodes = tightest(|it| it.inodes);
+        let inodes = tightest(|quota| quota.inodes);
         stats.inodes = inodes.map_or(stats.inodes, |(_, used)| used);
         Ok((stats, inodes.map(|(free, _)| free)))
     }

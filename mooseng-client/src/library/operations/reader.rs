@@ -306,7 +306,7 @@ impl Reader {
             found => found?,
         };
         let failed = source.chunk.chunk;
-        if failed.cell() == inode.id.cell() && found.is_none_or(|it| it.includes(failed)) {
+        if failed.cell() == inode.id.cell() && found.is_none_or(|chunk| chunk.includes(failed)) {
             return result;
         }
         inode.lock().file.unreadable(range.index, source, None, self.clock.monotonic());

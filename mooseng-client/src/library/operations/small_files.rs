@@ -121,7 +121,10 @@ impl SmallFiles {
         for (number, run) in runs.iter().cloned().enumerate() {
             let write = PackedWrite {
                 reservation: Arc::clone(&chunks[run.start].slot.slot().reservation),
-                chunks: chunks[run.clone()].iter().map(|it| (it.slot.chunk(), it.data.clone())).collect(),
+                chunks: chunks[run.clone()]
+                    .iter()
+                    .map(|chunk| (chunk.slot.chunk(), chunk.data.clone()))
+                    .collect(),
             };
             let job = {
                 let this = Arc::clone(self);

@@ -34,10 +34,10 @@ impl CellFs {
         self.remove_checked(ids, &[name], |remover| self.client.names.unlink(name.0, name.1, remover))
     }
 
-    pub(crate) fn replace(&self, ids: Ids<'_>, name: Name<'_>, it: &Replacement) -> Result<()> {
+    pub(crate) fn replace(&self, ids: Ids<'_>, name: Name<'_>, replacement: &Replacement) -> Result<()> {
         self.check_remove(ids, name)?;
-        it.new.map(|new| self.check_link(ids, new, name.0)).transpose()?;
-        self.remove_checked(ids, &[name], |remover| self.client.names.replace(name, it, remover))
+        replacement.new.map(|new| self.check_link(ids, new, name.0)).transpose()?;
+        self.remove_checked(ids, &[name], |remover| self.client.names.replace(name, replacement, remover))
     }
 
     pub(crate) fn rmdir(&self, ids: Ids<'_>, name: Name<'_>) -> Result<()> {

@@ -134,44 +134,45 @@ impl CellFs {
     }
 
     pub(crate) fn check_access(&self, ids: Ids<'_>, inode: InodeId, wanted: u16) -> Result<()> {
-        self.check(ids, inode, |it| it.access(wanted))
+        self.check(ids, inode, |subject| subject.access(wanted))
     }
 
     /// Like `check_access`, by attributes that the caller has just looked up.
     pub(crate) fn check_access_to(&self, ids: Ids<'_>, attr: &Attributes, wanted: u16) -> Result<()> {
-        if ids.needs_checks() { self.judge(ids, attr, |it| it.access(wanted)) } else { Ok(()) }
+        if ids.needs_checks() { self.judge(ids, attr, |subject| subject.access(wanted)) } else { Ok(()) }
     }
 
     pub(super) fn check_open_mode(&self, ids: Ids<'_>, inode: InodeId, flags: OpenMode) -> Result<()> {
-        self.check(ids, inode, |it| it.open(flags))
+        self.check(ids, inode, |subject| subject.open(flags))
     }
 
     /// Checks the creation of an object, and returns it with the owner and the mode that it gets.
     pub(super) fn check_create(&self, ids: Ids<'_>, parent: InodeId, mut node: NewNode) -> Result<NewNode> {
         node.caller = ids.owner(node.caller);
-        self.check(ids, parent, |it| {
-            it.access(WRITE | SEARCH)?;
-            let inherits_foreign_group = it.attr.mode & SET_GID != 0 && !it.actor.has_gid(it.attr.gid);
-            let grants_group = it.is_squashed || node.mode & RUNS_AS_GROUP == RUNS_AS_GROUP;
+        self.check(ids, parent, |subject| {
+            subject.access(WRITE | SEARCH)?;
+            let inherits_foreign_group =
+                subject.attr.mode & SET_GID != 0 && !subject.actor.has_gid(subject.attr.gid);
+            let grants_group = subject.is_squashed || node.mode & RUNS_AS_GROUP == RUNS_AS_GROUP;
             if inherits_foreign_group && grants_group && node.kind != FileKind::Directory {
                 node.mode &= !SET_GID;
             }
-            Ok(it.actor.check_kind(node.kind, node.rdev)?)
+            Ok(subject.actor.check_kind(node.kind, node.rdev)?)
         })?;
         Ok(node)
     }
 
     pub(super) fn check_link(&self, ids: Ids<'_>, source: InodeId, parent: InodeId) -> Result<()> {
-        self.check(ids, source, |it| it.link())?;
+        self.check(ids, source, |subject| subject.link())?;
         self.check_access(ids, parent, WRITE | SEARCH)
     }
 
     /// Checks the removal or replacement of a name, which need not exist.
     pub(super) fn check_remove(&self, ids: Ids<'_>, (parent, name): Name<'_>) -> Result<()> {
-        self.check(ids, parent, |it| {
-            it.access(WRITE | SEARCH)?;
-            let target = if it.attr.mode & STICKY == 0 { None } else { self.target((parent, name))? };
-            Ok(target.map_or(Ok(()), |target| it.actor.check_sticky(it.attr, &target))?)
+        self.check(ids, parent, |subject| {
+            subject.access(WRITE | SEARCH)?;
+            let target = if subject.attr.mode & STICKY == 0 { None } else { self.target((parent, name))? };
+            Ok(target.map_or(Ok(()), |target| subject.actor.check_sticky(subject.attr, &target))?)
         })
     }
 
@@ -183,7 +184,7 @@ impl CellFs {
         if ids.is_declared() && mode == RenameMode::Replace {
             // Linux reports this conflict first.
             let is_directory =
-                |name| self.target(name).map(|it| it.map(|attr| attr.kind == FileKind::Directory));
+                |name| self.target(name).map(|found| found.map(|attr| attr.kind == FileKind::Directory));
             require(
                 (is_directory(names[0])?, is_directory(names[1])?) != (Some(true), Some(false)),
                 FsError::NotDirectory,
@@ -206,7 +207,7 @@ impl CellFs {
         change: &mut SetAttr,
         is_open: bool,
     ) -> Result<()> {
-        self.check(ids, inode, |it| it.set_attr(change, is_open).map(|allowed| *change = allowed))
+        self.check(ids, inode, |subject| subject.set_attr(change, is_open).map(|allowed| *change = allowed))
     }
 
     pub(super) fn check_get_xattr(&self, ids: Ids<'_>, inode: InodeId, name: &[u8]) -> Result<()> {
@@ -214,7 +215,9 @@ impl CellFs {
         if name == CAPABILITIES {
             return Ok(());
         }
-        self.check(ids, inode, |it| Ok(it.actor.check_get_xattr(it.attr, it.acl, name)?))
+        self.check(ids, inode, |subject| {
+            Ok(subject.actor.check_get_xattr(subject.attr, subject.acl, name)?)
+        })
     }
 
     /// The kernel removes a file's capabilities with the credentials of the writer.
@@ -225,12 +228,16 @@ impl CellFs {
         name: &[u8],
         is_removal: bool,
     ) -> Result<()> {
-        self.check(ids, inode, |it| {
+        self.check(ids, inode, |subject| {
             let is_write = !ids.is_declared()
                 && is_removal
                 && name == CAPABILITIES
-                && it.actor.may_write_data(it.attr, it.acl);
-            if is_write { Ok(()) } else { Ok(it.actor.check_set_xattr(it.attr, it.acl, name)?) }
+                && subject.actor.may_write_data(subject.attr, subject.acl);
+            if is_write {
+                Ok(())
+            } else {
+                Ok(subject.actor.check_set_xattr(subject.attr, subject.acl, name)?)
+            }
         })
     }
 }
@@ -246,7 +253,8 @@ mod tests {
     const ANONYMOUS: Actor<'_> = Actor::One(Accessor { uid: 7, groups: &[7] });
 
     fn file(uid: u32, mode: u16) -> Attributes {
-        blank_directory(InodeId::ROOT).with(|it| (it.kind, it.uid, it.mode) = (FileKind::File, uid, mode))
+        blank_directory(InodeId::ROOT)
+            .with(|attr| (attr.kind, attr.uid, attr.mode) = (FileKind::File, uid, mode))
     }
 
     #[test]
@@ -270,7 +278,7 @@ mod tests {
         let export = mooseng_types::Export::new("a", b"/", InodeId::ROOT);
         let may_write = |uid, gid| {
             let ids = Ids::new(0, Some(uid), Some(0)).squashed(&export, false);
-            let attr = file(9, 0o660).with(|it| it.gid = gid);
+            let attr = file(9, 0o660).with(|attr| attr.gid = gid);
             ids.as_actor(&attr, None, |actor| actor.permits(&attr, None, WRITE))
         };
         assert_eq!([may_write(5, 20), may_write(5, 0), may_write(0, 20)], [true, false, false]);

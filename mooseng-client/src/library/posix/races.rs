@@ -180,7 +180,7 @@ impl CellFs {
         names: &[Name<'_>],
         change: impl Fn(Option<u32>) -> Result<()>,
     ) -> Result<()> {
-        let remover = ids.uid.filter(|uid| *uid != 0 && names.iter().any(|it| self.may_be_sticky(it.0)));
+        let remover = ids.uid.filter(|uid| *uid != 0 && names.iter().any(|name| self.may_be_sticky(name.0)));
         match change(remover) {
             Err(error) if error.is(FsError::NotPermitted) && remover.is_some() && !ids.is_user_mapped => {}
             changed => return changed,
@@ -190,7 +190,7 @@ impl CellFs {
             Privilege::Full => change(None),
             Privilege::Unknown => {
                 for name in names {
-                    if self.target(*name)?.is_some_and(|it| !self.front_end.has_seen(it.inode)) {
+                    if self.target(*name)?.is_some_and(|target| !self.front_end.has_seen(target.inode)) {
                         return Err(self.look_up_again(ids));
                     }
                 }
@@ -229,7 +229,8 @@ mod tests {
             (Privilege::Unknown, 2, 0o660, Err(FsError::Stale)),
             (Privilege::Unknown, 2, 0o606, Err(FsError::Stale)),
         ] {
-            let attr = blank_directory(InodeId::ROOT).with(|it| (it.uid, it.gid, it.mode) = (1, 1, mode));
+            let attr =
+                blank_directory(InodeId::ROOT).with(|attr| (attr.uid, attr.gid, attr.mode) = (1, 1, mode));
             let verdict = judge_open(Accessor { uid, groups: &[9] }, privilege, &attr, None, WRITE);
             assert_eq!(verdict, expected, "{privilege:?} {uid} {mode:o}");
         }

@@ -48,7 +48,7 @@ impl MetaCache {
             return Some((new, None));
         }
         let acl = self.acl(directory.inode, AclKind::Default, now)?;
-        let attr = acl.passed_to(new.with(|it| it.mode = new.mode | umasked));
+        let attr = acl.passed_to(new.with(|attr| attr.mode = new.mode | umasked));
         let acls = AclKind::ALL.map(|kind| attr.flags().has(kind.flag()).then(|| Arc::clone(&acl)));
         Some((attr, Some(Box::new(acls))))
     }

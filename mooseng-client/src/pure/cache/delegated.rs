@@ -213,7 +213,7 @@ impl MetaCache {
             Target::Nowhere,
             when.asked,
         );
-        self.put_changed(gone.with(|it| (it.nlink, it.ctime) = (0, timestamp)), when.asked);
+        self.put_changed(gone.with(|attr| (attr.nlink, attr.ctime) = (0, timestamp)), when.asked);
         Some(AppliedOp { inode: gone.inode, replaced: None, made: timestamp })
     }
 
@@ -243,9 +243,9 @@ impl MetaCache {
         let new = if replaced.is_some() { new.without_entry(moved.kind, timestamp) } else { new };
         self.put_local_name(new.with_entry(moved.kind, timestamp), to.1, Target::To(moved.inode), when.asked);
         if let Some(replaced) = replaced {
-            self.put_changed(replaced.with(|it| (it.nlink, it.ctime) = (0, timestamp)), when.asked);
+            self.put_changed(replaced.with(|attr| (attr.nlink, attr.ctime) = (0, timestamp)), when.asked);
         }
-        self.put_changed(moved.with(|it| it.ctime = timestamp), when.asked);
+        self.put_changed(moved.with(|attr| attr.ctime = timestamp), when.asked);
         Some(AppliedOp {
             inode: moved.inode,
             replaced: replaced.map(|replaced| replaced.inode),

@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn prefetch_needs_readers_and_serves_unchanged_file_once() {
         let new = NewObject { kind: FileKind::File, mode: 0o644, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
-        let attr = new.attributes(InodeId::from_raw(7), 0, 0, TimeNs::default()).with(|it| it.size = 3);
+        let attr = new.attributes(InodeId::from_raw(7), 0, 0, TimeNs::default()).with(|attr| attr.size = 3);
         let content = || (Opened { attr, inline: Some("one".into()) }, Vec::new());
         let mut contents = Contents::default();
         let now = Duration::ZERO;
@@ -157,12 +157,12 @@ mod tests {
         contents.keep(content(), None, now);
         assert_eq!(contents.wanted(), CREDITS_PER_READ - 1);
         assert!(contents.take(&attr, now).is_some() && contents.take(&attr, now).is_none());
-        for (visible, when) in [(attr.with(|it| it.content_version = 1), now), (attr, KEPT_FOR)] {
+        for (visible, when) in [(attr.with(|attr| attr.content_version = 1), now), (attr, KEPT_FOR)] {
             contents.keep(content(), None, now);
             assert!(contents.take(&visible, when).is_none());
         }
         contents.keep(content(), Some("one".into()), now);
-        assert!(contents.read(&attr.with(|it| it.size = 2), 0..2, now).is_none());
+        assert!(contents.read(&attr.with(|attr| attr.size = 2), 0..2, now).is_none());
         assert_eq!([0..1, 1..3].map(|range| contents.read(&attr, range, now).unwrap()), ["o", "ne"]);
         assert_eq!(contents.bytes, 0);
     }

@@ -57,7 +57,8 @@ impl MetaCache {
         stamp: u64,
         now: Duration,
     ) {
-        let is_new_file = |it: &Object| it.directory.is_none() && it.lease.may_buffer(Buffered::Content, now);
+        let is_new_file =
+            |object: &Object| object.directory.is_none() && object.lease.may_buffer(Buffered::Content, now);
         if self.objects.get(&inode).is_some_and(is_new_file) || self.contention.has_kept(inode, now) {
             self.contention.until = now + CONTENDED_FOR;
         }

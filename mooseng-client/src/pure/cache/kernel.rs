@@ -219,9 +219,13 @@ impl MetaCache {
     /// Visits each such object without a name, each listing as `.`, and each name.
     pub(crate) fn visit_kernel_entries(&self, mut visit: impl FnMut(InodeId, &[u8])) {
         let leased = self.objects.iter().filter(|(_, object)| !object.kernel_leased_at.is_zero());
-        for (inode, object) in leased.chain(self.ended.iter().map(|it| (&it.inode, &it.object))) {
+        for (inode, object) in leased.chain(self.ended.iter().map(|ended| (&ended.inode, &ended.object))) {
             visit(*inode, if object.directory.is_some() { b"." } else { b"" });
-            object.directory.iter().flat_map(|it| it.names.keys()).for_each(|name| visit(*inode, name));
+            object
+                .directory
+                .iter()
+                .flat_map(|directory| directory.names.keys())
+                .for_each(|name| visit(*inode, name));
         }
     }
 

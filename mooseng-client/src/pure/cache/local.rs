@@ -108,7 +108,7 @@ impl MetaCache {
     /// Caches the final attributes of a directory that this client has removed.
     pub(crate) fn record_removal(&mut self, directory: Attributes, stamp: u64) {
         self.evict_if_full();
-        let gone = directory.with(|it| (it.nlink, it.size) = (0, 0));
+        let gone = directory.with(|attr| (attr.nlink, attr.size) = (0, 0));
         self.object(gone.inode).attr =
             Some(CacheEntry { value: gone, requested_at: stamp, until: Until::LEASE });
     }

@@ -95,11 +95,12 @@ impl Neighbours {
             return None;
         }
         let budget = self.credit.min(room).min(GROUP_BYTES_MAX as u64 - size);
-        let lacking =
-            |goal| directory.following(at, walk).filter(|it| known(it.inode) < goal).collect::<Vec<_>>();
+        let lacking = |goal| {
+            directory.following(at, walk).filter(|entry| known(entry.inode) < goal).collect::<Vec<_>>()
+        };
         let mut goal = Known::Data;
         let mut others = lacking(Known::Data);
-        let bytes: u64 = others.iter().map(|it| it.size).sum();
+        let bytes: u64 = others.iter().map(|other| other.size).sum();
         if own == Known::Data && (others.len() < GROUP_FILES_MAX * 3 / 4 || bytes.min(SMALL_BYTES) > budget) {
             return None;
         }
@@ -151,7 +152,7 @@ impl Directory {
         let order = order.unwrap_or(0);
         let (before, after) = self.orders[order].split_at(self.files[at].ranks[order] as usize);
         let next = after.iter().chain(before).take(GROUP_FILES_MAX).map(|at| &self.files[*at as usize]);
-        next.filter(|it| it.unread_from <= self.pass)
+        next.filter(|entry| entry.unread_from <= self.pass)
     }
 }
 
@@ -177,7 +178,7 @@ mod tests {
         let mut fetched = 0;
         for inode in reads.map(InodeId::from_raw) {
             if let Some(group) =
-                neighbours.on_read(inode, u64::MAX, |it| *have.get(&it).unwrap_or(&Known::Nothing))
+                neighbours.on_read(inode, u64::MAX, |inode| *have.get(&inode).unwrap_or(&Known::Nothing))
             {
                 assert!(group.files.len() <= GROUP_FILES_MAX);
                 requests += group.goal as u64;

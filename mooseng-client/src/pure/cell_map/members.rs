@@ -34,10 +34,10 @@ impl CellMap {
                 // It stands in until its first report shows whether it has the data.
                 return None;
             }
-            let at_ms = |cell: &Cell| cell.reported.map_or(i64::MIN, |it| it.at_ms);
+            let at_ms = |cell: &Cell| cell.reported.map_or(i64::MIN, |report| report.at_ms);
             let newest = members().map(|(_, cell)| at_ms(cell)).max()?;
             let rank = |cell: &Cell| {
-                let nearest = cell.masters.iter().filter_map(|it| latency(&it.address)).min();
+                let nearest = cell.masters.iter().filter_map(|master| latency(&master.address)).min();
                 (newest.saturating_sub(at_ms(cell)) > REPORT_AGE_MAX_MS, nearest.unwrap_or(Duration::MAX))
             };
             let best = members().filter(|(_, cell)| is_complete(cell)).min_by_key(|(_, cell)| rank(cell));
@@ -58,7 +58,7 @@ impl CellMap {
 }
 
 fn is_complete(cell: &Cell) -> bool {
-    cell.reported.is_some_and(|it| it.role.is_none_or(|role| role.is_complete))
+    cell.reported.is_some_and(|report| report.role.is_none_or(|role| role.is_complete))
 }
 
 #[cfg(test)]
@@ -102,7 +102,9 @@ mod tests {
         let mut known = CellMap::default();
         let step = |&(next, nearest): &(&CellMap, &str)| {
             let mut next = next.clone();
-            next.choose_members(&known, "north", |it| Some(Duration::from_millis((it != nearest).into())));
+            next.choose_members(&known, "north", |address| {
+                Some(Duration::from_millis((address != nearest).into()))
+            });
             known = next;
             known.choose(4, "north", false).unwrap().raw()
         };

@@ -64,7 +64,8 @@ impl CellMap {
             let own = cell.reported;
             let theirs = other.cells.get(id).and_then(|cell| cell.reported);
             // Of two equal ones the last is chosen.
-            cell.reported = theirs.into_iter().chain(cell.reported).max_by_key(|it| (it.position, it.at_ms));
+            cell.reported =
+                theirs.into_iter().chain(cell.reported).max_by_key(|report| (report.position, report.at_ms));
             if cell.reported != own {
                 self.roots.remove(id);
                 self.roots.extend(other.roots.get(id).map(|root| (*id, root.clone())));
@@ -74,8 +75,9 @@ impl CellMap {
             let Some(primary) = junction.primary else { continue };
             let members = self.cells.values().filter(|cell| cell.junction == *id);
             let reported =
-                members.filter_map(|cell| cell.reported?.role).map(|it| (it.generation, it.primary));
-            let listed = other.junctions.get(id).and_then(|it| Some((it.generation, it.primary?)));
+                members.filter_map(|cell| cell.reported?.role).map(|role| (role.generation, role.primary));
+            let listed =
+                other.junctions.get(id).and_then(|junction| Some((junction.generation, junction.primary?)));
             let known = reported.chain(listed).filter(|(_, cell)| self.cells.contains_key(cell));
             let (generation, primary) = known.fold((junction.generation, primary), Ord::max);
             junction.generation = generation;
@@ -124,7 +126,7 @@ impl CellMap {
 
     /// Whether a primary with mirrors is silent, so that another master may know of a promotion.
     pub(crate) fn has_silent_primary(&self, now: Duration) -> bool {
-        self.cells.keys().filter_map(|cell| self.source_of(*cell)).any(|it| self.is_silent(it, now))
+        self.cells.keys().filter_map(|cell| self.source_of(*cell)).any(|source| self.is_silent(source, now))
     }
 
     /// Whether a cell has no recent report.
@@ -201,7 +203,7 @@ mod tests {
     #[test]
     fn local_mirror_is_chosen_only_if_wanted_complete_and_alive() {
         assert_eq!(
-            ["east", "west", "north", ""].map(|it| map().choose(4, it, true).unwrap()),
+            ["east", "west", "north", ""].map(|region| map().choose(4, region, true).unwrap()),
             [EAST, WEST, EAST, EAST]
         );
         assert_eq!(map().access(WEST, "west", true), Access::Mirror);

@@ -70,7 +70,7 @@ impl File {
         }
         if !self.is_clean() {
             let size = attr.size.max(self.size);
-            attr = attr.with(|it| it.size = size).with_allocated(self.allocated_with_dirty(&attr, size));
+            attr = attr.with(|attr| attr.size = size).with_allocated(self.allocated_with_dirty(&attr, size));
             if let Some(mtime) = self.mtime {
                 attr.mtime = mtime;
                 attr.ctime = attr.ctime.max(mtime);

@@ -212,7 +212,7 @@ impl Content {
         reply_stamp: u64,
         is_local: bool,
     ) -> bool {
-        let state = |it: Attributes| (it.content_version, it.size, it.ctime);
+        let state = |attr: Attributes| (attr.content_version, attr.size, attr.ctime);
         let has_diverged = request_stamp > self.reply_stamp
             && std::mem::take(&mut self.is_doubted)
             && self.attr.map(state) != Some(state(attr));
@@ -301,7 +301,7 @@ mod tests {
     fn version_of_a_lost_session_neither_hides_older_content_nor_vouches_for_other() {
         let attr = |version, ctime| {
             Attributes::new(InodeId::from_raw(7), FileKind::File)
-                .with(|it| (it.content_version, it.ctime) = (version, TimeNs::from_raw(ctime)))
+                .with(|attr| (attr.content_version, attr.ctime) = (version, TimeNs::from_raw(ctime)))
         };
         for (restored, is_changed) in [(attr(3, 30), true), (attr(5, 90), true), (attr(5, 50), false)] {
             let mut content = Content::new(0);

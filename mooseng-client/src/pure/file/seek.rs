@@ -53,7 +53,9 @@ impl DataMap {
     /// Returns the first offset from `offset` on that is data or a hole, counting `dirty` as data. A result beyond the
     /// section only says where to continue.
     pub(crate) fn seek(&self, dirty: &[Range<u64>], mut offset: u64, whence: Whence) -> u64 {
-        let next = |offset| [&self.data[..], dirty].into_iter().filter_map(move |it| first_after(it, offset));
+        let next = |offset| {
+            [&self.data[..], dirty].into_iter().filter_map(move |ranges| first_after(ranges, offset))
+        };
         if whence == Whence::Data {
             return next(offset).map(|data| data.start.max(offset)).fold(self.section.end, u64::min);
         }
@@ -74,7 +76,7 @@ impl File {
         let blocks =
             |data: Range<u64>| data.start - data.start % BLOCK_SIZE..data.end.next_multiple_of(BLOCK_SIZE);
         let mut all: Vec<_> =
-            self.buffer.data().map(blocks).chain(sent).filter(|it| it.end > offset).collect();
+            self.buffer.data().map(blocks).chain(sent).filter(|range| range.end > offset).collect();
         all.sort_unstable_by_key(|range| range.start);
         all.dedup_by(|next, last| {
             let touches = next.start <= last.end;

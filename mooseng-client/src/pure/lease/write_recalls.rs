@@ -161,25 +161,25 @@ mod tests {
                         number += u64::from(step);
                         let received = recall(number, what);
                         prop_assert!(recalls.accept(received));
-                        if !serving.contains(&received) && !owed.iter().any(|(it, _)| *it == what) {
+                        if !serving.contains(&received) && !owed.iter().any(|(due, _)| *due == what) {
                             owed.push((what, Duration::ZERO));
                         }
                     }
                     2..=3 => {
-                        let free = |it: &Recalled| !serving.iter().any(|other| other.what.inode() == it.inode());
-                        let due = owed.iter().filter(|(it, _)| free(it)).map(|(_, from)| *from).min();
+                        let free = |recalled: &Recalled| !serving.iter().any(|other| other.what.inode() == recalled.inode());
+                        let due = owed.iter().filter(|(recalled, _)| free(recalled)).map(|(_, from)| *from).min();
                         prop_assert_eq!(recalls.due(), due);
-                        let first = owed.iter().position(|(it, from)| *from <= now && free(it));
+                        let first = owed.iter().position(|(recalled, from)| *from <= now && free(recalled));
                         let expected = first.map(|at| owed.remove(at).0);
                         prop_assert_eq!(recalls.next(now), expected);
-                        serving.extend(recalls.serving.values().filter(|it| Some(it.what) == expected));
+                        serving.extend(recalls.serving.values().filter(|recalled| Some(recalled.what) == expected));
                     }
                     4 => now += DEFER_DELAY / 2,
                     _ => {
                         if let Some(done) = serving.pop() {
                             if index == 0 {
                                 recalls.defer(done.what, now);
-                                if !owed.iter().any(|(it, _)| *it == done.what) {
+                                if !owed.iter().any(|(recalled, _)| *recalled == done.what) {
                                     owed.push((done.what, now + DEFER_DELAY));
                                 }
                             } else {

@@ -251,7 +251,8 @@ impl FileLocks {
 
     /// Takes the locks from their programs, and fails the calls that want one. The masters still have them.
     pub(super) fn forfeit(&mut self, totals: &mut Totals) {
-        while let Some(call) = self.calls.iter().find(|it| matches!(it.kind, CallKind::Try | CallKind::Wait))
+        while let Some(call) =
+            self.calls.iter().find(|call| matches!(call.kind, CallKind::Try | CallKind::Wait))
         {
             self.fail(call.id, FsError::Stale.into(), totals);
         }

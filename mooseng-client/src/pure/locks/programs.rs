@@ -27,11 +27,15 @@ impl Programs {
 
     /// Ends an owner whose file was closed. The kernel gives its number to other programs.
     pub(super) fn closed(&mut self, owner: LockOwner) {
-        self.former.extend(self.by_owner.extract_if(.., |it| it.0 == owner).map(|(_, program)| program));
+        self.former
+            .extend(self.by_owner.extract_if(.., |entry| entry.0 == owner).map(|(_, program)| program));
     }
 
     pub(super) fn of(&self, owner: LockOwner) -> impl Iterator<Item = Program> + '_ {
-        self.by_owner.range((owner, Program::default())..).take_while(move |it| it.0 == owner).map(|it| it.1)
+        self.by_owner
+            .range((owner, Program::default())..)
+            .take_while(move |entry| entry.0 == owner)
+            .map(|entry| entry.1)
     }
 }
 
@@ -65,7 +69,12 @@ impl Locks {
             return BTreeSet::new();
         };
         if !is_sent(*changes) {
-            return programs.by_owner.iter().map(|it| it.1).chain(programs.former.iter().copied()).collect();
+            return programs
+                .by_owner
+                .iter()
+                .map(|entry| entry.1)
+                .chain(programs.former.iter().copied())
+                .collect();
         }
         let releasing =
             calls.iter().filter(|call| call.stage == Stage::Releasing).map(|call| call.lock.owner);

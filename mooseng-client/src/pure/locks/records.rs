@@ -36,7 +36,7 @@ impl Locks {
         let mut records = Vec::new();
         for (key, (_, programs)) in self.fenced.iter().filter(|(key, _)| key.0 == inode) {
             let standing = if self.forfeited.contains(key) { Standing::Forfeited } else { Standing::Fenced };
-            records.extend(programs.iter().map(|it| Record::Owner(inode, key.1, *it, standing)));
+            records.extend(programs.iter().map(|program| Record::Owner(inode, key.1, *program, standing)));
         }
         let Some(file) = self.files.get(&inode) else { return records };
         let generation =
@@ -44,8 +44,11 @@ impl Locks {
         records.push(Record::Locked { inode, is_local: file.place == Place::Mount, generation });
         records.extend(file.held.iter().map(|lock| Record::Lock(inode, lock)));
         for owner in file.held.owners() {
-            records
-                .extend(file.programs.of(owner).map(|it| Record::Owner(inode, owner, it, Standing::Holding)));
+            records.extend(
+                file.programs
+                    .of(owner)
+                    .map(|program| Record::Owner(inode, owner, program, Standing::Holding)),
+            );
         }
         let acquiring = file.running.iter().filter_map(|running| match running.action {
             Action::Acquire { lock, .. } => Some(lock.owner),

@@ -101,10 +101,10 @@ mod tests {
         assert!(!times.read(&file().with_flags(InodeFlags::IMMUTABLE), time(2), NOW));
         assert_eq!([2, 3].map(|ms| times.read(&file(), time(ms), NOW)), [true, false]);
         assert_eq!(times.visible(&file()), time(2));
-        assert!(times.read(&file().with(|it| it.ctime = time(4)), time(5), NOW));
+        assert!(times.read(&file().with(|attr| attr.ctime = time(4)), time(5), NOW));
         assert_eq!([4, 5].map(|ms| times.read(&file(), time(DAY_MS + ms), NOW)), [false, true]);
         assert_eq!(
-            times.visible(&file().with(|it| it.atime = time(9))),
+            times.visible(&file().with(|attr| attr.atime = time(9))),
             time(9),
             "another client has set it"
         );
@@ -116,7 +116,7 @@ mod tests {
         times.read(&file(), time(2), NOW);
         assert_eq!([NOW, NOW + DELAY, NOW + DELAY].map(|now| times.take_due(now)), [false, true, false]);
         let sent = times.batch(FILE, 9)[0].1;
-        times.read(&file().with(|it| it.mtime = time(3)), time(4), NOW + DELAY);
+        times.read(&file().with(|attr| attr.mtime = time(3)), time(4), NOW + DELAY);
         times.stored(FILE, sent);
         assert!(times.take_due(NOW + 2 * DELAY));
         let later = Access { previous: time(2), atime: time(4) };

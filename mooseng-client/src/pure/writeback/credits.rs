@@ -99,7 +99,9 @@ impl Credits {
         self.trees.clear();
         self.unlimited.clear();
         self.counts.clear();
-        self.balances.values_mut().for_each(|it| (it.left, it.is_recalled) = (Amount::ZERO, true));
+        self.balances
+            .values_mut()
+            .for_each(|balance| (balance.left, balance.is_recalled) = (Amount::ZERO, true));
     }
 
     pub(crate) fn tree(&self, inode: InodeId) -> Option<Tree> {
@@ -163,12 +165,14 @@ impl Credits {
                 return self.lacks(account, amount - left, now);
             }
             if amount != Amount::ZERO {
-                self.update(account, |it| it.used_at = now);
+                self.update(account, |balance| balance.used_at = now);
                 debits.push((account, amount));
             }
         }
         for (account, amount) in &debits {
-            self.update(*account, |it| (it.left, it.spenders) = (it.left - *amount, it.spenders + 1));
+            self.update(*account, |balance| {
+                (balance.left, balance.spenders) = (balance.left - *amount, balance.spenders + 1)
+            });
         }
         Spending::Spent(debits.into_iter().map(|(account, _)| account).collect())
     }
@@ -185,7 +189,7 @@ impl Credits {
     }
 
     pub(crate) fn end_spending(&mut self, accounts: &[Account]) {
-        accounts.iter().for_each(|account| self.update(*account, |it| it.spenders -= 1));
+        accounts.iter().for_each(|account| self.update(*account, |balance| balance.spenders -= 1));
     }
 
     fn update(&mut self, account: Account, change: impl FnOnce(&mut Balance)) {
@@ -196,7 +200,7 @@ impl Credits {
     pub(crate) fn granted(&mut self, account: Account, credit: Option<Amount>, asked_under: QuotaSummary) {
         match credit {
             _ if asked_under != self.summary => {}
-            Some(credit) => self.update(account, |it| it.left = it.left + credit),
+            Some(credit) => self.update(account, |balance| balance.left = balance.left + credit),
             None => {
                 if self.unlimited.len() >= CACHED_MAX {
                     let mut sieve = Sieve::default();
@@ -209,10 +213,9 @@ impl Credits {
 
     /// Returns the accounts whose credit must be returned. They are busy until [`Self::release`].
     pub(crate) fn take_due(&mut self, now: Duration) -> Vec<Account> {
-        let due = self
-            .balances
-            .iter_mut()
-            .filter(|(_, it)| !it.is_busy && (it.is_recalled || now >= it.used_at + IDLE));
+        let due = self.balances.iter_mut().filter(|(_, balance)| {
+            !balance.is_busy && (balance.is_recalled || now >= balance.used_at + IDLE)
+        });
         due.map(|(account, balance)| {
             balance.is_busy = true;
             *account
@@ -229,11 +232,11 @@ impl Credits {
 
     /// Ends a thread's work on an account. `is_returned` says that the masters record no credit for it any more.
     pub(crate) fn release(&mut self, account: Account, is_returned: bool) {
-        let is_unused = |it: &Balance| it.spenders == 0 && !it.is_recalled;
+        let is_unused = |balance: &Balance| balance.spenders == 0 && !balance.is_recalled;
         if is_returned || !self.may_limit(account) && self.balances.get(&account).is_some_and(is_unused) {
             self.balances.remove(&account);
         } else {
-            self.update(account, |it| it.is_busy = false);
+            self.update(account, |balance| balance.is_busy = false);
         }
     }
 }

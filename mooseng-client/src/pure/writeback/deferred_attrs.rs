@@ -33,7 +33,7 @@ impl DeferredAttrs {
     /// Like `may_defer`, for a closed file whose content is queued. Its owner may also lose write permission, because
     /// other clients wait for the file.
     pub(crate) fn may_defer_while_queued(&self, change: &SetAttr, stored: &Attributes) -> bool {
-        self.may_defer(change, &stored.with(|it| it.mode = stored.mode & !0o200))
+        self.may_defer(change, &stored.with(|attr| attr.mode = stored.mode & !0o200))
     }
 
     /// Adds a change. A time of "now" is resolved immediately.
@@ -85,7 +85,7 @@ impl DeferredAttrs {
             return attr;
         }
         let change = merged(self.sending.unwrap_or_default(), self.waiting);
-        attr.with_change(&change, self.ctime).with(|it| it.ctime = attr.ctime.max(self.ctime))
+        attr.with_change(&change, self.ctime).with(|changed| changed.ctime = attr.ctime.max(self.ctime))
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn queued_file_defers_only_the_loss_of_its_owners_write_permission() {
         let file = DeferredAttrs::created();
-        let shared = attr().with(|it| it.mode = 0o664);
+        let shared = attr().with(|attr| attr.mode = 0o664);
         assert!(file.may_defer_while_queued(&mode(0o444), &attr()) && !file.may_defer(&mode(0o444), &attr()));
         assert!(!file.may_defer_while_queued(&mode(0o044), &attr()));
         assert!(!file.may_defer_while_queued(&mode(0o444), &shared));
@@ -194,13 +194,15 @@ mod tests {
     #[test]
     fn change_that_revokes_access_is_not_deferred() {
         let file = DeferredAttrs::created();
-        let open_to_group = attr().with(|it| it.mode = 0o640);
+        let open_to_group = attr().with(|attr| attr.mode = 0o640);
         let group = SetAttr { gid: Some(5), ..SetAttr::default() };
         let owner = SetAttr { uid: Some(5), ..SetAttr::default() };
         assert!(
             file.may_defer(&mode(0o755), &open_to_group) && !file.may_defer(&mode(0o600), &open_to_group)
         );
         assert!(file.may_defer(&group, &attr()) && !file.may_defer(&group, &open_to_group));
-        assert!(file.may_defer(&owner, &attr()) && !file.may_defer(&owner, &attr().with(|it| it.uid = 7)));
+        assert!(
+            file.may_defer(&owner, &attr()) && !file.may_defer(&owner, &attr().with(|attr| attr.uid = 7))
+        );
     }
 }

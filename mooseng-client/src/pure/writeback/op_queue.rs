@@ -154,7 +154,7 @@ impl<T> OpQueue<T> {
 
     /// Returns the number of operations in the next batch.
     fn batch_len(&self) -> usize {
-        let sendable = self.standings.iter().take_while(|it| **it != Standing::Dropped).count();
+        let sendable = self.standings.iter().take_while(|standing| **standing != Standing::Dropped).count();
         if !self.has_large_batches() {
             return sendable.min(BATCH_MAX);
         }

@@ -26,8 +26,10 @@ impl ChunkClient {
         timeout: Duration,
     ) -> Vec<Option<Bytes>> {
         let whole = |length| ReadRequest { place: 0, index: 0, offset: 0, length, whole: true, others: true };
-        let reads =
-            members.iter().map(|it| messages::read_chunk(&it.source, whole(it.size()), false)).collect();
+        let reads = members
+            .iter()
+            .map(|member| messages::read_chunk(&member.source, whole(member.size()), false))
+            .collect();
         let request = pb::ReadChunksRequest { reads };
         let reply = self.with_stream(server, Repetition::Allowed, |stream| {
             let exchange = || self.exchange_group(server.server, stream, &request, timeout);

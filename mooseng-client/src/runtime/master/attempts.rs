@@ -176,7 +176,9 @@ impl MasterClient {
                 Ok(Acquired::Idle(connection) | Acquired::Rested(connection)) => {
                     break Ok((connection, true));
                 }
-                Ok(Acquired::Dial(slot)) => break self.dial(slot, view, begun.1).map(|it| (it, false)),
+                Ok(Acquired::Dial(slot)) => {
+                    break self.dial(slot, view, begun.1).map(|connection| (connection, false));
+                }
                 Err(error) => break Err(error),
             }
         };

@@ -45,18 +45,18 @@ impl MasterClient {
     pub(crate) fn replace(
         &self,
         (parent, name): (InodeId, &FileName),
-        it: &Replacement,
+        replacement: &Replacement,
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
         self.post_op_attrs(self.mutate("replace", |meta| pb::ReplaceRequest {
             meta: Some(meta),
             parent: parent.raw(),
             name: Bytes::copy_from_slice(name.as_bytes()),
-            inode: it.new.map(InodeId::raw),
-            xattr: it.xattr.0.into(),
-            value: it.xattr.1.clone(),
-            expected_inode: it.expected.map(|it| it.0),
-            expected_version: it.expected.map_or(0, |it| it.1),
+            inode: replacement.new.map(InodeId::raw),
+            xattr: replacement.xattr.0.into(),
+            value: replacement.xattr.1.clone(),
+            expected_inode: replacement.expected.map(|expected| expected.0),
+            expected_version: replacement.expected.map_or(0, |expected| expected.1),
             remover,
         })?)
     }
@@ -69,8 +69,8 @@ impl MasterClient {
     ) -> Result<Vec<Option<(Attributes, Bytes)>>> {
         let request =
             |_| pb::DescribeNamesRequest { parent: parent.raw(), names: names.to_vec(), xattr: xattr.into() };
-        let convert = |it: pb::DescribedName| {
-            it.attr.map(|attr| Ok((convert::attributes(Some(attr))?, it.value))).transpose()
+        let convert = |described: pb::DescribedName| {
+            described.attr.map(|attr| Ok((convert::attributes(Some(attr))?, described.value))).transpose()
         };
         self.query("describe names", request)?.names.into_iter().map(convert).collect()
     }
@@ -90,8 +90,9 @@ impl MasterClient {
     ) -> Result<Option<ChangedNames>> {
         let since = since.map(|NameCursor { log, position }| schema::NameCursor { log, position });
         let reply = self.ask_about_changes(&schema::ChangedNamesRequest { parent: parent.raw(), since })?;
-        let name =
-            |it: schema::ChangedName| (it.name, u8::try_from(it.kind).ok().and_then(FileKind::from_raw));
+        let name = |changed: schema::ChangedName| {
+            (changed.name, u8::try_from(changed.kind).ok().and_then(FileKind::from_raw))
+        };
         Ok(reply.and_then(|schema::ChangedNamesReply { cursor, has_gap, names, has_more }| {
             let schema::NameCursor { log, position } = cursor?;
             let names = (!has_gap).then(|| names.into_iter().map(name).collect());
@@ -103,7 +104,7 @@ impl MasterClient {
     pub(crate) fn growing_since(&self, inode: InodeId) -> Result<Option<u64>> {
         Ok(self
             .ask_about_changes(&schema::GetGrowthRequest { inode: inode.raw() })?
-            .map(|it| it.since_version))
+            .map(|growth| growth.since_version))
     }
 
     /// Sends a request that is independent of this client's changes.

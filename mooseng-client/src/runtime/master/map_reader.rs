@@ -155,8 +155,8 @@ impl Shared {
             Ok((used, Ok(mut map), took)) if map.supersedes(&state.map) => {
                 map.absorb(&state.map);
                 let known = |other: &str| state.peers.iter().find(|peer| peer.address == other)?.latency;
-                map.choose_members(&state.map, &self.region, |it| {
-                    if it == address { Some(took) } else { known(it) }
+                map.choose_members(&state.map, &self.region, |master| {
+                    if master == address { Some(took) } else { known(master) }
                 });
                 stream = if map.has_cells() { Some(used) } else { None };
                 latency = Some(took);

@@ -40,8 +40,10 @@ impl MasterClient {
 
     /// Prefetches the locations of small files, or their inline data.
     pub(crate) fn locate_files(&self, files: &[InodeId]) -> Result<()> {
-        let request =
-            |session| pb::LocateFilesRequest { session, inodes: files.iter().map(|it| it.raw()).collect() };
+        let request = |session| pb::LocateFilesRequest {
+            session,
+            inodes: files.iter().map(|file| file.raw()).collect(),
+        };
         self.keep_contents(self.query_now("locate files", request)?.contents)
     }
 

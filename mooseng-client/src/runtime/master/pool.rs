@@ -115,7 +115,7 @@ impl<C> Pool<C> {
         let mut wait = None;
         let mut checked = None;
         loop {
-            if let Some(at) = state.idle.iter().rposition(|it| *it.address == *address) {
+            if let Some(at) = state.idle.iter().rposition(|idle| *idle.address == *address) {
                 let Pooled { connection, idle_since, .. } = state.idle.remove(at);
                 return Ok(if idle_since.is_some() {
                     Acquired::Rested(connection)
@@ -178,18 +178,18 @@ impl<C> Pool<C> {
 
     /// Drops the idle connections to the addresses for which `keep` is false.
     pub(super) fn retain(&self, keep: impl Fn(&str) -> bool) {
-        self.state.lock().idle.retain(|it| keep(&it.address));
+        self.state.lock().idle.retain(|idle| keep(&idle.address));
     }
 
     /// Drops the connections that have been idle for `timeout`, except the `kept` newest ones to the `leader`.
     pub(super) fn expire(&self, now: Duration, timeout: Duration, leader: &str, kept: usize) {
         let mut state = self.state.lock();
         state.refused.take_if(|(_, until)| now >= *until + timeout);
-        let mut newer = state.idle.iter().filter(|it| *it.address == *leader).count();
-        state.idle.retain_mut(|it| {
-            let is_to_leader = *it.address == *leader;
+        let mut newer = state.idle.iter().filter(|idle| *idle.address == *leader).count();
+        state.idle.retain_mut(|idle| {
+            let is_to_leader = *idle.address == *leader;
             newer -= usize::from(is_to_leader);
-            now < *it.idle_since.get_or_insert(now) + timeout || is_to_leader && newer < kept
+            now < *idle.idle_since.get_or_insert(now) + timeout || is_to_leader && newer < kept
         });
     }
 }
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn idle_connections_expire_while_one_is_in_use() {
         let pool = Pool::new();
-        let idle = || pool.state.lock().idle.iter().map(|it| it.connection).collect::<Vec<_>>();
+        let idle = || pool.state.lock().idle.iter().map(|idle| idle.connection).collect::<Vec<_>>();
         pool.put("other".into(), 0);
         (1..=9).for_each(|number| pool.put("m".into(), number));
         for second in 0..=TIMEOUT.as_secs() {

@@ -35,11 +35,11 @@ impl MasterClient {
     pub(crate) fn directory_quotas(&self, inode: InodeId) -> Result<Vec<DirectoryQuota>> {
         let reply =
             self.query("get quotas", |_| pb::GetQuotasRequest { inode: inode.raw(), owners: false })?;
-        let convert = |it: &pb::QuotaStatus| {
+        let convert = |status: &pb::QuotaStatus| {
             Ok(DirectoryQuota {
-                account: quota::account(it.account)?,
-                used: quota::amount(it.used),
-                limit: quota::amount(it.limit),
+                account: quota::account(status.account)?,
+                used: quota::amount(status.used),
+                limit: quota::amount(status.limit),
             })
         };
         reply.quotas.iter().map(convert).collect()

@@ -67,7 +67,8 @@ impl MasterClient {
                 .encode_to_vec(),
             FileRequest::Rescue { index, force } => {
                 // The caller names an index, never a chunk, which could be another file's.
-                let found = self.chunk_page(inode, index, 1)?.chunks.into_iter().find(|it| it.index == index);
+                let found =
+                    self.chunk_page(inode, index, 1)?.chunks.into_iter().find(|chunk| chunk.index == index);
                 let chunk = found.ok_or(FsError::NotFound)?.chunk;
                 self.send_relayed(&pb::RescueChunkRequest { chunk, force, dry_run })?.encode_to_vec()
             }
@@ -95,10 +96,10 @@ impl MasterClient {
 
     fn server_names(&self) -> Result<pb::ClusterStatusReply> {
         let status = self.send_relayed(&pb::ClusterStatusRequest {})?;
-        let named = |it: pb::ServerStatus| pb::ServerStatus {
-            id: it.id,
-            name: it.name,
-            address: it.address,
+        let named = |server: pb::ServerStatus| pb::ServerStatus {
+            id: server.id,
+            name: server.name,
+            address: server.address,
             ..Default::default()
         };
         let servers = status.servers.into_iter().map(named).collect();

@@ -33,7 +33,8 @@ impl MasterClient {
 
     /// Below format version 20, write leases end only with their session.
     fn restart_with_earlier_format(&self) -> Result<()> {
-        let is_leased = |it: &Record| matches!(it, Record::AtRisk(_, risks) if risks.has_any(Risks::LEASED));
+        let is_leased =
+            |record: &Record| matches!(record, Record::AtRisk(_, risks) if risks.has_any(Risks::LEASED));
         if self.ledger().inherited(Some(self.cell().id)).iter().any(is_leased) {
             self.close_session()?;
             return self.open_session(0);

@@ -16,24 +16,26 @@ fn cell_id(raw: u32) -> Result<CellId, BadMessage> {
 fn reported(cell: &pb::CellInfo, asked_at: Duration) -> Result<Option<Reported>, BadMessage> {
     let Some((report, age_ms)) = cell.report.as_ref().zip(cell.report_age_ms) else { return Ok(None) };
     let at_ms = millis(asked_at).saturating_sub_unsigned(age_ms);
-    let role = |it: &pb::CellRole| {
+    let role = |role: &pb::CellRole| {
         Ok::<_, BadMessage>(Role {
-            generation: it.generation,
-            primary: cell_id(it.primary)?,
-            is_complete: it.has_data && cell.phase() == pb::CellPhase::Active,
-            is_writable: !it.read_only,
-            flush_attempt: Some(it.flush_attempt).filter(|attempt| *attempt != 0),
+            generation: role.generation,
+            primary: cell_id(role.primary)?,
+            is_complete: role.has_data && cell.phase() == pb::CellPhase::Active,
+            is_writable: !role.read_only,
+            flush_attempt: Some(role.flush_attempt).filter(|attempt| *attempt != 0),
         })
     };
     let role = report.role.as_ref().map(role).transpose()?;
-    let source =
-        report.sources.iter().find(|it| role.is_some_and(|role| it.source == u32::from(role.primary.raw())));
+    let source = report
+        .sources
+        .iter()
+        .find(|source| role.is_some_and(|role| source.source == u32::from(role.primary.raw())));
     Ok(Some(Reported {
         position: (report.epoch, report.term, report.applied_index),
         at_ms,
         role,
         recovery_point_ms: source
-            .and_then(|it| it.recovery_point_age_ms)
+            .and_then(|source| source.recovery_point_age_ms)
             .map(|age| at_ms.saturating_sub_unsigned(age)),
     }))
 }
@@ -54,7 +56,8 @@ impl CellMap {
         }
         for cell in wire.cells {
             let reported = reported(&cell, asked_at)?;
-            let (leader, root) = cell.report.map(|it| (it.leader_address, it.root)).unwrap_or_default();
+            let (leader, root) =
+                cell.report.map(|report| (report.leader_address, report.root)).unwrap_or_default();
             if let Some(root) = root {
                 map.roots.insert(cell_id(cell.cell)?, directory(root)?);
             }

@@ -57,8 +57,9 @@ pub(super) fn should_stop(groups: &Groups, group: &Group, now: Duration) -> Opti
 /// empty replica must not take the place of a voter with the same member id.
 pub(super) fn may_discard(groups: &Groups, cell: CellId, since: Duration, now: Duration) -> bool {
     let is_later = groups.reports().age(cell, now).is_some_and(|age| since + age < now);
-    let votes =
-        |report: &CellReport| report.masters.iter().any(|it| it.voter && it.number == own_number(groups));
+    let votes = |report: &CellReport| {
+        report.masters.iter().any(|master| master.voter && master.number == own_number(groups))
+    };
     groups.root().state().cell_map().was_removed(cell)
         || (is_later && groups.reports().latest(cell).is_some_and(|report| !votes(report)))
 }
@@ -89,7 +90,11 @@ pub(super) fn assignment(
         Some(report) => {
             let masters = report.masters.iter();
             masters
-                .map(|it| Peer { id: it.number, name: it.name.clone(), address: it.address.clone() })
+                .map(|master| Peer {
+                    id: master.number,
+                    name: master.name.clone(),
+                    address: master.address.clone(),
+                })
                 .collect()
         }
         None => {

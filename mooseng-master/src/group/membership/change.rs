@@ -22,8 +22,15 @@ impl Group {
             return false;
         }
         // Adding a member again in its role changes only its details, in every release.
-        let again = |it: Member| {
-            (if it.voter { MembershipChange::Voter(it.id) } else { MembershipChange::Learner(it.id) }, it)
+        let again = |member: Member| {
+            (
+                if member.voter {
+                    MembershipChange::Voter(member.id)
+                } else {
+                    MembershipChange::Learner(member.id)
+                },
+                member,
+            )
         };
         let Some((change, member)) = self.next_move(root).map(again).or_else(|| self.next_change(now)) else {
             return true;

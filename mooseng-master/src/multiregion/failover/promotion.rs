@@ -123,8 +123,8 @@ impl Promotion {
 
     /// Returns the time since this leader first saw the stage.
     fn time_in_stage(&mut self, own: RoleState, now: Duration) -> Duration {
-        let known = self.entered.filter(|it| (it.0, it.1) == (own.stage, own.attempt));
-        let since = known.map_or(now, |it| it.2);
+        let known = self.entered.filter(|entered| (entered.0, entered.1) == (own.stage, own.attempt));
+        let since = known.map_or(now, |entered| entered.2);
         self.entered = Some((own.stage, own.attempt, since));
         now.saturating_sub(since)
     }
@@ -145,8 +145,9 @@ impl Promotion {
             };
         }
         // Even a mirror that lacks nothing must have been heard since the primary became read-only.
-        let is_ready =
-            view.successor.is_some_and(|(it, age)| age < waited && it.role == own.role && it.is_complete);
+        let is_ready = view
+            .successor
+            .is_some_and(|(report, age)| age < waited && report.role == own.role && report.is_complete);
         if is_ready && view.is_caught_up {
             return Some(Ok(RoleCommand::HandOver(own.attempt)));
         }
@@ -160,10 +161,14 @@ impl Promotion {
 
     /// Describes the mounts that have not answered, and those whose flush has failed.
     fn unflushed(&self, sessions: &[SessionRow], attempt: u64) -> (Option<String>, Option<String>) {
-        let answer = |it: &SessionRow| self.answers.get(&it.session).filter(|_| self.answers_to == attempt);
-        let silent = sessions.iter().filter(|it| answer(it).is_none()).map(|it| it.name.clone());
-        let failed = sessions.iter().filter_map(|it| {
-            answer(it).filter(|error| !error.is_empty()).map(|error| format!("{} ({error})", it.name))
+        let answer =
+            |session: &SessionRow| self.answers.get(&session.session).filter(|_| self.answers_to == attempt);
+        let silent =
+            sessions.iter().filter(|session| answer(session).is_none()).map(|session| session.name.clone());
+        let failed = sessions.iter().filter_map(|session| {
+            answer(session)
+                .filter(|error| !error.is_empty())
+                .map(|error| format!("{} ({error})", session.name))
         });
         (listed("mounts that did not answer", silent), listed("mounts that could not flush", failed))
     }

@@ -63,14 +63,14 @@ impl Feed {
     }
 
     fn add(&mut self, wanted: Vec<WantedExtent>) {
-        self.read_bytes += wanted.iter().map(|it| u64::from(it.valid_length)).sum::<u64>();
+        self.read_bytes += wanted.iter().map(|extent| u64::from(extent.valid_length)).sum::<u64>();
         self.backlog.extend(wanted);
     }
 
     fn check(&mut self, round: &impl RoundExtents) -> bool {
         let mut wanted = round.wanted(self.checked, CHECK_MAX);
         self.checked = wanted.get(CHECK_MAX - 1).map(WantedExtent::position);
-        wanted.retain(|it| !round.is_staged(it));
+        wanted.retain(|extent| !round.is_staged(extent));
         self.has_found_loss |= !wanted.is_empty();
         self.add(wanted);
         self.checked.is_none() && !std::mem::take(&mut self.has_found_loss)

@@ -96,7 +96,7 @@ impl Job {
     }
 
     pub(super) fn bytes_in_flight(&self) -> u64 {
-        if self.running.as_ref().is_some_and(|it| it.rate.is_some()) { self.length() } else { 0 }
+        if self.running.as_ref().is_some_and(|running| running.rate.is_some()) { self.length() } else { 0 }
     }
 
     /// Whether another job is fetching the same bytes.
@@ -109,7 +109,8 @@ impl Job {
             return;
         }
         self.obstacle.take_if(|(cause, ..)| *cause == OmitCause::Lost);
-        self.location = source.filter(|it| it.is_readable() && it.length >= self.wanted.valid_length);
+        self.location =
+            source.filter(|source| source.is_readable() && source.length >= self.wanted.valid_length);
         if self.location.is_some() {
             self.locate_at = None;
             self.problem.take_if(|problem| *problem == ImportProblem::SourceLost);
@@ -126,14 +127,15 @@ impl Job {
     }
 
     fn note_obstacle(&mut self, now: Duration, cause: OmitCause) {
-        let since = self.obstacle.filter(|it| it.0 == cause).map_or(now, |it| it.1);
+        let since = self.obstacle.filter(|obstacle| obstacle.0 == cause).map_or(now, |obstacle| obstacle.1);
         self.obstacle = Some((cause, since, now));
     }
 
     /// Has the file omitted if its obstacle has lasted long enough. Returns whether it did.
     fn omit(&mut self, link: &Link, plan: &mut Plan) -> bool {
-        let lasting =
-            self.obstacle.take_if(|(_, since, last)| link.patience.is_some_and(|it| *since + it <= *last));
+        let lasting = self
+            .obstacle
+            .take_if(|(_, since, last)| link.patience.is_some_and(|patience| *since + patience <= *last));
         plan.steps.extend(lasting.map(|(cause, ..)| StageStep::Omit(self.wanted.position(), cause)));
         lasting.is_some()
     }
@@ -187,7 +189,7 @@ impl Job {
             self.spread(now, chunk, present, &absent, plan);
         } else if unknown.is_empty() {
             self.copying_since = None;
-            let current = self.running.as_ref().map(|it| it.server);
+            let current = self.running.as_ref().map(|running| running.server);
             if current.is_some_and(|server| !absent.contains(&server)) {
                 self.stop(now, link);
             }
@@ -293,7 +295,8 @@ impl Job {
         changes: &ChangedBlocks,
         link: &mut Link,
     ) {
-        let Some(running) = self.running.as_ref().filter(|it| it.server == server && it.rate.is_some())
+        let Some(running) =
+            self.running.as_ref().filter(|running| running.server == server && running.rate.is_some())
         else {
             return;
         };
@@ -364,7 +367,7 @@ impl Job {
     }
 
     pub(super) fn received(&mut self, server: ServerId, bytes: u64) {
-        if let Some(running) = self.running.as_mut().filter(|it| it.server == server) {
+        if let Some(running) = self.running.as_mut().filter(|running| running.server == server) {
             running.received = Some(bytes);
         }
     }
@@ -397,7 +400,7 @@ impl Job {
         if self.copying_since.is_some() {
             return self.avoid_server(server);
         }
-        if self.running.as_ref().is_none_or(|it| it.server != server) {
+        if self.running.as_ref().is_none_or(|running| running.server != server) {
             return;
         }
         self.stop(now, link);

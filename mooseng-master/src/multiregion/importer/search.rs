@@ -94,7 +94,7 @@ mod tests {
         let mut search = Search::default();
         let mut asked = BTreeSet::new();
         for turn in 0..40 {
-            let missing = |after| (0..600).map(ChunkId::from_raw).filter(move |it| Some(*it) > after);
+            let missing = |after| (0..600).map(ChunkId::from_raw).filter(move |chunk| Some(*chunk) > after);
             let batch = search.next_batch(BATCH_EVERY * turn, missing);
             asked.extend(batch.into_iter().map(|chunk| (search.choice(3).0, chunk)));
         }

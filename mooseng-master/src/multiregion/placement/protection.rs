@@ -68,7 +68,8 @@ pub fn choose_across(
     is_avoided: &dyn Fn(&str) -> bool,
 ) -> Choice {
     let among = |is_allowed: &dyn Fn(&str) -> bool| -> Vec<Candidate<'_>> {
-        let is_allowed = |it: &&Candidate<'_>| takes_data(rule, it.region) && is_allowed(it.region);
+        let is_allowed =
+            |candidate: &&Candidate<'_>| takes_data(rule, candidate.region) && is_allowed(candidate.region);
         request.candidates.iter().filter(is_allowed).copied().collect()
     };
     let all = among(&|_| true);
@@ -92,14 +93,22 @@ pub fn choose_across(
 
 /// Returns the regions of the existing copies and of these new ones.
 fn regions_of<'a>(request: &PlacementRequest<'a>, placed: &[Placed]) -> Vec<&'a str> {
-    let is_placed = |it: &&Candidate<'a>| placed.iter().any(|placed| placed.server == it.server);
-    request.taken.iter().chain(request.candidates.iter().filter(is_placed)).map(|it| it.region).collect()
+    let is_placed =
+        |candidate: &&Candidate<'a>| placed.iter().any(|placed| placed.server == candidate.server);
+    request
+        .taken
+        .iter()
+        .chain(request.candidates.iter().filter(is_placed))
+        .map(|candidate| candidate.region)
+        .collect()
 }
 
 /// Puts a copy into a region that has none, in place of one that adds no region. Returns whether there is a server.
 fn widen(request: &PlacementRequest<'_>, rule: Protection<'_>, choice: &mut Choice) -> bool {
     let covered = regions_of(request, &choice.placed);
-    let is_new = |it: &&Candidate<'_>| rule.layout.holds_data(it.region) && !covered.contains(&it.region);
+    let is_new = |candidate: &&Candidate<'_>| {
+        rule.layout.holds_data(candidate.region) && !covered.contains(&candidate.region)
+    };
     let others: Vec<Candidate<'_>> = request.candidates.iter().filter(is_new).copied().collect();
     let first_for = |goal: &Goal| {
         let candidates = &others;
@@ -115,10 +124,12 @@ fn widen(request: &PlacementRequest<'_>, rule: Protection<'_>, choice: &mut Choi
     };
     let spare = (0..choice.placed.len()).rev().find(adds_nothing);
     let slot = choice.missing.pop().map(|missing| (missing.copy, missing.asked));
-    let slot = slot.or_else(|| spare.map(|at| choice.placed.remove(at)).map(|it| (it.copy, it.asked)));
+    let slot =
+        slot.or_else(|| spare.map(|at| choice.placed.remove(at)).map(|placed| (placed.copy, placed.asked)));
     let (copy, asked) = slot.unwrap_or((found.copy, found.asked));
-    let is_right =
-        others.iter().any(|it| it.server == found.server && asked.matches_in(it.labels, it.region));
+    let is_right = others
+        .iter()
+        .any(|other| other.server == found.server && asked.matches_in(other.labels, other.region));
     choice.placed.push(Placed { server: found.server, copy, asked, is_right, distance: found.distance });
     choice.crowded.clear();
     true

@@ -151,7 +151,7 @@ impl Survey<'_> {
                 "spread the voters over three regions, as 1+1+1 or 2+2+1",
             )
         });
-        let outside = self.census.nodes.iter().filter(|(name, it)| it.voters > 0 && !is_listed(name));
+        let outside = self.census.nodes.iter().filter(|(name, count)| count.voters > 0 && !is_listed(name));
         let outside = outside.map(|(name, nodes)| {
             warning(
                 "region_layout",
@@ -180,7 +180,7 @@ impl Survey<'_> {
             )
         });
         let outside =
-            self.census.nodes.iter().filter(|(name, it)| it.servers > 0 && !layout.holds_data(name));
+            self.census.nodes.iter().filter(|(name, count)| count.servers > 0 && !layout.holds_data(name));
         let outside = outside.map(|(name, nodes)| {
             warning(
                 "region_layout",

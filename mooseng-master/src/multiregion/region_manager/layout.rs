@@ -51,8 +51,8 @@ impl Census {
         let voters: BTreeMap<&str, usize> = self
             .nodes
             .iter()
-            .filter(|(_, it)| it.voters > 0)
-            .map(|(name, it)| (name.as_str(), it.voters))
+            .filter(|(_, count)| count.voters > 0)
+            .map(|(name, count)| (name.as_str(), count.voters))
             .collect();
         (indispensable(&voters), voters.values().sum())
     }
@@ -182,7 +182,10 @@ pub fn change(
         return Err(Refusal::HasVoters(name.clone()));
     }
     let known = impossibilities(old, census);
-    impossibilities(&new, census).into_iter().find(|it| !known.contains(it)).map_or(Ok(new), Err)
+    impossibilities(&new, census)
+        .into_iter()
+        .find(|impossibility| !known.contains(impossibility))
+        .map_or(Ok(new), Err)
 }
 
 /// Returns the reasons why these nodes cannot keep the layout's promise.
@@ -199,9 +202,9 @@ fn impossibilities(layout: &RegionLayout, census: &Census) -> Vec<Refusal> {
     if is_auto && layout.regions.iter().all(|region| census.of(&region.name).voters > 0) {
         let (regions, total) = census.indispensable();
         let regions = regions.into_iter().filter(|name| layout.get(name).is_some());
-        found.extend(regions.map(|it| Refusal::Majority {
-            region: it.into(),
-            voters: census.of(it).voters,
+        found.extend(regions.map(|region| Refusal::Majority {
+            region: region.into(),
+            voters: census.of(region).voters,
             total,
         }));
     }

@@ -45,12 +45,12 @@ mod tests {
 
     #[test]
     fn cut_waits_once_and_briefly() {
-        let mut it = Gathering::default();
+        let mut gathering = Gathering::default();
         let rtt = Duration::from_secs(9);
-        let steps = [0, 100, 350, 400].map(|ms| it.poll(Duration::from_millis(ms), rtt, || true));
+        let steps = [0, 100, 350, 400].map(|ms| gathering.poll(Duration::from_millis(ms), rtt, || true));
         assert_eq!(steps, [Gather::Prompt, Gather::Wait, Gather::Cut, Gather::Cut]);
-        let mut it = Gathering::default();
-        let steps = [true, false, true].map(|is_missing| it.poll(Duration::ZERO, rtt, || is_missing));
+        let mut gathering = Gathering::default();
+        let steps = [true, false, true].map(|is_missing| gathering.poll(Duration::ZERO, rtt, || is_missing));
         assert_eq!(steps, [Gather::Prompt, Gather::Cut, Gather::Cut]);
     }
 }

@@ -51,8 +51,9 @@ pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
         return Some(peers);
     }
     if own.role.primary == cell {
-        let others = map.cells_of(junction.id).filter(|it| it.id != cell && it.phase != CellPhase::Creating);
-        peers.subscribers.extend(others.map(|it| it.id));
+        let others =
+            map.cells_of(junction.id).filter(|other| other.id != cell && other.phase != CellPhase::Creating);
+        peers.subscribers.extend(others.map(|other| other.id));
     } else if !own.awaits_base(cell) {
         let interval = settings.interval;
         let bandwidth_limit = settings.bandwidth_limit;

@@ -83,10 +83,10 @@ impl Segments {
         let mut full: VecDeque<_> = replay.segments.into();
         let mut recovered = replay.recovered;
         // The log of a removed cell is empty, and needs no further records.
-        recovered.retain(|_, it| *it != Recovered::default());
+        recovered.retain(|_, recovered| *recovered != Recovered::default());
         let highest = |cell| replay.highest.get(&cell).copied().unwrap_or(0);
-        let kept = |(&cell, it): (&CellId, &Recovered)| {
-            let Recovered { hard_state, purged, .. } = *it;
+        let kept = |(&cell, recovered): (&CellId, &Recovered)| {
+            let Recovered { hard_state, purged, .. } = *recovered;
             (cell, Kept { hard_state, purged, highest: highest(cell) })
         };
         let groups = recovered.iter().map(kept).collect();
@@ -287,7 +287,8 @@ impl Segments {
             // The opening records make a new segment self-contained, so that earlier ones can be purged.
             let opening = self.groups.iter().flat_map(|(cell, group)| {
                 let (index, term) = group.purged;
-                [Content::Mark { index, term }, Content::State(group.hard_state)].map(|it| (*cell, it))
+                [Content::Mark { index, term }, Content::State(group.hard_state)]
+                    .map(|content| (*cell, content))
             });
             contents = opening.chain(contents).collect();
             self.full.push_back((self.tail.segment, self.written.clone()));

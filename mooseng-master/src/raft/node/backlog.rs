@@ -169,7 +169,8 @@ impl Node {
     /// Notes that a member has rejected entries.
     pub(super) fn record_rejection(&mut self, now: Duration, peer: u64) {
         let matched = self.matched(MasterId::from_raw(peer));
-        let lacks_snapshot = |it: &Lagging| matched < it.has && now >= it.progress_at + REJECTING_MAX;
+        let lacks_snapshot =
+            |lagging: &Lagging| matched < lagging.has && now >= lagging.progress_at + REJECTING_MAX;
         if self.backlog.members.get(&peer).is_some_and(lacks_snapshot) {
             self.release_backlog(peer);
         }

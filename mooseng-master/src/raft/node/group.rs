@@ -72,13 +72,13 @@ impl MembershipChange {
     pub fn of_entry(entry: &LogEntry) -> Option<(Self, Bytes)> {
         let change = ChangeEntry::decode(entry.data.clone())?;
         let id = MasterId::from_raw(change.node);
-        let it = match change.kind {
+        let decoded = match change.kind {
             0 => Self::Voter(id),
             1 => Self::Remove(id),
             2 => Self::Learner(id),
             _ => return None,
         };
-        (change.node != 0).then_some((it, change.context))
+        (change.node != 0).then_some((decoded, change.context))
     }
 }
 
@@ -93,9 +93,9 @@ impl Node {
         if self.raw.raft.has_pending_conf() {
             return Err(ChangeError::Busy);
         }
-        let mut it = change.to_library();
-        it.context = Bytes::copy_from_slice(context);
-        match self.raw.propose_conf_change(Vec::new(), it) {
+        let mut encoded = change.to_library();
+        encoded.context = Bytes::copy_from_slice(context);
+        match self.raw.propose_conf_change(Vec::new(), encoded) {
             Ok(()) => Ok(self.raw.raft.raft_log.last_index()),
             Err(_) => Err(ChangeError::Busy),
         }

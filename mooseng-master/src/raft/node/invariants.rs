@@ -35,7 +35,7 @@ impl Validate for Node {
 impl Node {
     /// Checks that no message of a new output vouches for a vote or for entries while the log is being written.
     pub(super) fn validate_immediate(&self, messages: &[Message]) -> Result<(), Violation> {
-        for message in messages.iter().filter(|it| self.is_persisting() && !it.reject) {
+        for message in messages.iter().filter(|message| self.is_persisting() && !message.reject) {
             let is = |kind: MessageType| message.kind == kind as u32;
             let vouches = is(MessageType::MsgRequestVoteResponse)
                 || (is(MessageType::MsgAppendResponse) && message.index > 0);

@@ -101,8 +101,9 @@ impl Lease {
 
     /// As leader: checks that a majority of the voters has made promises that last as long as the renewed lease.
     fn validate_renewal(&self, voters: usize) -> Result<(), Violation> {
-        let covers = |it: &&Confirmation| {
-            it.request.0 == self.term && it.request.1.saturating_add(it.promise) >= self.until
+        let covers = |confirmation: &&Confirmation| {
+            confirmation.request.0 == self.term
+                && confirmation.request.1.saturating_add(confirmation.promise) >= self.until
         };
         let promised = 1 + self.confirmations.values().filter(covers).count();
         invariant!(
@@ -224,9 +225,12 @@ impl Node {
         let Some((term, at)) = confirmed.last().and_then(|state| request_of(&state.request_ctx)) else {
             return;
         };
-        let others =
-            self.lease.confirmations.values().filter(|it| it.request.0 == term && it.request.1 >= at);
-        let mut promises: Vec<Duration> = others.map(|it| it.promise).chain([Duration::MAX]).collect();
+        let others = self
+            .lease
+            .confirmations
+            .values()
+            .filter(|confirmation| confirmation.request.0 == term && confirmation.request.1 >= at);
+        let mut promises: Vec<Duration> = others.map(|other| other.promise).chain([Duration::MAX]).collect();
         promises.sort_unstable_by(|one, other| other.cmp(one));
         // Too few are left only if the membership has just changed; the next heartbeat renews the lease.
         let Some(promised) = promises.get(self.raw.store().conf_state.voters.len() / 2) else { return };
@@ -251,7 +255,8 @@ mod tests {
     fn beats(node: &mut Node) -> usize {
         let mut beats = 0;
         while let Some(output) = node.output() {
-            let is_beat = |it: &&Message| it.to == 3 && it.kind == MessageType::MsgHeartbeat as u32;
+            let is_beat =
+                |message: &&Message| message.to == 3 && message.kind == MessageType::MsgHeartbeat as u32;
             beats += output.messages.iter().filter(is_beat).count();
             output.committed.iter().for_each(|entry| node.applied(entry.index));
             output.persist.iter().for_each(|persist| drop(node.persisted(persist.number)));
@@ -293,7 +298,9 @@ mod tests {
         while let Some(output) = node.output() {
             let mut messages = output.messages;
             messages.extend(output.persist.into_iter().flat_map(|persist| node.persisted(persist.number)));
-            let is_vote = |it: &&Message| it.kind == MessageType::MsgRequestVoteResponse as u32 && !it.reject;
+            let is_vote = |message: &&Message| {
+                message.kind == MessageType::MsgRequestVoteResponse as u32 && !message.reject
+            };
             votes.extend(messages.iter().filter(is_vote).map(|vote| vote.term));
         }
         votes
@@ -326,7 +333,8 @@ mod tests {
         let now = Duration::from_millis(12);
         node.step(now, Message { index: 1, ..from(3, MessageType::MsgAppendResponse, 1) });
         let output = node.output().unwrap();
-        let asked = output.messages.iter().find(|it| it.to == 3 && !it.context.is_empty()).unwrap();
+        let asked =
+            output.messages.iter().find(|message| message.to == 3 && !message.context.is_empty()).unwrap();
         assert_eq!(asked.kind, MessageType::MsgHeartbeat as u32);
         assert!(!node.may_serve_reads(now));
         output.committed.iter().for_each(|entry| node.applied(entry.index));

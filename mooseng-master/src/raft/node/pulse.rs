@@ -75,7 +75,7 @@ mod tests {
         drain_output(&mut leader);
         leader.step(NOW, Message { index: 1, ..from(3, MessageType::MsgAppendResponse, 1) });
         let beats: Vec<Pulse> = leader.pulses().collect();
-        assert_eq!(beats.iter().map(|it| it.to).collect::<Vec<_>>(), [1, 3]);
+        assert_eq!(beats.iter().map(|beat| beat.to).collect::<Vec<_>>(), [1, 3]);
 
         let mut follower = node(3);
         let beat = Pulse { from: 1, to: 2, ..beats[0] };
@@ -84,7 +84,7 @@ mod tests {
         receive(&mut follower, beat);
         assert_eq!((follower.role(), follower.term()), (Role::Follower, 1));
         let replies: Vec<Pulse> = follower.pulses().collect();
-        assert_eq!(replies.iter().map(|it| it.to).collect::<Vec<_>>(), [1]);
+        assert_eq!(replies.iter().map(|reply| reply.to).collect::<Vec<_>>(), [1]);
 
         let now = receive(&mut leader, Pulse { from: 3, to: 2, ..replies[0] });
         assert_eq!(leader.role(), Role::Leader);

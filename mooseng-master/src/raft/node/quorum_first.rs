@@ -53,8 +53,8 @@ impl Node {
             self.quorum_first = QuorumFirst { term, ..QuorumFirst::default() };
         }
         if leads && self.quorum_first.first.len() >= self.needed() {
-            let can_wait = |it: &mut eraftpb::Message| {
-                it.msg_type == MessageType::MsgAppend && !self.quorum_first.first.contains(&it.to)
+            let can_wait = |message: &mut eraftpb::Message| {
+                message.msg_type == MessageType::MsgAppend && !self.quorum_first.first.contains(&message.to)
             };
             self.quorum_first.deferred.extend(messages.extract_if(.., can_wait));
         }
@@ -162,14 +162,20 @@ mod tests {
         node.propose(b"x".to_vec()).unwrap();
         let mut recipients = BTreeSet::new();
         while let Some(output) = node.output() {
-            recipients.extend(output.messages.iter().filter(|it| !it.entries.is_empty()).map(|it| it.to));
+            recipients.extend(
+                output
+                    .messages
+                    .iter()
+                    .filter(|message| !message.entries.is_empty())
+                    .map(|message| message.to),
+            );
             output.persist.iter().for_each(|persist| drop(node.persisted(persist.number)));
         }
         recipients
     }
 
     fn sent_later(node: &mut Node, now: Duration) -> Vec<(u64, usize)> {
-        node.take_deferred(now).iter().map(|it| (it.to, it.entries.len())).collect()
+        node.take_deferred(now).iter().map(|message| (message.to, message.entries.len())).collect()
     }
 
     #[test]

@@ -54,7 +54,9 @@ impl Node {
 
     /// Reports whether the rows of a snapshot reached `peer`.
     pub fn snapshot_sent(&mut self, peer: MasterId, arrived: bool) {
-        if !arrived && self.raw.raft.prs().get(peer.raw()).is_some_and(|it| it.pending_snapshot > 0) {
+        if !arrived
+            && self.raw.raft.prs().get(peer.raw()).is_some_and(|progress| progress.pending_snapshot > 0)
+        {
             self.release_backlog(peer.raw());
         }
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };

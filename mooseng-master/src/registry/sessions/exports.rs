@@ -45,7 +45,7 @@ impl Unreported {
 
 /// Returns the id under which the sessions of a connection's client are stored.
 pub(crate) fn stored_client_of(from: &Principal) -> Option<ClientId> {
-    let stored = |client| from.export().map_or(client, |it| stored_client(ExportId::from_raw(it), client));
+    let stored = |client| from.export().map_or(client, |id| stored_client(ExportId::from_raw(id), client));
     from.client.map(stored)
 }
 

@@ -33,8 +33,11 @@ impl Sessions {
             return Vec::new();
         }
         let mut orphans = BTreeSet::from_iter(state.orphans(ORPHANS_MAX));
-        let displaced: Vec<_> =
-            orphans.iter().copied().filter(|it| state.is_shared() && state.is_displaced(*it)).collect();
+        let displaced: Vec<_> = orphans
+            .iter()
+            .copied()
+            .filter(|orphan| state.is_shared() && state.is_displaced(*orphan))
+            .collect();
         let mut take = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
             if orphans.is_empty() { Vec::new() } else { open.filter(|inode| orphans.remove(inode)).collect() }
         };
@@ -53,6 +56,6 @@ impl Sessions {
                 file_bytes: sizes.fold(0, u64::saturating_add),
             })
         });
-        held.filter(|it| it.file_bytes > 0).take(LISTED_MAX).collect()
+        held.filter(|space| space.file_bytes > 0).take(LISTED_MAX).collect()
     }
 }

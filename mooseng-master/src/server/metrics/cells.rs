@@ -35,20 +35,20 @@ pub(super) fn export(map: &pb::CellMap, led: &[CellId], samples: &mut Samples) {
         let id = &cell.cell.to_string();
         let path = String::from_utf8_lossy(health::cell_path(map, cell));
         let report = health::leading_report(cell);
-        let leads = led.iter().any(|it| u32::from(it.raw()) == cell.cell);
+        let leads = led.iter().any(|id| u32::from(id.raw()) == cell.cell);
         samples.set(&INFO, &[id, &path, &cell.region], true);
         samples.set(&HAS_LEADER, &[id], report.is_some());
         samples.set(&IS_LEADER, &[id], leads);
         let mirror = health::Mirror::of(map, cell);
         samples.set(&IS_MIRROR, &[id], mirror.is_some());
-        if let Some(age) = mirror.and_then(|it| it.recovery_point_age_ms()) {
+        if let Some(age) = mirror.and_then(|mirror| mirror.recovery_point_age_ms()) {
             samples.set(&RECOVERY_POINT, &[id], std::time::Duration::from_millis(age));
         }
         if let Some(member) = health::Member::of(map, cell) {
             export_member(member, id, leads && report.is_some(), samples);
         }
         let Some(report) = report.filter(|_| leads) else { continue };
-        if let Some(status) = mirror.and_then(|it| it.status) {
+        if let Some(status) = mirror.and_then(|mirror| mirror.status) {
             samples.set(&FAILING, &[id], !status.last_error.is_empty());
             samples.set(&BACKLOG, &[id], status.bytes_to_do);
             samples.set(&ROUNDS, &[id], status.rounds);
@@ -56,7 +56,7 @@ pub(super) fn export(map: &pb::CellMap, led: &[CellId], samples: &mut Samples) {
         }
         let down = health::missing_voters(cell).count();
         samples.set(&TERM, &[id], report.term);
-        samples.set(&VOTERS, &[id, "up"], cell.masters.iter().filter(|it| it.voter).count() - down);
+        samples.set(&VOTERS, &[id, "up"], cell.masters.iter().filter(|master| master.voter).count() - down);
         samples.set(&VOTERS, &[id, "down"], down);
         samples.set(&INODES, &[id], report.inodes);
         samples.set(&FILE_BYTES, &[id], report.used_bytes);

@@ -61,7 +61,8 @@ pub(super) fn export(
     let findings = health::findings_with(&replies, Some(&totals));
     for condition in health::CONDITIONS.iter().filter(|condition| condition.id != "NO_LEADER") {
         for severity in [Severity::Warning, Severity::Error] {
-            let found = findings.iter().filter(|it| it.id == condition.id && it.severity == severity);
+            let found =
+                findings.iter().filter(|finding| finding.id == condition.id && finding.severity == severity);
             samples.set(&HEALTH, &[condition.id, severity.name()], found.count());
         }
     }
@@ -70,7 +71,7 @@ pub(super) fn export(
     export_nodes(&status, samples);
     export_security(&status.security.unwrap_or_default(), samples);
     export_chunks(&chunks, samples);
-    if let Some(regions) = regions.filter(|it| !it.regions.is_empty()) {
+    if let Some(regions) = regions.filter(|status| !status.regions.is_empty()) {
         export_regions(&regions, samples);
     }
 }
@@ -99,7 +100,8 @@ fn export_nodes(status: &pb::ClusterStatusReply, samples: &mut Samples) {
     for (state, is_up) in [("up", true), ("down", false)] {
         let servers = status.servers.iter().filter(|server| (server.state == "up") == is_up);
         samples.set(&SERVERS, &[state], servers.count());
-        let voters = status.masters.iter().filter(|it| it.voter && (it.role != "unreachable") == is_up);
+        let voters =
+            status.masters.iter().filter(|master| master.voter && (master.role != "unreachable") == is_up);
         samples.set(&VOTERS, &[state], voters.count());
     }
     for master in status.masters.iter().filter(|master| master.role != "leader") {

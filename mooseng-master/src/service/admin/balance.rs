@@ -15,10 +15,10 @@ pub(crate) fn status(
     view: Overview<'_>,
     group: &Group,
     now: Now,
-    it: &pb::BalanceStatusRequest,
+    request: &pb::BalanceStatusRequest,
 ) -> Result<Action, CallError> {
     let tuning = group.state().tuning(view.cluster.config.repair.tuning);
-    let percent = if it.percent == 0 { tuning.balance_percent } else { it.percent.min(100) };
+    let percent = if request.percent == 0 { tuning.balance_percent } else { request.percent.min(100) };
     let mut reply = pb::BalanceStatusReply { on: tuning.balance, percent, ..Default::default() };
     let cell = led(view, group, now.mono)?;
     reply.under_way = cell.ledger.transfers.len() as u64;

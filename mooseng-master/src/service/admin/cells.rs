@@ -50,31 +50,35 @@ fn create(
     leases: &mut LeaseTable,
     groups: &Groups,
     now: Now,
-    it: &pb::CreateCellRequest,
+    request: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
     let root = groups.root();
     let state = groups.root().state();
     root.must_serve_reads(now.mono)?;
     require_version(state, FormatVersion::CELLS, "cells")?;
-    if !it.shared && (it.regions.len() > 1 || it.interval_ms.or(it.bandwidth_limit).is_some()) {
+    if !request.shared
+        && (request.regions.len() > 1 || request.interval_ms.or(request.bandwidth_limit).is_some())
+    {
         return rejected(
             "only a shared directory has several regions, an interval or a bandwidth limit".into(),
         );
     }
-    let region = it.regions.first().map_or("", String::as_str);
-    let names = parse_path(&it.path)?;
+    let region = request.regions.first().map_or("", String::as_str);
+    let names = parse_path(&request.path)?;
     let mut access = Access::new(leases, state, None, now);
     let found = resolve(state, &names, &mut access);
     if access.must_wait() {
         return Ok(access.wait());
     }
     let path = match found? {
-        Found::Free(path) if it.shared => return members::create(cluster, groups, now.mono, path, it),
+        Found::Free(path) if request.shared => {
+            return members::create(cluster, groups, now.mono, path, request);
+        }
         Found::Free(path) => path,
         Found::Junction(junction) if junction.primary.is_none() => {
-            return members::repeated(groups, now.mono, junction, it);
+            return members::repeated(groups, now.mono, junction, request);
         }
-        Found::Junction(junction) => return repeated(groups, now, junction, it),
+        Found::Junction(junction) => return repeated(groups, now, junction, request),
     };
     if state.cell_map().cells.len() >= CELLS_MAX {
         return rejected(format!("the cluster has {CELLS_MAX} cells, which is the limit: remove one first"));
@@ -85,11 +89,11 @@ fn create(
         return rejected("all cell numbers have been used, and none is used twice".into());
     };
     let mut notes = check_region(cluster, state, region)?;
-    let choice = voters::choose(&candidates(root, now.mono), region, &it.masters).or_else(rejected)?;
+    let choice = voters::choose(&candidates(root, now.mono), region, &request.masters).or_else(rejected)?;
     notes.extend(choice.notes);
     let region = region.to_owned();
     let voters = choice.voters;
-    if it.dry_run {
+    if request.dry_run {
         let cell = Cell {
             id,
             junction: id,
@@ -115,12 +119,12 @@ fn repeated(
     groups: &Groups,
     now: Now,
     junction: &Junction,
-    it: &pb::CreateCellRequest,
+    request: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
     let is_same = |cell: &&Cell| {
         cell.phase == CellPhase::Creating
-            && cell.region == it.regions.concat()
-            && (it.masters.is_empty() || voters::sorted(&it.masters) == cell.voters)
+            && cell.region == request.regions.concat()
+            && (request.masters.is_empty() || voters::sorted(&request.masters) == cell.voters)
     };
     let Some(cell) = groups.root().state().cell_map().cell(junction.id).filter(is_same) else {
         return rejected(format!("{} is cell {} already", shown(&junction.path()), junction.id.raw()));
@@ -233,10 +237,10 @@ fn candidates(root: &Group, now: Duration) -> Vec<Candidate<'_>> {
         .collect()
 }
 
-fn remove(groups: &Groups, now: Now, it: &pb::RemoveCellRequest) -> Result<Action, CallError> {
+fn remove(groups: &Groups, now: Now, request: &pb::RemoveCellRequest) -> Result<Action, CallError> {
     groups.root().must_serve_reads(now.mono)?;
     let map = groups.root().state().cell_map();
-    let number = it.cell;
+    let number = request.cell;
     let id = u16::try_from(number).ok().map(CellId::from_raw);
     let cell = match id.and_then(|id| map.cell(id)) {
         Some(cell) => cell,
@@ -246,12 +250,12 @@ fn remove(groups: &Groups, now: Now, it: &pb::RemoveCellRequest) -> Result<Actio
         None => return rejected(format!("there is no cell {number}: see `mooseng cell list`")),
     };
     if map.is_member(cell.id) && cell.phase != CellPhase::Creating && map.siblings(cell.id).next().is_some() {
-        return members::remove(groups, now.mono, cell, it);
+        return members::remove(groups, now.mono, cell, request);
     }
-    if let Some(verdict) = mirrors::check_removal(groups, now.mono, cell, it.force) {
+    if let Some(verdict) = mirrors::check_removal(groups, now.mono, cell, request.force) {
         verdict?;
         let cells = vec![map::info(groups, now.mono, cell)];
-        if it.dry_run {
+        if request.dry_run {
             return respond(&pb::ChangeCellsReply { cells, notes: Vec::new() });
         }
         return Ok(propose(
@@ -262,24 +266,24 @@ fn remove(groups: &Groups, now: Now, it: &pb::RemoveCellRequest) -> Result<Actio
     }
     let report = groups.reports().fresh(cell.id, now.mono);
     let is_creating = cell.phase == CellPhase::Creating;
-    if !it.force && !is_creating && report.is_none() {
+    if !request.force && !is_creating && report.is_none() {
         return rejected(format!(
             "cell {number} has no leader, so it may have files: start its masters, or destroy it with --force"
         ));
     }
     // A report may be outdated, so the removal of an active cell leaves the decision to the cell.
     let objects = report.map_or(0, |report| report.inodes.saturating_sub(1));
-    if !it.force && objects > 0 && (it.dry_run || is_creating) {
+    if !request.force && objects > 0 && (request.dry_run || is_creating) {
         return rejected(format!(
             "cell {number} is not empty: it has {objects} objects, including its trash and open files"
         ));
     }
     let cells = vec![map::info(groups, now.mono, cell)];
-    if it.dry_run {
+    if request.dry_run {
         return respond(&pb::ChangeCellsReply { cells, notes: Vec::new() });
     }
-    let command = if it.force || is_creating {
-        CellCommand::Remove { cell: cell.id, only_if_creating: !it.force }
+    let command = if request.force || is_creating {
+        CellCommand::Remove { cell: cell.id, only_if_creating: !request.force }
     } else {
         CellCommand::BeginRemoval { cell: cell.id }
     };
@@ -318,7 +322,7 @@ pub(crate) fn describe(state: &MetaState, command: &CellCommand) -> Option<(Stri
     match command {
         CellCommand::CreateShared { path, sites, .. } => {
             let path = text(path);
-            let regions = Vec::from_iter(sites.iter().map(|it| it.region.as_str())).join(", ");
+            let regions = Vec::from_iter(sites.iter().map(|site| site.region.as_str())).join(", ");
             Some((path.clone(), format!("a shared directory was created at {path} in the regions {regions}")))
         }
         CellCommand::BeginRemoval { cell } if map.siblings(*cell).next().is_some() => {
@@ -337,7 +341,7 @@ pub(crate) fn describe(state: &MetaState, command: &CellCommand) -> Option<(Stri
         }
         CellCommand::SetMirror { cell, .. } => of(cell, "got new mirror settings"),
         CellCommand::Remove { cell, .. }
-            if state.cell_map().junction_of(*cell)?.primary.is_some_and(|it| it != *cell) =>
+            if state.cell_map().junction_of(*cell)?.primary.is_some_and(|primary| primary != *cell) =>
         {
             of(cell, "was removed as a mirror")
         }

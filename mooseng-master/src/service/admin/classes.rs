@@ -59,10 +59,10 @@ fn list(
     cluster: &Cluster,
     groups: &Groups,
     now: Duration,
-    it: &pb::ListClassesRequest,
+    request: &pb::ListClassesRequest,
 ) -> Result<Action, CallError> {
     let state = groups.root().state();
-    let classes = if it.name.is_empty() { state.classes() } else { vec![find(state, &it.name)?] };
+    let classes = if request.name.is_empty() { state.classes() } else { vec![find(state, &request.name)?] };
     let status = |(id, class): &(ClassId, StorageClass)| {
         let mut status = status(cluster, state, now, Some(*id), class);
         // The last reports suffice for display.
@@ -71,7 +71,7 @@ fn list(
             .cells
             .keys()
             .filter_map(|cell| groups.reports().latest(*cell)?.dependencies.as_ref());
-        let counts = cells.filter_map(|it| it.class_objects.get(id).copied());
+        let counts = cells.filter_map(|cell| cell.class_objects.get(id).copied());
         status.objects = status.objects.map(|own| counts.fold(own, u64::saturating_add));
         status
     };
@@ -83,15 +83,15 @@ fn put(
     cluster: &Cluster,
     group: &Group,
     now: Duration,
-    it: &pb::PutClassRequest,
+    request: &pb::PutClassRequest,
 ) -> Result<Action, CallError> {
     let state = group.state();
-    let class = StorageClass::try_from(&it.class.clone().unwrap_or_default())?;
+    let class = StorageClass::try_from(&request.class.clone().unwrap_or_default())?;
     if class.trash_retention_s > 0 {
         require_version(state, FormatVersion::ADMINISTRATION, "classes that keep deleted files")?;
     }
     must_survive_regions(state, &class)?;
-    let changed = if it.change.is_empty() { None } else { Some(find(state, &it.change)?.0) };
+    let changed = if request.change.is_empty() { None } else { Some(find(state, &request.change)?.0) };
     if let Some((id, _)) = state.class_named(&class.name)
         && changed != Some(id)
     {
@@ -100,14 +100,14 @@ fn put(
             class.name
         ));
     }
-    if changed.is_some_and(|id| id.raw() == 0) && class.name.as_str() != it.change {
-        return rejected(format!("class {} keeps its name: it is the default class", it.change));
+    if changed.is_some_and(|id| id.raw() == 0) && class.name.as_str() != request.change {
+        return rejected(format!("class {} keeps its name: it is the default class", request.change));
     }
     must_differ_beyond_case(state, changed, &class)?;
-    if !it.force && !it.dry_run {
+    if !request.force && !request.dry_run {
         must_be_fulfilled(cluster, now, &class)?;
     }
-    if it.dry_run {
+    if request.dry_run {
         let status = status(cluster, state, now, changed, &class);
         return respond(&pb::PutClassReply { class: Some(status) });
     }
@@ -124,13 +124,13 @@ fn import(
     cluster: &Cluster,
     group: &Group,
     now: Duration,
-    it: &pb::ImportClassesRequest,
+    request: &pb::ImportClassesRequest,
 ) -> Result<Action, CallError> {
     let state = group.state();
     require_version(state, FormatVersion::OPERATIONS, "imports of classes")?;
-    at_most(it.classes.len(), CLASSES_MAX, "classes")?;
+    at_most(request.classes.len(), CLASSES_MAX, "classes")?;
     let mut classes: Vec<StorageClass> = Vec::new();
-    for class in &it.classes {
+    for class in &request.classes {
         let class = StorageClass::try_from(class)?;
         let known = state.class_named(&class.name);
         if known.is_none() && classes.iter().any(|other| is_spelt_like(&other.name, class.name.as_str())) {
@@ -138,12 +138,12 @@ fn import(
         }
         must_differ_beyond_case(state, known.map(|(id, _)| id), &class)?;
         must_survive_regions(state, &class)?;
-        if !it.force {
+        if !request.force {
             must_be_fulfilled(cluster, now, &class)?;
         }
         classes.push(class);
     }
-    propose(group, ClassCommand::Import { classes, replace: it.replace }, Context::Empty)
+    propose(group, ClassCommand::Import { classes, replace: request.replace }, Context::Empty)
 }
 
 fn is_spelt_like(name: &ClassName, text: &str) -> bool {
@@ -204,10 +204,10 @@ fn remove(
     view: Overview<'_>,
     groups: &Groups,
     now: Duration,
-    it: &pb::RemoveClassRequest,
+    request: &pb::RemoveClassRequest,
 ) -> Result<Action, CallError> {
     let group = groups.root();
-    let (id, class) = find(group.state(), &it.name)?;
+    let (id, class) = find(group.state(), &request.name)?;
     let in_cells = |own: u64| {
         let others = view.inheritance.objects_in_cells(groups, id, now);
         others
@@ -220,20 +220,21 @@ fn remove(
             "{objects} objects have class {}: give them another with `mooseng file class --set CLASS -r DIR` first, and remove the snapshots that have them",
             class.name
         )),
-        Some(_) if it.dry_run => respond(&pb::RemoveClassReply {}),
+        Some(_) if request.dry_run => respond(&pb::RemoveClassReply {}),
         Some(_) => propose(group, ClassCommand::Remove { id }, Context::Empty),
     }
 }
 
 /// Assigns a class to objects.
-fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
-    at_most(it.inodes.len(), SET_CLASS_MAX, "inodes")?;
+fn set(group: &Group, request: pb::SetClassRequest) -> Result<Action, CallError> {
+    at_most(request.inodes.len(), SET_CLASS_MAX, "inodes")?;
     let state = group.state();
-    let (id, class) = match find(state, &it.name) {
+    let (id, class) = match find(state, &request.name) {
         Ok(found) => found,
         Err(unknown) => {
-            let class = derived::define(&it.name, |base| Some(state.class_named(base)?.1)).ok_or(unknown)?;
-            let Some(base) = state.class_named(&class.name) else { return derive(group, class, &it) };
+            let class =
+                derived::define(&request.name, |base| Some(state.class_named(base)?.1)).ok_or(unknown)?;
+            let Some(base) = state.class_named(&class.name) else { return derive(group, class, &request) };
             base
         }
     };
@@ -241,11 +242,11 @@ fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
     if group.cell() == mooseng_types::CellId::ROOT {
         must_survive_regions(group.state(), &class)?;
     }
-    let inodes: Vec<InodeId> = it.inodes.into_iter().map(InodeId::from_raw).collect();
+    let inodes: Vec<InodeId> = request.inodes.into_iter().map(InodeId::from_raw).collect();
     if let Some(other) = inodes.iter().find(|inode| inode.cell() != group.cell()) {
         return rejected(format!("{other} is in {}: select that cell with --cell", other.cell()));
     }
-    if it.dry_run {
+    if request.dry_run {
         let differs = |inode: &&InodeId| group.state().class_of(**inode).is_ok_and(|class| class != id);
         let changed = inodes.iter().filter(differs).count();
         return respond(&pb::SetClassReply { changed: u32::try_from(changed).unwrap_or(u32::MAX) });
@@ -254,7 +255,7 @@ fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
 }
 
 /// Creates a derived class at its first use. The caller then repeats its request.
-fn derive(group: &Group, class: StorageClass, it: &pb::SetClassRequest) -> Result<Action, CallError> {
+fn derive(group: &Group, class: StorageClass, request: &pb::SetClassRequest) -> Result<Action, CallError> {
     let state = group.state();
     let name = &class.name;
     require_version(state, FormatVersion::RESILIENCE, "derived classes")?;
@@ -271,8 +272,8 @@ fn derive(group: &Group, class: StorageClass, it: &pb::SetClassRequest) -> Resul
     }
     must_differ_beyond_case(state, None, &class)?;
     must_survive_regions(state, &class)?;
-    if it.dry_run {
-        return respond(&pb::SetClassReply { changed: count(it.inodes.len()) });
+    if request.dry_run {
+        return respond(&pb::SetClassReply { changed: count(request.inodes.len()) });
     }
     propose(group, ClassCommand::Import { classes: vec![class], replace: false }, Context::DerivedClass)
 }
@@ -282,17 +283,17 @@ fn explain(
     cluster: &Cluster,
     state: &MetaState,
     now: Duration,
-    it: &pb::ExplainClassRequest,
+    request: &pb::ExplainClassRequest,
 ) -> Result<Action, CallError> {
-    at_most(it.inodes.len(), SET_CLASS_MAX, "inodes")?;
+    at_most(request.inodes.len(), SET_CLASS_MAX, "inodes")?;
     let name = |inode: InodeId| {
         let class = state.class_of(inode).ok().and_then(|_| state.class_for(inode));
         class.map_or_else(String::new, |class| class.name.to_string())
     };
     let object = |raw: &u64| pb::ObjectClass { inode: *raw, class: name(InodeId::from_raw(*raw)) };
     let mut reply =
-        pb::ExplainClassReply { objects: it.inodes.iter().map(object).collect(), ..Default::default() };
-    let first = it.inodes.first().map(|raw| InodeId::from_raw(*raw));
+        pb::ExplainClassReply { objects: request.inodes.iter().map(object).collect(), ..Default::default() };
+    let first = request.inodes.first().map(|raw| InodeId::from_raw(*raw));
     let first = first.filter(|inode| state.class_of(*inode).is_ok());
     if let Some((inode, class)) = first.and_then(|inode| Some((inode, state.class_for(inode)?))) {
         let choice = place(cluster, state, now, inode, None, &[]);

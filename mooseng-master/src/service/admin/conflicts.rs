@@ -40,20 +40,25 @@ fn member_state(group: &Group, now: Duration) -> Result<&MetaState, CallError> {
     Ok(state)
 }
 
-pub(crate) fn list(group: &Group, now: Duration, it: &pb::ListConflictsRequest) -> Result<Action, CallError> {
-    respond(&page(member_state(group, now)?, it)?)
+pub(crate) fn list(
+    group: &Group,
+    now: Duration,
+    request: &pb::ListConflictsRequest,
+) -> Result<Action, CallError> {
+    respond(&page(member_state(group, now)?, request)?)
 }
 
-fn page(state: &MetaState, it: &pb::ListConflictsRequest) -> Result<pb::ListConflictsReply, BadMessage> {
+fn page(state: &MetaState, request: &pb::ListConflictsRequest) -> Result<pb::ListConflictsReply, BadMessage> {
     let mut reply = pb::ListConflictsReply::default();
-    let named = state.key_at(&it.path);
-    if it.exact {
+    let named = state.key_at(&request.path);
+    if request.exact {
         reply.conflicts.extend(named.and_then(|key| state.conflict(&key)).map(to_wire));
         return Ok(reply);
     }
-    let after = (!it.after.is_empty()).then(|| parse_cursor(&it.after).ok_or(BadMessage { field: "after" }));
+    let after = (!request.after.is_empty())
+        .then(|| parse_cursor(&request.after).ok_or(BadMessage { field: "after" }));
     let keys = state.conflict_paths(after.transpose()?.as_ref(), PAGE_MAX);
-    let above = it.path.strip_suffix(b"/").unwrap_or(&it.path);
+    let above = request.path.strip_suffix(b"/").unwrap_or(&request.path);
     let mut bytes = 0;
     for (count, key) in (1..).zip(&keys) {
         let is_wanted = |found: &Conflict| {
@@ -97,13 +102,15 @@ fn to_wire(conflict: Conflict) -> pb::Conflict {
 pub(crate) fn resolve(
     group: &Group,
     now: Duration,
-    it: &pb::ResolveConflictRequest,
+    request: &pb::ResolveConflictRequest,
 ) -> Result<Action, CallError> {
-    at_most(it.discard.len(), DISCARD_MAX, "discard")?;
+    at_most(request.discard.len(), DISCARD_MAX, "discard")?;
     let state = member_state(group, now)?;
-    let checked = resolution(state, it).ok_or(FsError::Stale);
-    let resolution = checked.and_then(|it| state.check_resolution(&it).map(|()| it)).map_err(explained)?;
-    if it.dry_run {
+    let checked = resolution(state, request).ok_or(FsError::Stale);
+    let resolution = checked
+        .and_then(|resolution| state.check_resolution(&resolution).map(|()| resolution))
+        .map_err(explained)?;
+    if request.dry_run {
         return respond(&pb::ResolveConflictReply {});
     }
     let command = Box::new(Command::from(NameCommand::Resolve(Box::new(resolution))));
@@ -111,8 +118,8 @@ pub(crate) fn resolve(
 }
 
 /// Returns `None` if a version no longer exists.
-fn resolution(state: &MetaState, it: &pb::ResolveConflictRequest) -> Option<Resolution> {
-    let key = state.key_at(&it.path)?;
+fn resolution(state: &MetaState, request: &pb::ResolveConflictRequest) -> Option<Resolution> {
+    let key = state.key_at(&request.path)?;
     let conflict = state.conflict(&key)?;
     let find = |id: &pb::VersionId| {
         conflict
@@ -121,8 +128,8 @@ fn resolution(state: &MetaState, it: &pb::ResolveConflictRequest) -> Option<Reso
             .find(|(dot, ..)| version_id(*dot) == *id)
             .map(|(dot, _, attr)| (*dot, attr.inode))
     };
-    let keep = if let Some(id) = &it.keep { Some(find(id)?) } else { None };
-    let discard = it.discard.iter().map(find).collect::<Option<_>>()?;
+    let keep = if let Some(id) = &request.keep { Some(find(id)?) } else { None };
+    let discard = request.discard.iter().map(find).collect::<Option<_>>()?;
     Some(Resolution { parent: conflict.parent, name: key.name, keep, discard })
 }
 

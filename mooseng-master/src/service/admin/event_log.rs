@@ -14,18 +14,22 @@ use crate::service::dispatch::{Action, require_version, respond};
 const LIST_MAX: u32 = 1000;
 
 /// Returns a page of the log.
-pub(crate) fn list(group: &Group, now: Duration, it: &pb::ListEventsRequest) -> Result<Action, CallError> {
-    if !it.allow_stale {
+pub(crate) fn list(
+    group: &Group,
+    now: Duration,
+    request: &pb::ListEventsRequest,
+) -> Result<Action, CallError> {
+    if !request.allow_stale {
         group.must_serve_reads(now)?;
     }
     let state = group.state();
     require_version(state, FormatVersion::OPERATIONS, "events")?;
-    let limit = if it.limit == 0 { LIST_MAX } else { it.limit.min(LIST_MAX) };
+    let limit = if request.limit == 0 { LIST_MAX } else { request.limit.min(LIST_MAX) };
     let last = state.last_event();
     let event = |EventRow { number, time, event: Event { kind, subject, message, actor } }| {
         pb::ClusterEvent { number, time_ns: time.raw(), kind, subject, message, actor }
     };
-    let rows = state.events(it.after.unwrap_or(last.saturating_sub(limit.into())), limit as usize);
+    let rows = state.events(request.after.unwrap_or(last.saturating_sub(limit.into())), limit as usize);
     respond(&pb::ListEventsReply {
         events: rows.into_iter().map(event).collect(),
         first: state.first_event(),

@@ -54,12 +54,12 @@ pub(crate) fn find_directory(
     leases: &mut LeaseTable,
     group: &Group,
     now: Now,
-    it: &pb::FindDirectoryRequest,
+    request: &pb::FindDirectoryRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    at_most(it.path.len(), EXPORT_PATH_MAX, "path")?;
+    at_most(request.path.len(), EXPORT_PATH_MAX, "path")?;
     let mut access = Access::new(leases, group.state(), None, now);
-    let found = walk(group.state(), &it.path, &mut access);
+    let found = walk(group.state(), &request.path, &mut access);
     if access.must_wait() {
         return Ok(access.wait());
     }
@@ -101,11 +101,11 @@ fn put(
     leases: &mut LeaseTable,
     root: &Group,
     now: Now,
-    it: &pb::PutExportRequest,
+    request: &pb::PutExportRequest,
 ) -> Result<Action, CallError> {
     let state = root.state();
     require_version(state, FormatVersion::SECURITY, "exports")?;
-    let Some(wire) = &it.export else { return rejected("the request has no export".into()) };
+    let Some(wire) = &request.export else { return rejected("the request has no export".into()) };
     let mut export = Export::try_from(wire).or_else(|error| rejected(error.to_string()))?;
     export.networks.sort();
     export.networks.dedup();
@@ -126,7 +126,7 @@ fn put(
         export.cell = export.root.cell();
     }
     let planned = state.plan_export(&export).map_err(|error| not_applied(error, &export.name))?;
-    if it.dry_run || state.export_by_id(planned.id).is_some_and(|old| **old == planned) {
+    if request.dry_run || state.export_by_id(planned.id).is_some_and(|old| **old == planned) {
         return respond(&pb::Export::from(&planned));
     }
     let context = Context::Export((&planned).into());
@@ -141,7 +141,8 @@ fn root_in_junction(
     is_junction: bool,
     export: &Export,
 ) -> Result<InodeId, CallError> {
-    let is_attached = state.cell_map().junction_of(export.root.cell()).is_some_and(|it| it.id == junction.id);
+    let is_attached =
+        state.cell_map().junction_of(export.root.cell()).is_some_and(|other| other.id == junction.id);
     match junction.primary {
         _ if is_junction => Ok(junction.id.root()),
         _ if !is_attached || ObjectId::of(export.root) == ObjectId::ROOT => rejected(format!(
@@ -154,11 +155,12 @@ fn root_in_junction(
     }
 }
 
-fn remove(state: &MetaState, it: &pb::RemoveExportRequest) -> Result<Action, CallError> {
-    Export::check_name(&it.name).or_else(|error| rejected(error.to_string()))?;
-    let export = state.export_by_name(&it.name).ok_or_else(|| not_applied(FsError::NotFound, &it.name))?;
+fn remove(state: &MetaState, request: &pb::RemoveExportRequest) -> Result<Action, CallError> {
+    Export::check_name(&request.name).or_else(|error| rejected(error.to_string()))?;
+    let export =
+        state.export_by_name(&request.name).ok_or_else(|| not_applied(FsError::NotFound, &request.name))?;
     let reply = pb::Export::from(&**export);
-    if it.dry_run {
+    if request.dry_run {
         respond(&reply)
     } else {
         Ok(propose(ExportCommand::Remove(export.id), Context::Export(reply)))

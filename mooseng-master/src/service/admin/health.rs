@@ -42,17 +42,17 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.lost_and_found = group.state().lost_and_found_entries();
     let losses =
         |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
-    reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
+    reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|losses| losses.count > 0));
     let machine = |row: SessionRow| {
         let Machine { clock_skew_s, hazards } = cell.sessions.faulty_machine(row.session)?.clone();
         Some(schema::ClientMachine { client: display_name(&row.name).into(), clock_skew_s, hazards })
     };
     reply.machines.extend(group.state().sessions().into_iter().filter_map(machine).take(MACHINES_MAX));
-    reply.held.extend(cell.sessions.held_space(group.state()).into_iter().map(|it| pb::HeldSpace {
-        session: it.session.raw(),
-        client: it.client,
-        files: it.files,
-        file_bytes: it.file_bytes,
+    reply.held.extend(cell.sessions.held_space(group.state()).into_iter().map(|held| pb::HeldSpace {
+        session: held.session.raw(),
+        client: held.client,
+        files: held.files,
+        file_bytes: held.file_bytes,
     }));
     let ledger = &cell.ledger;
     let matrix: BTreeMap<(u8, u8), u64> = ledger.matrix().collect();
@@ -63,7 +63,7 @@ pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Resul
     reply.repair_left_s = ledger.forecast.time_left().map(|left| left.as_secs());
     reply.complete = ledger.is_complete();
     reply.is_counted = ledger.is_counted();
-    reply.omitted_files = group.state().sources().iter().map(|(_, it)| it.omitted.total()).sum();
+    reply.omitted_files = group.state().sources().iter().map(|(_, source)| source.omitted.total()).sum();
     reply.provisional |= all_up && (ledger.sweeps.follows_a_server() || ledger.availabilities.away() > 0);
     // A server that is down must not make the copies of others look lost while they connect, report or are counted.
     let is_returning = |(id, server): (ServerId, &KnownServer)| {
@@ -126,25 +126,25 @@ pub(crate) fn list_chunks(
     view: Overview<'_>,
     group: &Group,
     now: Now,
-    it: &pb::ListChunksRequest,
+    request: &pb::ListChunksRequest,
 ) -> Result<Action, CallError> {
-    let limit = if it.limit == 0 { LIST_MAX } else { it.limit.min(LIST_MAX) } as usize;
-    let condition = Condition::ALL.into_iter().find(|&condition| named(condition) == it.condition());
+    let limit = if request.limit == 0 { LIST_MAX } else { request.limit.min(LIST_MAX) } as usize;
+    let condition = Condition::ALL.into_iter().find(|&condition| named(condition) == request.condition());
     let condition = condition.ok_or_else(|| CallError::Rejected { message: "no such condition".into() })?;
-    let only = ChunkId::from_raw(it.only);
-    let after = ChunkId::from_raw(it.after);
+    let only = ChunkId::from_raw(request.only);
+    let after = ChunkId::from_raw(request.after);
     let cell = led(view, group, now.mono)?;
-    let inode = InodeId::from_raw(it.inode);
+    let inode = InodeId::from_raw(request.inode);
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
     let state = group.state();
     let mut indexes = Vec::new();
     let wanted: Vec<ChunkId> = match () {
-        () if it.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
-        () if it.only != 0 => vec![only],
-        () if it.inode != 0 && inode.cell() != group.cell() => return elsewhere(inode.cell()),
-        () if it.inode != 0 => {
-            indexes = state.indexed_chunks_of((inode, ChunkIndex::from_raw(it.from_index)), limit);
-            state.chunks_of(inode, ChunkIndex::from_raw(it.from_index), limit)?
+        () if request.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
+        () if request.only != 0 => vec![only],
+        () if request.inode != 0 && inode.cell() != group.cell() => return elsewhere(inode.cell()),
+        () if request.inode != 0 => {
+            indexes = state.indexed_chunks_of((inode, ChunkIndex::from_raw(request.from_index)), limit);
+            state.chunks_of(inode, ChunkIndex::from_raw(request.from_index), limit)?
         }
         () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
     };
@@ -159,17 +159,17 @@ pub(crate) fn list_chunks(
             status.inode = at.0.raw();
             status.index = at.1.raw();
         }
-        if it.inode != 0 {
+        if request.inode != 0 {
             keep_own_copies(&mut status, inspector, inode);
         }
         Some(status)
     };
     let chunks: Vec<_> = wanted.into_iter().enumerate().filter_map(placed).collect();
-    if it.only != 0 && chunks.is_empty() {
+    if request.only != 0 && chunks.is_empty() {
         return rejected(format!("no file has {only}"));
     }
     // Some chunks may have been deleted since they were listed. The caller resumes after the last one returned.
-    respond(&pb::ListChunksReply { end: it.only != 0 || named < limit || chunks.is_empty(), chunks })
+    respond(&pb::ListChunksReply { end: request.only != 0 || named < limit || chunks.is_empty(), chunks })
 }
 
 /// Leaves out the copies that a chunk has only for its other holders, once the file has all of its own.
@@ -223,7 +223,7 @@ fn status(inspector: Inspector<'_>, chunk: ChunkId) -> Option<pb::ChunkStatus> {
     for copy in listed.iter_mut().filter(|copy| view.unreported.contains(&ServerId::from_raw(copy.server))) {
         let reported = inspector.registry.copy(ServerId::from_raw(copy.server), ReplicaId::full_copy(chunk));
         copy.state = "unreported".into();
-        copy.version = reported.map_or(0, |it| it.version.raw());
+        copy.version = reported.map_or(0, |copy| copy.version.raw());
     }
     let tally = assess(&view).map(|(tally, _)| tally);
     Some(pb::ChunkStatus {

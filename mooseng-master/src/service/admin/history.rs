@@ -21,17 +21,20 @@ pub(crate) fn list(
     cell: &mut CellState,
     group: &Group,
     now: Duration,
-    it: &schema::ListHistoryRequest,
+    request: &schema::ListHistoryRequest,
     view: Option<&View<'_>>,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
-    at_most(it.path.len(), PATH_MAX, "path")?;
+    at_most(request.path.len(), PATH_MAX, "path")?;
     let root = view.map_or(group.cell().root(), |view| view.confinement().root);
-    let top = if it.directory == 0 { root } else { InodeId::from_raw(it.directory) };
+    let top = if request.directory == 0 { root } else { InodeId::from_raw(request.directory) };
     view.map_or(Ok(()), |view| view.check_list(top))?;
-    let from =
-        it.from.map(|schema::HistoryCursor { epoch, index, ordinal }| Position { epoch, index, ordinal });
-    let query = Query { top, path: &it.path, from, since: TimeNs::from_raw(it.since_ns), view };
+    let from = request.from.map(|schema::HistoryCursor { epoch, index, ordinal }| Position {
+        epoch,
+        index,
+        ordinal,
+    });
+    let query = Query { top, path: &request.path, from, since: TimeNs::from_raw(request.since_ns), view };
     let page = group.state().history(&query, &mut cell.recent.found);
     let Position { epoch, index, ordinal } = page.next;
     respond(&schema::ListHistoryReply {
@@ -42,13 +45,13 @@ pub(crate) fn list(
     })
 }
 
-pub(crate) fn author(it: &Author) -> schema::Author {
-    schema::Author { client: it.client.to_string(), user: it.user }
+pub(crate) fn author(given: &Author) -> schema::Author {
+    schema::Author { client: given.client.to_string(), user: given.user }
 }
 
-fn change(it: Change) -> schema::HistoryChange {
+fn change(given: Change) -> schema::HistoryChange {
     let permissions = |Permissions { mode, uid, gid }| schema::Permissions { mode: mode.into(), uid, gid };
-    let (action, values) = match it.action {
+    let (action, values) = match given.action {
         Done::Create => (HistoryAction::Create, None),
         Done::Link => (HistoryAction::Link, None),
         Done::Restore => (HistoryAction::Restore, None),
@@ -63,13 +66,13 @@ fn change(it: Change) -> schema::HistoryChange {
     };
     let (before, after) = values.unzip();
     schema::HistoryChange {
-        time_ns: it.time.raw(),
-        author: Some(author(&it.author)),
-        inode: it.object.raw(),
-        kind: it.kind.raw().into(),
+        time_ns: given.time.raw(),
+        author: Some(author(&given.author)),
+        inode: given.object.raw(),
+        kind: given.kind.raw().into(),
         action: action.into(),
-        path: it.path.unwrap_or_default().into(),
-        new_path: it.new_path.unwrap_or_default().into(),
+        path: given.path.unwrap_or_default().into(),
+        new_path: given.new_path.unwrap_or_default().into(),
         before,
         after,
     }

@@ -21,27 +21,27 @@ pub(crate) fn add_master(
     groups: &Groups,
     group: &Group,
     now: Duration,
-    it: &pb::AddMasterRequest,
+    request: &pb::AddMasterRequest,
 ) -> Result<Action, CallError> {
     group.must_lead()?;
-    let named = |name: &str, id: MasterId| is_named(&it.master, name, id);
+    let named = |name: &str, id: MasterId| is_named(&request.master, name, id);
     if let Some(member) = group.members().members.iter().find(|member| named(&member.name, member.id)) {
         return rejected(format!("{} is in the group already", member.name));
     }
     let member = if group.cell() == CellId::ROOT {
-        joining(group, now, &it.master)?
+        joining(group, now, &request.master)?
     } else {
-        candidate(groups, group, &it.master)?
+        candidate(groups, group, &request.master)?
     };
-    let member = Member { voter: false, wants_vote: !it.learner, ..member };
-    let what = if it.learner {
+    let member = Member { voter: false, wants_vote: !request.learner, ..member };
+    let what = if request.learner {
         "a learner: a copy of the metadata, without a vote"
     } else {
         "a voter once it has caught up"
     };
     let warning = distance_warning(groups, group.cell(), &member).unwrap_or_default();
     let done = format!("{} at {} becomes {what}{warning}", member.name, member.address);
-    change(group, it.dry_run, MembershipChange::Learner(member.id), member, done)
+    change(group, request.dry_run, MembershipChange::Learner(member.id), member, done)
 }
 
 /// Removes a master from the group.
@@ -50,10 +50,10 @@ pub(crate) fn remove_master(
     groups: &Groups,
     group: &Group,
     now: Duration,
-    it: &pb::RemoveMasterRequest,
+    request: &pb::RemoveMasterRequest,
 ) -> Result<Action, CallError> {
     group.must_lead()?;
-    let member = find(group, &it.master)?;
+    let member = find(group, &request.master)?;
     let is_root = group.cell() == CellId::ROOT;
     if is_root {
         must_host_no_cell(groups, member)?;
@@ -80,7 +80,7 @@ pub(crate) fn remove_master(
         is_root.then(|| regions::removal_warning(cluster, group, member, now)).flatten().unwrap_or_default();
     let done =
         format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, left.len());
-    change(group, it.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
+    change(group, request.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
 }
 
 fn change(
@@ -101,10 +101,14 @@ fn change(
 pub(crate) fn transfer_leader(
     group: &mut Group,
     now: Duration,
-    it: &pb::TransferLeaderRequest,
+    request: &pb::TransferLeaderRequest,
 ) -> Result<Action, CallError> {
     group.must_lead()?;
-    let to = if it.master.is_empty() { group.node().successor() } else { Some(find(group, &it.master)?.id) };
+    let to = if request.master.is_empty() {
+        group.node().successor()
+    } else {
+        Some(find(group, &request.master)?.id)
+    };
     let Some(member) = to.and_then(|to| group.members().get(to)).cloned() else {
         return rejected("no other voter responds".into());
     };
@@ -116,7 +120,7 @@ pub(crate) fn transfer_leader(
         }
         () => {}
     }
-    if !it.dry_run {
+    if !request.dry_run {
         group.hand_over_to(now, member.id);
     }
     respond(&pb::TransferLeaderReply { to: member.name })
@@ -180,7 +184,8 @@ fn must_host_no_cell(groups: &Groups, member: &Member) -> Result<(), CallError> 
 
 /// Returns the master with this name that has asked to join the root group.
 fn joining(group: &Group, now: Duration, master: &str) -> Result<Member, CallError> {
-    let Some(request) = group.membership().pending_joins(now).find(|it| is_named(master, &it.name, it.id))
+    let Some(request) =
+        group.membership().pending_joins(now).find(|request| is_named(master, &request.name, request.id))
     else {
         return rejected(format!(
             "no master called {master} has asked to join: start it with an empty data directory, this cluster's id and key, and `peers` that name a master of this cluster"

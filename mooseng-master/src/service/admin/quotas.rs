@@ -55,24 +55,24 @@ pub(crate) fn directory_at(
 
 /// Returns `None` if the account has no quota, or is a deleted directory.
 fn status(state: &MetaState, account: Account, now: TimeNs) -> Option<pb::QuotaStatus> {
-    let it = state.quota(account, now)?;
+    let status = state.quota(account, now)?;
     let has_moved = match account {
         Account::Directory(directory) if state.attributes(directory).ok()?.nlink == 0 => return None,
-        Account::Directory(directory) => !is_at(state, directory, &it.quota.path),
+        Account::Directory(directory) => !is_at(state, directory, &status.quota.path),
         Account::User(_) | Account::Group(_) => false,
     };
     Some(pb::QuotaStatus {
         account: Some(account.into()),
         cell: state.cell().raw().into(),
-        path: it.quota.path.clone(),
+        path: status.quota.path.clone(),
         has_moved,
-        used: Some(it.used.into()),
-        soft: Some(it.quota.soft.into()),
-        hard: Some(it.quota.hard.into()),
-        limit: Some(it.limit.into()),
-        grace_s: it.quota.grace_s,
-        grace_left_s: it.grace_left_s,
-        is_near: it.is_near,
+        used: Some(status.used.into()),
+        soft: Some(status.quota.soft.into()),
+        hard: Some(status.quota.hard.into()),
+        limit: Some(status.limit.into()),
+        grace_s: status.quota.grace_s,
+        grace_left_s: status.grace_left_s,
+        is_near: status.is_near,
     })
 }
 
@@ -85,15 +85,16 @@ fn reply(
     let state = group.state();
     let now = group.steady_time(now);
     let mut reply = schema::QuotasReply::default();
-    let found: Vec<_> = accounts.filter_map(|it| Some((it, status(state, it, now)?))).take(PAGE).collect();
+    let found: Vec<_> =
+        accounts.filter_map(|account| Some((account, status(state, account, now)?))).take(PAGE).collect();
     let counts_unlinked = state.format_version() >= FormatVersion::INTEGRITY;
     let files = unlinked::charges(state, sessions, |account| {
-        counts_unlinked && found.iter().any(|it| it.0 == account)
+        counts_unlinked && found.iter().any(|entry| entry.0 == account)
     });
     for (account, mut quota) in found {
         let open = Amount::of_bytes(unlinked::total(files.iter().filter(|file| file.account == account)));
         quota.used = Some((quota::amount(quota.used) + open).into());
-        if state.quota(account, now).is_some_and(|it| it.quota.counts == ByteCount::Allocated) {
+        if state.quota(account, now).is_some_and(|status| status.quota.counts == ByteCount::Allocated) {
             reply.counting_allocated.push(account.into());
         }
         reply.quotas.push(quota);
@@ -105,21 +106,21 @@ pub(crate) fn list(
     sessions: &Sessions,
     group: &Group,
     now: Now,
-    it: pb::ListQuotasRequest,
+    request: pb::ListQuotasRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    reply((group, sessions), now, group.state().quotas_after(quota::account(it.after).ok()))
+    reply((group, sessions), now, group.state().quotas_after(quota::account(request.after).ok()))
 }
 
 pub(crate) fn get(
     sessions: &Sessions,
     group: &Group,
     now: Now,
-    it: pb::GetQuotasRequest,
+    request: pb::GetQuotasRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
-    let attr = group.state().attributes(InodeId::from_raw(it.inode))?;
-    let owners = [Account::User(attr.uid), Account::Group(attr.gid)].into_iter().filter(|_| it.owners);
+    let attr = group.state().attributes(InodeId::from_raw(request.inode))?;
+    let owners = [Account::User(attr.uid), Account::Group(attr.gid)].into_iter().filter(|_| request.owners);
     reply((group, sessions), now, group.state().quotas_around(attr.inode).into_iter().chain(owners))
 }
 
@@ -134,15 +135,15 @@ pub(crate) fn set(
     leases: &mut LeaseTable,
     group: &Group,
     now: Now,
-    it: &schema::SetQuotaRequest,
+    request: &schema::SetQuotaRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     let state = group.state();
     require_quotas(state)?;
-    match quota::account(it.account)? {
-        Account::Directory(_) => directory_at(leases, state, now, state.cell().root(), &it.path)?
-            .map_or_else(Ok, |directory| set_for(group, now, Account::Directory(directory), it)),
-        account => set_for(group, now, account, it),
+    match quota::account(request.account)? {
+        Account::Directory(_) => directory_at(leases, state, now, state.cell().root(), &request.path)?
+            .map_or_else(Ok, |directory| set_for(group, now, Account::Directory(directory), request)),
+        account => set_for(group, now, account, request),
     }
 }
 
@@ -168,15 +169,15 @@ pub(crate) fn set_for(
     group: &Group,
     now: Now,
     account: Account,
-    it: &schema::SetQuotaRequest,
+    request: &schema::SetQuotaRequest,
 ) -> Result<Action, CallError> {
     let state = group.state();
     let junctions = match account {
         Account::Directory(directory) => junctions_below(state, directory),
         Account::User(_) | Account::Group(_) => Vec::new(),
     };
-    let old = state.quota(account, group.steady_time(now)).map(|it| it.quota);
-    let new = changed(old, it)?;
+    let old = state.quota(account, group.steady_time(now)).map(|status| status.quota);
+    let new = changed(old, request)?;
     let counts = new.as_ref().or(old).map(|quota| quota.counts).unwrap_or_default();
     if counts == ByteCount::Allocated {
         require_version(state, FormatVersion::INTEGRITY, "quotas on allocated bytes")?;
@@ -191,7 +192,7 @@ pub(crate) fn set_for(
         existed: old.is_some(),
         junctions,
     };
-    if it.dry_run || old == new.as_ref() {
+    if request.dry_run || old == new.as_ref() {
         return respond(&reply);
     }
     let command = Box::new(QuotaCommand::Set(account, new).into());
@@ -200,12 +201,16 @@ pub(crate) fn set_for(
 }
 
 /// Returns the quota after a request, or `None` if it has no limit left.
-fn changed(old: Option<&Quota>, it: &schema::SetQuotaRequest) -> Result<Option<Quota>, CallError> {
+fn changed(old: Option<&Quota>, request: &schema::SetQuotaRequest) -> Result<Option<Quota>, CallError> {
     let (soft, hard) = old.map_or((Amount::UNLIMITED, Amount::UNLIMITED), |old| (old.soft, old.hard));
-    let soft =
-        Amount { inodes: it.soft_inodes.unwrap_or(soft.inodes), bytes: it.soft_bytes.unwrap_or(soft.bytes) };
-    let hard =
-        Amount { inodes: it.hard_inodes.unwrap_or(hard.inodes), bytes: it.hard_bytes.unwrap_or(hard.bytes) };
+    let soft = Amount {
+        inodes: request.soft_inodes.unwrap_or(soft.inodes),
+        bytes: request.soft_bytes.unwrap_or(soft.bytes),
+    };
+    let hard = Amount {
+        inodes: request.hard_inodes.unwrap_or(hard.inodes),
+        bytes: request.hard_bytes.unwrap_or(hard.bytes),
+    };
     for (name, soft, hard) in [("inodes", soft.inodes, hard.inodes), ("bytes", soft.bytes, hard.bytes)] {
         if soft != UNLIMITED && soft > hard {
             return rejected(format!(
@@ -214,15 +219,16 @@ fn changed(old: Option<&Quota>, it: &schema::SetQuotaRequest) -> Result<Option<Q
         }
     }
     let has_limit = soft.zip(hard, u64::min) != Amount::UNLIMITED;
-    if !has_limit && it.grace_s.is_some() {
+    if !has_limit && request.grace_s.is_some() {
         return rejected("a grace period needs a limit".into());
     }
-    if !has_limit && it.counts_allocated.is_some() {
+    if !has_limit && request.counts_allocated.is_some() {
         return rejected("the account has no limit to count for: give --bytes or --soft-bytes too".into());
     }
-    let counts = it.counts_allocated.map(ByteCount::of).or(old.map(|old| old.counts)).unwrap_or_default();
-    let grace_s = it.grace_s.or(old.map(|old| old.grace_s)).unwrap_or(GRACE_S);
-    Ok(has_limit.then(|| Quota { soft, hard, grace_s, path: Bytes::copy_from_slice(&it.path), counts }))
+    let counts =
+        request.counts_allocated.map(ByteCount::of).or(old.map(|old| old.counts)).unwrap_or_default();
+    let grace_s = request.grace_s.or(old.map(|old| old.grace_s)).unwrap_or(GRACE_S);
+    Ok(has_limit.then(|| Quota { soft, hard, grace_s, path: Bytes::copy_from_slice(&request.path), counts }))
 }
 
 /// Returns the subject and the message of a command's event.

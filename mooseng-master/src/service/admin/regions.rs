@@ -44,20 +44,20 @@ fn change(
     ledger: Option<&Ledger>,
     group: &Group,
     now: Now,
-    it: pb::ChangeRegionsRequest,
+    request: pb::ChangeRegionsRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::REGIONS, "regions")?;
     let old = group.state().regions();
     let census = census(cluster, group, now.mono);
-    let change = read_change(&it)?;
+    let change = read_change(&request)?;
     let generation = old.generation;
     let set_state = |state: Result<RegionState, Refusal>, note: String| {
         let state = state.map_err(refused)?;
         let new = Regions { state: state.clone(), ..old.clone() };
         Ok::<_, CallError>((RegionCommand::SetState { generation, state }, new, vec![note]))
     };
-    let (command, new, notes) = match (&it.failover, &it.failback, change == Change::default()) {
+    let (command, new, notes) = match (&request.failover, &request.failback, change == Change::default()) {
         (Some(region), None, true) => set_state(
             layout::failover(old, region, &census),
             format!("writes may leave out region {region}"),
@@ -79,7 +79,7 @@ fn change(
         _ => return rejected("a failover or failback cannot be combined with another change".into()),
     };
     let is_same = (&new.layout, &new.state) == (&old.layout, &old.state);
-    if it.dry_run || is_same {
+    if request.dry_run || is_same {
         let notes = if is_same { Vec::new() } else { notes };
         return respond(&pb::RegionsReply { notes, ..status(cluster, ledger, group, now, &new) });
     }
@@ -129,15 +129,19 @@ fn check_cells(state: &MetaState, new: &Regions) -> Result<(), CallError> {
     }
 }
 
-fn read_change(it: &pb::ChangeRegionsRequest) -> Result<Change, BadMessage> {
-    at_most(it.add.len(), 2 * REGIONS_MAX, "add")?;
-    at_most(it.remove.len(), 2 * REGIONS_MAX, "remove")?;
-    let policy = it.on_region_loss.map(pb::LossPolicy::try_from).transpose();
+fn read_change(request: &pb::ChangeRegionsRequest) -> Result<Change, BadMessage> {
+    at_most(request.add.len(), 2 * REGIONS_MAX, "add")?;
+    at_most(request.remove.len(), 2 * REGIONS_MAX, "remove")?;
+    let policy = request.on_region_loss.map(pb::LossPolicy::try_from).transpose();
     Ok(Change {
-        add: it.add.iter().map(|it| Region { name: it.name.clone(), holds_data: it.holds_data }).collect(),
-        remove: it.remove.clone(),
-        preferred: it.preferred.clone(),
-        rtt_max: it.rtt_max_ms.map(|ms| Duration::from_millis(ms.into())),
+        add: request
+            .add
+            .iter()
+            .map(|region| Region { name: region.name.clone(), holds_data: region.holds_data })
+            .collect(),
+        remove: request.remove.clone(),
+        preferred: request.preferred.clone(),
+        rtt_max: request.rtt_max_ms.map(|ms| Duration::from_millis(ms.into())),
         on_region_loss: policy.map_err(|_| BadMessage { field: "on_region_loss" })?.map(Into::into),
     })
 }
@@ -201,8 +205,11 @@ pub(crate) fn removal_warning(
 ) -> Option<String> {
     let mut census = census(cluster, group, now);
     census.nodes.get_mut(region_of(group, member, now)).filter(|_| member.voter)?.voters -= 1;
-    let region =
-        census.indispensable().0.into_iter().find(|it| group.state().regions().layout.get(it).is_some())?;
+    let region = census
+        .indispensable()
+        .0
+        .into_iter()
+        .find(|region| group.state().regions().layout.get(region).is_some())?;
     Some(format!("; the loss of region {region} would then leave no majority"))
 }
 
@@ -218,7 +225,8 @@ fn status(
     let manager = group.region_manager();
     let members = &group.members().members;
     let census = census(cluster, group, now.mono);
-    let names: BTreeMap<u64, &str> = members.iter().map(|it| (it.id.number(), it.name.as_str())).collect();
+    let names: BTreeMap<u64, &str> =
+        members.iter().map(|member| (member.id.number(), member.name.as_str())).collect();
     let rtt_max = layout.rtt_max.max(group.config().rtt_max);
     let stamps_ahead = group.stamps_ahead(group.agreed(now).wall);
     let survey = Survey { regions, census: &census, manager, names: &names, rtt_max, stamps_ahead };

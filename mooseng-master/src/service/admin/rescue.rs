@@ -55,9 +55,9 @@ pub(crate) fn accept(
     cells: &mut Cells,
     group: &Group,
     now: Now,
-    it: &pb::RescueChunkRequest,
+    request: &pb::RescueChunkRequest,
 ) -> Result<Action, CallError> {
-    let chunk = ChunkId::from_raw(it.chunk);
+    let chunk = ChunkId::from_raw(request.chunk);
     if chunk.cell() != group.cell() {
         return rejected(format!("{chunk} is in {}: select that cell with --cell", chunk.cell()));
     }
@@ -68,7 +68,7 @@ pub(crate) fn accept(
     };
     let tail = group.state().tails().iter().find(|(_, tail)| tail.chunk == chunk);
     if let Some((&inode, _)) = tail.filter(|(inode, _)| cell.leases.tails.is_stalled(**inode)) {
-        if !it.force || it.dry_run {
+        if !request.force || request.dry_run {
             return rejected(UNKNOWN_LENGTH.into());
         }
         cell.leases.tails.give_up(inode);
@@ -82,19 +82,19 @@ pub(crate) fn accept(
         ChunkState::Encoded { view, code, .. } => return rejected(diagnose_shards(&view, code, name)),
         _ => return rejected(format!("no file has {chunk}")),
     };
-    let mut choice = choose(&view, it.force, name);
-    if !it.force && !group.state().snapshots().subscribers.is_empty() {
+    let mut choice = choose(&view, request.force, name);
+    if !request.force && !group.state().snapshots().subscribers.is_empty() {
         choice = defer_to_replicas(choice);
     }
     let (server, state) = choice.map_err(|message| CallError::Rejected { message })?;
-    if !it.dry_run {
+    if !request.dry_run {
         cell.ledger.accept(chunk, server);
         cell.ledger.mark(chunk, now.mono);
     }
     let version = state.version().map_or(0, |version| version.raw());
     let in_doubt = matches!(state, CopyState::InDoubt { .. });
     let reply = pb::RescueChunkReply { server: server.raw(), version, in_doubt };
-    if it.dry_run {
+    if request.dry_run {
         return respond(&reply);
     }
     let message =

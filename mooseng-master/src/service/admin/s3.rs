@@ -39,10 +39,9 @@ pub(crate) fn dispatch(
     match kind {
         pb::CreateS3KeyRequest::KIND => {
             let key = plan(state, now, &decode(body)?)?;
-            match keys
-                .iter()
-                .find(|it| (it.id, it.export, it.uid, it.gid) == (key.id, key.export, key.uid, key.gid))
-            {
+            match keys.iter().find(|known| {
+                (known.id, known.export, known.uid, known.gid) == (key.id, key.export, key.uid, key.gid)
+            }) {
                 Some(same) => respond(&with_secret(same)),
                 None if keys.len() >= S3Key::COUNT_MAX => {
                     rejected(format!("a cluster has at most {} S3 keys: revoke some first", S3Key::COUNT_MAX))
@@ -54,7 +53,7 @@ pub(crate) fn dispatch(
             let id = decode::<pb::RevokeS3KeyRequest>(body)?.id;
             // A repeated request finds no key.
             keys.iter()
-                .find(|it| it.id == id)
+                .find(|key| key.id == id)
                 .map_or_else(|| respond(&pb::S3Key::default()), |key| set(*key, false, shown(state, key)))
         }
         pb::ServeS3Request::KIND => {
@@ -65,30 +64,31 @@ pub(crate) fn dispatch(
             at_most(url.len(), limits::TEXT_MAX, "url")?;
             cluster.daemons.record_gateway(url, now.mono);
             let exports =
-                state.exports().map(|it| pb::Export { path: "/".into(), ..(&**it).into() }).collect();
+                state.exports().map(|export| pb::Export { path: "/".into(), ..(&**export).into() }).collect();
             respond(&pb::S3KeysReply { keys: keys.iter().map(with_secret).collect(), exports })
         }
         _ => respond(&pb::S3KeysReply {
-            keys: keys.iter().map(|it| shown(state, it)).collect(),
+            keys: keys.iter().map(|key| shown(state, key)).collect(),
             exports: Vec::new(),
         }),
     }
 }
 
-fn plan(state: &MetaState, now: Now, it: &pb::CreateS3KeyRequest) -> Result<S3Key, CallError> {
+fn plan(state: &MetaState, now: Now, request: &pb::CreateS3KeyRequest) -> Result<S3Key, CallError> {
     let find = || {
-        Export::check_name(&it.export).or_else(|error| rejected(error.to_string()))?;
+        Export::check_name(&request.export).or_else(|error| rejected(error.to_string()))?;
         state
-            .export_by_name(&it.export)
-            .map(|it| it.id)
-            .ok_or_else(|| not_applied(FsError::NotFound, &it.export))
+            .export_by_name(&request.export)
+            .map(|export| export.id)
+            .ok_or_else(|| not_applied(FsError::NotFound, &request.export))
     };
-    let export = (it.export != s3::WHOLE).then(find).transpose()?;
-    Ok(S3Key { id: it.id, export, uid: it.uid, gid: it.gid, created: now.wall, since: 0 })
+    let export = (request.export != s3::WHOLE).then(find).transpose()?;
+    Ok(S3Key { id: request.id, export, uid: request.uid, gid: request.gid, created: now.wall, since: 0 })
 }
 
 fn shown(state: &MetaState, key: &S3Key) -> pb::S3Key {
-    let export = key.export.map_or(s3::WHOLE, |id| state.export_by_id(id).map_or("", |it| &it.name)).into();
+    let export =
+        key.export.map_or(s3::WHOLE, |id| state.export_by_id(id).map_or("", |export| &export.name)).into();
     pb::S3Key {
         id: key.id,
         export,

@@ -40,14 +40,14 @@ fn set_mode(
     cluster: &Cluster,
     groups: &Groups,
     now: Now,
-    it: &pb::SetServerModeRequest,
+    request: &pb::SetServerModeRequest,
 ) -> Result<Action, CallError> {
-    let (server, known) = find(cluster, it.server)?;
-    let mode = match it.mode() {
+    let (server, known) = find(cluster, request.server)?;
+    let mode = match request.mode() {
         pb::ServerMode::Normal => ServerMode::Normal,
         pb::ServerMode::Draining => ServerMode::Draining,
-        pb::ServerMode::Maintenance if (1..=MAINTENANCE_MAX_S).contains(&it.maintenance_s) => {
-            let time = i64::try_from(it.maintenance_s * 1_000_000_000).unwrap_or(i64::MAX);
+        pb::ServerMode::Maintenance if (1..=MAINTENANCE_MAX_S).contains(&request.maintenance_s) => {
+            let time = i64::try_from(request.maintenance_s * 1_000_000_000).unwrap_or(i64::MAX);
             ServerMode::Maintenance { until: TimeNs::from_raw(now.wall.raw().saturating_add(time)) }
         }
         pb::ServerMode::Maintenance => {
@@ -60,14 +60,14 @@ fn set_mode(
     }
     let warnings =
         if mode == ServerMode::Draining { blocking_lease(cluster, groups, now, server) } else { Vec::new() };
-    if !warnings.is_empty() && !it.force && !it.dry_run {
+    if !warnings.is_empty() && !request.force && !request.dry_run {
         let name = &known.name;
         return rejected(format!(
             "{name} cannot be drained: {}; --force drains it anyway",
             warnings.join("; ")
         ));
     }
-    if it.dry_run {
+    if request.dry_run {
         return respond(&pb::SetServerModeReply { copies: copies_on(cluster, groups, server), warnings });
     }
     propose(groups, ClusterCommand::SetServerMode { server, mode })
@@ -101,8 +101,8 @@ fn cells_that_need(
             continue;
         };
         let mut all = cluster.registry.candidates(now, &[]);
-        all.retain(|it| cell.region.is_empty() || it.region == region);
-        let others: Vec<_> = all.iter().filter(|it| it.server != server).copied().collect();
+        all.retain(|candidate| cell.region.is_empty() || candidate.region == region);
+        let others: Vec<_> = all.iter().filter(|candidate| candidate.server != server).copied().collect();
         let in_use = [ClassId::from_raw(0)].into_iter().chain(report.class_objects.keys().copied());
         for class in in_use.filter_map(|id| state.class(id)) {
             let goal =
@@ -152,9 +152,9 @@ fn forget(
     view: Overview<'_>,
     groups: &Groups,
     now: Now,
-    it: &pb::ForgetServerRequest,
+    request: &pb::ForgetServerRequest,
 ) -> Result<Action, CallError> {
-    let (server, known) = find(view.cluster, it.server)?;
+    let (server, known) = find(view.cluster, request.server)?;
     let name = &known.name;
     if known.is_up(now.mono) {
         return rejected(format!("{name} is up: stop it first"));

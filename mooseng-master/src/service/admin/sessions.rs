@@ -24,16 +24,17 @@ pub(crate) fn list(
     view: Overview<'_>,
     group: &Group,
     now: Duration,
-    it: &pb::ListSessionsRequest,
+    request: &pb::ListSessionsRequest,
 ) -> Result<Action, CallError> {
-    let is_wanted =
-        |row: &SessionRow| row.session.raw() > it.after && (it.only == 0 || row.session.raw() == it.only);
+    let is_wanted = |row: &SessionRow| {
+        row.session.raw() > request.after && (request.only == 0 || row.session.raw() == request.only)
+    };
     let mut sessions = Vec::new();
     let cell = led(view, group, now)?;
     let delegations = cell.leases.delegations_by_session(now);
     for row in group.state().sessions().into_iter().filter(is_wanted).take(LIST_MAX) {
         let delegations = delegations.get(&row.session).copied().unwrap_or(0);
-        let status = status(view.cluster, group.state(), cell, now, row, it.only != 0);
+        let status = status(view.cluster, group.state(), cell, now, row, request.only != 0);
         sessions.push(schema::SessionStatus { delegations, ..status });
     }
     respond(&schema::ListSessionsReply { end: sessions.len() < LIST_MAX, sessions })
@@ -70,10 +71,10 @@ fn status(
         open_files: sessions.open_files(session).map(|files| files.len() as u64),
         read_leases: cell.leases.read_leases(session, now) as u64,
         write_leases: chunks.len() as u64,
-        traffic: sessions.traffic(session).map(|it| pb::Traffic {
-            read_bytes: it.read_bytes,
-            written_bytes: it.written_bytes,
-            clock_ms: it.clock_ms,
+        traffic: sessions.traffic(session).map(|traffic| pb::Traffic {
+            read_bytes: traffic.read_bytes,
+            written_bytes: traffic.written_bytes,
+            clock_ms: traffic.clock_ms,
         }),
         operations_per_s: Some(cell.recent.load.per_second(&client, now)),
         recent_losses: sessions.losses(session),

@@ -31,8 +31,12 @@ pub(crate) fn dispatch(
     }
 }
 
-fn list(cluster: &Cluster, state: &MetaState, it: &pb::ListSettingsRequest) -> Result<Action, CallError> {
-    let names = match it.name.as_str() {
+fn list(
+    cluster: &Cluster,
+    state: &MetaState,
+    request: &pb::ListSettingsRequest,
+) -> Result<Action, CallError> {
+    let names = match request.name.as_str() {
         "" => {
             let names = BACKUP_SETTINGS.iter().map(Setting::name).chain(SETTINGS.iter().map(Setting::name));
             names.chain([S3_OPEN_SECRETS.name()]).collect()
@@ -43,12 +47,18 @@ fn list(cluster: &Cluster, state: &MetaState, it: &pb::ListSettingsRequest) -> R
     respond(&pb::ListSettingsReply { settings })
 }
 
-fn change(cluster: &Cluster, group: &Group, it: pb::ChangeSettingRequest) -> Result<Action, CallError> {
+fn change(cluster: &Cluster, group: &Group, request: pb::ChangeSettingRequest) -> Result<Action, CallError> {
     require_version(group.state(), FormatVersion::ADMINISTRATION, "settings")?;
-    let (name, value) = match Setting::among(BACKUP_SETTINGS, &it.name) {
-        Ok(setting) => stored(setting, BackupPolicy::default(), it.value)?,
-        Err(_) if is_about_s3(&it.name) => stored(&S3_OPEN_SECRETS, S3_OPEN_SECRETS_DEFAULT, it.value)?,
-        Err(_) => stored(Setting::named(&it.name).map_err(refused)?, cluster.config.repair.tuning, it.value)?,
+    let (name, value) = match Setting::among(BACKUP_SETTINGS, &request.name) {
+        Ok(setting) => stored(setting, BackupPolicy::default(), request.value)?,
+        Err(_) if is_about_s3(&request.name) => {
+            stored(&S3_OPEN_SECRETS, S3_OPEN_SECRETS_DEFAULT, request.value)?
+        }
+        Err(_) => stored(
+            Setting::named(&request.name).map_err(refused)?,
+            cluster.config.repair.tuning,
+            request.value,
+        )?,
     };
     let command = Box::new(Command::from(ClusterCommand::SetValue { name: name.into(), value }));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context: Context::Setting(name) })

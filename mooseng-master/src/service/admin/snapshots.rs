@@ -40,14 +40,14 @@ pub(crate) fn dispatch(
     let state = group.state();
     match kind {
         pb::CreateSnapshotRequest::KIND => {
-            let it: pb::CreateSnapshotRequest = decode(body)?;
-            directory_at(&mut cell.leases, state, now, state.cell().root(), &it.path)?
-                .map_or_else(Ok, |root| create(cell, state, now, root, &it))
+            let request: pb::CreateSnapshotRequest = decode(body)?;
+            directory_at(&mut cell.leases, state, now, state.cell().root(), &request.path)?
+                .map_or_else(Ok, |root| create(cell, state, now, root, &request))
         }
         pb::SetScheduleRequest::KIND => {
-            let it: pb::SetScheduleRequest = decode(body)?;
-            directory_at(&mut cell.leases, state, now, state.cell().root(), &it.path)?
-                .map_or_else(Ok, |root| set_schedule(state, now.wall, root, &it))
+            let request: pb::SetScheduleRequest = decode(body)?;
+            directory_at(&mut cell.leases, state, now, state.cell().root(), &request.path)?
+                .map_or_else(Ok, |root| set_schedule(state, now.wall, root, &request))
         }
         pb::HoldSnapshotRequest::KIND => hold(cell, group, now, decode(body)?),
         pb::RemoveSnapshotRequest::KIND => match decode::<pb::RemoveSnapshotRequest>(body)?.number {
@@ -59,9 +59,10 @@ pub(crate) fn dispatch(
         pb::ListSnapshotsRequest::KIND => list(state, decode(body)?),
         pb::ListSchedulesRequest::KIND => list_schedules(state, decode(body)?),
         pb::ListChangesRequest::KIND => {
-            let it: pb::ListChangesRequest = decode(body)?;
-            at_most(it.cursor.len(), CURSOR_MAX, "cursor")?;
-            let (found, next) = state.snapshot_changes(inode(it.inode), inode(it.other), &it.cursor)?;
+            let request: pb::ListChangesRequest = decode(body)?;
+            at_most(request.cursor.len(), CURSOR_MAX, "cursor")?;
+            let (found, next) =
+                state.snapshot_changes(inode(request.inode), inode(request.other), &request.cursor)?;
             respond(&pb::ListChangesReply {
                 inodes: found.into_iter().map(InodeId::raw).collect(),
                 next: next.into(),
@@ -112,23 +113,33 @@ pub(crate) fn create(
     state: &MetaState,
     now: Now,
     root: InodeId,
-    it: &pb::CreateSnapshotRequest,
+    snapshot_request: &pb::CreateSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let name = FileName::parse(&it.name)
+    let name = FileName::parse(&snapshot_request.name)
         .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
-    if it.backups_kept > 0 && (state.is_read_only() || state.is_shared()) {
+    if snapshot_request.backups_kept > 0 && (state.is_read_only() || state.is_shared()) {
         // The primary's snapshot keeps the files, or the other members do.
         return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
     }
-    let origin = if it.backups_kept > 0 { Origin::Backup(it.backups_kept) } else { Origin::Manual };
-    let new = NewSnapshot { root, path: Bytes::copy_from_slice(&it.path), name, origin, token: it.token };
+    let origin = if snapshot_request.backups_kept > 0 {
+        Origin::Backup(snapshot_request.backups_kept)
+    } else {
+        Origin::Manual
+    };
+    let new = NewSnapshot {
+        root,
+        path: Bytes::copy_from_slice(&snapshot_request.path),
+        name,
+        origin,
+        token: snapshot_request.token,
+    };
     if let Some(wait) = await_clients(cell, state, now, &new) {
         return Ok(wait);
     }
-    if it.backups_kept == 0 {
+    if snapshot_request.backups_kept == 0 {
         require_visible(state, &new)?;
     }
-    respond(&request(cell, state, now, new, it.dry_run)?)
+    respond(&request(cell, state, now, new, snapshot_request.dry_run)?)
 }
 
 /// Refuses a snapshot that no mount could show.
@@ -161,7 +172,8 @@ pub(super) fn request(
     new: NewSnapshot,
     dry_run: bool,
 ) -> Result<pb::CreateSnapshotReply, CallError> {
-    let is_taken = state.snapshot_named(new.root, &new.name).is_some_and(|(_, it)| it.wanted == new);
+    let is_taken =
+        state.snapshot_named(new.root, &new.name).is_some_and(|(_, snapshot)| snapshot.wanted == new);
     let mut reply = pb::CreateSnapshotReply {
         is_taken,
         blocking_session: 0,
@@ -198,13 +210,14 @@ fn hold(
     cell: &mut CellState,
     group: &Group,
     now: Now,
-    it: pb::HoldSnapshotRequest,
+    snapshot_request: pb::HoldSnapshotRequest,
 ) -> Result<Action, CallError> {
     let state = group.state();
-    let new = temporary(inode(it.inode), it.token)?;
-    let taken =
-        state.snapshot_named(new.root, &new.name).filter(|(_, taken)| taken.wanted == new && !it.dry_run);
-    if it.release {
+    let new = temporary(inode(snapshot_request.inode), snapshot_request.token)?;
+    let taken = state
+        .snapshot_named(new.root, &new.name)
+        .filter(|(_, taken)| taken.wanted == new && !snapshot_request.dry_run);
+    if snapshot_request.release {
         let reply = pb::CreateSnapshotReply::default();
         return taken.map_or_else(
             || respond(&reply),
@@ -215,8 +228,10 @@ fn hold(
         return Ok(wait);
     }
     require_visible(state, &new)?;
-    let reply = request(cell, state, now, new, it.dry_run)?;
-    match taken.filter(|(_, it)| group.steady_time(now).seconds_since(it.renewed) > TEMPORARY_S / 20) {
+    let reply = request(cell, state, now, new, snapshot_request.dry_run)?;
+    match taken
+        .filter(|(_, snapshot)| group.steady_time(now).seconds_since(snapshot.renewed) > TEMPORARY_S / 20)
+    {
         Some((number, _)) => propose(state, TreeCommand::Renew(number), &reply),
         None => respond(&reply),
     }
@@ -230,7 +245,7 @@ fn root(state: &MetaState, directory: InodeId, path: &[u8]) -> pb::SnapshotRoot 
     }
 }
 
-fn list(state: &MetaState, it: pb::ListSnapshotsRequest) -> Result<Action, CallError> {
+fn list(state: &MetaState, request: pb::ListSnapshotsRequest) -> Result<Action, CallError> {
     let status = |(number, snapshot): (&u64, &TreeSnapshot)| {
         let wanted = &snapshot.wanted;
         let usage = snapshot.shown(wanted.root).and_then(|root| state.usage(root).ok()).unwrap_or_default();
@@ -251,8 +266,8 @@ fn list(state: &MetaState, it: pb::ListSnapshotsRequest) -> Result<Action, CallE
             held_bytes: state.held_bytes(*number),
         }
     };
-    let later = state.tree_snapshots().range((Excluded(it.after), Unbounded));
-    let wanted = later.filter(|(_, snapshot)| [0, snapshot.wanted.root.raw()].contains(&it.directory));
+    let later = state.tree_snapshots().range((Excluded(request.after), Unbounded));
+    let wanted = later.filter(|(_, snapshot)| [0, snapshot.wanted.root.raw()].contains(&request.directory));
     respond(&pb::ListSnapshotsReply { snapshots: wanted.take(PAGE).map(status).collect() })
 }
 
@@ -260,7 +275,7 @@ fn set_schedule(
     state: &MetaState,
     now: TimeNs,
     root: InodeId,
-    it: &pb::SetScheduleRequest,
+    request: &pb::SetScheduleRequest,
 ) -> Result<Action, CallError> {
     let schedules = state.snapshot_schedules();
     let mut new = None;
@@ -272,7 +287,7 @@ fn set_schedule(
         keep_weekly,
         keep_monthly,
         ..
-    }) = it.schedule
+    }) = request.schedule
     {
         require_snapshots(state)?;
         let counts = [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly];
@@ -289,7 +304,7 @@ fn set_schedule(
             ));
         }
         new = Some(Schedule {
-            path: it.path.to_vec(),
+            path: request.path.to_vec(),
             every_s,
             retention: Retention(counts),
             since: now,
@@ -298,14 +313,14 @@ fn set_schedule(
     } else if !schedules.contains_key(&root) {
         return rejected("the directory has no schedule".into());
     }
-    if it.dry_run {
+    if request.dry_run {
         respond(&pb::Empty {})
     } else {
         propose(state, TreeCommand::Schedule(root, new), &pb::Empty {})
     }
 }
 
-fn list_schedules(state: &MetaState, it: pb::ListSchedulesRequest) -> Result<Action, CallError> {
+fn list_schedules(state: &MetaState, request: pb::ListSchedulesRequest) -> Result<Action, CallError> {
     let status = |(directory, schedule): (&InodeId, &Schedule)| {
         let [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly] = schedule.retention.0;
         pb::SnapshotSchedule {
@@ -318,7 +333,7 @@ fn list_schedules(state: &MetaState, it: pb::ListSchedulesRequest) -> Result<Act
             keep_monthly,
         }
     };
-    let later = state.snapshot_schedules().range((Excluded(inode(it.after)), Unbounded));
+    let later = state.snapshot_schedules().range((Excluded(inode(request.after)), Unbounded));
     respond(&pb::ListSchedulesReply { schedules: later.take(PAGE).map(status).collect() })
 }
 
@@ -327,8 +342,8 @@ pub(super) fn overdue(state: &MetaState, now: TimeNs) -> Vec<pb::SnapshotRoot> {
     let late = state
         .snapshot_schedules()
         .iter()
-        .filter(|(directory, it)| it.is_overdue(now) && is_live(**directory));
-    late.take(REPORTED_MAX).map(|(directory, it)| root(state, *directory, &it.path)).collect()
+        .filter(|(directory, schedule)| schedule.is_overdue(now) && is_live(**directory));
+    late.take(REPORTED_MAX).map(|(directory, schedule)| root(state, *directory, &schedule.path)).collect()
 }
 
 /// Returns the subject and the message of a command's event.
@@ -336,15 +351,19 @@ pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(Stri
     let message = match command {
         TreeCommand::StartJob(job) => return Some(super::tree_jobs::describe(job)),
         TreeCommand::Remove(number) => {
-            let it = &state.tree_snapshots().get(number)?.wanted;
+            let wanted = &state.tree_snapshots().get(number)?.wanted;
             format!(
                 "snapshot {} of {} was removed",
-                it.name.as_bytes().escape_ascii(),
-                it.path.escape_ascii()
+                wanted.name.as_bytes().escape_ascii(),
+                wanted.path.escape_ascii()
             )
         }
-        TreeCommand::Schedule(_, Some(it)) => {
-            format!("snapshots of {} were scheduled every {} s", it.path.escape_ascii(), it.every_s)
+        TreeCommand::Schedule(_, Some(schedule)) => {
+            format!(
+                "snapshots of {} were scheduled every {} s",
+                schedule.path.escape_ascii(),
+                schedule.every_s
+            )
         }
         TreeCommand::Schedule(root, None) => format!(
             "the schedule of {} was removed",

@@ -31,10 +31,10 @@ pub(crate) fn dispatch(
     }
 }
 
-fn set(group: &Group, it: &pb::SetTopologyRequest) -> Result<Action, CallError> {
-    let topology = Topology::parse(&it.text);
+fn set(group: &Group, request: &pb::SetTopologyRequest) -> Result<Action, CallError> {
+    let topology = Topology::parse(&request.text);
     let topology = topology.or_else(|error| rejected(error.to_string()))?;
-    if it.dry_run {
+    if request.dry_run {
         // Preview the result in a temporary registry.
         let mut registry = Registry::default();
         registry.set_topology(topology.clone(), &group.state().servers());

@@ -21,9 +21,9 @@ enum Plan {
     Restore(TrashCommand),
 }
 
-fn plan(state: &MetaState, it: &pb::RestoreTrashRequest) -> Result<Plan, FsError> {
-    let name = FileName::parse(&it.name).map_err(|_| FsError::Invalid)?;
-    let [inode, parent] = [it.inode, it.parent].map(InodeId::from_raw);
+fn plan(state: &MetaState, request: &pb::RestoreTrashRequest) -> Result<Plan, FsError> {
+    let name = FileName::parse(&request.name).map_err(|_| FsError::Invalid)?;
+    let [inode, parent] = [request.inode, request.parent].map(InodeId::from_raw);
     let is_dir = |attr: &Attributes| attr.kind == FileKind::Directory;
     match state.attributes_at(parent, &name) {
         Ok(there) if is_dir(&there) && state.attributes(inode).is_ok_and(|attr| is_dir(&attr)) => {
@@ -37,10 +37,10 @@ fn plan(state: &MetaState, it: &pb::RestoreTrashRequest) -> Result<Plan, FsError
 pub(crate) fn restore(
     group: &Group,
     now: Duration,
-    it: &pb::RestoreTrashRequest,
+    request: &pb::RestoreTrashRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
-    match plan(group.state(), it)? {
+    match plan(group.state(), request)? {
         Plan::Present(inode) => respond(&pb::RestoreTrashReply { inode: inode.raw() }),
         Plan::Restore(command) => Ok(propose(group, command, Context::Restored)),
     }
@@ -57,17 +57,17 @@ fn result(outcome: Result<InodeId, FsError>) -> schema::RestoredObject {
 pub(crate) fn restore_batch(
     group: &Group,
     now: Duration,
-    it: &schema::RestoreTrashBatchRequest,
+    request: &schema::RestoreTrashBatchRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
     let state = group.state();
     require_version(state, FormatVersion::INTEGRITY, "batches of restores")?;
-    at_most(it.objects.len(), BATCH_MAX, "objects")?;
+    at_most(request.objects.len(), BATCH_MAX, "objects")?;
     let mut known = Vec::new();
     let mut commands = Vec::new();
     // The plan for a name that occurs again depends on the result of this batch.
     let mut names = BTreeSet::new();
-    for object in it.objects.iter().take_while(|object| names.insert((object.parent, &object.name))) {
+    for object in request.objects.iter().take_while(|object| names.insert((object.parent, &object.name))) {
         let inode = InodeId::from_raw(object.inode);
         let name = FileName::parse(&object.name);
         let there = name.and_then(|name| state.attributes_at(InodeId::from_raw(object.parent), &name));
@@ -101,14 +101,14 @@ pub(crate) fn restored(
         _ => result(Err(FsError::Io)),
     });
     schema::RestoreTrashBatchReply {
-        objects: known.into_iter().map_while(|it| it.or_else(|| applied.next())).collect(),
+        objects: known.into_iter().map_while(|outcome| outcome.or_else(|| applied.next())).collect(),
     }
 }
 
 /// Permanently removes deleted objects.
-pub(crate) fn purge(group: &Group, it: pb::PurgeTrashRequest) -> Result<Action, CallError> {
-    at_most(it.inodes.len(), PURGE_MAX, "inodes")?;
-    let inodes = it.inodes.into_iter().map(InodeId::from_raw).collect();
+pub(crate) fn purge(group: &Group, request: pb::PurgeTrashRequest) -> Result<Action, CallError> {
+    at_most(request.inodes.len(), PURGE_MAX, "inodes")?;
+    let inodes = request.inodes.into_iter().map(InodeId::from_raw).collect();
     Ok(propose(group, TrashCommand::Purge { inodes }, Context::Purged))
 }
 

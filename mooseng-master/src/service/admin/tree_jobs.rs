@@ -42,14 +42,14 @@ pub(crate) fn serve(
     cell: &mut CellState,
     group: &Group,
     Envelope { from, now, .. }: Envelope<'_>,
-    it: &schema::TreeJobRequest,
+    request: &schema::TreeJobRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     let state = group.state();
-    let user = user(it, client_name(group.state(), from))?;
-    let result = match (state.job(it.token), it.action()) {
-        (Some(job), action) => follow(cell, state, now, job, (inode(it.directory), &user), action),
-        (None, TreeJobAction::Check | TreeJobAction::Start) => begin(cell, group, now, it, user),
+    let user = user(request, client_name(group.state(), from))?;
+    let result = match (state.job(request.token), request.action()) {
+        (Some(job), action) => follow(cell, state, now, job, (inode(request.directory), &user), action),
+        (None, TreeJobAction::Check | TreeJobAction::Start) => begin(cell, group, now, request, user),
         (None, TreeJobAction::Poll | TreeJobAction::Cancel) => {
             rejected("the masters no longer know the result: look at the directory".into())
         }
@@ -57,7 +57,7 @@ pub(crate) fn serve(
     match result {
         Err(CallError::Refused(error)) => respond(&schema::TreeJobReply {
             errno: error.errno().cast_unsigned(),
-            ..reply(it.token, TreeJobState::Failed)
+            ..reply(request.token, TreeJobState::Failed)
         }),
         other => other,
     }
@@ -74,9 +74,9 @@ fn client_name(state: &MetaState, from: &Principal) -> Arc<str> {
     Author::new(display_name(&name), None).client
 }
 
-fn user(it: &schema::TreeJobRequest, client: Arc<str>) -> Result<User, BadMessage> {
+fn user(request: &schema::TreeJobRequest, client: Arc<str>) -> Result<User, BadMessage> {
     let root = schema::TreeJobUser { is_privileged: true, ..Default::default() };
-    let schema::TreeJobUser { uid, gid, mut groups, is_privileged } = it.user.clone().unwrap_or(root);
+    let schema::TreeJobUser { uid, gid, mut groups, is_privileged } = request.user.clone().unwrap_or(root);
     at_most(groups.len(), GROUPS_MAX, "groups")?;
     groups.push(gid);
     groups.sort_unstable();
@@ -126,9 +126,11 @@ fn status(state: &MetaState, job: &Job) -> schema::TreeJobReply {
         objects: job.objects,
         total,
         left: job.left,
-        errno: job.problem.as_ref().map_or(0, |it| it.error.errno().cast_unsigned()),
-        path: job.problem.as_ref().map(|it| it.path.clone().into()).unwrap_or_default(),
-        safety: safety.map(|it| Bytes::copy_from_slice(it.wanted.name.as_bytes())).unwrap_or_default(),
+        errno: job.problem.as_ref().map_or(0, |problem| problem.error.errno().cast_unsigned()),
+        path: job.problem.as_ref().map(|problem| problem.path.clone().into()).unwrap_or_default(),
+        safety: safety
+            .map(|safety| Bytes::copy_from_slice(safety.wanted.name.as_bytes()))
+            .unwrap_or_default(),
         ..reply(job.wanted.token, phase)
     }
 }
@@ -137,12 +139,12 @@ fn begin(
     cell: &mut CellState,
     group: &Group,
     now: Now,
-    it: &schema::TreeJobRequest,
+    request: &schema::TreeJobRequest,
     user: User,
 ) -> Result<Action, CallError> {
     let state = group.state();
     let mut access = Access::new(&mut cell.leases, state, None, now);
-    let parsed = parse(state, &mut access, it, user);
+    let parsed = parse(state, &mut access, request, user);
     if access.must_wait() {
         return Ok(access.wait());
     }
@@ -154,9 +156,9 @@ fn begin(
     if group.refuses_growth() && job.task.source().is_some() {
         return Err(FsError::NoSpace.into());
     }
-    let is_dry_run = it.action() == TreeJobAction::Check;
+    let is_dry_run = request.action() == TreeJobAction::Check;
     if let (Some(root), Task::Clone { source, .. }) = (to_freeze, &mut job.task) {
-        let new = snapshots::temporary(root, it.token)?;
+        let new = snapshots::temporary(root, request.token)?;
         let taken = snapshots::request(cell, state, now, new.clone(), true)?;
         if let Some(junction) = taken.junctions.first().filter(|_| *source == root) {
             return rejected(format!(
@@ -168,23 +170,23 @@ fn begin(
             let blocking_session = snapshots::request(cell, state, now, new, is_dry_run)?.blocking_session;
             return respond(&schema::TreeJobReply {
                 blocking_session,
-                ..reply(it.token, TreeJobState::Waiting)
+                ..reply(request.token, TreeJobState::Waiting)
             });
         };
         let top = frozen.shown(root).ok_or(FsError::NotFound)?;
         // Another file may have taken the name since the snapshot.
-        *source = if *source == root { top } else { state.attributes_at(top, &last_name(it)?)?.inode };
+        *source = if *source == root { top } else { state.attributes_at(top, &last_name(request)?)?.inode };
     }
     if is_dry_run {
-        return respond(&reply(it.token, TreeJobState::Waiting));
+        return respond(&reply(request.token, TreeJobState::Waiting));
     }
-    propose(state, TreeCommand::StartJob(job), &reply(it.token, TreeJobState::Running))
+    propose(state, TreeCommand::StartJob(job), &reply(request.token, TreeJobState::Running))
 }
 
 fn parse(
     state: &MetaState,
     access: &mut Access<'_>,
-    it: &schema::TreeJobRequest,
+    request: &schema::TreeJobRequest,
     user: User,
 ) -> Result<Asked, CallError> {
     match state.check_runs_jobs() {
@@ -195,11 +197,11 @@ fn parse(
         }
         other => other?,
     }
-    let directory = inode(it.directory);
+    let directory = inode(request.directory);
     let mut to_freeze = None;
     access.entries(directory);
     state.check_search(&user, directory)?;
-    let task = match it.task.as_ref().ok_or(BadMessage { field: "task" })? {
+    let task = match request.task.as_ref().ok_or(BadMessage { field: "task" })? {
         WireTask::Clone(clone) => {
             let (parent, source) = find_source(state, access, &user, clone)?;
             to_freeze = directory_to_freeze(state, &user, parent, &source)?;
@@ -213,7 +215,7 @@ fn parse(
             Task::Clone { source: source.inode, name: FileName::parse(&clone.name)?, existing, style }
         }
         WireTask::Restore(_) if !user.is_privileged => return Err(FsError::NotPermitted.into()),
-        WireTask::Restore(restore) => restore_task(state, directory, restore, it.action())?,
+        WireTask::Restore(restore) => restore_task(state, directory, restore, request.action())?,
         WireTask::Remove(remove) => {
             let scope = match remove.scope() {
                 schema::RemoveScope::All => Scope::All,
@@ -223,7 +225,7 @@ fn parse(
             Task::Remove { name: FileName::parse(&remove.name)?, scope }
         }
     };
-    Ok(Asked { job: NewJob { token: it.token, directory, user, task }, to_freeze })
+    Ok(Asked { job: NewJob { token: request.token, directory, user, task }, to_freeze })
 }
 
 /// Returns the source of a clone, and the last directory on the way to it.
@@ -231,12 +233,12 @@ fn find_source(
     state: &MetaState,
     access: &mut Access<'_>,
     user: &User,
-    it: &schema::CloneTask,
+    task: &schema::CloneTask,
 ) -> Result<(InodeId, Attributes), CallError> {
-    at_most(it.source_path.len(), SYMLINK_MAX, "source_path")?;
-    let mut parent = inode(it.source_directory);
+    at_most(task.source_path.len(), SYMLINK_MAX, "source_path")?;
+    let mut parent = inode(task.source_directory);
     let mut found = state.attributes(parent)?;
-    for name in it.source_path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+    for name in task.source_path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         parent = found.inode;
         access.entries(parent);
         state.check_search(user, parent)?;
@@ -254,8 +256,8 @@ fn find_source(
 }
 
 /// Returns the name of a clone's source in its directory.
-fn last_name(it: &schema::TreeJobRequest) -> Result<FileName, FsError> {
-    let Some(WireTask::Clone(clone)) = &it.task else { return Err(FsError::Invalid) };
+fn last_name(request: &schema::TreeJobRequest) -> Result<FileName, FsError> {
+    let Some(WireTask::Clone(clone)) = &request.task else { return Err(FsError::Invalid) };
     FileName::parse(
         clone.source_path.rsplit(|byte| *byte == b'/').find(|name| !name.is_empty()).unwrap_or_default(),
     )
@@ -286,19 +288,19 @@ fn directory_to_freeze(
 fn restore_task(
     state: &MetaState,
     directory: InodeId,
-    it: &schema::RestoreTask,
+    task: &schema::RestoreTask,
     action: TreeJobAction,
 ) -> Result<Task, CallError> {
-    let name = FileName::parse(&it.snapshot)?;
+    let name = FileName::parse(&task.snapshot)?;
     let Some(source) = state.directory_in_snapshot(directory, &name) else {
         return rejected(format!(
             "the directory has no snapshot {}: see mooseng snapshot list",
-            it.snapshot.escape_ascii()
+            task.snapshot.escape_ascii()
         ));
     };
     let safety = match action {
         TreeJobAction::Check => 0,
-        _ => state.snapshot_named(directory, &FileName::parse(&it.safety)?).ok_or(FsError::NotFound)?.0,
+        _ => state.snapshot_named(directory, &FileName::parse(&task.safety)?).ok_or(FsError::NotFound)?.0,
     };
     Ok(Task::Restore { source, safety })
 }
@@ -353,7 +355,8 @@ fn check(state: &MetaState, job: &NewJob, now: TimeNs) -> Result<(), CallError> 
         Task::Remove { name, .. } => Ok(state.attributes_at(job.directory, name).map(drop)?),
         Task::Restore { source, .. } => {
             let full = state.quota_in_way_of_restore(*source, now);
-            let Some(status) = full.and_then(|it| state.quota(Account::Directory(it), now)) else {
+            let Some(status) = full.and_then(|directory| state.quota(Account::Directory(directory), now))
+            else {
                 return Ok(());
             };
             let path = status.quota.path.escape_ascii();

@@ -43,10 +43,10 @@ pub(crate) fn dispatch(
     }
 }
 
-fn get(group: &Group, now: Duration, it: pb::GetUsageRequest) -> Result<Action, CallError> {
+fn get(group: &Group, now: Duration, request: pb::GetUsageRequest) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
     let state = group.state();
-    let inode = InodeId::from_raw(it.inode);
+    let inode = InodeId::from_raw(request.inode);
     require_totals(state, "directory totals")?;
     let usage = state.usage(inode)?;
     respond(&pb::GetUsageReply {
@@ -62,9 +62,11 @@ fn get(group: &Group, now: Duration, it: pb::GetUsageRequest) -> Result<Action, 
 
 pub(crate) fn junctions_below(state: &MetaState, directory: InodeId) -> Vec<pb::JunctionBelow> {
     let below = |junction: &Junction| {
-        let mut above = std::iter::once(InodeId::ROOT).chain(junction.components.iter().map(|it| it.inode));
+        let mut above =
+            std::iter::once(InodeId::ROOT).chain(junction.components.iter().map(|component| component.inode));
         let depth = above.position(|inode| inode == directory && inode != junction.inode)?;
-        let names: Vec<_> = junction.components[depth..].iter().map(|it| it.name.as_bytes()).collect();
+        let names: Vec<_> =
+            junction.components[depth..].iter().map(|component| component.name.as_bytes()).collect();
         Some(pb::JunctionBelow { inode: junction.inode.raw(), path: names.join(&b'/').into() })
     };
     state.cell_map().junctions.values().filter_map(below).collect()

@@ -31,7 +31,8 @@ impl Bursts {
         let is_admin = role == Role::Admin;
         let (senders_max, mut recorded_max) = if is_admin { ADMINS } else { CLIENTS };
         let mut key = (is_admin, kind, actor.to_owned());
-        if !self.0.contains_key(&key) && self.0.keys().filter(|it| it.0 == is_admin).count() >= senders_max {
+        if !self.0.contains_key(&key) && self.0.keys().filter(|key| key.0 == is_admin).count() >= senders_max
+        {
             key.2 = format!("{role} (several)");
             recorded_max = 0;
         }
@@ -60,11 +61,13 @@ mod tests {
     #[test]
     fn many_client_names_yield_few_events_and_leave_room_for_administrators() {
         let mut bursts = Bursts::default();
-        let admit = |it: &u32| bursts.admit(Duration::ZERO, Role::Client, 0x0523, &(it / 10).to_string());
+        let admit =
+            |number: &u32| bursts.admit(Duration::ZERO, Role::Client, 0x0523, &(number / 10).to_string());
         assert_eq!((0..1000).filter(admit).count(), 8 * 3);
         assert!(bursts.admit(Duration::ZERO, Role::Admin, 0x0523, "admin"));
         assert_eq!(bursts.close(WINDOW / 2), []);
-        let counted = |it: &pb::AdminAction| it.message.split(' ').next().unwrap().parse::<u64>().unwrap();
+        let counted =
+            |action: &pb::AdminAction| action.message.split(' ').next().unwrap().parse::<u64>().unwrap();
         let summaries = bursts.close(WINDOW);
         assert_eq!((summaries.len(), summaries.iter().map(counted).sum()), (9, 1000 - 8 * 3));
         assert!(bursts.admit(WINDOW, Role::Client, 0x0523, "99"));

@@ -105,7 +105,7 @@ impl AuditState {
         }
         let is_done = self.queue.is_empty();
         while let Some((conn, header, instance, _)) =
-            self.restarts.pop_front_if(|it| is_done || it.3 <= now.mono)
+            self.restarts.pop_front_if(|restart| is_done || restart.3 <= now.mono)
         {
             out.restart(conn, header, instance);
         }
@@ -131,8 +131,11 @@ impl AuditState {
             return false;
         }
         self.proposed.insert(subject.clone(), (batch.id, now));
-        let record = |it: &pb::AdminAction| EventRecord {
-            event: Some(Event { actor: cut(&it.actor), ..event("admin", &it.subject, &it.message) }),
+        let record = |action: &pb::AdminAction| EventRecord {
+            event: Some(Event {
+                actor: cut(&action.actor),
+                ..event("admin", &action.subject, &action.message)
+            }),
             subject: None,
         };
         let mut records: Vec<_> = batch.actions.iter().take(BATCH_MAX).map(record).collect();

@@ -55,8 +55,8 @@ impl AuditState {
                     (Command::Cluster(ClusterCommand::RecordEvents { records }), context, _) => {
                         records
                             .iter_mut()
-                            .flat_map(|it| &mut it.event)
-                            .for_each(|it| it.actor.clone_from(&actor));
+                            .flat_map(|record| &mut record.event)
+                            .for_each(|event| event.actor.clone_from(&actor));
                         context
                     }
                     (_, Context::Audited(audited), _) => {
@@ -75,12 +75,13 @@ impl AuditState {
                     .evictions
                     .back_mut()
                     .into_iter()
-                    .for_each(|it| it.event.actor.clone_from(&actor));
+                    .for_each(|eviction| eviction.event.actor.clone_from(&actor));
             }
             // The leader can propose nothing while it hands over.
             Action::Reply(ref reply)
                 if kind == pb::TransferLeaderRequest::KIND
-                    && pb::TransferLeaderRequest::decode(body.clone()).is_ok_and(|it| !it.dry_run) =>
+                    && pb::TransferLeaderRequest::decode(body.clone())
+                        .is_ok_and(|request| !request.dry_run) =>
             {
                 let to = pb::TransferLeaderReply::decode(&reply[..]).unwrap_or_default().to;
                 let message = format!("the leadership of {} was transferred to {to}", envelope.cell);

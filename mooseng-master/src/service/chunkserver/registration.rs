@@ -24,42 +24,42 @@ pub(in crate::service) fn register(
     group: &Group,
     now: Duration,
     conn: ConnId,
-    it: schema::RegisterServerRequest,
+    request: schema::RegisterServerRequest,
 ) -> Result<Action, CallError> {
-    let uuid = id16(&it.uuid, "uuid")?;
-    at_most(it.name.len(), TEXT_MAX, "name")?;
-    at_most(it.address.len(), TEXT_MAX, "address")?;
-    at_most(it.disks.len(), DISKS_MAX, "disks")?;
-    let place = place(&it)?;
+    let uuid = id16(&request.uuid, "uuid")?;
+    at_most(request.name.len(), TEXT_MAX, "name")?;
+    at_most(request.address.len(), TEXT_MAX, "address")?;
+    at_most(request.disks.len(), DISKS_MAX, "disks")?;
+    let place = place(&request)?;
     // The location cannot be stored below the format version of storage classes.
     let place = (group.state().format_version() >= FormatVersion::CLASSES).then_some(place);
     let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
     if let Some(row) = &known
-        && let Some(refusal) = refusal(cluster, group, now, conn, row, &it)?
+        && let Some(refusal) = refusal(cluster, group, now, conn, row, &request)?
     {
-        return match instance(&it) {
+        return match instance(&request) {
             Some(_) => respond(&schema::RegisterServerReply { server: 0, refusal }),
             None => rejected(refusal),
         };
     }
     if let Some(row) = &known
-        && row.name == it.name
-        && row.address == it.address
+        && row.name == request.name
+        && row.address == request.address
         && place.as_ref().is_none_or(|place| *place == row.place)
     {
-        return Ok(Action::Reply(registered(&mut cluster.registry, group, now, conn, &it, row.server)));
+        return Ok(Action::Reply(registered(&mut cluster.registry, group, now, conn, &request, row.server)));
     }
     group.must_lead()?;
-    let name = it.name.clone();
-    let address = it.address.clone();
+    let name = request.name.clone();
+    let address = request.address.clone();
     let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
     let command = Box::new(command);
-    let context = Context::Registered(Box::new(it));
+    let context = Context::Registered(Box::new(request));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 
-fn instance(it: &schema::RegisterServerRequest) -> Option<u64> {
-    Some(it.instance).filter(|instance| *instance != 0)
+fn instance(request: &schema::RegisterServerRequest) -> Option<u64> {
+    Some(request.instance).filter(|instance| *instance != 0)
 }
 
 /// Returns why the caller must stop, if it is a clone of a running server. Fails while that is not known.
@@ -69,18 +69,23 @@ fn refusal(
     now: Duration,
     conn: ConnId,
     row: &ServerRow,
-    it: &schema::RegisterServerRequest,
+    request: &schema::RegisterServerRequest,
 ) -> Result<Option<String>, CallError> {
     let is_young = cluster.is_young(now);
     let ServerRow { name, address, .. } = row;
     let Some(server) = cluster.registry.get_mut(row.server) else { return Ok(None) };
     let undecided = || CallError::Unavailable { message: format!("{name} may still run at {address}") };
-    let is_unheard = is_young && server.heard.is_none() && *address != it.address;
-    match server.judge(Claim { address: it.address.clone(), instance: instance(it) }, conn, now) {
+    let is_unheard = is_young && server.heard.is_none() && *address != request.address;
+    match server.judge(Claim { address: request.address.clone(), instance: instance(request) }, conn, now) {
         Verdict::Granted if !is_unheard => Ok(None),
         // Two masters could each take another process for the original.
         Verdict::Cloned if group.must_serve_reads(now).is_ok() => {
-            tracing::error!(clone = it.address, name, address, "refusing a clone of a running chunkserver");
+            tracing::error!(
+                clone = request.address,
+                name,
+                address,
+                "refusing a clone of a running chunkserver"
+            );
             Ok(Some(format!("its identity and its disks belong to {name}, which runs at {address}")))
         }
         Verdict::Granted | Verdict::Undecided | Verdict::Cloned => {
@@ -90,12 +95,12 @@ fn refusal(
 }
 
 /// Returns the labels, region and rack that a server reports.
-fn place(it: &schema::RegisterServerRequest) -> Result<ServerPlace, CallError> {
-    at_most(it.region.len(), TEXT_MAX, "region")?;
-    at_most(it.rack.len(), TEXT_MAX, "rack")?;
-    let labels = Labels::parse(&it.labels);
+fn place(request: &schema::RegisterServerRequest) -> Result<ServerPlace, CallError> {
+    at_most(request.region.len(), TEXT_MAX, "region")?;
+    at_most(request.rack.len(), TEXT_MAX, "rack")?;
+    let labels = Labels::parse(&request.labels);
     let labels = labels.map_err(|error| CallError::Rejected { message: format!("labels: {error}") })?;
-    Ok(ServerPlace { labels, region: it.region.clone(), rack: it.rack.clone() })
+    Ok(ServerPlace { labels, region: request.region.clone(), rack: request.rack.clone() })
 }
 
 /// Completes the registration of a server that has been assigned its number.
@@ -104,17 +109,17 @@ pub(in crate::service) fn registered(
     group: &Group,
     now: Duration,
     conn: ConnId,
-    it: &schema::RegisterServerRequest,
+    request: &schema::RegisterServerRequest,
     server: ServerId,
 ) -> Vec<u8> {
     // The format version may have risen since a registration without the location was proposed.
     let row = group.state().servers().into_iter().find(|row| row.server == server);
-    let is_stored = row.is_some_and(|row| place(it).is_ok_and(|place| place == row.place));
-    if let Some(known) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
+    let is_stored = row.is_some_and(|row| place(request).is_ok_and(|place| place == row.place));
+    if let Some(known) = registry.heartbeat(server, conn, now, disks(&request.disks)) {
         known.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
-        known.scrubbed = scrubbed(&it.disks);
-        known.identify(instance(it));
-        registry.set_machine(server, Some(it.machine).filter(|machine| *machine != 0));
+        known.scrubbed = scrubbed(&request.disks);
+        known.identify(instance(request));
+        registry.set_machine(server, Some(request.machine).filter(|machine| *machine != 0));
     }
     pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
 }

@@ -45,7 +45,8 @@ pub(super) fn list_cells(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action
         let cell = u16::try_from(cell).map(CellId::from_raw);
         cell.is_ok_and(|cell| Confinement::of(export, cell, state).root != nowhere(cell))
     };
-    let reached: Vec<u32> = map.cells.iter().filter(|it| is_reached(it.cell)).map(|it| it.junction).collect();
+    let reached: Vec<u32> =
+        map.cells.iter().filter(|cell| is_reached(cell.cell)).map(|cell| cell.junction).collect();
     map.junctions.retain(|junction| reached.contains(&junction.id));
     map.cells.retain(|cell| cell.junction == 0 || reached.contains(&cell.junction));
     for report in map.cells.iter_mut().filter_map(|cell| cell.report.as_mut()) {
@@ -56,24 +57,25 @@ pub(super) fn list_cells(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action
         report.root.take_if(|_| export.cell != CellId::ROOT);
     }
     let view = state.view(Confinement::of(export, CellId::ROOT, state), None);
-    map.directories.retain(|it| it.attr.as_ref().is_some_and(|attr| view.sees(inode(attr.inode))));
+    map.directories
+        .retain(|directory| directory.attr.as_ref().is_some_and(|attr| view.sees(inode(attr.inode))));
     respond(&map)
 }
 
 /// Replies with the changes that were made inside the export.
 pub(super) fn history(
     call: &mut GuestCall<'_>,
-    mut it: schema::ListHistoryRequest,
+    mut request: schema::ListHistoryRequest,
 ) -> Result<Action, CallError> {
     call.leader()?;
     let Envelope { cell, now, .. } = call.envelope;
     let group = call.groups.of(cell)?;
     let screen = call.guest.screen(group.state(), None);
-    if it.directory != 0 {
-        screen.mask(&mut it.directory);
+    if request.directory != 0 {
+        screen.mask(&mut request.directory);
     }
     call.count_hidden(&screen);
-    history::list(call.service.cell(cell), group, now.mono, &it, Some(&screen.view))
+    history::list(call.service.cell(cell), group, now.mono, &request, Some(&screen.view))
 }
 
 impl Screen<'_> {

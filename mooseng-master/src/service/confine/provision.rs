@@ -44,7 +44,8 @@ impl GuestCall<'_> {
     fn in_cell(&self, path: &[u8]) -> Result<Bytes, FsError> {
         let root = self.groups.root().state();
         let export = root.export_by_id(self.guest.confinement.export).ok_or(FsError::NotFound)?;
-        let depth = root.cell_map().junction_of(self.envelope.cell).map_or(0, |it| it.components.len());
+        let depth =
+            root.cell_map().junction_of(self.envelope.cell).map_or(0, |junction| junction.components.len());
         let all = names(&export.path).skip(depth).chain(names(path));
         Ok(all.flat_map(|name| [b"/", name].concat()).collect())
     }
@@ -54,8 +55,11 @@ fn names(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     path.split(|byte| *byte == b'/').filter(|name| !name.is_empty())
 }
 
-pub(super) fn find(call: &mut GuestCall<'_>, it: &pb::FindDirectoryRequest) -> Result<Action, CallError> {
-    let directory = match call.directory_at(&it.path)? {
+pub(super) fn find(
+    call: &mut GuestCall<'_>,
+    request: &pb::FindDirectoryRequest,
+) -> Result<Action, CallError> {
+    let directory = match call.directory_at(&request.path)? {
         Ok(directory) => directory,
         Err(wait) => return Ok(wait),
     };
@@ -67,56 +71,60 @@ pub(super) fn find(call: &mut GuestCall<'_>, it: &pb::FindDirectoryRequest) -> R
 
 pub(super) fn set_quota(
     call: &mut GuestCall<'_>,
-    mut it: schema::SetQuotaRequest,
+    mut request: schema::SetQuotaRequest,
 ) -> Result<Action, CallError> {
-    if !matches!(quota::account(it.account)?, Account::Directory(_)) {
+    if !matches!(quota::account(request.account)?, Account::Directory(_)) {
         return rejected("only the cluster's administrators set quotas of users and groups".into());
     }
-    let directory = match call.directory_at(&it.path)? {
+    let directory = match call.directory_at(&request.path)? {
         Ok(directory) => directory,
         Err(wait) => return Ok(wait),
     };
     call.check_change(directory)?;
-    it.path = call.in_cell(&it.path)?;
+    request.path = call.in_cell(&request.path)?;
     let group = call.leader()?;
     quotas::require_quotas(group.state())?;
-    quotas::set_for(group, call.envelope.now, Account::Directory(directory), &it)
+    quotas::set_for(group, call.envelope.now, Account::Directory(directory), &request)
 }
 
 pub(super) fn create_snapshot(
     call: &mut GuestCall<'_>,
-    it: pb::CreateSnapshotRequest,
+    snapshot_request: pb::CreateSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let directory = match call.directory_at(&it.path)? {
+    let directory = match call.directory_at(&snapshot_request.path)? {
         Ok(directory) => directory,
         Err(wait) => return Ok(wait),
     };
     call.check_change(directory)?;
     // A backup's snapshot would displace those of the real backups.
-    let it = pb::CreateSnapshotRequest { path: call.in_cell(&it.path)?, backups_kept: 0, ..it };
+    let request = pb::CreateSnapshotRequest {
+        path: call.in_cell(&snapshot_request.path)?,
+        backups_kept: 0,
+        ..snapshot_request
+    };
     let Envelope { cell, now, .. } = call.envelope;
-    snapshots::create(call.service.cell(cell), call.groups.of(cell)?.state(), now, directory, &it)
+    snapshots::create(call.service.cell(cell), call.groups.of(cell)?.state(), now, directory, &request)
 }
 
 pub(super) fn list_snapshots(
     call: &mut GuestCall<'_>,
-    it: &pb::ListSnapshotsRequest,
+    request: &pb::ListSnapshotsRequest,
 ) -> Result<Action, CallError> {
-    call.check_below_root(inode(it.directory))?;
-    let mut reply: pb::ListSnapshotsReply = ask(call, it.encode_to_vec().into())?;
+    call.check_below_root(inode(request.directory))?;
+    let mut reply: pb::ListSnapshotsReply = ask(call, request.encode_to_vec().into())?;
     // The paths begin outside the export.
-    reply.snapshots.iter_mut().flat_map(|it| &mut it.root).for_each(|root| root.path.clear());
+    reply.snapshots.iter_mut().flat_map(|snapshot| &mut snapshot.root).for_each(|root| root.path.clear());
     respond(&reply)
 }
 
 pub(super) fn remove_snapshot(
     call: &mut GuestCall<'_>,
-    it: &pb::RemoveSnapshotRequest,
+    request: &pb::RemoveSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let found = call.leader()?.state().tree_snapshots().get(&it.number).map(|it| &it.wanted);
+    let found = call.leader()?.state().tree_snapshots().get(&request.number).map(|snapshot| &snapshot.wanted);
     let snapshot = found
-        .filter(|it| matches!(it.origin, Origin::Manual | Origin::Temporary))
+        .filter(|snapshot| matches!(snapshot.origin, Origin::Manual | Origin::Temporary))
         .ok_or(FsError::NotFound)?;
     call.check_change(snapshot.root)?;
-    call.forward(it.encode_to_vec())
+    call.forward(request.encode_to_vec())
 }

@@ -37,12 +37,24 @@ pub(in crate::service) fn answer_for_follower(
 
     let screen = &guest.screen(state, None);
     let result = match query {
-        Query::Lookup(it) => run(screen, it, it.parent, |it| answer(&Query::Lookup(it))),
-        Query::GetAttr(it) => run(screen, it, it.inode, |it| answer(&Query::GetAttr(it))),
-        Query::Readdir(it) => run(screen, it, it.inode, |it| answer(&Query::Readdir(it))),
-        Query::Readlink(it) => run(screen, it, it.inode, |it| answer(&Query::Readlink(it))),
-        Query::GetXattr(it) => run(screen, it, it.inode, |it| answer(&Query::GetXattr(it))),
-        Query::ListXattr(it) => run(screen, it, it.inode, |it| answer(&Query::ListXattr(it))),
+        Query::Lookup(request) => {
+            run(screen, request, request.parent, |request| answer(&Query::Lookup(request)))
+        }
+        Query::GetAttr(request) => {
+            run(screen, request, request.inode, |request| answer(&Query::GetAttr(request)))
+        }
+        Query::Readdir(request) => {
+            run(screen, request, request.inode, |request| answer(&Query::Readdir(request)))
+        }
+        Query::Readlink(request) => {
+            run(screen, request, request.inode, |request| answer(&Query::Readlink(request)))
+        }
+        Query::GetXattr(request) => {
+            run(screen, request, request.inode, |request| answer(&Query::GetXattr(request)))
+        }
+        Query::ListXattr(request) => {
+            run(screen, request, request.inode, |request| answer(&Query::ListXattr(request)))
+        }
     };
     if screen.hidden.get().is_some() || matches!(result, Some(Err(error)) if is_denial(error)) {
         let client = format_args!("a client of export {}", guest.confinement.export.raw());

@@ -19,7 +19,9 @@ pub(in crate::service) fn confine_reply(
     context: &mut Context,
     response: &mut Reply,
 ) {
-    let Some((session, confinement)) = session.and_then(|it| Some((it, state.confinement(it)?))) else {
+    let Some((session, confinement)) =
+        session.and_then(|session| Some((session, state.confinement(session)?)))
+    else {
         return;
     };
     restrict(state, &state.view(confinement, Some(session)), context, response);

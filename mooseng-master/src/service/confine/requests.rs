@@ -85,23 +85,23 @@ fn operation<R: Screened>(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outco
 
 pub(super) fn open_session(
     call: &mut GuestCall<'_>,
-    mut it: pb::OpenSessionRequest,
+    mut request: pb::OpenSessionRequest,
 ) -> Result<Action, CallError> {
     call.leader()?;
-    if it.cell != u32::from(call.envelope.cell.raw()) {
+    if request.cell != u32::from(call.envelope.cell.raw()) {
         return rejected(format!(
             "a client of an export must open a session in its connection's {}",
             call.envelope.cell
         ));
     }
     let export = call.guest.confinement.export;
-    let client = stored_client(export, id16(&it.client_id, "client_id")?);
+    let client = stored_client(export, id16(&request.client_id, "client_id")?);
     let is_new = call.leader()?.state().session_of(&client).is_none();
     if is_new && call.service.cell(call.envelope.cell).sessions.count_of(export) >= SESSIONS_MAX {
         return rejected(format!(
             "export {export} has {SESSIONS_MAX} sessions: unmount some clients, or evict their sessions"
         ));
     }
-    it.client_id = Bytes::copy_from_slice(&client);
-    call.forward(it.encode_to_vec())
+    request.client_id = Bytes::copy_from_slice(&client);
+    call.forward(request.encode_to_vec())
 }

@@ -76,7 +76,8 @@ impl Invalidator<'_> {
         for (conn, invalidation) in due {
             let InvalidationBatch { session, epoch, number, inodes, changed, commits } = invalidation;
             // The directory may have left the session's export, so its names are not sent.
-            let is_confined = self.sessions.client(session).is_some_and(|it| export_of(&it).is_some());
+            let is_confined =
+                self.sessions.client(session).is_some_and(|client| export_of(&client).is_some());
             let changed =
                 changed.into_iter().filter(|_| !is_confined).map(|(directory, names)| pb::ChangedNames {
                     directory: directory.raw(),
@@ -91,7 +92,7 @@ impl Invalidator<'_> {
                     inodes,
                     read_epoch: epoch,
                     changed: changed.collect(),
-                    commits: commits.iter().map(|it| pushed_commit(it)).collect(),
+                    commits: commits.iter().map(|commit| pushed_commit(commit)).collect(),
                 },
             );
         }
@@ -167,7 +168,8 @@ mod tests {
             ..Default::default()
         };
         let replies = leader.send(2, 8, &confirm);
-        let answered: Vec<_> = replies.iter().map(|(conn, it)| (number(*conn), it.header.request)).collect();
+        let answered: Vec<_> =
+            replies.iter().map(|(conn, reply)| (number(*conn), reply.header.request)).collect();
         assert_eq!(answered, [(1, 7), (2, 8)]);
         let others = Leader::read::<pb::CreateRequest>(&replies[0].1).unwrap().directories.unwrap().others;
         assert_eq!(others.len(), 1, "the new object is listed");

@@ -24,7 +24,7 @@ pub(in crate::service) fn poll(
     for ((inode, opened), step) in leases.poll_tails(group.state(), copies, now) {
         match step {
             TailStep::Measure(server, chunk) => {
-                if let Some(conn) = registry.get(server).and_then(|it| it.conn) {
+                if let Some(conn) = registry.get(server).and_then(|server| server.conn) {
                     out.push(conn, &pb::MeasureTail { chunk: chunk.raw(), opened });
                 }
             }
@@ -86,12 +86,12 @@ pub(in crate::service) fn measured(
             cell.leases.tails.denied(group.state(), chunk, ServerId::from_raw(report.server));
         }
     }
-    for it in &report.tails {
-        let chunk = ChunkId::from_raw(it.chunk);
+    for tail in &report.tails {
+        let chunk = ChunkId::from_raw(tail.chunk);
         let row = groups.get(chunk.cell()).and_then(|group| group.state().chunk(chunk));
         if let Some((cell, row)) = cells.led_mut(chunk.cell()).zip(row) {
-            let copy = (ChunkVersion::from_raw(it.version), it.length, it.in_doubt);
-            cell.leases.tails.measured(&row, it.opened, ServerId::from_raw(report.server), copy);
+            let copy = (ChunkVersion::from_raw(tail.version), tail.length, tail.in_doubt);
+            cell.leases.tails.measured(&row, tail.opened, ServerId::from_raw(report.server), copy);
         }
     }
 }

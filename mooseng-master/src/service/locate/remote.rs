@@ -51,7 +51,7 @@ pub(in crate::service) fn redirect(
         let Some(wanted) = wanted.flatten() else { continue };
         let reads = &mut call.cells.state(id).rounds.remote_reads;
         if has_failed && let Some(waited) = reads.note_failure(wanted, now) {
-            let all_report = siblings().all(|it| groups.reports().fresh(it.id, now).is_some());
+            let all_report = siblings().all(|sibling| groups.reports().fresh(sibling.id, now).is_some());
             if waited < if all_report { PATIENCE } else { PATIENCE_WITH_SILENT_CELL } {
                 return Err(FsError::LeaseHeld.into());
             }
@@ -92,7 +92,8 @@ impl Locator<'_> {
         let base = match &source.replicas {
             SourceReplicas::Copies(servers) => location(source.chunk, source.version, length, servers),
             SourceReplicas::Shards { code, shards } => {
-                let address = |index: u8| shards.iter().find(|it| it.1 == index).map(|it| it.0.clone());
+                let address =
+                    |index: u8| shards.iter().find(|shard| shard.1 == index).map(|shard| shard.0.clone());
                 let servers =
                     Vec::from_iter((1..=code.shards()).map(|index| address(index).unwrap_or_default()));
                 pb::ChunkLocation {

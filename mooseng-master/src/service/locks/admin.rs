@@ -43,7 +43,9 @@ fn entries(
     let mut all: Vec<_> = file.table.iter().map(|lock| entry(lock, false)).collect();
     if let Some(delegate) = file.delegate {
         match locks.survey.report(delegate, survey) {
-            Some(report) => all.extend(report.get(&inode).into_iter().flatten().map(|it| entry(it.0, it.1))),
+            Some(report) => {
+                all.extend(report.get(&inode).into_iter().flatten().map(|lock| entry(lock.0, lock.1)))
+            }
             None => all.push((delegate, None, false)),
         }
     }
@@ -55,24 +57,26 @@ pub(crate) fn list(
     locks: &mut LockHandler<'_>,
     group: &Group,
     now: Now,
-    it: &pb::ListLocksRequest,
+    request: &pb::ListLocksRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
-    let survey = if it.survey == 0 { locks.arbiter.ticket(now.wall) } else { it.survey };
+    let survey = if request.survey == 0 { locks.arbiter.ticket(now.wall) } else { request.survey };
     let mut reply = pb::ListLocksReply { survey, end: true, ..Default::default() };
     let mut asked = BTreeSet::new();
     let state = group.state();
     locks.survey.extend(now.mono);
     let names: BTreeMap<_, _> = state.sessions().into_iter().map(|row| (row.session, row.name)).collect();
-    let files = state.locks().files_after(inode(it.after.max(it.inode.saturating_sub(1))));
-    for (inode, file) in files.take_while(|(inode, _)| it.inode == 0 || inode.raw() == it.inode) {
+    let files = state.locks().files_after(inode(request.after.max(request.inode.saturating_sub(1))));
+    for (inode, file) in files.take_while(|(inode, _)| request.inode == 0 || inode.raw() == request.inode) {
         if reply.locks.len() >= LIST_MAX {
             reply.end = false;
             break;
         }
         let entries = entries(locks, inode, file, survey).into_iter();
-        for (session, lock, waiting) in entries.filter(|(id, ..)| it.session == 0 || id.raw() == it.session) {
+        for (session, lock, waiting) in
+            entries.filter(|(id, ..)| request.session == 0 || id.raw() == request.session)
+        {
             let lapsed = !state.session_is_active(session);
             if lock.is_none() && !lapsed && locks.sessions.conn(session).is_some() {
                 asked.insert(session);
@@ -98,14 +102,14 @@ pub(crate) fn list(
 pub(crate) fn break_locks(
     groups: &Groups,
     now: Duration,
-    it: &pb::BreakLocksRequest,
+    request: &pb::BreakLocksRequest,
 ) -> Result<Action, CallError> {
-    let holder = session(it.session);
-    let file = inode(it.inode);
+    let holder = session(request.session);
+    let file = inode(request.inode);
     let group = groups.of_session(holder)?;
     group.must_serve_reads(now)?;
     require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
-    let pb::BreakLocksRequest { inode, session } = *it;
+    let pb::BreakLocksRequest { inode, session } = *request;
     if !group.state().locks().holds(holder, file) {
         return rejected(format!("session {session} holds no lock on inode {inode}: see mooseng lock list"));
     }

@@ -27,26 +27,28 @@ impl Change for pb::BatchRequest {
     /// The objects of a delegated operation are checked when it is applied; nothing looks at them earlier.
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         at_most(self.changes.len(), LARGE_BATCH_MAX, "changes")?;
-        for inode in self.changes.iter().filter_map(|it| it.inode) {
+        for inode in self.changes.iter().filter_map(|change| change.inode) {
             // This only has the attempt counted.
             screen.admits(inode);
         }
-        self.changes.iter_mut().filter_map(|it| it.change.as_mut()).try_for_each(|change| match change {
-            Item::Create(it) => it.confine(screen),
-            Item::Link(it) => it.confine(screen),
-            Item::Unlink(it) => it.confine(screen),
-            Item::Rmdir(it) => it.confine(screen),
-            Item::Rename(it) => it.confine(screen),
-            Item::SetAttr(it) => it.confine(screen),
-            Item::SetXattr(it) => it.confine(screen),
-            Item::RemoveXattr(it) => it.confine(screen),
-            Item::WriteInline(it) => it.confine(screen),
-            Item::CommitWrite(it) => it.confine(screen),
-            Item::CommitPacked(it) => {
-                screen.mask(&mut it.inode);
-                Ok(())
-            }
-        })
+        self.changes.iter_mut().filter_map(|change| change.change.as_mut()).try_for_each(
+            |change| match change {
+                Item::Create(request) => request.confine(screen),
+                Item::Link(request) => request.confine(screen),
+                Item::Unlink(request) => request.confine(screen),
+                Item::Rmdir(request) => request.confine(screen),
+                Item::Rename(request) => request.confine(screen),
+                Item::SetAttr(request) => request.confine(screen),
+                Item::SetXattr(request) => request.confine(screen),
+                Item::RemoveXattr(request) => request.confine(screen),
+                Item::WriteInline(request) => request.confine(screen),
+                Item::CommitWrite(request) => request.confine(screen),
+                Item::CommitPacked(request) => {
+                    screen.mask(&mut request.inode);
+                    Ok(())
+                }
+            },
+        )
     }
 
     /// Ignores the request identity in the individual changes; that of the batch applies.
@@ -58,17 +60,17 @@ impl Change for pb::BatchRequest {
             let meta = self.meta;
             let ChangeRequest { command, mut context, .. } =
                 match change.change.ok_or(BadMessage { field: "changes" })? {
-                    Item::Create(it) => super::names::create(pb::CreateRequest { meta, ..it })?,
-                    Item::Link(it) => pb::LinkRequest { meta, ..it }.command(call)?,
-                    Item::Unlink(it) => pb::UnlinkRequest { meta, ..it }.command(call)?,
-                    Item::Rmdir(it) => pb::RmdirRequest { meta, ..it }.command(call)?,
-                    Item::Rename(it) => pb::RenameRequest { meta, ..it }.command(call)?,
-                    Item::SetAttr(it) => pb::SetAttrRequest { meta, ..it }.command(call)?,
-                    Item::SetXattr(it) => pb::SetXattrRequest { meta, ..it }.command(call)?,
-                    Item::RemoveXattr(it) => pb::RemoveXattrRequest { meta, ..it }.command(call)?,
-                    Item::WriteInline(it) => pb::WriteInlineRequest { meta, ..it }.command(call)?,
-                    Item::CommitWrite(it) => pb::CommitWriteRequest { meta, ..it }.command(call)?,
-                    Item::CommitPacked(it) => super::packed::commit(meta, it),
+                    Item::Create(request) => super::names::create(pb::CreateRequest { meta, ..request })?,
+                    Item::Link(request) => pb::LinkRequest { meta, ..request }.command(call)?,
+                    Item::Unlink(request) => pb::UnlinkRequest { meta, ..request }.command(call)?,
+                    Item::Rmdir(request) => pb::RmdirRequest { meta, ..request }.command(call)?,
+                    Item::Rename(request) => pb::RenameRequest { meta, ..request }.command(call)?,
+                    Item::SetAttr(request) => pb::SetAttrRequest { meta, ..request }.command(call)?,
+                    Item::SetXattr(request) => pb::SetXattrRequest { meta, ..request }.command(call)?,
+                    Item::RemoveXattr(request) => pb::RemoveXattrRequest { meta, ..request }.command(call)?,
+                    Item::WriteInline(request) => pb::WriteInlineRequest { meta, ..request }.command(call)?,
+                    Item::CommitWrite(request) => pb::CommitWriteRequest { meta, ..request }.command(call)?,
+                    Item::CommitPacked(request) => super::packed::commit(meta, request),
                 };
             commands.push(match (change.made_ns.map(TimeNs::from_raw), change.inode) {
                 (Some(made_at), Some(inode)) => {

@@ -30,13 +30,13 @@ pub(in crate::service) fn notice(
     (generation > 0).then_some(pb::QuotaNotice { generation, has_directories, has_owners, recalled })
 }
 
-fn parse(it: &schema::TakeCreditRequest) -> Result<CreditRequest, CallError> {
-    let account = quota::account(it.account)?;
-    let need = quota::amount(it.need);
+fn parse(request: &schema::TakeCreditRequest) -> Result<CreditRequest, CallError> {
+    let account = quota::account(request.account)?;
+    let need = quota::amount(request.need);
     Ok(CreditRequest {
-        session: session_of(it.meta),
+        session: session_of(request.meta),
         account,
-        inode: inode(it.inode),
+        inode: inode(request.inode),
         need,
         unlinked_bytes: 0,
     })
@@ -50,7 +50,7 @@ fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     if let Some(notice) = notice(state, [request.account]) {
         holders
             .iter()
-            .filter_map(|it| sessions.conn(it.0))
+            .filter_map(|holder| sessions.conn(holder.0))
             .take(RECALLS_MAX)
             .for_each(|conn| call.out.push(conn, &notice));
     }

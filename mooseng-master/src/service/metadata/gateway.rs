@@ -33,7 +33,7 @@ impl Operation for pb::DescribeNamesRequest {
             Some(pb::DescribedName {
                 attr: Some(attr.into()),
                 value: value
-                    .map(|it| if it.len() <= s3::VALUE_MAX { it } else { s3::LONG_VALUE.into() })
+                    .map(|value| if value.len() <= s3::VALUE_MAX { value } else { s3::LONG_VALUE.into() })
                     .unwrap_or_default(),
             })
         };
@@ -50,7 +50,8 @@ impl Operation for schema::ChangedNamesRequest {
         let parent = inode(self.parent);
         let cell = call.cells.state(state.cell());
         let end = cell.recent.names.watch(parent, call.now.wall);
-        let since = self.since.map(|it| Cursor { log: TimeNs::from_raw(it.log), position: it.position });
+        let since =
+            self.since.map(|cursor| Cursor { log: TimeNs::from_raw(cursor.log), position: cursor.position });
         let describe = |name: &FileName| schema::ChangedName {
             name: Bytes::copy_from_slice(name.as_bytes()),
             kind: state.attributes_at(parent, name).map_or(0, |attr| attr.kind.raw().into()),

@@ -32,31 +32,31 @@ impl Change for pb::CreateRequest {
     }
 }
 
-pub(super) fn create(it: pb::CreateRequest) -> Result<ChangeRequest, CallError> {
-    let kind = kind_of(it.kind)?;
-    let parent = inode(it.parent);
-    let open = (it.open && kind == FileKind::File).then_some(it.open_number);
+pub(super) fn create(request: pb::CreateRequest) -> Result<ChangeRequest, CallError> {
+    let kind = kind_of(request.kind)?;
+    let parent = inode(request.parent);
+    let open = (request.open && kind == FileKind::File).then_some(request.open_number);
     let made = Creation {
-        session: session_of(it.meta),
+        session: session_of(request.meta),
         parent,
         open,
-        wants_content: it.delegate && open.is_some(),
+        wants_content: request.delegate && open.is_some(),
         is_late: false,
-        wants_entries: it.delegate_names,
-        wants_locks: it.delegate_locks,
+        wants_entries: request.delegate_names,
+        wants_locks: request.delegate_locks,
     };
     let command = NameCommand::Create {
         parent,
-        name: FileName::parse(&it.name)?,
+        name: FileName::parse(&request.name)?,
         kind,
-        mode: mode(it.mode)?,
-        umasked: mode(it.umasked)?,
-        uid: it.uid,
-        gid: it.gid,
-        rdev: it.rdev,
-        target: it.target,
+        mode: mode(request.mode)?,
+        umasked: mode(request.umasked)?,
+        uid: request.uid,
+        gid: request.gid,
+        rdev: request.rdev,
+        target: request.target,
     };
-    Ok(ChangeRequest::new(it.meta, command, Context::Creation(made)))
+    Ok(ChangeRequest::new(request.meta, command, Context::Creation(made)))
 }
 
 impl Change for schema::CreateUnnamedRequest {
@@ -83,8 +83,8 @@ impl Change for schema::CreateUnnamedRequest {
             wants_entries: false,
             wants_locks: false,
         };
-        let mode = mode(self.mode)?;
         let umasked = mode(self.umasked)?;
+        let mode = mode(self.mode)?;
         let uid = self.uid;
         let gid = self.gid;
         let command =
@@ -126,15 +126,15 @@ impl Change for pb::ReplaceRequest {
     }
 
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
-        self.inode.iter_mut().chain([&mut self.parent]).for_each(|it| screen.mask(it));
+        self.inode.iter_mut().chain([&mut self.parent]).for_each(|inode| screen.mask(inode));
         Ok(())
     }
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         let parent = inode(self.parent);
         let name = FileName::parse(&self.name)?;
-        let expected = self.expected_inode.map(|it| (inode(it), self.expected_version));
-        let new = self.inode.map(|it| (inode(it), self.xattr, self.value));
+        let expected = self.expected_inode.map(|number| (inode(number), self.expected_version));
+        let new = self.inode.map(|number| (inode(number), self.xattr, self.value));
         let command = NameCommand::Replace(Box::new(Replacement { parent, name, expected, new }));
         let names = EntryChange { directories: [parent; 2], delegate_to: None };
         Ok(ChangeRequest {

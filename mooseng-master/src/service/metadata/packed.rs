@@ -132,9 +132,10 @@ pub(in crate::service) fn reply(
 }
 
 /// Converts a commit in a batch.
-pub(super) fn commit(meta: Option<pb::RequestMeta>, it: pb::CommitPackedRequest) -> ChangeRequest {
+pub(super) fn commit(meta: Option<pb::RequestMeta>, request: pb::CommitPackedRequest) -> ChangeRequest {
     let session = session_of(meta);
-    let chunk = ChunkId::from_raw(it.chunk);
-    let command = ContentCommand::CommitPacked { session, inode: inode(it.inode), chunk, length: it.length };
+    let chunk = ChunkId::from_raw(request.chunk);
+    let command =
+        ContentCommand::CommitPacked { session, inode: inode(request.inode), chunk, length: request.length };
     ChangeRequest::new(meta, command, Context::Attr)
 }

@@ -38,7 +38,9 @@ impl Operation for pb::LookupRequest {
         }
         let attr = match state.attributes_at(parent, &FileName::parse(&self.name)?) {
             Err(FsError::NotFound) if self.name == mooseng_types::snapshot::DIRECTORY => {
-                let is_export = state.confinement(session(self.session)).is_some_and(|it| it.root == parent);
+                let is_export = state
+                    .confinement(session(self.session))
+                    .is_some_and(|confinement| confinement.root == parent);
                 state.snapshot_directory(parent, is_export)?
             }
             found => found?,
@@ -400,7 +402,7 @@ impl Operation for pb::LocateFilesRequest {
             settled.filter_map(|file| Some(state.attributes(file).ok()?.into())).collect();
         let contents = files.iter().filter_map(|attr| call.locator(state, self.session).content(conn, attr));
         respond(&pb::LocateFilesReply {
-            contents: contents.filter(|it| it.encoded_len() <= CONTENT_BYTES_MAX).collect(),
+            contents: contents.filter(|content| content.encoded_len() <= CONTENT_BYTES_MAX).collect(),
         })
     }
 }

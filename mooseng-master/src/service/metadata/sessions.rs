@@ -28,20 +28,23 @@ const DEMANDS_MAX: usize = 1 + mooseng_types::export::EXPORTS_MAX;
 /// Opens a session. With `replaces`, a disconnected session of the same name is assumed to belong to the mount's dead
 /// predecessor. That session expires soon, so that its leases block no one, unless it shows activity first: two mounts
 /// may share a name.
-pub(super) fn open_session(call: &mut Call<'_>, it: pb::OpenSessionRequest) -> Result<Action, CallError> {
+pub(super) fn open_session(
+    call: &mut Call<'_>,
+    request: pb::OpenSessionRequest,
+) -> Result<Action, CallError> {
     let Call { groups, from, .. } = *call;
-    let group = groups.of(read_cell(it.cell)?)?;
+    let group = groups.of(read_cell(request.cell)?)?;
     group.must_take_changes()?;
     let cell = group.cell();
-    let client = id16(&it.client_id, "client_id")?;
+    let client = id16(&request.client_id, "client_id")?;
     if !from.may_act_for(client) {
         return Err(CallError::Rejected {
             message: "a client must open sessions under the id of its hello".into(),
         });
     }
-    let mut name = it.name;
+    let mut name = request.name;
     name.truncate(name.floor_char_boundary(CLIENT_NAME_MAX));
-    if it.replaces {
+    if request.replaces {
         // A client that reclaims its own session is not its successor.
         let is_reachable =
             |other: [u8; 16]| export_of(&client).is_none_or(|export| export_of(&other) == Some(export));
@@ -58,7 +61,7 @@ pub(super) fn open_session(call: &mut Call<'_>, it: pb::OpenSessionRequest) -> R
         command,
         context: Context::OpenedSession(
             client,
-            it.read_epoch,
+            request.read_epoch,
             region_map_for(groups.root(), group).map(Box::new),
         ),
     })

@@ -124,8 +124,8 @@ impl Operation for schema::StatFsRequest {
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_in(call.out.cell_of(call.conn))?;
         let class = state.class_for(if self.inode == 0 { state.cell().root() } else { inode(self.inode) });
-        let (goal, strictness) = class.map_or((Goal::any(1), Strictness::default()), |it| {
-            (it.goal(ClassState::Keep).clone(), it.strictness)
+        let (goal, strictness) = class.map_or((Goal::any(1), Strictness::default()), |class| {
+            (class.goal(ClassState::Keep).clone(), class.strictness)
         });
         let (total_bytes, free_bytes) =
             call.cluster.registry.space_at(state, goal, strictness, call.now.mono);

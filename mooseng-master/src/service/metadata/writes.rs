@@ -61,7 +61,7 @@ impl Change for pb::CommitWriteRequest {
         // Older format versions cannot log the block changes.
         let has_holes = call.supports(inode(self.inode).cell(), FormatVersion::POSIX);
         let has_tails = call.supports(inode(self.inode).cell(), FormatVersion::RESILIENCE);
-        let tail = self.chunks.last().filter(|it| it.opens_tail && has_tails).map(|it| it.chunk);
+        let tail = self.chunks.last().filter(|chunk| chunk.opens_tail && has_tails).map(|chunk| chunk.chunk);
         let chunk = |chunk: &pb::CommittedChunk| {
             Ok(CommittedChunk {
                 index: ChunkIndex::from_raw(chunk.index),
@@ -94,8 +94,8 @@ impl Change for pb::CommitWriteRequest {
     }
 }
 
-fn block_changes(it: &pb::BlockChanges) -> Result<BlockChanges, CallError> {
-    Ok(BlockChanges::new(ranges(&it.written)?, ranges(&it.punched)?))
+fn block_changes(changes: &pb::BlockChanges) -> Result<BlockChanges, CallError> {
+    Ok(BlockChanges::new(ranges(&changes.written)?, ranges(&changes.punched)?))
 }
 
 impl Change for pb::WriteInlineRequest {

@@ -13,13 +13,14 @@ use crate::service::cluster::Cluster;
 
 /// Records the encodings that a chunkserver has reported.
 pub(crate) fn described(cells: &mut Cells, now: Duration, shards: &[pb::DescribedShard]) {
-    for it in shards {
-        if let Ok(shard) = convert::replica(it.chunk, it.index)
+    for reported in shards {
+        if let Ok(shard) = convert::replica(reported.chunk, reported.index)
             && let Some(cell) = cells.led_mut(shard.chunk().cell())
-            && let Some(known) = cell.ledger.encoding_mut(shard.chunk(), ChunkVersion::from_raw(it.version))
+            && let Some(known) =
+                cell.ledger.encoding_mut(shard.chunk(), ChunkVersion::from_raw(reported.version))
         {
             let pb::ShardEncoding { data_shards, parity_shards, chunk_length } =
-                it.encoding.unwrap_or_default();
+                reported.encoding.unwrap_or_default();
             known.add(shard.index(), convert::code(data_shards, parity_shards).ok(), chunk_length);
             cell.ledger.mark(shard.chunk(), now);
         }
@@ -47,8 +48,8 @@ pub(crate) fn check_grant(
     let is_unconfirmed = state.timeline().holds_deletions;
     let inspector = Inspector::new(state, registry, ledger, now.wall, now.mono);
     let will_report = |(id, _)| {
-        registry.get(id).is_some_and(|it| {
-            !it.has_reported(state.cell()) && (it.is_up(now.mono) || cluster.is_young(now.mono))
+        registry.get(id).is_some_and(|server| {
+            !server.has_reported(state.cell()) && (server.is_up(now.mono) || cluster.is_young(now.mono))
         })
     };
     let is_open = |(chunk, row): (ChunkId, ChunkRow)| {

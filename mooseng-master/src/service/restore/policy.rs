@@ -31,9 +31,9 @@ pub(crate) fn record(cluster: &Cluster, root: &MetaState, now: TimeNs) -> Option
 }
 
 fn is_wanted(cluster: &Cluster, root: &MetaState, version: Option<pb::PolicyVersion>, digest: &[u8]) -> bool {
-    version.is_some_and(|it| root.may_lack_policy(it.epoch, it.number))
+    version.is_some_and(|version| root.may_lack_policy(version.epoch, version.number))
         && !digest.is_empty()
-        && cluster.registry.credentials.dismissed.iter().all(|it| it != digest)
+        && cluster.registry.credentials.dismissed.iter().all(|known| known != digest)
 }
 
 /// Refuses a chunkserver that would exchange a lost policy for the restored one, and briefly the callers that such a
@@ -64,16 +64,16 @@ pub(crate) fn offered(
     cluster: &mut Cluster,
     root: &mut Group,
     now: Now,
-    it: &pb::OfferPolicyRequest,
+    request: &pb::OfferPolicyRequest,
 ) -> Result<(), CallError> {
     let state = root.state();
-    if !is_wanted(cluster, state, it.version, &it.digest) {
+    if !is_wanted(cluster, state, request.version, &request.digest) {
         return rejected("no restore has lost this security policy".into());
     }
-    if it.record.is_empty() {
+    if request.record.is_empty() {
         return Ok(());
     }
-    let opened = open(cluster, state, now.wall, &it.record);
+    let opened = open(cluster, state, now.wall, &request.record);
     let credentials = &mut cluster.registry.credentials;
     let lost = match opened {
         Ok(lost) if state.lacks_policy(&lost) => lost,
@@ -86,7 +86,7 @@ pub(crate) fn offered(
                     "ignored a security policy from before the restore; repeat any revocations"
                 );
             }
-            credentials.dismissed.push_back(tls::fingerprint(&it.record));
+            credentials.dismissed.push_back(tls::fingerprint(&request.record));
             return useless
                 .map(drop)
                 .map_err(|message| CallError::Denied { reason: "record".into(), message });
@@ -108,11 +108,12 @@ pub(crate) fn offered(
 
 fn open(cluster: &Cluster, root: &MetaState, now: TimeNs, record: &[u8]) -> Result<PolicyRows, String> {
     let key = cluster.registry.credentials.cluster_key().ok_or("this master has no cluster key")?;
-    let trusted: Vec<Bytes> = root.security().authorities.iter().map(|it| it.certificate.clone()).collect();
-    let rows =
-        tls::record::open(record, cluster.config.cluster, key, &trusted, now).map_err(|it| it.to_string())?;
+    let trusted: Vec<Bytes> =
+        root.security().authorities.iter().map(|authority| authority.certificate.clone()).collect();
+    let rows = tls::record::open(record, cluster.config.cluster, key, &trusted, now)
+        .map_err(|error| error.to_string())?;
     if rows.len() > PolicyRows::BYTES_MAX {
         return Err("it does not fit in a log entry".into());
     }
-    PolicyRows::decode(&rows).map_err(|it| it.to_string())
+    PolicyRows::decode(&rows).map_err(|error| error.to_string())
 }

@@ -29,7 +29,7 @@ pub(crate) fn page(
     view: Overview<'_>,
     group: &Group,
     now: Duration,
-    it: &RestoreReportRequest,
+    request: &RestoreReportRequest,
 ) -> Result<Action, CallError> {
     let ledger = &led(view, group, now)?.ledger;
     let registry = &view.cluster.registry;
@@ -37,12 +37,14 @@ pub(crate) fn page(
     if view.timelines.awaits_timeline(group, now) {
         return Err(super::just_started());
     }
-    at_most(it.after_holder.len(), CURSOR_MAX, "after_holder")?;
-    let page = match it.list() {
+    at_most(request.after_holder.len(), CURSOR_MAX, "after_holder")?;
+    let page = match request.list() {
         pb::RestoreList::None => RestoreReportReply::default(),
-        pb::RestoreList::Missing => missing(state, ledger, ChunkId::from_raw(it.after), &it.after_holder),
-        pb::RestoreList::Changed => changed(state, InodeId::from_raw(it.after)),
-        pb::RestoreList::Unknown => unknown(registry, ledger, ChunkId::from_raw(it.after)),
+        pb::RestoreList::Missing => {
+            missing(state, ledger, ChunkId::from_raw(request.after), &request.after_holder)
+        }
+        pb::RestoreList::Changed => changed(state, InodeId::from_raw(request.after)),
+        pb::RestoreList::Unknown => unknown(registry, ledger, ChunkId::from_raw(request.after)),
     };
     let absent = || registry.iter().filter(|(id, _)| ledger.availabilities.of(*id) != Availability::Serving);
     let awaits_server = absent().any(|(id, server)| {
@@ -90,7 +92,7 @@ fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
     for (count, (inode, is_latest)) in (1..).zip(state.changed_files(after, PAGE_MAX)) {
         if is_latest {
             let files = std::iter::once(inode).chain(state.dependent_versions(inode));
-            page.files.extend(files.map(|it| pb::RestoredFile { inode: it.raw(), may_repeat: false }));
+            page.files.extend(files.map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat: false }));
         }
         if page.files.len().max(count) >= PAGE_MAX {
             page.next = inode.raw();

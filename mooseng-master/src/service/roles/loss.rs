@@ -52,7 +52,7 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
         .flat_map(|cell: &Cell| {
             let waited = reports.age(cell.id, now.mono).unwrap_or_default();
             let encoded = reports.fresh(cell.id, now.mono).into_iter().flat_map(|report| &report.sources);
-            let statuses = encoded.filter_map(|it| pb::SourceStatus::decode(it.clone()).ok());
+            let statuses = encoded.filter_map(|encoded| pb::SourceStatus::decode(encoded.clone()).ok());
             statuses.map(move |status| (cell.region.as_str(), status, waited))
         });
     reply.notes.extend(later_mirror(point, others));
@@ -83,7 +83,7 @@ fn age_ms(at: mooseng_types::TimeNs, now: Now) -> u64 {
 fn describe_point(sources: &[(CellId, Source)], now: Now, reply: &mut pb::PromoteReply) -> Option<Point> {
     let whole = sources.iter().filter(|(_, source)| !source.is_between_cuts());
     let latest =
-        whole.filter_map(|(cell, source)| Some((cell, source.published()?))).max_by_key(|it| it.1.time);
+        whole.filter_map(|(cell, source)| Some((cell, source.published()?))).max_by_key(|entry| entry.1.time);
     let Some((source, cut)) = latest else {
         reply
             .notes
@@ -118,7 +118,8 @@ fn later_mirror<'a>(
         Some((region, Point { source: status.source, snapshot: status.snapshot, age_ms }))
     });
     let later = points.filter(|(_, point)| own.is_none_or(|own| point.is_later_than(own)));
-    let (region, point) = later.reduce(|best, it| if it.1.is_later_than(best.1) { it } else { best })?;
+    let (region, point) =
+        later.reduce(|best, entry| if entry.1.is_later_than(best.1) { entry } else { best })?;
     let age = time::show(Duration::from_secs(point.age_ms.div_ceil(1000)));
     Some(format!(
         "the mirror in {region} has a later recovery point ({age} ago), which this promotion discards: to lose less, use --region {region}"

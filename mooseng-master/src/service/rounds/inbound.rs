@@ -91,7 +91,7 @@ impl Inbound {
                 if self
                     .round
                     .as_ref()
-                    .is_some_and(|it| (it.cut.epoch, it.cut.snapshot) == (epoch, snapshot)) =>
+                    .is_some_and(|round| (round.cut.epoch, round.cut.snapshot) == (epoch, snapshot)) =>
             {
                 for extent in extents {
                     let Some(position) = messages::read_position(&extent, group.cell()) else { continue };
@@ -238,7 +238,8 @@ impl SubscriberHandler<'_> {
             phase => phase.map(|_| InstallStep::Discard),
         };
         let mut former = group.state().sources().into_iter().filter(|(cell, _)| is_former(cell));
-        let Some((source, step)) = former.find_map(|(cell, it)| Some((cell, step(cell, it)?))) else {
+        let Some((source, step)) = former.find_map(|(cell, inbound)| Some((cell, step(cell, inbound)?)))
+        else {
             rounds.is_retired = true;
             return;
         };
@@ -294,7 +295,7 @@ impl SubscriberHandler<'_> {
             limit => (limit / WINDOWS_PER_SECOND / PAGE_BYTES as u64).max(1),
         };
         let inputs = Inputs {
-            published: logged.published().map(|it| cut(it, now)),
+            published: logged.published().map(|published| cut(published, now)),
             stage: logged.round.as_ref().map_or(Stage::Idle, |round| stage(round, now)),
             pending: inbound.pending,
             may_log: may_log(group),
@@ -334,10 +335,13 @@ impl SubscriberHandler<'_> {
         now: Duration,
     ) {
         let is_over = |cut: SourceCut| {
-            logged.round.as_ref().is_none_or(|it| it.cut != cut || it.phase == InboundPhase::Discarding)
+            logged
+                .round
+                .as_ref()
+                .is_none_or(|round| round.cut != cut || round.phase == InboundPhase::Discarding)
         };
         let imports = &mut *self.imports;
-        if let Some(ended) = inbound.round.take_if(|it| is_over(it.cut)) {
+        if let Some(ended) = inbound.round.take_if(|round| is_over(round.cut)) {
             imports.cancel(source);
             if logged.installed == Some(ended.cut) {
                 inbound.totals = pb::SourceStatus {
@@ -364,7 +368,7 @@ impl SubscriberHandler<'_> {
                 );
             }
         }
-        if let Some(round) = logged.round.as_ref().filter(|it| !is_over(it.cut)) {
+        if let Some(round) = logged.round.as_ref().filter(|round| !is_over(round.cut)) {
             let progress = inbound.round.get_or_insert_with(|| Progress {
                 is_published: false,
                 cut: round.cut,
@@ -408,17 +412,17 @@ fn source_status(cell: Option<&CellState>, group: &Group, source: &Source, now: 
         Some((InboundPhase::Discarding, false)) => pb::RoundPhase::Discarding,
     };
     let (read, passed) =
-        inbound.round.as_ref().map_or((0, 0), |it| (it.feed.read_bytes, it.feed.passed_bytes));
+        inbound.round.as_ref().map_or((0, 0), |round| (round.feed.read_bytes, round.feed.passed_bytes));
     let bytes_done = passed.saturating_sub(import.pending_bytes);
     // A partly installed round does not count: readers still see older files.
-    let age = inbound.subscriber.age(logged.installed.map(|it| cut(it, now)), now.mono);
+    let age = inbound.subscriber.age(logged.installed.map(|installed| cut(installed, now)), now.mono);
     let problem = match inbound.subscriber.problem() {
         _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL.into(),
         "" if logged.has_skipped => SKIPPED.into(),
         "" => describe_omitted(logged.omitted, source.cell),
         problem => problem.into(),
     };
-    let is_news = |it: &ImportProblem| *it != ImportProblem::SourceLost || logged.omitted.lost == 0;
+    let is_news = |problem: &ImportProblem| *problem != ImportProblem::SourceLost || logged.omitted.lost == 0;
     pb::SourceStatus {
         source: source.cell.raw().into(),
         phase: phase.into(),
@@ -428,11 +432,11 @@ fn source_status(cell: Option<&CellState>, group: &Group, source: &Source, now: 
         bytes_done,
         bytes_to_do: read.saturating_sub(bytes_done),
         fetched_bytes: import.fetched_bytes,
-        last_error: import.problem.filter(is_news).map_or(problem, |it| it.to_string()),
+        last_error: import.problem.filter(is_news).map_or(problem, |problem| problem.to_string()),
         omitted_files: logged.omitted.total(),
         bandwidth_limit: source.bandwidth_limit,
         interval_ms: millis(source.interval),
-        snapshot: logged.installed.map_or(0, |it| it.snapshot),
+        snapshot: logged.installed.map_or(0, |installed| installed.snapshot),
         ..inbound.totals.clone()
     }
 }
@@ -443,8 +447,11 @@ impl Progress {
         let extents: Vec<_> =
             importer.take_to_locate(now, EXTENTS_MAX).iter().map(messages::extent).collect();
         let finished = importer.take_finished();
-        let fetched: Vec<_> =
-            finished.iter().filter(|it| it.valid_length >= UNPIN_BYTES_MIN).map(messages::extent).collect();
+        let fetched: Vec<_> = finished
+            .iter()
+            .filter(|extent| extent.valid_length >= UNPIN_BYTES_MIN)
+            .map(messages::extent)
+            .collect();
         if extents.is_empty() && fetched.is_empty() && now < self.kept_alive_at + KEEP_ALIVE_EVERY {
             return None;
         }
@@ -462,7 +469,7 @@ fn patience(state: &MetaState, source: CellId, reports: &CellReports) -> Option<
 
 /// Returns a class of these records that the cell has yet to inherit.
 fn awaited_class(records: &[Record], is_awaited: impl Fn(ClassId) -> bool) -> Option<ClassId> {
-    let class = |record: &Record| if let Record::Object(it) = record { Some(it.class) } else { None };
+    let class = |record: &Record| if let Record::Object(object) = record { Some(object.class) } else { None };
     records.iter().filter_map(class).collect::<BTreeSet<_>>().into_iter().find(|class| is_awaited(*class))
 }
 

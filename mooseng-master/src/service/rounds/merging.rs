@@ -103,39 +103,40 @@ impl MemberHandler<'_> {
         }
     }
 
-    fn materialize(&mut self, it: &mut Merging, group: &mut Group, now: Now) {
-        let (paths, due) = &mut it.outdated;
+    fn materialize(&mut self, merging: &mut Merging, group: &mut Group, now: Now) {
+        let (paths, due) = &mut merging.outdated;
         let applied = Some(group.state().applied_index());
-        if now.mono < *due || it.clean_at == applied {
+        if now.mono < *due || merging.clean_at == applied {
             return;
         }
         if paths.is_empty() {
-            *paths = group.state().paths_to_materialize(it.cursor.as_ref(), OUTDATED_MAX);
-            it.clean_at = applied.filter(|_| paths.is_empty() && it.cursor.is_none());
-            it.cursor = paths.last().filter(|_| paths.len() == OUTDATED_MAX).cloned();
+            *paths = group.state().paths_to_materialize(merging.cursor.as_ref(), OUTDATED_MAX);
+            merging.clean_at = applied.filter(|_| paths.is_empty() && merging.cursor.is_none());
+            merging.cursor = paths.last().filter(|_| paths.len() == OUTDATED_MAX).cloned();
             *due = now.mono + if paths.is_empty() { SCAN_EVERY } else { MATERIALIZE_AFTER };
             return;
         }
         let batch = &paths[..paths.len().min(MERGE_PATHS_MAX)];
         let command = MergeCommand::Materialize { paths: batch.to_vec() }.into();
-        if self.propose_merge(&mut it.gate, Subject::Names, group, now, command, |state| {
+        if self.propose_merge(&mut merging.gate, Subject::Names, group, now, command, |state| {
             state.materialize_touches(batch)
         }) {
             paths.drain(..batch.len());
         }
     }
 
-    fn collect(&mut self, it: &mut Merging, group: &mut Group, reports: &CellReports, now: Duration) {
-        if it.is_collecting || now < it.collect_at {
+    fn collect(&mut self, merging: &mut Merging, group: &mut Group, reports: &CellReports, now: Duration) {
+        if merging.is_collecting || now < merging.collect_at {
             return;
         }
-        it.collect_at = now + SCAN_EVERY;
+        merging.collect_at = now + SCAN_EVERY;
         let state = group.state();
         let Some(members) = state.members().filter(|_| state.shared_counts().tombstones > 0) else { return };
         let peer = |cell| Peer {
             acknowledged: state.acknowledged(cell),
-            peers: reported(reports, cell)
-                .map(|it| it.peers.into_iter().filter_map(|id| crate::wire::read_cell(id).ok()).collect()),
+            peers: reported(reports, cell).map(|status| {
+                status.peers.into_iter().filter_map(|id| crate::wire::read_cell(id).ok()).collect()
+            }),
         };
         let Ok(stable) = stable_vector(group.cell(), &state.known_vector(), members, peer) else { return };
         let tombstone = |key: PathKey| Tombstone {
@@ -143,12 +144,12 @@ impl MemberHandler<'_> {
             has_entries_below: state.has_paths_below(&key),
             key,
         };
-        let paths = it.collector.step(&stable, |after, limit| {
+        let paths = merging.collector.step(&stable, |after, limit| {
             state.tombstone_paths(after, limit).into_iter().map(tombstone).collect()
         });
         if !paths.is_empty() {
-            it.is_collecting = true;
-            it.collect_at = now;
+            merging.is_collecting = true;
+            merging.collect_at = now;
             propose_for_round(self.pending, group, Purpose::Collect, MergeCommand::Collect { stable, paths });
         }
     }
@@ -169,12 +170,12 @@ pub(in crate::service) fn shared_status(
     let counts = state.shared_counts();
     let stamps =
         peers.iter().filter_map(|&cell| Some((cell, TimeNs::from_raw(reported(reports, cell)?.clock_ns))));
-    let skew = largest_skew(stamps, now.wall).map(|it| pb::ClockSkew {
-        cell: it.cell.raw().into(),
-        ahead_ms: it.ahead.as_millis().try_into().unwrap_or(u64::MAX),
+    let skew = largest_skew(stamps, now.wall).map(|skew| pb::ClockSkew {
+        cell: skew.cell.raw().into(),
+        ahead_ms: skew.ahead.as_millis().try_into().unwrap_or(u64::MAX),
     });
     Some(pb::SharedStatus {
-        peers: peers.iter().map(|it| it.raw().into()).collect(),
+        peers: peers.iter().map(|peer| peer.raw().into()).collect(),
         conflicts: counts.conflicts,
         tombstones: counts.tombstones,
         skew: skew.into_iter().collect(),

@@ -169,11 +169,11 @@ pub(super) fn read_extent_source(source: schema::ExtentSource) -> Option<ExtentS
         patch,
         upper_patches,
     } = source;
-    let read_patch = |it: pb::ExtentPatch| {
-        let chunk = ChunkId::from_raw(it.chunk);
-        let version = ChunkVersion::from_raw(it.version);
-        let patched = convert::ranges(&it.patched).ok()?;
-        Some(Patch { chunk, version, addresses: it.addresses, patched, below_length: it.below_length })
+    let read_patch = |patch: pb::ExtentPatch| {
+        let chunk = ChunkId::from_raw(patch.chunk);
+        let version = ChunkVersion::from_raw(patch.version);
+        let patched = convert::ranges(&patch.patched).ok()?;
+        Some(Patch { chunk, version, addresses: patch.addresses, patched, below_length: patch.below_length })
     };
     let replicas = if data_shards == 0 {
         SourceReplicas::Copies(addresses)

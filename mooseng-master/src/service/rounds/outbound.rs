@@ -69,26 +69,27 @@ impl SourceHandler<'_> {
         let mut releases = Vec::new();
         let mut asking = Vec::new();
         for &subscriber in &rounds.peers.subscribers {
-            let it = rounds.outbound.entry(subscriber).or_insert_with(|| Outbound::new(0, now.mono));
-            if it.publisher.is_asked() {
-                let duties = it.publisher.poll(&self.held(group, subscriber, now), now.mono);
+            let outbound = rounds.outbound.entry(subscriber).or_insert_with(|| Outbound::new(0, now.mono));
+            if outbound.publisher.is_asked() {
+                let duties = outbound.publisher.poll(&self.held(group, subscriber, now), now.mono);
                 releases.extend(duties.release.map(|release| command(subscriber, release)));
                 asking.extend(duties.cut.then_some(subscriber));
                 if let Some(answer) = duties.answer {
                     send_round_message(
                         self.messages,
                         group,
-                        (subscriber, it.epoch),
+                        (subscriber, outbound.epoch),
                         messages::answer(answer),
                     );
                 }
             }
             // One page per tick bounds the delay of other requests.
             let state = group.state();
-            let page =
-                it.publisher.next_page(snapshots_of(state, subscriber), |at| export(state, subscriber, at));
+            let page = outbound
+                .publisher
+                .next_page(snapshots_of(state, subscriber), |at| export(state, subscriber, at));
             if let Some(page) = page {
-                send_round_message(self.messages, group, (subscriber, it.epoch), messages::page(page));
+                send_round_message(self.messages, group, (subscriber, outbound.epoch), messages::page(page));
             }
         }
         self.request_cuts(rounds, group, &asking, now);
@@ -99,12 +100,14 @@ impl SourceHandler<'_> {
         let members = group.state().members();
         let silence_max = members.map_or(SILENCE_MAX, |_| MEMBER_SILENCE_MAX);
         for (&subscriber, logged) in &snapshots.subscribers {
-            let is_heard =
-                rounds.outbound.get(&subscriber).is_some_and(|it| now.mono < it.heard_at + silence_max);
+            let is_heard = rounds
+                .outbound
+                .get(&subscriber)
+                .is_some_and(|outbound| now.mono < outbound.heard_at + silence_max);
             // A failback needs all bases, because the new primary may have followed a mirror that is gone.
             let is_gone = members.map_or_else(
                 || map.was_removed(subscriber) && rounds.role.stage == RoleStage::Steady,
-                |it| it.evicted.contains(&subscriber),
+                |members| members.evicted.contains(&subscriber),
             );
             if is_gone {
                 releases.push(SnapshotCommand::Unsubscribe { subscriber });
@@ -128,11 +131,11 @@ impl SourceHandler<'_> {
             return;
         }
         let state = group.state();
-        let could_share = |(cell, it): &(&CellId, &Outbound)| {
+        let could_share = |(cell, outbound): &(&CellId, &Outbound)| {
             let (base, open) = snapshots_of(state, **cell);
             !asking.contains(cell)
                 && open == 0
-                && now.mono < it.heard_at + GATHER_SILENCE_MAX
+                && now.mono < outbound.heard_at + GATHER_SILENCE_MAX
                 && state.has_changes_since(SnapshotId::from_raw(base))
         };
         let mut others = rounds.outbound.iter().filter(could_share).map(|(cell, _)| *cell).peekable();
@@ -160,28 +163,33 @@ impl SourceHandler<'_> {
         body: Body,
     ) {
         let Sender { cell: from, epoch, assumed_epoch } = sender;
-        let Some(it) = rounds.outbound.get_mut(&from) else {
+        let Some(outbound) = rounds.outbound.get_mut(&from) else {
             if let Body::Ask(ask) = body {
                 // A member that is joining, or has yet to admit the sender, merely has no round for it.
-                let held =
-                    group.state().members().filter(|it| !it.evicted.contains(&from)).map(|_| Held::default());
+                let held = group
+                    .state()
+                    .members()
+                    .filter(|members| !members.evicted.contains(&from))
+                    .map(|_| Held::default());
                 let answer = Answer { to: messages::read_ask(ask, assumed_epoch).id, held };
                 send_round_message(self.messages, group, (from, epoch), messages::answer(answer));
             }
             return;
         };
-        if epoch < it.epoch {
+        if epoch < outbound.epoch {
             return;
         }
-        if epoch > it.epoch {
-            *it = Outbound::new(epoch, now);
+        if epoch > outbound.epoch {
+            *outbound = Outbound::new(epoch, now);
         }
-        it.heard_at = now;
+        outbound.heard_at = now;
         let own_epoch = group.members().epoch;
         match body {
-            Body::Ask(ask) => it.publisher.asked(messages::read_ask(ask, assumed_epoch), own_epoch, now),
+            Body::Ask(ask) => {
+                outbound.publisher.asked(messages::read_ask(ask, assumed_epoch), own_epoch, now)
+            }
             _ if assumed_epoch != own_epoch => {}
-            Body::Read(read) => it.publisher.read(messages::read_read(read)),
+            Body::Read(read) => outbound.publisher.read(messages::read_read(read)),
             Body::Locate(locate) if group.node().may_serve_reads(now) => {
                 rounds.releases += u64::from(self.unpin(group, from, &locate));
                 self.locate_for(group, (from, epoch), locate, now);
@@ -201,8 +209,11 @@ impl SourceHandler<'_> {
                 "no snapshot can be cut while session {} keeps its write lease on inode {}",
                 lease.holder, lease.inode
             ),
-            (_, Some(it)) => {
-                format!("the source abandoned a round ({} in a row): {}", it.count, it.reason)
+            (_, Some(abandonment)) => {
+                format!(
+                    "the source abandoned a round ({} in a row): {}",
+                    abandonment.count, abandonment.reason
+                )
             }
             _ => String::new(),
         };
@@ -220,7 +231,12 @@ impl SourceHandler<'_> {
     /// takes a proposal.
     fn unpin(&mut self, group: &mut Group, from: CellId, locate: &schema::RoundLocate) -> bool {
         let snapshot = Some(SnapshotId::from_raw(locate.snapshot));
-        let users = group.state().snapshots().subscribers.iter().filter(|(_, it)| it.open == snapshot);
+        let users = group
+            .state()
+            .snapshots()
+            .subscribers
+            .iter()
+            .filter(|(_, subscriber)| subscriber.open == snapshot);
         if locate.fetched.is_empty() || !users.map(|(cell, _)| *cell).eq([from]) || !may_log(group) {
             return false;
         }
@@ -245,15 +261,17 @@ impl SourceHandler<'_> {
         let state = group.state();
         let id = SnapshotId::from_raw(snapshot);
         // Without any server no other file would get through either, and the subscriber had better stay at its cut.
-        let has_servers =
-            cluster.registry.iter().any(|(_, it)| it.is_up(now) && state.stores_in(&it.place.region));
+        let has_servers = cluster
+            .registry
+            .iter()
+            .any(|(_, server)| server.is_up(now) && state.stores_in(&server.place.region));
         for extent in &mut extents {
             // The subscriber gives up the round if it needs a released extent. A late request may name a fetched one.
             let at = messages::read_position(extent, group.cell());
             let found = at.and_then(|at| locate_pinned(cluster, ledger, state, now, id, at));
             let is_lost = |at| {
-                state.pinned_extent(id, at).is_some_and(|it| {
-                    Readability::of(it.chunk, state, &cluster.registry, ledger, now).needs_replacement()
+                state.pinned_extent(id, at).is_some_and(|extent| {
+                    Readability::of(extent.chunk, state, &cluster.registry, ledger, now).needs_replacement()
                 })
             };
             extent.released = found.is_none();

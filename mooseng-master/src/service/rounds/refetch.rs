@@ -26,7 +26,7 @@ const ROOM_MIN: usize = 4 * EXTENTS_MAX;
 /// Returns the missing chunk at a position.
 pub(in crate::service) fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
     let (top, _) = state.placed_chunk(at)?;
-    state.stack_ids(top).into_iter().find(|it| ledger.is_missing(*it))
+    state.stack_ids(top).into_iter().find(|chunk| ledger.is_missing(*chunk))
 }
 
 /// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
@@ -72,8 +72,9 @@ impl Refetcher<'_> {
     ) {
         let state = group.state();
         let due = rounds.remote_reads.take_due(now, EXTENTS_MAX);
-        let current = due.iter().filter(|it| state.extent_to_refetch(it.position()) == Some(**it));
-        let extents: Vec<_> = current.map(|it| lost_extent(state, it)).collect();
+        let current =
+            due.iter().filter(|extent| state.extent_to_refetch(extent.position()) == Some(**extent));
+        let extents: Vec<_> = current.map(|extent| lost_extent(state, extent)).collect();
         if extents.is_empty() {
             return;
         }
@@ -127,11 +128,11 @@ impl Refetcher<'_> {
         let batch = places.filter(|at| !importer.is_wanted(*at)).collect();
         let asked = siblings[search.choice(siblings.len()).0];
         // A primary may have no limit of its own.
-        let mut limits = map.cell(id).into_iter().chain([asked]).map(|it| it.settings.bandwidth_limit);
+        let mut limits = map.cell(id).into_iter().chain([asked]).map(|cell| cell.settings.bandwidth_limit);
         importer.set_rate(limits.find(|limit| *limit != 0).unwrap_or(0));
 
         let mut awaited = BTreeSet::new();
-        for at in parked.requests.iter().map(|it| (it.lease.inode, it.lease.index)) {
+        for at in parked.requests.iter().map(|request| (request.lease.inode, request.lease.index)) {
             if let Some(chunk) = missing_at(state, ledger, at).filter(|_| !importer.is_wanted(at)) {
                 // Its server may be back, and the writer must not wait for the sweep.
                 ledger.mark(chunk, now);
@@ -140,12 +141,12 @@ impl Refetcher<'_> {
         }
         let batch = self.lost_among(state, batch, now);
         let awaited = self.lost_among(state, awaited, now);
-        if siblings.iter().all(|it| reports.fresh(it.id, now).is_some()) {
-            awaited.iter().for_each(|it| search.asked_all(it.position()));
+        if siblings.iter().all(|sibling| reports.fresh(sibling.id, now).is_some()) {
+            awaited.iter().for_each(|extent| search.asked_all(extent.position()));
         }
-        let requests = siblings.iter().map(|it| (it.id, &awaited)).chain([(asked.id, &batch)]);
+        let requests = siblings.iter().map(|sibling| (sibling.id, &awaited)).chain([(asked.id, &batch)]);
         for (to, lost) in requests.filter(|(_, lost)| !lost.is_empty()) {
-            let extents = lost.iter().map(|it| lost_extent(state, it)).collect();
+            let extents = lost.iter().map(|extent| lost_extent(state, extent)).collect();
             send_round_message(self.messages, group, (to, 0), Body::Find(schema::LostExtents { extents }));
         }
     }
@@ -177,7 +178,7 @@ impl Refetcher<'_> {
         let find = |mut lost: schema::LostExtent| {
             let chunks = state.replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
             let mut readable =
-                chunks.iter().filter(|it| self.readability(state, it.0, now) == Readability::Readable);
+                chunks.iter().filter(|chunk| self.readability(state, chunk.0, now) == Readability::Readable);
             let source =
                 readable.find_map(|(chunk, row)| self.registry.extent_source(state, *chunk, row, now))?;
             lost.extent.as_mut()?.source = Some(messages::extent_source(source));
@@ -202,7 +203,8 @@ impl Refetcher<'_> {
     ) {
         let current = |found: schema::LostExtent| {
             let asked = read_lost_extent(&found, state.cell())?;
-            let wanted = state.extent_to_refetch(asked.position()).filter(|it| it.tag == asked.tag)?;
+            let wanted =
+                state.extent_to_refetch(asked.position()).filter(|extent| extent.tag == asked.tag)?;
             Some((wanted, messages::read_extent_source(found.extent?.source?)?))
         };
         for (wanted, source) in found.extents.into_iter().take(EXTENTS_MAX).filter_map(current) {

@@ -87,7 +87,7 @@ pub(in crate::service) fn await_round(
         peers => peers.unwrap_or_default(),
     };
     let mut cells = if request.inbound {
-        peers.sources.iter().map(|it| it.cell).collect()
+        peers.sources.iter().map(|source| source.cell).collect()
     } else if let Some(members) = group.state().members() {
         // A member that has just become active may not be in the log yet.
         let listed = groups
@@ -95,18 +95,20 @@ pub(in crate::service) fn await_round(
             .state()
             .cell_map()
             .siblings(group.cell())
-            .filter(|it| it.phase != CellPhase::Creating);
-        listed.map(|it| it.id).filter(|it| !members.evicted.contains(it)).collect()
+            .filter(|sibling| sibling.phase != CellPhase::Creating);
+        listed.map(|cell| cell.id).filter(|cell| !members.evicted.contains(cell)).collect()
     } else {
         peers.subscribers
     };
-    if let Some(other) = request.cells.iter().find(|id| cells.iter().all(|it| u32::from(it.raw()) != **id)) {
+    if let Some(other) =
+        request.cells.iter().find(|id| cells.iter().all(|cell| u32::from(cell.raw()) != **id))
+    {
         let relation = if request.inbound { "source" } else { "subscriber" };
         return rejected(format!(
             "cell {other} is not a {relation} of this cell: see `mooseng mirror status`"
         ));
     }
-    cells.retain(|it| request.cells.is_empty() || request.cells.contains(&it.raw().into()));
+    cells.retain(|cell| request.cells.is_empty() || request.cells.contains(&cell.raw().into()));
     let mut reply = pb::AwaitRoundReply { token: token.encode(), ..Default::default() };
     for cell in cells {
         let is_reached = if request.inbound {
@@ -141,11 +143,11 @@ pub(in crate::service) fn has_shipped(
 
 /// Whether this cell has installed a state that its source had at `time` or later. If not, a round starts.
 fn has_caught_up(rounds: &mut Rounds, group: &Group, source: CellId, time: Duration, now: Now) -> bool {
-    let installed = group.state().source(source).and_then(|it| it.installed);
+    let installed = group.state().source(source).and_then(|source| source.installed);
     let Some(inbound) = rounds.inbound.get_mut(&source).filter(|_| rounds.term == group.node().term()) else {
         return false;
     };
-    let age = installed.and_then(|it| inbound.subscriber.measured_age(cut(it, now), now.mono));
+    let age = installed.and_then(|installed| inbound.subscriber.measured_age(cut(installed, now), now.mono));
     let is_reached = age.is_some_and(|age| age <= now.mono.saturating_sub(time));
     if !is_reached {
         inbound.subscriber.hurry(time);

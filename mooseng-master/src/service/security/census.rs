@@ -56,17 +56,20 @@ impl<'a> Census<'a> {
         let mut connected: BTreeSet<NodeId> = peers.clone().filter_map(Principal::node_id).collect();
         // A node stays on the connection over which it enrolled. Of several with its name, it is the newest.
         let by_key = peers.filter(|peer| peer.node_id().is_none());
-        let mut unmatched: BTreeSet<_> =
-            by_key.map(|it| (it.name.as_str(), node_role(it.role) as u8)).collect();
+        let mut unmatched: BTreeSet<_> = by_key
+            .map(|certificate| (certificate.name.as_str(), node_role(certificate.role) as u8))
+            .collect();
         unmatched.insert((&root.config().name, NodeRole::Master as u8));
-        let is_candidate = |it: &&NodeCertificate| {
-            (it.enrolled_with.is_some() || it.role == NodeRole::Master)
-                && unmatched.contains(&(it.name.as_str(), it.role as u8))
+        let is_candidate = |certificate: &&NodeCertificate| {
+            (certificate.enrolled_with.is_some() || certificate.role == NodeRole::Master)
+                && unmatched.contains(&(certificate.name.as_str(), certificate.role as u8))
         };
         let mut candidates: Vec<_> = state.node_certificates().values().filter(is_candidate).collect();
-        candidates.sort_by_key(|it| std::cmp::Reverse(it.issued));
-        let newest = candidates.into_iter().filter(|it| unmatched.remove(&(it.name.as_str(), it.role as u8)));
-        connected.extend(newest.map(|it| it.node));
+        candidates.sort_by_key(|certificate| std::cmp::Reverse(certificate.issued));
+        let newest = candidates
+            .into_iter()
+            .filter(|certificate| unmatched.remove(&(certificate.name.as_str(), certificate.role as u8)));
+        connected.extend(newest.map(|certificate| certificate.node));
         Self { cluster, root, state, now, authorities: fingerprints(state.security()), connected }
     }
 
@@ -82,44 +85,49 @@ impl<'a> Census<'a> {
         self.connected.contains(node)
     }
 
-    pub(super) fn validity(&self, it: &NodeCertificate) -> Validity {
+    pub(super) fn validity(&self, certificate: &NodeCertificate) -> Validity {
         let security = self.state.security();
         // Revoking the server key stops only enrolment.
         let is_key_revoked =
             |key: SharedKey| key != SharedKey::Server && security.revoked_keys.contains(&key);
-        let is_revoked = security.revoked_nodes.contains_key(&it.node)
-            || it.enrolled_with.is_some_and(is_key_revoked)
-            || (it.export != 0 && self.state.export_by_id(ExportId::from_raw(it.export)).is_none())
-            || !self.authorities.contains(&it.authority);
-        let third = it.expires.raw().saturating_sub(it.issued.raw()) / 3;
+        let is_revoked = security.revoked_nodes.contains_key(&certificate.node)
+            || certificate.enrolled_with.is_some_and(is_key_revoked)
+            || (certificate.export != 0
+                && self.state.export_by_id(ExportId::from_raw(certificate.export)).is_none())
+            || !self.authorities.contains(&certificate.authority);
+        let third = certificate.expires.raw().saturating_sub(certificate.issued.raw()) / 3;
         match self.now.wall {
             _ if is_revoked => Validity::Revoked,
-            now if now >= it.expires => Validity::Expired,
-            now if now >= TimeNs::from_raw(it.expires.raw().saturating_sub(third)) => Validity::Expiring,
+            now if now >= certificate.expires => Validity::Expired,
+            now if now >= TimeNs::from_raw(certificate.expires.raw().saturating_sub(third)) => {
+                Validity::Expiring
+            }
             _ => Validity::Valid,
         }
     }
 
     /// Whether a node relies on this certificate. One that is away and can enrol again does not; most such records
     /// belong to mounts that have ended.
-    pub(super) fn is_needed(&self, it: &NodeCertificate) -> bool {
-        self.validity(it) != Validity::Revoked
-            && (self.is_connected(&it.node) || !self.state.security().can_enrol(it))
+    pub(super) fn is_needed(&self, certificate: &NodeCertificate) -> bool {
+        self.validity(certificate) != Validity::Revoked
+            && (self.is_connected(&certificate.node) || !self.state.security().can_enrol(certificate))
     }
 
     /// Returns the nodes that are connected without a TLS handshake. Administrators reconnect for each command.
     pub(super) fn plaintext_peers(&self) -> BTreeSet<String> {
-        let is_plain =
-            |it: &&Principal| it.role != Role::Admin && it.credential.protection == Protection::Plaintext;
+        let is_plain = |peer: &&Principal| {
+            peer.role != Role::Admin && peer.credential.protection == Protection::Plaintext
+        };
         self.peers().filter(is_plain).map(ToString::to_string).collect()
     }
 
     /// Returns the chunkservers that are not known to have a certificate. Clients could not verify them.
     pub(super) fn uncertified_servers(&self) -> BTreeSet<String> {
-        let is_usable =
-            |it: &&NodeCertificate| it.role == NodeRole::Chunkserver && self.validity(it).is_accepted();
+        let is_usable = |certificate: &&NodeCertificate| {
+            certificate.role == NodeRole::Chunkserver && self.validity(certificate).is_accepted()
+        };
         let certified: BTreeSet<&str> =
-            self.certificates().filter(is_usable).map(|it| it.name.as_str()).collect();
+            self.certificates().filter(is_usable).map(|certificate| certificate.name.as_str()).collect();
         let peers = &self.cluster.registry.credentials.peers;
         let lacking = self.cluster.registry.iter().filter(|(_, server)| {
             let presented = server.conn.and_then(|conn| peers.get(&conn)?.node_id());
@@ -137,18 +145,23 @@ impl<'a> Census<'a> {
             (applied, index) if applied == version => index,
             _ => self.state.applied_index(),
         };
-        let others = root.members().members.iter().filter(|it| it.id != root.config().id);
-        let masters = others.filter(|it| root.node().matched(it.id) < index);
+        let others = root.members().members.iter().filter(|member| member.id != root.config().id);
+        let masters = others.filter(|other| root.node().matched(other.id) < index);
         let servers =
             registry.iter().filter(|(id, _)| registry.credentials.confirmed.get(id).copied() < version);
         masters
-            .map(|it| format!("master {} at {}", it.name, it.address))
-            .chain(servers.map(|(_, it)| format!("chunkserver {} at {}", it.name, it.address)))
+            .map(|master| format!("master {} at {}", master.name, master.address))
+            .chain(servers.map(|(_, server)| format!("chunkserver {} at {}", server.name, server.address)))
             .collect()
     }
 }
 
 /// Names the holder of a certificate in messages.
-pub(super) fn holder(it: &NodeCertificate) -> String {
-    format!("{} {} (node {})", convert::role_name(it.role), it.name.escape_debug(), convert::shown(&it.node))
+pub(super) fn holder(certificate: &NodeCertificate) -> String {
+    format!(
+        "{} {} (node {})",
+        convert::role_name(certificate.role),
+        certificate.name.escape_debug(),
+        convert::shown(&certificate.node)
+    )
 }

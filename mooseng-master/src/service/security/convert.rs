@@ -21,7 +21,7 @@ pub(super) fn policy(root: &MetaState, security: &Security, tuning: Tuning) -> O
         version: Some(policy_version(root)?),
         mode: mode_to_wire(security.mode).into(),
         plaintext_regions: security.plaintext_regions.iter().cloned().collect(),
-        authorities: security.authorities.iter().map(|it| it.certificate.clone()).collect(),
+        authorities: security.authorities.iter().map(|authority| authority.certificate.clone()).collect(),
         revoked_nodes: security.revoked_nodes.keys().map(|node| Bytes::copy_from_slice(node)).collect(),
         revoked_keys: security.revoked_keys.iter().map(|key| key_to_wire(Some(*key)).into()).collect(),
         exports: root.exports().map(|export| pb::ExportAccess::from(&**export)).collect(),
@@ -56,7 +56,7 @@ fn key_to_wire(key: Option<SharedKey>) -> pb::SharedKey {
 }
 
 pub(super) fn key_from_wire(key: pb::SharedKey) -> Option<SharedKey> {
-    SharedKey::ALL.into_iter().find(|it| key_to_wire(Some(*it)) == key)
+    SharedKey::ALL.into_iter().find(|shared| key_to_wire(Some(*shared)) == key)
 }
 
 pub(super) fn node_role(role: Role) -> NodeRole {
@@ -69,7 +69,7 @@ pub(super) fn node_role(role: Role) -> NodeRole {
 }
 
 pub(super) fn role_name(role: NodeRole) -> &'static str {
-    Role::ALL.into_iter().find(|it| node_role(*it) == role).map_or("", Role::name)
+    Role::ALL.into_iter().find(|known| node_role(*known) == role).map_or("", Role::name)
 }
 
 pub(super) fn role_named(name: &str) -> Option<Role> {
@@ -115,29 +115,29 @@ pub(super) fn presented(from: &Principal) -> Option<NodeCertificate> {
 }
 
 /// Converts a record, leaving `state` and `connected` unset.
-pub(super) fn to_status(it: &NodeCertificate) -> pb::CertificateStatus {
+pub(super) fn to_status(certificate: &NodeCertificate) -> pb::CertificateStatus {
     pb::CertificateStatus {
-        node: Bytes::copy_from_slice(&it.node),
-        name: it.name.clone(),
-        role: role_name(it.role).into(),
-        export: it.export,
-        enrolled_with: key_to_wire(it.enrolled_with).into(),
-        issued_ns: it.issued.raw(),
-        expires_ns: it.expires.raw(),
-        authority: Bytes::copy_from_slice(&it.authority),
+        node: Bytes::copy_from_slice(&certificate.node),
+        name: certificate.name.clone(),
+        role: role_name(certificate.role).into(),
+        export: certificate.export,
+        enrolled_with: key_to_wire(certificate.enrolled_with).into(),
+        issued_ns: certificate.issued.raw(),
+        expires_ns: certificate.expires.raw(),
+        authority: Bytes::copy_from_slice(&certificate.authority),
         ..Default::default()
     }
 }
 
-pub(super) fn from_status(it: &pb::CertificateStatus) -> Option<NodeCertificate> {
+pub(super) fn from_status(status: &pb::CertificateStatus) -> Option<NodeCertificate> {
     Some(NodeCertificate {
-        node: it.node[..].try_into().ok()?,
-        name: bounded(&it.name),
-        role: node_role(role_named(&it.role)?),
-        export: it.export,
-        enrolled_with: key_from_wire(it.enrolled_with()),
-        issued: TimeNs::from_raw(it.issued_ns),
-        expires: TimeNs::from_raw(it.expires_ns),
-        authority: it.authority[..].try_into().ok()?,
+        node: status.node[..].try_into().ok()?,
+        name: bounded(&status.name),
+        role: node_role(role_named(&status.role)?),
+        export: status.export,
+        enrolled_with: key_from_wire(status.enrolled_with()),
+        issued: TimeNs::from_raw(status.issued_ns),
+        expires: TimeNs::from_raw(status.expires_ns),
+        authority: status.authority[..].try_into().ok()?,
     })
 }

@@ -66,7 +66,9 @@ fn switch_off(census: &Census<'_>) -> Result<(), String> {
     let security = census.state.security();
     let keys = security.revoked_keys.iter().map(|key| key.name().to_owned());
     none(keys, "without TLS, nodes need these revoked shared keys", "Allow them first")?;
-    let is_keyless = |it: &&NodeCertificate| census.validity(it).is_accepted() && !security.can_enrol(it);
+    let is_keyless = |certificate: &&NodeCertificate| {
+        census.validity(certificate).is_accepted() && !security.can_enrol(certificate)
+    };
     let keyless = census.certificates().filter(is_keyless).map(holder);
     none(
         keyless,
@@ -89,7 +91,7 @@ fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(
         }
         SharedKey::Admin => Ok(()),
         SharedKey::Client => {
-            let clients = census.peers().filter(|it| it.role == Role::Client && uses_key(it));
+            let clients = census.peers().filter(|peer| peer.role == Role::Client && uses_key(peer));
             let remedy = "Remount them with certificates from `mooseng join --renew TOKEN` or `mooseng cert issue NAME --role client --output FILE`";
             none(clients.map(ToString::to_string), "these clients use the client key", remedy)
         }
@@ -107,13 +109,15 @@ fn revoke_key(census: &Census<'_>, from: &Principal, key: SharedKey) -> Result<(
 fn known_region(census: &Census<'_>, region: &str) -> Result<(), String> {
     let state = census.state;
     let regions = census.state.regions();
-    let masters = census.root.members().members.iter().map(|it| regions.of_master(it.id.number()).to_owned());
-    let mut known: Vec<String> = regions.layout.regions.iter().map(|it| it.name.to_string()).collect();
-    known.extend(masters.chain(state.servers().into_iter().map(|it| it.place.region)));
-    if region.is_empty() || known.iter().any(|it| it == region) {
+    let masters =
+        census.root.members().members.iter().map(|member| regions.of_master(member.id.number()).to_owned());
+    let mut known: Vec<String> =
+        regions.layout.regions.iter().map(|region| region.name.to_string()).collect();
+    known.extend(masters.chain(state.servers().into_iter().map(|server| server.place.region)));
+    if region.is_empty() || known.iter().any(|name| name == region) {
         return Ok(());
     }
-    known.retain(|it| !it.is_empty());
+    known.retain(|name| !name.is_empty());
     let problem = format!("there is no region {region:?}");
     none(known, &format!("{problem}; the regions are"), "Check the name")?;
     Err(format!("{problem}: no master or chunkserver has a region"))
@@ -121,11 +125,13 @@ fn known_region(census: &Census<'_>, region: &str) -> Result<(), String> {
 
 fn retire(census: &Census<'_>, from: &Principal) -> Result<(), String> {
     let old = census.authorities.get(1..).unwrap_or_default();
-    if from.credential.certificate.as_ref().is_some_and(|it| old.contains(&it.authority)) {
+    if from.credential.certificate.as_ref().is_some_and(|certificate| old.contains(&certificate.authority)) {
         return Err("this request uses a certificate of an old authority: renew or replace it first".into());
     }
-    let is_stranded = |it: &&NodeCertificate| {
-        old.contains(&it.authority) && census.validity(it).is_accepted() && census.is_needed(it)
+    let is_stranded = |certificate: &&NodeCertificate| {
+        old.contains(&certificate.authority)
+            && census.validity(certificate).is_accepted()
+            && census.is_needed(certificate)
     };
     let remedy = "Running nodes renew within seconds. Start the others, or revoke their certificates";
     none(
@@ -141,19 +147,23 @@ fn revoke_node(census: &Census<'_>, from: &Principal, node: &NodeId) -> Result<(
     if from.node_id() == Some(*node) {
         return Err("this request uses that certificate: repeat it with another credential".into());
     }
-    let Some(it) = census.state.node_certificates().get(node) else {
+    let Some(certificate) = census.state.node_certificates().get(node) else {
         return Err("no certificate of this node is known: see mooseng cert list".into());
     };
     // A master that was reinstalled under its name has a newer record.
     let is_replaced = census.certificates().any(|other| {
-        other.role == it.role
-            && other.name == it.name
-            && other.supersedes(it)
+        other.role == certificate.role
+            && other.name == certificate.name
+            && other.supersedes(certificate)
             && census.validity(other).is_accepted()
     });
-    let is_voter = census.root.members().members.iter().any(|member| member.voter && member.name == it.name);
-    if it.role == NodeRole::Master && is_voter && (census.is_connected(node) || !is_replaced) {
-        return Err(format!("{} is a voter: run `mooseng cluster remove-master NAME` first", holder(it)));
+    let is_voter =
+        census.root.members().members.iter().any(|member| member.voter && member.name == certificate.name);
+    if certificate.role == NodeRole::Master && is_voter && (census.is_connected(node) || !is_replaced) {
+        return Err(format!(
+            "{} is a voter: run `mooseng cluster remove-master NAME` first",
+            holder(certificate)
+        ));
     }
     Ok(())
 }

@@ -73,16 +73,16 @@ fn change(
     groups: &mut Groups,
     now: Now,
     from: &Principal,
-    it: pb::ChangeSecurityRequest,
+    request: pb::ChangeSecurityRequest,
 ) -> Result<Action, CallError> {
     let census = Census::new(view.cluster, groups.root(), now);
     let security = census.state.security();
-    let command = command_for(&census, from, it.change, it.force)?;
-    if !it.force {
+    let command = command_for(&census, from, request.change, request.force)?;
+    if !request.force {
         let absent = view.survey_cluster(groups, now.mono).missing;
         guards::check(&census, &absent, from, &command).map_err(unsafe_change)?;
     }
-    if it.dry_run {
+    if request.dry_run {
         return respond(&status::status(&census, &preview(security, &command), true));
     }
     // The first policy that asks for TLS must name an authority.
@@ -162,7 +162,7 @@ fn new_authority(
         }
         _ => return rejected("give both the certificate and the key of the authority, or neither".into()),
     };
-    if security.authorities.iter().any(|it| it.certificate == authority.certificate()) {
+    if security.authorities.iter().any(|known| known.certificate == authority.certificate()) {
         return rejected("this certificate authority is trusted already".into());
     }
     match cluster.registry.credentials.issuer(security) {
@@ -200,40 +200,58 @@ fn preview(security: &Security, command: &SecurityCommand) -> Security {
     next
 }
 
-fn issue(census: &Census<'_>, it: pb::IssueCertificateRequest) -> Result<Action, CallError> {
+fn issue(census: &Census<'_>, certificate_request: pb::IssueCertificateRequest) -> Result<Action, CallError> {
     let cluster = census.cluster;
     let state = census.state;
-    let role = match convert::role_named(&it.role) {
+    let role = match convert::role_named(&certificate_request.role) {
         Some(Role::Master) => return rejected("a master issues its own certificate".into()),
         Some(role) => role,
         None => return rejected("the role must be client, chunkserver or admin".into()),
     };
-    if it.name.is_empty() || it.name.len() > NAME_BYTES_MAX || it.name.chars().any(char::is_control) {
+    if certificate_request.name.is_empty()
+        || certificate_request.name.len() > NAME_BYTES_MAX
+        || certificate_request.name.chars().any(char::is_control)
+    {
         return rejected(format!("the name must have 1 to {NAME_BYTES_MAX} bytes and no control characters"));
     }
     match role {
-        _ if it.export == 0 => {}
+        _ if certificate_request.export == 0 => {}
         Role::Client => {}
         // An earlier release would let it administer the whole cluster.
         Role::Admin => require_version(state, FormatVersion::INTEGRITY, "administrators of exports")?,
         _ => return rejected("only a client's or an administrator's certificate can name an export".into()),
     }
-    if it.export != 0 && state.export_by_id(ExportId::from_raw(it.export)).is_none() {
-        return rejected(format!("there is no export {}: see mooseng export list", it.export));
+    if certificate_request.export != 0
+        && state.export_by_id(ExportId::from_raw(certificate_request.export)).is_none()
+    {
+        return rejected(format!(
+            "there is no export {}: see mooseng export list",
+            certificate_request.export
+        ));
     }
     let longest = super::certificate_lifetime(cluster, state);
-    let lifetime = if it.lifetime_s == 0 { longest } else { Duration::from_secs(it.lifetime_s) };
+    let lifetime = if certificate_request.lifetime_s == 0 {
+        longest
+    } else {
+        Duration::from_secs(certificate_request.lifetime_s)
+    };
     if lifetime > longest {
         return rejected(format!(
             "the lifetime exceeds the setting certificate_lifetime, {}",
             time::show(longest)
         ));
     }
-    let request = tls::Request::parse(&it.request.unwrap_or_default()).map_err(unusable)?;
-    must_be_issuable(state, request.node().as_bytes(), role, it.export)?;
+    let request = tls::Request::parse(&certificate_request.request.unwrap_or_default()).map_err(unusable)?;
+    must_be_issuable(state, request.node().as_bytes(), role, certificate_request.export)?;
     let cluster = cluster.config.cluster;
     let enrolled_with = pb::SharedKey::None;
-    let subject = Subject { cluster, role, name: it.name, export: it.export, enrolled_with };
+    let subject = Subject {
+        cluster,
+        role,
+        name: certificate_request.name,
+        export: certificate_request.export,
+        enrolled_with,
+    };
     let chain = super::issuer(census.cluster, state)?
         .issue(&request, &subject, lifetime, census.now.wall)
         .map_err(unusable)?;
@@ -262,9 +280,9 @@ pub(in crate::service) fn must_be_issuable(
 fn revoke(
     census: &Census<'_>,
     from: &Principal,
-    it: &pb::RevokeCertificateRequest,
+    request: &pb::RevokeCertificateRequest,
 ) -> Result<Action, CallError> {
-    let node = id16(&it.node, "node")?;
+    let node = id16(&request.node, "node")?;
     let command = SecurityCommand::RevokeNode(node);
     let revoked = &census.state.security().revoked_nodes;
     if revoked.contains_key(&node) {
@@ -275,10 +293,10 @@ fn revoke(
             "{REVOKED_NODES_MAX} nodes are revoked already: rotate and retire the certificate authority, which drops earlier revocations"
         ));
     }
-    if !it.force {
+    if !request.force {
         guards::check(census, &[], from, &command).map_err(unsafe_change)?;
     }
-    if it.dry_run {
+    if request.dry_run {
         respond(&status::revoked(census, &node))
     } else {
         propose(command, SecurityReply::Revoked(node))
@@ -324,13 +342,13 @@ pub(crate) fn describe(state: &MetaState, command: &SecurityCommand) -> Option<(
             ("tls", "the old certificate authorities were retired".into())
         }
         SecurityCommand::RecordNodes(nodes) => {
-            let it = nodes.first()?;
+            let node = nodes.first()?;
             let export = state
-                .export_by_id(ExportId::from_raw(it.export))
-                .map(|it| format!(" for export {}", it.name));
+                .export_by_id(ExportId::from_raw(node.export))
+                .map(|export| format!(" for export {}", export.name));
             (
                 "certificate",
-                format!("a certificate was issued to {}{}", holder(it), export.unwrap_or_default()),
+                format!("a certificate was issued to {}{}", holder(node), export.unwrap_or_default()),
             )
         }
         SecurityCommand::RevokeNode(node) => {

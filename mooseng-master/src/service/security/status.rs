@@ -53,17 +53,19 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
     let authority = |certificate: &Bytes| {
         let fingerprint = tls::fingerprint(certificate);
         let info = AuthorityInfo::of(certificate).ok();
-        let is_its = |it: &&NodeCertificate| it.authority == fingerprint && census.validity(it).is_accepted();
+        let is_its = |certificate: &&NodeCertificate| {
+            certificate.authority == fingerprint && census.validity(certificate).is_accepted()
+        };
         pb::AuthorityStatus {
-            expires_ns: info.as_ref().map_or(0, |it| it.expires.raw()),
-            subject: info.map(|it| it.subject).unwrap_or_default(),
+            expires_ns: info.as_ref().map_or(0, |info| info.expires.raw()),
+            subject: info.map(|info| info.subject).unwrap_or_default(),
             fingerprint: Bytes::copy_from_slice(&fingerprint),
             certificates: census.certificates().filter(is_its).count() as u32,
         }
     };
     let mut status = pb::SecurityStatus {
         policy: convert::policy(census.state, security, tuning),
-        authorities: security.authorities.iter().map(|it| authority(&it.certificate)).collect(),
+        authorities: security.authorities.iter().map(|entry| authority(&entry.certificate)).collect(),
         certificate_lifetime_s: tuning.certificate_lifetime.as_secs(),
         now_ns: census.now.wall.raw(),
         ..Default::default()
@@ -73,8 +75,8 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
     } else if status.policy.is_some() {
         status.plaintext_peers = census.plaintext_peers().into_iter().take(LISTED_MAX).collect();
         status.outdated_peers = census.outdated_servers().into_iter().take(LISTED_MAX).collect();
-        let overdue = needed(census).into_iter().filter(|it| census.validity(it) != Validity::Valid);
-        status.expiring = overdue.take(LISTED_MAX).map(|it| certificate(census, it)).collect();
+        let overdue = needed(census).into_iter().filter(|record| census.validity(record) != Validity::Valid);
+        status.expiring = overdue.take(LISTED_MAX).map(|record| certificate(census, record)).collect();
     }
     status
 }
@@ -87,38 +89,40 @@ pub(crate) fn summary(cluster: &Cluster, root: &Group, now: Now) -> Option<pb::S
     let needed = needed(&census);
     let those = |validity| {
         let census = &census;
-        needed.iter().filter(move |it| census.validity(it) == validity)
+        needed.iter().filter(move |record| census.validity(record) == validity)
     };
-    let named =
-        [Validity::Expired, Validity::Expiring].into_iter().flat_map(|it| those(it).take(SUMMARIZED_MAX));
-    let issuer = security.authorities.first().and_then(|it| AuthorityInfo::of(&it.certificate).ok());
+    let named = [Validity::Expired, Validity::Expiring]
+        .into_iter()
+        .flat_map(|validity| those(validity).take(SUMMARIZED_MAX));
+    let issuer =
+        security.authorities.first().and_then(|authority| AuthorityInfo::of(&authority.certificate).ok());
     Some(pb::SecuritySummary {
         mode: convert::mode_to_wire(security.mode).into(),
         plaintext_regions: security.plaintext_regions.iter().cloned().collect(),
-        authority_expires_ns: issuer.map(|it| it.expires.raw()),
-        first_expiry_ns: needed.first().map(|it| it.expires.raw()),
+        authority_expires_ns: issuer.map(|issuer| issuer.expires.raw()),
+        first_expiry_ns: needed.first().map(|record| record.expires.raw()),
         expiring: those(Validity::Expiring).count() as u32,
         expired: those(Validity::Expired).count() as u32,
-        overdue: named.map(|it| certificate(&census, it)).collect(),
+        overdue: named.map(|record| certificate(&census, record)).collect(),
     })
 }
 
 /// Returns the certificates on which nodes rely, by expiry.
 fn needed<'a>(census: &Census<'a>) -> Vec<&'a NodeCertificate> {
-    let mut needed: Vec<_> = census.certificates().filter(|it| census.is_needed(it)).collect();
-    needed.sort_by_key(|it| it.expires);
+    let mut needed: Vec<_> = census.certificates().filter(|record| census.is_needed(record)).collect();
+    needed.sort_by_key(|record| record.expires);
     needed
 }
 
-fn certificate(census: &Census<'_>, it: &NodeCertificate) -> pb::CertificateStatus {
-    let state = census.validity(it).name().into();
-    let connected = census.is_connected(&it.node);
-    pb::CertificateStatus { state, connected, ..convert::to_status(it) }
+fn certificate(census: &Census<'_>, node_certificate: &NodeCertificate) -> pb::CertificateStatus {
+    let state = census.validity(node_certificate).name().into();
+    let connected = census.is_connected(&node_certificate.node);
+    pb::CertificateStatus { state, connected, ..convert::to_status(node_certificate) }
 }
 
 /// Returns the state of a node once it is revoked. It need not have a record.
 pub(super) fn revoked(census: &Census<'_>, node: &NodeId) -> pb::CertificateStatus {
-    let known = census.state.node_certificates().get(node).map(|it| certificate(census, it));
+    let known = census.state.node_certificates().get(node).map(|record| certificate(census, record));
     let node = Bytes::copy_from_slice(node);
     let state = Validity::Revoked.name().into();
     pb::CertificateStatus { node, state, ..known.unwrap_or_default() }
@@ -134,12 +138,18 @@ pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertific
     let records = census.state.node_certificates();
     let revocations = &census.state.security().revoked_nodes;
     let mut nodes: Vec<&NodeId> =
-        records.range((from, Unbounded)).map(|it| it.0).take(PAGE_MAX + 1).collect();
-    nodes.extend(revocations.range((from, Unbounded)).map(|it| it.0).filter(|it| !records.contains_key(*it)));
+        records.range((from, Unbounded)).map(|record| record.0).take(PAGE_MAX + 1).collect();
+    nodes.extend(
+        revocations
+            .range((from, Unbounded))
+            .map(|revocation| revocation.0)
+            .filter(|node| !records.contains_key(*node)),
+    );
     nodes.sort_unstable();
     let next = nodes.get(PAGE_MAX).map(|_| Bytes::copy_from_slice(nodes[PAGE_MAX - 1])).unwrap_or_default();
-    let status =
-        |node: &NodeId| records.get(node).map_or_else(|| revoked(census, node), |it| certificate(census, it));
+    let status = |node: &NodeId| {
+        records.get(node).map_or_else(|| revoked(census, node), |record| certificate(census, record))
+    };
     let certificates = nodes.into_iter().take(PAGE_MAX).map(status).collect();
     Ok(pb::ListCertificatesReply { certificates, next, now_ns: census.now.wall.raw() })
 }

@@ -207,7 +207,9 @@ impl SnapshotHandler<'_> {
             }
             (CopyStep::Begin(failed), Purpose::StandIn) => {
                 let servers = self.copy_targets(group.state(), now.mono, extent, &failed, Urgency::Awaited);
-                servers.into_iter().for_each(|it| propose(group, TreeCommand::BeginStandIn(extent, it)));
+                servers
+                    .into_iter()
+                    .for_each(|server| propose(group, TreeCommand::BeginStandIn(extent, server)));
             }
             (CopyStep::Fill(chunk), _) => {
                 let sent = self.fill_copy(group.state(), now, purpose, extent, chunk);
@@ -266,7 +268,8 @@ impl SnapshotHandler<'_> {
     ) {
         let state = group.state();
         // A restore cannot follow any other copy than a merge, so only a writer may cause one.
-        let has_writer = self.parked.requests.iter().any(|it| (it.lease.inode, it.lease.index) == at);
+        let has_writer =
+            self.parked.requests.iter().any(|request| (request.lease.inode, request.lease.index) == at);
         let begin = match (state.is_worth_merging(at, wall), has_writer) {
             (true, _) => TreeCommand::BeginMerge,
             (false, true) => TreeCommand::BeginCopy,
@@ -292,7 +295,8 @@ impl SnapshotHandler<'_> {
             && !(self.cluster.is_young(now) && self.cluster.registry.awaits(failed));
         let mut choices =
             [failed, &[]].into_iter().map(|left_out| place_copy(self.cluster, state, now, at.0, left_out));
-        let choice = choices.find(|it| !it.placed.is_empty() && (it.missing.is_empty() || may_degrade))?;
+        let choice =
+            choices.find(|choice| !choice.placed.is_empty() && (choice.missing.is_empty() || may_degrade))?;
         choice.servers().into_iter().for_each(|server| self.cluster.registry.record_assignment(server));
         Some(choice.servers())
     }

@@ -47,7 +47,7 @@ fn concerned(state: &MetaState, job: &NewJob, delegated: impl Iterator<Item = In
     let is_concerned = |inode: &InodeId| {
         *inode == job.directory
             || Some(*inode) == job.task.source()
-            || is_within.as_mut().is_some_and(|it| it(*inode))
+            || is_within.as_mut().is_some_and(|is_within| is_within(*inode))
     };
     delegated.filter(is_concerned).collect()
 }
@@ -81,7 +81,7 @@ impl SnapshotHandler<'_> {
             return;
         }
         let (earlier, later): (Vec<&Job>, _) =
-            state.running_jobs().values().partition(|it| it.wanted.token <= work.last);
+            state.running_jobs().values().partition(|job| job.wanted.token <= work.last);
         let mut in_turn = later.into_iter().chain(earlier);
         let Some(job) = in_turn.find(|job| work.is_ready(state, self.leases, &job.wanted, now)) else {
             return;
@@ -114,7 +114,7 @@ impl SnapshotHandler<'_> {
             work.unseen.retain(|_, waits| !self.leases.is_satisfied(waits, now));
             work.unseen.insert(token, self.leases.waits_for_retry(None, now));
         } else if job.short_of.is_some() || matches!(response, Reply::Refused(_)) {
-            work.running.entry(token).and_modify(|it| it.not_before = now + PAUSE);
+            work.running.entry(token).and_modify(|job| job.not_before = now + PAUSE);
         }
         let has_set_quotas = state.quota_summary().generation != work.quota_generation;
         let Some(notice) = notice(state, job.short_of) else { return };

@@ -47,7 +47,7 @@ impl SnapshotWork {
         waits: &Waits,
         now: Duration,
     ) {
-        let creates = matches!(command, Command::Cluster(ClusterCommand::Tree(it)) if matches!(**it, TreeCommand::Create(_)));
+        let creates = matches!(command, Command::Cluster(ClusterCommand::Tree(tree)) if matches!(**tree, TreeCommand::Create(_)));
         if let Some(newest) =
             state.tree_snapshots().keys().next_back().filter(|_| creates && *response == Reply::Done)
         {
@@ -115,8 +115,13 @@ impl SnapshotHandler<'_> {
     fn request_scheduled(&mut self, state: &MetaState, now: Now) {
         let cuts = &mut self.parked.tree_cuts;
         let mut started = 0;
-        for (&root, schedule) in state.snapshot_schedules().iter().filter(|(_, it)| it.is_due(now.wall)) {
-            let running = cuts.wanted().find(|it| it.root == root && it.origin == Origin::Scheduled).cloned();
+        for (&root, schedule) in
+            state.snapshot_schedules().iter().filter(|(_, schedule)| schedule.is_due(now.wall))
+        {
+            let running = cuts
+                .wanted()
+                .find(|wanted| wanted.root == root && wanted.origin == Origin::Scheduled)
+                .cloned();
             let start = || {
                 let name = FileName::parse(dated_name("auto-", now.wall).as_bytes()).ok()?;
                 let new = NewSnapshot {

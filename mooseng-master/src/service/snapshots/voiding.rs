@@ -16,9 +16,11 @@ use crate::write_lease::voiding::TOKEN_SECONDS;
 pub(super) fn has_shared(command: &Command, response: &Reply) -> bool {
     match (command, response) {
         (Command::Content(ContentCommand::Share(_)), Reply::Attr(_)) => true,
-        (Command::Cluster(ClusterCommand::Tree(it)), Reply::Done) => matches!(**it, TreeCommand::Create(_)),
-        (Command::Cluster(ClusterCommand::Tree(it)), Reply::Changed(1..)) => {
-            matches!(**it, TreeCommand::AdvanceJob(_))
+        (Command::Cluster(ClusterCommand::Tree(tree_command)), Reply::Done) => {
+            matches!(**tree_command, TreeCommand::Create(_))
+        }
+        (Command::Cluster(ClusterCommand::Tree(tree_command)), Reply::Changed(1..)) => {
+            matches!(**tree_command, TreeCommand::AdvanceJob(_))
         }
         _ => false,
     }
@@ -45,7 +47,7 @@ impl SnapshotHandler<'_> {
             }
         }
         for (server, ended) in by_server {
-            if let Some(conn) = self.cluster.registry.get(server).and_then(|it| it.conn) {
+            if let Some(conn) = self.cluster.registry.get(server).and_then(|server| server.conn) {
                 self.recaller.out.push(conn, &command(state, since_unix_s, ended));
             }
         }

@@ -70,21 +70,21 @@ impl Leased<'_> {
 
 impl Placer<'_> {
     /// Decides how a chain changes. `LeaseHeld` makes the writer wait.
-    pub(in crate::service) fn remedy(&mut self, it: Leased<'_>, now: Now) -> Result<Remedy, FsError> {
-        self.note_broken_link(it, now.mono);
-        match it.row.layout.replicas(it.chunk).find(|(server, _)| it.is_full(*server)) {
-            Some(full) => self.find_space(it, full, now),
-            None => Ok(self.rejoin(it, now.mono).unwrap_or(Remedy::AsRequested)),
+    pub(in crate::service) fn remedy(&mut self, lease: Leased<'_>, now: Now) -> Result<Remedy, FsError> {
+        self.note_broken_link(lease, now.mono);
+        match lease.row.layout.replicas(lease.chunk).find(|(server, _)| lease.is_full(*server)) {
+            Some(full) => self.find_space(lease, full, now),
+            None => Ok(self.rejoin(lease, now.mono).unwrap_or(Remedy::AsRequested)),
         }
     }
 
     /// Remembers the server before a failed one that is up. If it cannot reach its peers, it would otherwise have every copy
     /// dropped that repair adds behind it.
-    fn note_broken_link(&mut self, it: Leased<'_>, now: Duration) {
-        let Ok(listed) = it.row.layout.copies() else { return };
+    fn note_broken_link(&mut self, lease: Leased<'_>, now: Duration) {
+        let Ok(listed) = lease.row.layout.copies() else { return };
         let registry = &mut self.cluster.registry;
-        let chain = registry.chain("", it.chunk, listed, now);
-        let failed = chain.iter().position(|(id, _)| it.request.failed_servers.contains(&id.raw()));
+        let chain = registry.chain("", lease.chunk, listed, now);
+        let failed = chain.iter().position(|(id, _)| lease.request.failed_servers.contains(&id.raw()));
         let failed = failed.filter(|at| registry.get(chain[*at].0).is_some_and(|server| server.is_up(now)));
         if let Some(sender) = failed.and_then(|at| registry.get_mut(chain[at.checked_sub(1)?].0)) {
             sender.broke_chain_at = Some(now);
@@ -92,60 +92,62 @@ impl Placer<'_> {
     }
 
     /// Takes back a server that left the chain but has missed nothing, once no other one works.
-    fn rejoin(&self, it: Leased<'_>, now: Duration) -> Option<Remedy> {
-        let listed = it.row.layout.copies().ok()?;
-        let from = it.complete_from()?;
-        let has_failed = |server: &ServerId| it.request.failed_servers.contains(&server.raw());
-        let up = self.cluster.registry.up_with(it.chunk, !it.row.is_uncommitted(), listed, now);
-        if it.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
+    fn rejoin(&self, lease: Leased<'_>, now: Duration) -> Option<Remedy> {
+        let listed = lease.row.layout.copies().ok()?;
+        let from = lease.complete_from()?;
+        let has_failed = |server: &ServerId| lease.request.failed_servers.contains(&server.raw());
+        let up = self.cluster.registry.up_with(lease.chunk, !lease.row.is_uncommitted(), listed, now);
+        if lease.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
             return None;
         }
-        let server = self.cluster.registry.unlisted_copy(it.chunk, it.row, from, now)?;
-        Some(Remedy::Join(server, ReplicaId::full_copy(it.chunk)))
+        let server = self.cluster.registry.unlisted_copy(lease.chunk, lease.row, from, now)?;
+        Some(Remedy::Join(server, ReplicaId::full_copy(lease.chunk)))
     }
 
     fn find_space(
         &mut self,
-        it: Leased<'_>,
+        lease: Leased<'_>,
         full: (ServerId, ReplicaId),
         now: Now,
     ) -> Result<Remedy, FsError> {
-        let state = it.state;
-        let at = (it.row.inode, it.row.index);
-        let listed = it.servers();
+        let state = lease.state;
+        let at = (lease.row.inode, lease.row.index);
+        let listed = lease.servers();
         let wait = *self.space_wait(state, at, now.mono);
         if now.mono >= wait.since + MOVE_MAX {
             return Err(FsError::NoSpace);
         }
         // The fetched copy may have taken most of its server's room.
-        let fetcher = wait.fetch.map(|(server, _)| server).filter(|server| !it.is_full(*server));
+        let fetcher = wait.fetch.map(|(server, _)| server).filter(|server| !lease.is_full(*server));
         let mut staying =
-            self.cluster.registry.up_with(it.chunk, !it.row.is_uncommitted(), &listed, now.mono);
-        staying.retain(|id| !it.is_full(*id) && (fetcher == Some(*id) || self.has_room(*id)));
-        let (targets, needed) = self.targets(it, full, &staying, now);
+            self.cluster.registry.up_with(lease.chunk, !lease.row.is_uncommitted(), &listed, now.mono);
+        staying.retain(|id| !lease.is_full(*id) && (fetcher == Some(*id) || self.has_room(*id)));
+        let (targets, needed) = self.targets(lease, full, &staying, now);
         let is_copy = full.1.is_full_copy();
         let fits = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
         let keeps_regions =
             |rule| self.cluster.registry.span(rule, &staying) >= self.cluster.registry.span(rule, &listed);
         let may_drop =
             is_copy && !staying.is_empty() && state.regions().protection().is_none_or(keeps_regions);
-        if (may_drop && fits) || (it.is_empty() && !targets.is_empty()) {
+        if (may_drop && fits) || (lease.is_empty() && !targets.is_empty()) {
             return Ok(Remedy::DropFull);
         }
         let running = fetcher.filter(|server| !listed.contains(server));
         let target = targets.first().copied().filter(|_| fits);
-        if let Some(remedy) = self.move_replica(it, full, running, target, now)? {
+        if let Some(remedy) = self.move_replica(lease, full, running, target, now)? {
             return Ok(remedy);
         }
         let has_other_disk = self.cluster.registry.get(full.0).is_some_and(KnownServer::can_relocate);
         match () {
-            () if it.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG => {
+            () if lease.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG => {
                 Ok(Remedy::AsRequested)
             }
             () if self.awaits_space(state, at, now.mono) => Ok(Remedy::AsRequested),
             // Like a new chunk, it makes do with fewer copies.
-            () if may_drop && it.row.is_uncommitted() => Ok(Remedy::DropFull),
-            () if self.needs_trash(state, at, &it.request.full_servers, now.mono) => Ok(Remedy::AsRequested),
+            () if may_drop && lease.row.is_uncommitted() => Ok(Remedy::DropFull),
+            () if self.needs_trash(state, at, &lease.request.full_servers, now.mono) => {
+                Ok(Remedy::AsRequested)
+            }
             () => {
                 // A program that keeps trying must have time left for a move once there is room.
                 self.space_wait(state, at, now.mono).since =
@@ -163,22 +165,24 @@ impl Placer<'_> {
     /// Returns the servers that could join the `staying` ones, and how many full copies the chunk must keep.
     fn targets(
         &self,
-        it: Leased<'_>,
+        lease: Leased<'_>,
         (full, replica): (ServerId, ReplicaId),
         staying: &[ServerId],
         now: Now,
     ) -> (Vec<ServerId>, usize) {
         let registry = &self.cluster.registry;
-        let listed = it.servers();
-        let (goal, strictness) =
-            it.state.goal_for(it.row, now.wall).unwrap_or_else(|| (Goal::any(1), Strictness::default()));
+        let listed = lease.servers();
+        let (goal, strictness) = lease
+            .state
+            .goal_for(lease.row, now.wall)
+            .unwrap_or_else(|| (Goal::any(1), Strictness::default()));
         let is_shard = !replica.is_full_copy() && goal.code().is_some();
         let goal = if is_shard { goal.shard_group(replica.index()).0 } else { goal.while_written() };
-        let has_regions = it.state.regions().protection().is_some();
-        let mut candidates = registry.candidates_for(it.state, now.mono, &listed);
+        let has_regions = lease.state.regions().protection().is_some();
+        let mut candidates = registry.candidates_for(lease.state, now.mono, &listed);
         candidates.retain(|other| {
-            !it.is_full(other.server)
-                && (it.is_empty() || self.has_room(other.server))
+            !lease.is_full(other.server)
+                && (lease.is_empty() || self.has_room(other.server))
                 && (!has_regions || other.region == registry.region_of(full))
         });
         // A busy server is better than an error.
@@ -197,28 +201,28 @@ impl Placer<'_> {
     /// to another disk of its own server. Returns `None` if it cannot move.
     fn move_replica(
         &mut self,
-        it: Leased<'_>,
+        lease: Leased<'_>,
         (full, replica): (ServerId, ReplicaId),
         running: Option<ServerId>,
         target: Option<ServerId>,
         now: Now,
     ) -> Result<Option<Remedy>, FsError> {
-        let at = (it.row.inode, it.row.index);
-        let wait = *self.space_wait(it.state, at, now.mono);
-        let Some(from) = it.complete_from() else {
+        let at = (lease.row.inode, lease.row.index);
+        let wait = *self.space_wait(lease.state, at, now.mono);
+        let Some(from) = lease.complete_from() else {
             return Ok(None);
         };
         let Some(source) = self.cluster.registry.get(full) else {
             return Ok(None);
         };
         // The full disk may have refused to create the copy.
-        if it.is_empty() && self.cluster.registry.copy(full, replica).is_none() {
+        if lease.is_empty() && self.cluster.registry.copy(full, replica).is_none() {
             return Ok(None);
         }
         let is_ready = |server: &ServerId| {
             let known = self.cluster.registry.get(*server).filter(|known| known.is_up(now.mono));
             let copy = known.and_then(|_| self.cluster.registry.copy(*server, replica));
-            copy.is_some_and(|copy| !copy.in_doubt && (from..it.row.granted).contains(&copy.version))
+            copy.is_some_and(|copy| !copy.in_doubt && (from..lease.row.granted).contains(&copy.version))
         };
         if let Some(server) = running.filter(is_ready) {
             return Ok(Some(Remedy::Join(server, replica)));
@@ -232,7 +236,7 @@ impl Placer<'_> {
                 if now.mono < sent + sent.saturating_sub(wait.since).min(FETCH_MAX) {
                     return Err(FsError::LeaseHeld);
                 }
-                self.space_wait(it.state, at, now.mono).fetch = None;
+                self.space_wait(lease.state, at, now.mono).fetch = None;
                 return Ok(Some(Remedy::AsRequested));
             }
             _ => {}
@@ -249,10 +253,11 @@ impl Placer<'_> {
             return Ok(None);
         }
         // A copy outside the chain must never have a version under which the writer can still write.
-        if target != full && copy.version >= it.row.granted {
+        if target != full && copy.version >= lease.row.granted {
             return Ok(Some(Remedy::Renew));
         }
-        let source = Source::Leased { address: source.address.clone(), origin: it.state.origin_of(it.chunk) };
+        let source =
+            Source::Leased { address: source.address.clone(), origin: lease.state.origin_of(lease.chunk) };
         let fetch = Fetch {
             replica,
             version: copy.version,
@@ -263,9 +268,9 @@ impl Placer<'_> {
         };
         send_command(self.cluster, self.recaller.out, now, ServerCommand::Fetch(target, fetch));
         self.cluster.registry.record_assignment(target);
-        let wait = self.space_wait(it.state, at, now.mono);
+        let wait = self.space_wait(lease.state, at, now.mono);
         wait.fetch = Some((target, now.mono));
-        wait.moving = (target != full).then_some(it.chunk);
+        wait.moving = (target != full).then_some(lease.chunk);
         Err(FsError::LeaseHeld)
     }
 }

@@ -56,7 +56,7 @@ impl Recaller<'_> {
     /// unless only a cut has asked for it.
     pub(crate) fn send_recalls(&mut self, now: Duration) {
         for Recalled::Chunk { inode, index } in
-            self.recalls.drop_lapsed(now, |it| self.sessions.is_lapsed(it))
+            self.recalls.drop_lapsed(now, |session| self.sessions.is_lapsed(session))
         {
             self.sessions.revoke(inode, index);
         }

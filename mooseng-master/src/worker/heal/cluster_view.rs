@@ -61,8 +61,9 @@ impl<'a, 'b> RoundView<'a, 'b> {
         let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
         let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
         // A chunk that lacks copies has no moves, but a draining server must not occupy a place that another could take.
-        let is_drained =
-            |server| self.round.registry.get(server).is_some_and(|it| it.mode == ServerMode::Draining);
+        let is_drained = |server| {
+            self.round.registry.get(server).is_some_and(|server| server.mode == ServerMode::Draining)
+        };
         let stays = |(server, _): &&(ServerId, CopyState)| {
             !view.moves.leaving.contains(server) && !is_drained(*server)
         };
@@ -90,7 +91,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
         let taken = self.known(needs.staying.iter().copied());
         self.keep_widening(&mut candidates, &taken, needs);
         if let Some(to) = needs.to {
-            let has_space = candidates.iter().any(|it| it.server == to && it.free_bytes > 0);
+            let has_space =
+                candidates.iter().any(|candidate| candidate.server == to && candidate.free_bytes > 0);
             return (has_space && targets.is_free(to)).then_some(to);
         }
         let places = self.place_or_wait(&candidates, &needs.staying, targets, |among| {
@@ -108,11 +110,16 @@ impl<'a, 'b> RoundView<'a, 'b> {
     ) -> Option<ServerId> {
         let place = |goal: &Goal, taken: &[Candidate<'_>], only_matching: bool| {
             let placed = self.choose(chunk, goal, needs.strictness, candidates, taken).placed;
-            placed.iter().find(|it| it.is_right || !only_matching).map(|it| it.server)
+            placed.iter().find(|placed| placed.is_right || !only_matching).map(|placed| placed.server)
         };
         // Copies that do not count toward a goal neither occupy its domains, nor does it need a substitute beside them.
         let for_own_goal = |goal: &Goal| {
-            let others = Vec::from_iter(candidates.iter().filter(|it| it.free_bytes > 0).map(|it| it.server));
+            let others = Vec::from_iter(
+                candidates
+                    .iter()
+                    .filter(|candidate| candidate.free_bytes > 0)
+                    .map(|candidate| candidate.server),
+            );
             let own = contributing(goal, &needs.staying, &others, self.round.registry);
             place(goal, &self.known(own.into_iter()), true)
         };
@@ -148,7 +155,10 @@ impl<'a, 'b> RoundView<'a, 'b> {
             |to: &&Candidate<'_>| leaving.iter().all(|from| keeps_labels(goals, *from, to.server, registry));
         let candidates: Vec<_> = candidates.iter().filter(suits).copied().collect();
         let one_more = Goal::any(u8::try_from(taken.len() + 1).ok()?);
-        self.choose(chunk, &one_more, needs.strictness, &candidates, taken).placed.first().map(|it| it.server)
+        self.choose(chunk, &one_more, needs.strictness, &candidates, taken)
+            .placed
+            .first()
+            .map(|placed| placed.server)
     }
 
     /// Returns the eligible target servers, excluding those in `has_one`. One without space for a whole chunk counts as
@@ -178,13 +188,16 @@ impl<'a, 'b> RoundView<'a, 'b> {
     /// there, any copy is better than none, unless the copy `must_widen`.
     fn keep_widening(&self, candidates: &mut Vec<Candidate<'a>>, staying: &[Candidate<'_>], needs: &Needs) {
         let Some(rule) = self.round.state().regions().protection() else { return };
-        if rule.survives(staying.iter().map(|it| it.region), 1) {
+        if rule.survives(staying.iter().map(|candidate| candidate.region), 1) {
             return;
         }
-        let widens = |it: &Candidate<'_>| {
-            rule.layout.holds_data(it.region) && staying.iter().all(|other| other.region != it.region)
+        let widens = |candidate: &Candidate<'_>| {
+            rule.layout.holds_data(candidate.region)
+                && staying.iter().all(|other| other.region != candidate.region)
         };
-        if needs.must_widen || self.candidates(&[]).iter().any(|it| widens(it) && it.free_bytes > 0) {
+        if needs.must_widen
+            || self.candidates(&[]).iter().any(|candidate| widens(candidate) && candidate.free_bytes > 0)
+        {
             candidates.retain(widens);
         }
     }

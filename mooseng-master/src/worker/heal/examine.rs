@@ -232,8 +232,9 @@ impl Examiner<'_, '_> {
     ) -> Option<Step> {
         let ledger = &mut *self.round.ledger;
         // A holder that has not been read yet may need the copies that seem to be surplus.
-        let lacks_copies =
-            || tally.is_some_and(|tally| tally.conditions().any(|it| it <= Condition::UnderGoal));
+        let lacks_copies = || {
+            tally.is_some_and(|tally| tally.conditions().any(|condition| condition <= Condition::UnderGoal))
+        };
         let next = next.filter(|_| !ledger.holder_scans.is_unknown(chunk) || lacks_copies());
         let was_stuck = ledger.stuck.contains(chunk);
         // Health counts the chunks of files. The loss of a detached one only repeats a transfer.

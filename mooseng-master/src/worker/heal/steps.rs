@@ -74,7 +74,7 @@ pub(super) fn needed_step(
 /// Whether a copy's lost or stale state is backed by a recent report. A silent server may hold data written since its
 /// last one.
 pub(super) fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> bool {
-    let heard = || round.registry.get(*server).filter(|it| !it.is_in_full_report())?.heard;
+    let heard = || round.registry.get(*server).filter(|server| !server.is_in_full_report())?.heard;
     let is_late = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
     !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_late)
 }

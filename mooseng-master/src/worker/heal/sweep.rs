@@ -89,7 +89,7 @@ impl Examiner<'_, '_> {
     /// Examines neighbouring chunks. Their files were mostly created together, and in one class.
     fn examine_all(&mut self, chunks: Vec<(ChunkId, Option<ChunkRow>)>) {
         let files = chunks.iter().filter_map(|(_, row)| {
-            Some(row.as_ref().filter(|it| !it.is_detached() && !it.is_shared())?.inode)
+            Some(row.as_ref().filter(|row| !row.is_detached() && !row.is_shared())?.inode)
         });
         let goal = self.goal.clone().or_else(|| self.round.state().common_goal_of(&files.collect()));
         let mut examiner = Examiner { round: self.round, jobs: self.jobs, runs: self.runs, goal };

@@ -97,7 +97,7 @@ mod tests {
             let seen = vec![seen.after(Duration::from_secs(settle_s))];
             for EventRecord { event, subject } in changes.due(Duration::from_secs(second), &recorded, seen, 1)
             {
-                recorded.extend(subject.map(|it| (it.key, it.state)));
+                recorded.extend(subject.map(|subject| (subject.key, subject.state)));
                 log.push((second, event.unwrap().message));
             }
         }

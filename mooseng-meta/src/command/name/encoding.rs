@@ -65,11 +65,11 @@ impl NameCommand {
                 w.var((*uid).into());
                 w.var((*gid).into());
             }
-            Self::Resolve(it) => {
+            Self::Resolve(resolution) => {
                 w.u8(tag::RESOLVE_CONFLICT);
-                it.encode(w);
+                resolution.encode(w);
             }
-            Self::Replace(it) => it.encode(w),
+            Self::Replace(replace) => replace.encode(w),
             Self::RemoveAs { uid, change } => {
                 w.u8(tag::REMOVE_AS);
                 w.var((*uid).into());

@@ -42,7 +42,9 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
         });
     }
     run.each(b"d", |run, key, value| {
-        if let Some((parent, name, dentry)) = links::parse_entry(key, value).filter(|it| is_due(&it.2)) {
+        if let Some((parent, name, dentry)) =
+            links::parse_entry(key, value).filter(|parse_entry| is_due(&parse_entry.2))
+        {
             let staged = run.t.row(&key::install::name(run.source, parent.count(), &name));
             let target = staged.and_then(|record| parse(run.t, record)?.2);
             remove_unless(run, parent, &name, dentry, target);
@@ -110,7 +112,8 @@ fn may_link(t: &Tables, parent: InodeId, target: InodeId) -> bool {
 /// Records the directory of each renamed file, which had two names for a while.
 pub(super) fn record_directories(run: &mut Run<'_>) -> Progress {
     each_name(run, |run, parent, name, target| {
-        let is_linked = |target: &InodeId| run.t.dentry(parent, name).is_some_and(|it| it.inode == *target);
+        let is_linked =
+            |target: &InodeId| run.t.dentry(parent, name).is_some_and(|dentry| dentry.inode == *target);
         if let Some(target) = target.filter(is_linked)
             && let Some(row) = run.t.inode(target).filter(|row| row.nlink == 1 && row.parent != parent)
         {
@@ -138,7 +141,7 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
             if !entries.is_empty() {
                 if !local::relink(run.t, stamp, inode) {
                     run.spend(entries.len());
-                    entries.iter().for_each(|(name, it)| links::unlink(run.t, inode, name, it.inode));
+                    entries.iter().for_each(|(name, entry)| links::unlink(run.t, inode, name, entry.inode));
                 }
                 continue;
             }

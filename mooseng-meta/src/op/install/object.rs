@@ -43,7 +43,7 @@ fn parts_of(run: &Run<'_>, record: &ObjectRecord) -> Parts {
         match decode(key, value) {
             Record::Xattrs { xattrs, .. } => parts.xattrs.extend(xattrs),
             Record::Extents { extents, .. } => {
-                parts.extents.extend(extents.into_iter().map(|it| (it.index, it)))
+                parts.extents.extend(extents.into_iter().map(|extent| (extent.index, extent)))
             }
             _ => {}
         }

@@ -35,8 +35,8 @@ impl Run<'_> {
 }
 
 fn named_row(t: &Tables, source: CellId, inode: InodeId) -> Option<InodeRow> {
-    let Record::Object(it) = t.row(&keys::object_record(source, inode.count(), 0))? else { return None };
-    Some(it.row(t.cell)).filter(|row| row.nlink > 0)
+    let Record::Object(object) = t.row(&keys::object_record(source, inode.count(), 0))? else { return None };
+    Some(object.row(t.cell)).filter(|row| row.nlink > 0)
 }
 
 /// Omits the file of an extent that an unpublished round wants.

@@ -95,9 +95,10 @@ fn validate(
         let object = record.object();
         let known = || objects.get(&object).copied().or_else(|| staged_object(t, source, object));
         let found = match record {
-            Record::Object(it) => {
-                let is_same_kind = t.inode(object.in_cell(t.cell)).is_none_or(|row| row.kind == it.kind);
-                (object.count() > 0 && is_same_kind && known().is_none()).then_some((it.kind, it.class))
+            Record::Object(staged) => {
+                let is_same_kind = t.inode(object.in_cell(t.cell)).is_none_or(|row| row.kind == staged.kind);
+                (object.count() > 0 && is_same_kind && known().is_none())
+                    .then_some((staged.kind, staged.class))
             }
             Record::Xattrs { .. } => known(),
             Record::Extents { .. } => known().filter(|(kind, _)| *kind == FileKind::File),

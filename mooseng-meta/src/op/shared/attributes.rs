@@ -64,16 +64,16 @@ impl Extended {
             return Ok(Self::NONE);
         }
         let mut r = open(bytes)?;
-        let it = Self {
+        let attributes = Self {
             class: ClassId::from_raw(r.narrow()?),
             restrictions: InodeFlags::from_raw(r.u8()?).restrictions(),
             acls: [r.option(Reader::bytes)?, r.option(Reader::bytes)?],
             xattrs: r.list(|r| Ok((r.bytes()?, r.bytes()?)))?,
         };
-        let is_valid = it.acls.iter().flatten().all(|acl| matches!(Acl::parse(acl), Ok(Some(_))))
-            && it.xattrs.iter().all(|(name, value)| xattr::check(name, value).is_ok())
-            && it.xattrs.is_sorted_by(|one, next| one.0 < next.0);
-        if is_valid { r.finish(it) } else { Err(CodecError::Value("extended attributes")) }
+        let is_valid = attributes.acls.iter().flatten().all(|acl| matches!(Acl::parse(acl), Ok(Some(_))))
+            && attributes.xattrs.iter().all(|(name, value)| xattr::check(name, value).is_ok())
+            && attributes.xattrs.is_sorted_by(|one, next| one.0 < next.0);
+        if is_valid { r.finish(attributes) } else { Err(CodecError::Value("extended attributes")) }
     }
 }
 

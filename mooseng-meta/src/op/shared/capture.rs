@@ -95,16 +95,17 @@ struct Descendant {
 
 /// Removes all former targets before it adds the new ones, which covers every mode of a rename.
 fn record_names(t: &mut Tables, names: &[ChangedName]) {
-    let is_vacated = |it: &&ChangedName| t.dentry(it.directory, &it.name).is_none();
-    let vacated: Vec<_> = names.iter().filter(is_vacated).filter_map(|it| t.path_of(it.before?)).collect();
+    let is_vacated = |name: &&ChangedName| t.dentry(name.directory, &name.name).is_none();
+    let vacated: Vec<_> =
+        names.iter().filter(is_vacated).filter_map(|name| t.path_of(name.before?)).collect();
     let mut moved = Vec::new();
     let mut has_scheduled = false;
     for inode in
-        names.iter().filter(|it| !is_saved_over(t, it)).filter_map(|it| it.before).collect::<Vec<_>>()
+        names.iter().filter(|name| !is_saved_over(t, name)).filter_map(|name| name.before).collect::<Vec<_>>()
     {
         if !t.moves_in_steps() {
             let descendants = descendants(t, inode);
-            descendants.iter().for_each(|it| remove(t, it.inode));
+            descendants.iter().for_each(|descendant| remove(t, descendant.inode));
             moved.extend(descendants);
         }
         remove(t, inode);
@@ -145,8 +146,10 @@ fn renew_survivor(t: &mut Tables, key: &PathKey) {
 }
 
 /// Whether a rename has put another file in the place of a conflict file.
-fn is_saved_over(t: &Tables, it: &ChangedName) -> bool {
-    it.before.is_some() && is_conflict_name(it.name.as_bytes()) && t.dentry(it.directory, &it.name).is_some()
+fn is_saved_over(t: &Tables, changed: &ChangedName) -> bool {
+    changed.before.is_some()
+        && is_conflict_name(changed.name.as_bytes())
+        && t.dentry(changed.directory, &changed.name).is_some()
 }
 
 /// Records `new` as an edit of the version that `old` holds, so that it keeps that version's rank and name.
@@ -172,7 +175,8 @@ fn descendants(t: &Tables, top: InodeId) -> Vec<Descendant> {
             let inode = dentry.inode;
             let Some(key) = t.path_of(dentry.inode) else { continue };
             let path = t.path_row(&key);
-            let rank = path.held_by(inode).and_then(|file| path.entry.version(file.dot)).map(|it| it.rank);
+            let rank =
+                path.held_by(inode).and_then(|file| path.entry.version(file.dot)).map(|version| version.rank);
             let conflict_name = Some(name).filter(|name| *name != key.name);
             ranked.push((rank, Descendant { parent, inode, name: key.name, conflict_name }));
             directories.extend((dentry.kind == FileKind::Directory).then_some(inode));
@@ -202,7 +206,7 @@ pub(super) fn add(t: &mut Tables, key: &PathKey, inode: InodeId, conflict_name: 
     let Some(row) = t.inode(inode) else { return };
     let mut path = t.path_row(key);
     let named = path.files.iter().find(|file| file.conflict_name.is_none()).map(|file| file.inode);
-    if let Some(former) = path.directory.or(named).filter(|it| *it != inode)
+    if let Some(former) = path.directory.or(named).filter(|directory| *directory != inode)
         && conflict_name.is_none()
         && t.moves_in_steps()
     {

@@ -106,18 +106,18 @@ fn find_or_make(
     attributes: &Attributes,
 ) -> Result<InodeId, FsError> {
     // While the map lags behind a rename, only the tree tells what has the name.
-    let named = t.dentry(parent, &key.name).map(|it| it.inode);
-    if t.is_moving_paths() && named.is_some_and(|it| t.path_of(it).as_ref() != Some(key)) {
+    let named = t.dentry(parent, &key.name).map(|dentry| dentry.inode);
+    if t.is_moving_paths() && named.is_some_and(|inode| t.path_of(inode).as_ref() != Some(key)) {
         moves::move_entry(t, parent, &key.name);
     }
     let mut path = t.path_row(key);
-    if let Some(directory) = path.directory.filter(|it| Some(*it) == named) {
+    if let Some(directory) = path.directory.filter(|directory| Some(*directory) == named) {
         return Ok(directory);
     }
     t.own_inode(t.counters.next_inode)?;
     if let Some(file) = path.files.iter_mut().find(|file| Some(file.inode) == named) {
         let visible = path.entry.visible(&key.name, true).files;
-        let wanted = visible.into_iter().find(|it| it.version.dot == file.dot).map(|it| it.name);
+        let wanted = visible.into_iter().find(|shown| shown.version.dot == file.dot).map(|shown| shown.name);
         // Another version may have that name until the path is materialized.
         let name = wanted.filter(|name| t.dentry(parent, name).is_none());
         let name = name.unwrap_or_else(|| conflict_name(&key.name, t.next_change().dot));

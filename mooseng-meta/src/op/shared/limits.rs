@@ -22,7 +22,7 @@ pub(crate) fn check_link(t: &Tables, inode: InodeId) -> Result<(), FsError> {
 pub(crate) fn replaces_file(t: &Tables, from: (InodeId, &FileName), to: (InodeId, &FileName)) -> bool {
     [from, to]
         .iter()
-        .all(|(parent, name)| t.dentry(*parent, name).is_some_and(|it| it.kind == FileKind::File))
+        .all(|(parent, name)| t.dentry(*parent, name).is_some_and(|dentry| dentry.kind == FileKind::File))
 }
 
 /// Refuses to move an entry to a reserved name, or to move a large tree in one log entry.

@@ -17,7 +17,8 @@ impl Walk<'_> {
     /// Returns the frame for a directory that exists on both sides, if the clone merges them.
     fn merged(&self, frame: &Frame, entry: &Entry) -> Result<Option<Frame>, FsError> {
         let merges = entry.is_dir() && self.existing() != Existing::Refuse;
-        let present = self.t.dentry(frame.target, &entry.name).filter(|it| merges && it.kind == entry.kind);
+        let present =
+            self.t.dentry(frame.target, &entry.name).filter(|dentry| merges && dentry.kind == entry.kind);
         let Some(present) = present else { return Ok(None) };
         if self.has_flag(present.inode, InodeFlags::JUNCTION) {
             return Err(FsError::CrossDevice);

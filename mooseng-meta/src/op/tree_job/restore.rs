@@ -32,8 +32,9 @@ impl Tables {
         let account = Account::Directory(limited);
         let amount = |inode| self.usage(Account::Directory(inode)).amount(self.quotas.counts(account));
         // A tree that is over its limit may keep its size.
-        self.quota_status(account, now)
-            .is_none_or(|it| (it.used - amount(live) + amount(shown)).fits(it.limit.zip(it.used, u64::max)))
+        self.quota_status(account, now).is_none_or(|status| {
+            (status.used - amount(live) + amount(shown)).fits(status.limit.zip(status.used, u64::max))
+        })
     }
 }
 
@@ -61,7 +62,7 @@ impl Walk<'_> {
     /// moved in. For the same reason, no pass enters a directory that was.
     pub(super) fn is_kept_safe(&self, place: Place<'_>, inode: InodeId) -> bool {
         let kept = self.in_safety(place.dir).and_then(|directory| self.t.dentry(directory, place.name));
-        kept.is_some_and(|it| Some(it.inode) == self.in_safety(inode))
+        kept.is_some_and(|dentry| Some(dentry.inode) == self.in_safety(inode))
             || self.t.inode(inode).is_some_and(|row| row.is_dir())
                 && matches!(self.note(inode), Some(Note::Name(_)))
     }
@@ -77,8 +78,9 @@ impl Walk<'_> {
     /// Notes some of the changes, and returns whether that was all.
     pub(super) fn find_changes(&mut self) -> Result<bool, FsError> {
         let sides = (self.job.wanted.task.source().ok_or(FsError::Invalid)?, self.job.wanted.directory);
-        let (found, next) =
-            self.t.snapshot_changes(sides, &self.job.cursor, IMAGES_MAX, |it| self.note(it).is_some())?;
+        let (found, next) = self
+            .t
+            .snapshot_changes(sides, &self.job.cursor, IMAGES_MAX, |inode| self.note(inode).is_some())?;
         found.into_iter().for_each(|inode| self.put_note(inode, &Note::Changed));
         self.spend(IMAGES_MAX * CHANGE_COST);
         self.job.cursor = next;
@@ -99,15 +101,15 @@ impl Walk<'_> {
         let wanted = self
             .t
             .dentry(frame.source, &entry.name)
-            .filter(|it| frame.source != frame.target && it.kind == entry.kind);
+            .filter(|dentry| frame.source != frame.target && dentry.kind == entry.kind);
         if let Some(shown) = self.in_snapshot(entry.inode) {
-            if wanted.is_none_or(|it| it.inode != shown) {
+            if wanted.is_none_or(|dentry| dentry.inode != shown) {
                 self.put_note(entry.inode, &Note::Name(entry.name.clone()));
             }
             return Ok(self.note(shown).map(|_| enter(shown)));
         }
         let predecessor = match wanted {
-            Some(it) if !self.is_in_tree(self.original(it.inode)?.1) => it.inode,
+            Some(dentry) if !self.is_in_tree(self.original(dentry.inode)?.1) => dentry.inode,
             _ => return Ok(Some(enter(entry.inode))),
         };
         // The leader has checked the other quotas, but could not pair these two.
@@ -125,7 +127,9 @@ impl Walk<'_> {
             return self.restore_directory(place, entry.inode, present);
         }
         let usable = self.usable_for(entry.inode, present)?;
-        if usable.is_some() && usable == present.map(|it| it.inode) || !self.make_way(place, present)? {
+        if usable.is_some() && usable == present.map(|dentry| dentry.inode)
+            || !self.make_way(place, present)?
+        {
             return Ok(None);
         }
         let Some(usable) = usable else { return self.copy_leaf(place, Original::read(self.t, entry.inode)?) };
@@ -141,7 +145,7 @@ impl Walk<'_> {
             return Ok(self.earlier_copy(shown));
         }
         let (number, original) = self.original(shown)?;
-        let is_here = present.is_some_and(|it| it.inode == original);
+        let is_here = present.is_some_and(|dentry| dentry.inode == original);
         if is_here && self.t.rows.head(&key::inode(original)).as_of(number).is_none() {
             return Ok(Some(original));
         }
@@ -177,7 +181,7 @@ impl Walk<'_> {
     fn renamed(&mut self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
         let Note::Name(name) = self.note(directory)? else { return None };
         let row = self.t.inode(directory)?;
-        let is_there = self.t.dentry(row.parent, &name).is_some_and(|it| it.inode == directory);
+        let is_there = self.t.dentry(row.parent, &name).is_some_and(|dentry| dentry.inode == directory);
         let can_move = !row.flags.has(InodeFlags::PINNED) && self.t.ancestors(into).all(|at| at != directory);
         (is_there && can_move && self.is_in_tree(directory)).then_some((row.parent, name))
     }
@@ -186,7 +190,8 @@ impl Walk<'_> {
     fn restore_directory(&mut self, place: Place<'_>, shown: InodeId, present: Option<Dentry>) -> Visited {
         let (number, original) = self.original(shown)?;
         let enter = |target| Frame::new(FrameKind::Existing, shown, target);
-        let directory = present.filter(|it| it.kind == FileKind::Directory).map(|it| it.inode);
+        let directory =
+            present.filter(|dentry| dentry.kind == FileKind::Directory).map(|dentry| dentry.inode);
         match directory {
             Some(present) if self.has_flag(present, InodeFlags::JUNCTION) => return Ok(None),
             Some(present) if !self.is_kept_safe(place, present) => {
@@ -198,7 +203,7 @@ impl Walk<'_> {
         }
         let renamed = self.renamed(original, place.dir);
         let is_new = |inode: &InodeId| self.in_snapshot(*inode).is_none();
-        if let Some(successor) = directory.filter(|it| renamed.is_none() && is_new(it)) {
+        if let Some(successor) = directory.filter(|directory| renamed.is_none() && is_new(directory)) {
             self.restore_quota((number, original), successor);
             return Ok(Some(enter(successor)));
         }

@@ -149,7 +149,8 @@ impl<'a> Walk<'a> {
         let parent = &self.job.stack[level - 1];
         let frame = &self.job.stack[level];
         let name = if frame.is_staged() { self.temporary_name().ok() } else { parent.last.clone() };
-        name.and_then(|name| self.t.dentry(parent.target, &name)).is_some_and(|it| it.inode == frame.target)
+        name.and_then(|name| self.t.dentry(parent.target, &name))
+            .is_some_and(|dentry| dentry.inode == frame.target)
     }
 
     pub(super) fn run(&mut self) {
@@ -195,7 +196,7 @@ impl<'a> Walk<'a> {
 
     fn problem(&self, error: FsError) -> Problem {
         let names: Vec<&[u8]> =
-            self.job.stack.iter().filter_map(|it| Some(it.last.as_ref()?.as_bytes())).collect();
+            self.job.stack.iter().filter_map(|frame| Some(frame.last.as_ref()?.as_bytes())).collect();
         let mut path = names.join(&b'/');
         path.truncate(SYMLINK_MAX);
         Problem { error, path }

@@ -54,7 +54,8 @@ impl NameCache {
         (directory, object): (InodeId, InodeId),
         likely: Option<FileName>,
     ) -> Result<Option<FileName>, Unfinished> {
-        let is_right = |name: &FileName| t.dentry(directory, name).is_some_and(|it| it.inode == object);
+        let is_right =
+            |name: &FileName| t.dentry(directory, name).is_some_and(|dentry| dentry.inode == object);
         if let Some(name) = likely.into_iter().chain(self.names.get(&object).cloned()).find(is_right) {
             return Ok(Some(name));
         }

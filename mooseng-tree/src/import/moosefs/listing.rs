@@ -142,7 +142,10 @@ mod tests {
             description: "a ; b: c | d".into(),
         };
         assert_eq!(valid(&find("all of: it").definition), valid(&given));
-        assert_eq!(["all of: it", "atime", "EC4+1", "fast"].map(|it| find(it).omissions.len()), [4, 1, 0, 0]);
+        assert_eq!(
+            ["all of: it", "atime", "EC4+1", "fast"].map(|name| find(name).omissions.len()),
+            [4, 1, 0, 0]
+        );
         assert_eq!(valid(&find("EC4+1").definition).archive, Some("@4+1".parse().unwrap()));
         let delays = ["fast", "chunk"].map(|name| find(name).definition.archive_delay_s);
         assert_eq!(delays, [FAST_DELAY_S, 413 * 3600]);

@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(d.hard, [None, Some(1 << 30), None, Some(9_000_000_000)]);
         assert_eq!((s.hard[2], q.hard[1], e.limits(0..4)), (Some(1 << 30), Some(0), false));
         assert_eq!(
-            [d, s, q, e].map(|it| (it.grace_s, it.is_grace_rounded)),
+            [d, s, q, e].map(|quota| (quota.grace_s, quota.is_grace_rounded)),
             [(Some(103_680), true), (Some(604_800), false), (Some(129_600), false), (None, false)]
         );
     }

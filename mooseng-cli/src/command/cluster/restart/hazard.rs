@@ -40,16 +40,16 @@ pub(super) fn is_serving(master: &Master) -> bool {
 
 impl Snapshot {
     pub(super) fn of(status: &ClusterStatus, chunks: ChunkHealth) -> Self {
-        let master = |it: &Master| MasterState {
-            name: it.name.clone(),
-            is_serving: is_serving(it),
-            applied_index: it.applied_index,
-            servers_up: it.servers_up.unwrap_or(0),
+        let master = |master: &Master| MasterState {
+            name: master.name.clone(),
+            is_serving: is_serving(master),
+            applied_index: master.applied_index,
+            servers_up: master.servers_up.unwrap_or(0),
         };
         let (up, down): (Vec<_>, Vec<_>) = status.servers.iter().partition(|server| server.state == "up");
         Self {
             voters: status.voters,
-            masters: status.masters.iter().filter(|it| it.role != "removed").map(master).collect(),
+            masters: status.masters.iter().filter(|master| master.role != "removed").map(master).collect(),
             servers_up: up.len() as u64,
             servers_down: down.iter().map(|server| server.name.clone()).collect(),
             chunks,
@@ -155,20 +155,23 @@ mod tests {
     #[test]
     fn each_hazard_is_found_alone() {
         assert!(texts(|_| {}).is_empty());
-        assert!(texts(|it| it.voters = 2)[0].contains("fewer than 3"));
-        assert_eq!(texts(|it| it.masters[1].is_serving = false), ["master b is down"]);
-        assert_eq!(texts(|it| it.masters[1].applied_index = 8), ["master b is catching up"]);
-        assert!(texts(|it| it.masters[2].servers_up = 1)[0].contains("c is not in contact"));
-        assert_eq!(texts(|it| it.servers_down.push("s".into())), ["chunkserver s is down"]);
-        assert_eq!(texts(|it| it.chunks.complete = false), ["the leader is still counting chunks"]);
-        assert!(texts(|it| it.on_one_host = 3)[0].starts_with("3 chunks depend on one host"));
+        assert!(texts(|cluster| cluster.voters = 2)[0].contains("fewer than 3"));
+        assert_eq!(texts(|cluster| cluster.masters[1].is_serving = false), ["master b is down"]);
+        assert_eq!(texts(|cluster| cluster.masters[1].applied_index = 8), ["master b is catching up"]);
+        assert!(texts(|cluster| cluster.masters[2].servers_up = 1)[0].contains("c is not in contact"));
+        assert_eq!(texts(|cluster| cluster.servers_down.push("s".into())), ["chunkserver s is down"]);
+        assert_eq!(texts(|cluster| cluster.chunks.complete = false), ["the leader is still counting chunks"]);
+        assert!(texts(|cluster| cluster.on_one_host = 3)[0].starts_with("3 chunks depend on one host"));
         let single = ChunkCount { wanted: 1, live: 1, chunks: 4 };
-        assert!(texts(|it| it.chunks.matrix.push(single))[0].starts_with("4 chunks have a goal of one"));
+        assert!(
+            texts(|cluster| cluster.chunks.matrix.push(single))[0].starts_with("4 chunks have a goal of one")
+        );
         for condition in ["missing", "endangered", "undergoal", "in-doubt"] {
-            let found = texts(|it| it.chunks.conditions.push(ConditionCount { condition, chunks: 2 }));
+            let found =
+                texts(|cluster| cluster.chunks.conditions.push(ConditionCount { condition, chunks: 2 }));
             assert_eq!(found, [format!("2 chunks are {condition}")]);
         }
         let surplus = ConditionCount { condition: "overgoal", chunks: 2 };
-        assert!(texts(|it| it.chunks.conditions.push(surplus)).is_empty());
+        assert!(texts(|cluster| cluster.chunks.conditions.push(surplus)).is_empty());
     }
 }

@@ -177,7 +177,9 @@ impl Parser<'_> {
         if options.password.is_some() {
             self.warnings.push("the password is not imported: the export's credential replaces it".into());
         }
-        for ((name, reason, restricts), _) in UNSUPPORTED.iter().zip(options.unsupported).filter(|it| it.1) {
+        for ((name, reason, restricts), _) in
+            UNSUPPORTED.iter().zip(options.unsupported).filter(|option| option.1)
+        {
             let effect = if *restricts { format!(", {MORE}") } else { String::new() };
             self.warnings.push(format!("option {name} is not honoured{effect}: {reason}"));
         }

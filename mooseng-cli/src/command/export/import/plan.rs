@@ -35,25 +35,25 @@ pub(super) fn exports(lines: &[Line], warnings: &mut Vec<Remark>) -> Vec<Planned
             anon_gid,
             ..Export::new("", line.path.as_bytes(), InodeId::ROOT)
         };
-        let fits = |it: &&mut Planned| {
-            has_same_access(&it.export, &export)
-                && it.password == line.options.password
-                && it.export.networks.is_empty() == export.networks.is_empty()
-                && it.export.networks.len() + export.networks.len() <= EXPORT_NETWORKS_MAX
+        let fits = |entry: &&mut Planned| {
+            has_same_access(&entry.export, &export)
+                && entry.password == line.options.password
+                && entry.export.networks.is_empty() == export.networks.is_empty()
+                && entry.export.networks.len() + export.networks.len() <= EXPORT_NETWORKS_MAX
         };
         match planned.iter_mut().find(fits) {
-            Some(it) => {
-                it.export.networks.extend(export.networks);
-                it.lines.push(line.number);
+            Some(entry) => {
+                entry.export.networks.extend(export.networks);
+                entry.lines.push(line.number);
             }
             None => {
                 planned.push(Planned { export, lines: vec![line.number], password: line.options.password })
             }
         }
     }
-    for it in &mut planned {
-        it.export.networks.sort();
-        it.export.networks.dedup();
+    for entry in &mut planned {
+        entry.export.networks.sort();
+        entry.export.networks.dedup();
     }
     planned
 }
@@ -106,7 +106,8 @@ pub(super) fn name(
     is_in_place: &mut dyn FnMut(&Export) -> bool,
 ) {
     let mut unmatched: Vec<&Export> = existing.iter().collect();
-    let mut taken: BTreeSet<String> = existing.iter().map(|it| it.name.to_ascii_lowercase()).collect();
+    let mut taken: BTreeSet<String> =
+        existing.iter().map(|export| export.name.to_ascii_lowercase()).collect();
     for Planned { export, .. } in planned {
         let is_equal = |old: &&Export| {
             has_same_access(old, export) && old.networks == export.networks && is_in_place(old)
@@ -149,9 +150,9 @@ fn replaces(later: &Line, earlier: &Line) -> bool {
 /// Warns of each line whose clients get other access from a second line.
 pub(super) fn warn_of_precedence(lines: &[Line], planned: &[Planned], warnings: &mut Vec<Remark>) {
     let export = |line: &Line| {
-        planned.iter().find(|it| it.lines.contains(&line.number)).map_or("", |it| &it.export.name)
+        planned.iter().find(|entry| entry.lines.contains(&line.number)).map_or("", |entry| &entry.export.name)
     };
-    let access = |it: &Options| (it.is_writable, it.maproot, it.mapall);
+    let access = |options: &Options| (options.is_writable, options.maproot, options.mapall);
     for line in lines {
         let covers = |other: &&Line| {
             other.addresses.overlaps(line.addresses)

@@ -125,8 +125,10 @@ impl Adapter {
             reply,
             [],
             move |fs, call, []| {
-                let names =
-                    fs.posix.list_xattrs(ids, fs.id(ino)).and_then(|it| fs.with_capabilities(fs.id(ino), it));
+                let names = fs
+                    .posix
+                    .list_xattrs(ids, fs.id(ino))
+                    .and_then(|names| fs.with_capabilities(fs.id(ino), names));
                 xattr_names(fs.stale_if_gone(ids.thread, names), size, call)
             },
             |router, _, directory, []| {
@@ -181,7 +183,7 @@ impl Adapter {
     /// answers, because root in a container with a bind mount would otherwise see the names outside that.
     fn trace(&self, req: &Request, ino: INodeNo, cursor: &[u8], size: u32, reply: ReplyXattr) {
         let _guard = self.0.dispatcher.begin_request();
-        let numbers = str::from_utf8(cursor).ok().and_then(|it| it.split_once('.'));
+        let numbers = str::from_utf8(cursor).ok().and_then(|text| text.split_once('.'));
         match numbers.and_then(|(recording, from)| recording.parse().ok().zip(from.parse().ok())) {
             None => reply.error(Errno::ENODATA),
             Some(_) if ino != INodeNo::ROOT || !control::is_operator(req.uid()) => reply.error(Errno::EPERM),

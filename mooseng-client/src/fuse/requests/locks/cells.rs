@@ -79,7 +79,8 @@ impl FuseFs {
         let holders = self.client.locks.inspect(Locks::forfeited_processes);
         let processes = &self.lock_users.processes;
         let now = self.client.clock.monotonic();
-        !holders.is_empty() && processes.ancestors(request.thread, now).any(|it| holders.contains(&it))
+        !holders.is_empty()
+            && processes.ancestors(request.thread, now).any(|ancestor| holders.contains(&ancestor))
     }
 
     /// Whether the caller has one of these files open. A job under `flock(1)` holds its lock without having asked for it.

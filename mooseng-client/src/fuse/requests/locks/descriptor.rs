@@ -107,7 +107,10 @@ mod tests {
         let identity = identity(&fs::read_to_string(format!("/proc/self/fdinfo/{number}")).unwrap());
         let process = std::process::id();
         let siblings = Descriptor { process, number, identity }.read_only_siblings(process);
-        assert_eq!(siblings.iter().map(|it| it.number).collect::<Vec<_>>(), [reader.as_raw_fd() as u64]);
+        assert_eq!(
+            siblings.iter().map(|sibling| sibling.number).collect::<Vec<_>>(),
+            [reader.as_raw_fd() as u64]
+        );
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Processes {
             procfs::number(&info, "ino:").map(InodeId::from_raw)
         };
         let descriptors = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).into_iter().flatten().flatten();
-        let is_open = descriptors.filter_map(inode).any(|it| files.contains(&it));
+        let is_open = descriptors.filter_map(inode).any(|inode| files.contains(&inode));
         if !is_open {
             self.known(now).unopened.insert(thread, files);
         }

@@ -20,8 +20,8 @@ impl Use {
         let owner = self.owner;
         let handle = self.handle.0;
         let closes_silently = self.closes_silently;
-        let own = self.descriptor.as_ref().map(|it| (it.encode(), true));
-        let watched = self.siblings.iter().map(|it| Some((it.encode(), false))).chain([own]);
+        let own = self.descriptor.as_ref().map(|descriptor| (descriptor.encode(), true));
+        let watched = self.siblings.iter().map(|sibling| Some((sibling.encode(), false))).chain([own]);
         let record = |watched| Record::LockUse(LockUse { inode, owner, handle, closes_silently, watched });
         self.records.set(ledger, watched.map(record));
     }
@@ -32,17 +32,17 @@ impl LockUsers {
     pub(crate) fn inherit(&self, LockUse { inode, owner, handle, closes_silently, watched }: LockUse) {
         let mut files = self.files.lock();
         let uses = files.entry(inode).or_default();
-        let known = uses.iter().position(|it| (it.owner, it.handle.0) == (owner, handle));
-        let mut it = known
+        let known = uses.iter().position(|lock_use| (lock_use.owner, lock_use.handle.0) == (owner, handle));
+        let mut lock_use = known
             .map_or_else(|| Use::new(owner, FileHandle(handle), closes_silently), |at| uses.swap_remove(at));
         // The ledger does not say whether a close is on its way.
-        it.is_flushed = true;
+        lock_use.is_flushed = true;
         match watched {
-            Some((words, true)) => it.descriptor = Some(Descriptor::decode(words)),
-            Some((words, false)) => it.siblings.push(Descriptor::decode(words)),
+            Some((words, true)) => lock_use.descriptor = Some(Descriptor::decode(words)),
+            Some((words, false)) => lock_use.siblings.push(Descriptor::decode(words)),
             None => {}
         }
-        it.record(inode, &self.ledger);
-        uses.push(it);
+        lock_use.record(inode, &self.ledger);
+        uses.push(lock_use);
     }
 }

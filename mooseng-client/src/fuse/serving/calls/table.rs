@@ -391,7 +391,9 @@ impl<R> Table<R> {
 
     /// Whether a write-back request among the first `received` is still in progress, in `cell` if it is given.
     pub(super) fn has_write_back_among(&self, received: u64, cell: Option<CellId>) -> bool {
-        let is_it = |it: &Request| it.kind == Kind::WriteBack && cell.is_none_or(|cell| cell == it.cell());
+        let is_it = |request: &Request| {
+            request.kind == Kind::WriteBack && cell.is_none_or(|cell| cell == request.cell())
+        };
         self.entries().any(|(key, entry)| key.serial <= received && is_it(&entry.request))
     }
 }

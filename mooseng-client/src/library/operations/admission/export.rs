@@ -69,18 +69,18 @@ impl Admission {
 
     /// Whether the configuration or the export forbids all changes.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.config.read_only || self.confined.as_ref().is_some_and(|it| it.shared.is_read_only())
+        self.config.read_only || self.confined.as_ref().is_some_and(|confined| confined.shared.is_read_only())
     }
 
     /// Declares that the caller checks permissions as the masters do under squash.
     pub(crate) fn trust_permission_checks(&self) {
-        self.confined.iter().for_each(|it| it.is_checked.store(true, Ordering::Release));
+        self.confined.iter().for_each(|confined| confined.is_checked.store(true, Ordering::Release));
     }
 
     /// Whether a change may be acknowledged before the masters have checked it.
     pub(crate) fn may_defer_changes(&self) -> bool {
-        let is_safe = |it: &Confined| {
-            it.is_checked.load(Ordering::Acquire) || it.shared.export().squash == Squash::None
+        let is_safe = |confined: &Confined| {
+            confined.is_checked.load(Ordering::Acquire) || confined.shared.export().squash == Squash::None
         };
         !self.is_reexported && self.confined.as_ref().is_none_or(is_safe)
     }

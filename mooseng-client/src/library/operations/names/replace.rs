@@ -14,20 +14,23 @@ impl Names {
     pub(crate) fn replace(
         &self,
         (parent, name): (InodeId, &FileName),
-        it: &Replacement,
+        replacement: &Replacement,
         remover: Option<u32>,
     ) -> Result<()> {
-        let _change =
-            if it.new.is_some() { Some(self.admission.writable()?) } else { self.admission.removable()? };
+        let _change = if replacement.new.is_some() {
+            Some(self.admission.writable()?)
+        } else {
+            self.admission.removable()?
+        };
         self.closed_files.flush_closed(None)?;
-        it.new.map(|new| self.complete_unnamed(new)).transpose()?;
-        let _spent = it.new.map(|new| self.quotas.for_link(new, parent)).transpose()?;
+        replacement.new.map(|new| self.complete_unnamed(new)).transpose()?;
+        let _spent = replacement.new.map(|new| self.quotas.for_link(new, parent)).transpose()?;
         let _removal = self.begin_removal(self.cached_target(parent, name))?;
         let replaced = self.change_names([parent; 2], || {
-            let names = vec![(parent, bytes(name), it.new.map_or(Target::Nowhere, Target::To))];
+            let names = vec![(parent, bytes(name), replacement.new.map_or(Target::Nowhere, Target::To))];
             Ok(NameChange {
                 names,
-                post_op: self.masters.replace((parent, name), it, remover)?,
+                post_op: self.masters.replace((parent, name), replacement, remover)?,
                 created: None,
             })
         });

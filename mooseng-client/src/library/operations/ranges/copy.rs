@@ -134,7 +134,7 @@ impl Transfer<'_> {
         let target = &self.target.inode;
         let from = range.start.wrapping_add(self.shift);
         let wanted = snapshot::SHARED_BYTES_MAX.min(range.end - range.start);
-        let [source_size, target_size] = [source, target].map(|it| it.lock().file.size());
+        let [source_size, target_size] = [source, target].map(|inode| inode.lock().file.size());
         let ends_both = from + wanted == source_size && range.start + wanted >= target_size;
         let length = if ends_both { wanted } else { wanted - wanted % CHUNK_SIZE };
         // A small copy is faster than a log entry, but a clone must not take space.

@@ -81,7 +81,8 @@ impl Fetch {
         let members = self.files.iter().filter_map(located).filter_map(Member::of).collect();
         let requests = by_server(members, &reader.chunks.hedging());
         for (server, members) in requests {
-            let is_member = |file: &mut InodeId| members.iter().any(|it| it.content.0.attr.inode == *file);
+            let is_member =
+                |file: &mut InodeId| members.iter().any(|member| member.content.0.attr.inode == *file);
             let part =
                 Self { reader: Arc::clone(&reader), files: self.files.extract_if(.., is_member).collect() };
             reader.fetchers.workers.try_submit(move || {

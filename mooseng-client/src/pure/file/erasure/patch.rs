@@ -113,7 +113,8 @@ fn pass_on(ranges: &ByteRanges, from: &mut ByteRanges, to: &mut ByteRanges) {
 
 /// Returns a stack whose chunks have the servers and versions that they have in `new`, unless those are older.
 fn relocated(old: &Located, new: &Located) -> Located {
-    let is_newer = |it: &&Located| it.chunk.chunk == old.chunk.chunk && it.chunk.version >= old.chunk.version;
+    let is_newer =
+        |layer: &&Located| layer.chunk.chunk == old.chunk.chunk && layer.chunk.version >= old.chunk.version;
     let below = old.below.as_ref().map(|PatchBase { chunk, patched }| PatchBase {
         chunk: Arc::new(relocated(chunk, new)),
         patched: patched.clone(),

@@ -278,7 +278,7 @@ impl StripeRead {
     /// Returns the shard range that covers all wanted data.
     fn all_rows(&self) -> Range {
         let wanted = || self.shards.iter().map(|shard| shard.wanted).filter(|(from, to)| from < to);
-        (wanted().map(|it| it.0).min().unwrap_or(0), wanted().map(|it| it.1).max().unwrap_or(0))
+        (wanted().map(|range| range.0).min().unwrap_or(0), wanted().map(|range| range.1).max().unwrap_or(0))
     }
 
     /// Decodes the missing data.

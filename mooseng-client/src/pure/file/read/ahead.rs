@@ -85,8 +85,8 @@ impl ReadAhead {
 
     /// Whether a read returns to a piece that was read lately, without continuing a stream.
     pub(crate) fn is_repeated(&self, read: &Range<u64>) -> bool {
-        let is_near = |it: &Stream| it.start / PIECE_SIZE == read.start / PIECE_SIZE;
-        self.streams.iter().any(is_near) && !self.streams.iter().any(|it| it.accepts(read))
+        let is_near = |stream: &Stream| stream.start / PIECE_SIZE == read.start / PIECE_SIZE;
+        self.streams.iter().any(is_near) && !self.streams.iter().any(|stream| stream.accepts(read))
     }
 
     /// Whether a short read returns to the end of a stream. The kernel reads a range again page by page if its own
@@ -116,8 +116,9 @@ impl ReadAhead {
         }
         if self.streams.len() >= STREAMS_MAX {
             // Random reads must not displace the streams.
-            self.streams
-                .remove(self.streams[..STREAMS_MAX / 2].iter().position(|it| it.window == 0).unwrap_or(0));
+            self.streams.remove(
+                self.streams[..STREAMS_MAX / 2].iter().position(|stream| stream.window == 0).unwrap_or(0),
+            );
         }
         self.streams.push(stream);
     }

@@ -40,11 +40,12 @@ impl Member {
 
 /// Returns few requests that cover the files, each to a server that is among their nearest and responds.
 pub(crate) fn by_server(mut members: Vec<Member>, hedging: &HedgePolicy) -> Vec<(Placement, Vec<Member>)> {
-    let has = |member: &Member, at: &Placement| member.nearest().any(|it| it.server == at.server);
+    let has = |member: &Member, at: &Placement| member.nearest().any(|source| source.server == at.server);
     let mut parts = Vec::new();
     while let Some(first) = members.first() {
         let usable = first.nearest().filter(|at| !at.address.is_empty() && !hedging.avoids(at.server));
-        let Some(best) = usable.max_by_key(|at| members.iter().filter(|it| has(it, at)).count()).cloned()
+        let Some(best) =
+            usable.max_by_key(|at| members.iter().filter(|member| has(member, at)).count()).cloned()
         else {
             members.remove(0);
             continue;

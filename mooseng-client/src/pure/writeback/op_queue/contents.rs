@@ -290,7 +290,9 @@ impl<T> OpQueue<T> {
     pub fn amend(&self, attr: Attributes) -> Attributes {
         let Some(content) = self.contents.get(attr.inode) else { return attr };
         let ctime = content.renamed.map_or(attr.ctime, |renamed| renamed.max(attr.ctime));
-        attr.with(|it| (it.ctime, it.nlink) = (ctime, if content.is_removed { 0 } else { attr.nlink }))
+        attr.with(|changed| {
+            (changed.ctime, changed.nlink) = (ctime, if content.is_removed { 0 } else { attr.nlink })
+        })
     }
 
     /// Whether a change of a file's attributes may be queued. Not behind an operation that waits for a content: unlike

@@ -63,8 +63,8 @@ impl<T> OpQueue<T> {
         cache: &mut MetaCache,
         now: Duration,
     ) -> bool {
-        let is_hit = |it: &&mut Standing| programs.iter().any(|program| it.may_be_of(*program));
-        self.standings.iter_mut().filter(is_hit).for_each(|it| *it = Standing::Fenced);
+        let is_hit = |standing: &&mut Standing| programs.iter().any(|program| standing.may_be_of(*program));
+        self.standings.iter_mut().filter(is_hit).for_each(|standing| *standing = Standing::Fenced);
         let has_any = self.standings.contains(&Standing::Fenced);
         // A call in progress must not be queued behind the fence.
         self.synchronous_until = now + SYNCHRONOUS_FOR;
@@ -74,12 +74,14 @@ impl<T> OpQueue<T> {
 
     /// Returns the user of each queued operation. A batch has the first ones.
     pub(crate) fn users(&self) -> impl Iterator<Item = Option<u32>> {
-        self.standings.iter().map(|it| if let Standing::MadeBy(program) = it { program.uid } else { None })
+        self.standings
+            .iter()
+            .map(|standing| if let Standing::MadeBy(program) = standing { program.uid } else { None })
     }
 
     /// Whether a queued operation may be this program's.
     pub(crate) fn has_ops_of(&self, program: Program) -> bool {
-        self.standings.iter().any(|it| it.may_be_of(program))
+        self.standings.iter().any(|standing| standing.may_be_of(program))
     }
 
     /// Drops the fenced operations; the next `fsync` of what they concerned fails. A new file goes to `lost+found`
@@ -93,7 +95,7 @@ impl<T> OpQueue<T> {
             self.synchronous_until = now + SYNCHRONOUS_FOR;
             cache.new_epoch();
         }
-        let dropped = self.standings.iter().take_while(|it| **it == Standing::Dropped).count();
+        let dropped = self.standings.iter().take_while(|standing| **standing == Standing::Dropped).count();
         if dropped > 0 {
             self.end(dropped, now);
         }

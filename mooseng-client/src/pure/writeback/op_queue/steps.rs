@@ -205,7 +205,8 @@ impl<T> OpQueue<T> {
     /// retries it too, but all its threads may be waiting for this queue.
     fn next_retry(&self, now: Duration) -> Option<(InodeId, Duration)> {
         let first = self.waiting.front()?;
-        let content = self.contents.at(Stage::Stalled).find(|it| it.precedes(self.sent, first, now))?;
+        let content =
+            self.contents.at(Stage::Stalled).find(|content| content.precedes(self.sent, first, now))?;
         Some((content.inode, content.retry_at))
     }
 
@@ -242,7 +243,8 @@ impl<T> OpQueue<T> {
     /// Returns when the queued contents, other than that of `kept`, are to be stored; `None` if there are none.
     fn store_at(&self, goal: Goal, kept: Option<InodeId>, now: Duration) -> Option<Duration> {
         let (first, due) = {
-            let mut queued = self.contents.at(Stage::Queued).filter(|it| Some(it.inode) != kept).peekable();
+            let mut queued =
+                self.contents.at(Stage::Queued).filter(|content| Some(content.inode) != kept).peekable();
             (*queued.peek()?, queued.map(|content| content.due).min()?)
         };
         let blocks_ops = |count: u64| {

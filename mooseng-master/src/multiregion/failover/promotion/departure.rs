@@ -72,23 +72,26 @@ mod tests {
 
     #[test]
     fn member_answers_once_a_peer_has_its_changes() {
-        let mut it = Promotion::default();
-        let mut next = |stage, is_shipped| it.next_departure(Duration::ZERO, &view(stage, is_shipped));
+        let mut promotion = Promotion::default();
+        let mut next = |stage, is_shipped| promotion.next_departure(Duration::ZERO, &view(stage, is_shipped));
         assert_eq!(next(RoleStage::Steady, true), Some(MemberCommand::Leave(9).into()));
         assert_eq!(next(RoleStage::Flushing, true), Some(RoleCommand::Freeze(1).into()));
         assert_eq!(next(RoleStage::Frozen, false), None);
         assert_eq!(next(RoleStage::Frozen, true), Some(MemberCommand::Answer(9).into()));
-        assert_eq!(it.failure(), "");
+        assert_eq!(promotion.failure(), "");
     }
 
     #[test]
     fn member_does_not_stay_read_only() {
         for (attempt, step) in [(Some(9), MemberCommand::Answer(9)), (None, MemberCommand::Stay)] {
-            let mut it = Promotion::default();
+            let mut promotion = Promotion::default();
             let view = Departure { attempt, ..view(RoleStage::Frozen, false) };
-            assert_eq!(it.next_departure(Duration::ZERO, &view), None);
-            assert_eq!(it.next_departure(LAST_ROUND_TIMEOUT.max(FLUSH_TIMEOUT), &view), Some(step.into()));
-            assert_eq!(it.failure().is_empty(), attempt.is_none());
+            assert_eq!(promotion.next_departure(Duration::ZERO, &view), None);
+            assert_eq!(
+                promotion.next_departure(LAST_ROUND_TIMEOUT.max(FLUSH_TIMEOUT), &view),
+                Some(step.into())
+            );
+            assert_eq!(promotion.failure().is_empty(), attempt.is_none());
         }
     }
 }

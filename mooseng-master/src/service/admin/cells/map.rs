@@ -23,11 +23,11 @@ pub(crate) fn list(
     messages: &CellMessages,
     groups: &Groups,
     now: Now,
-    it: &pb::ListCellsRequest,
+    request: &pb::ListCellsRequest,
 ) -> Result<Action, CallError> {
     let root = groups.root();
     let state = groups.root().state();
-    if it.current {
+    if request.current {
         root.must_serve_reads(now.mono)?;
     }
     // An empty state must not pass for a cluster without cells.
@@ -53,7 +53,7 @@ pub(crate) fn list(
     respond(&pb::CellMap {
         epoch: root.members().epoch,
         index: state.applied_index(),
-        junctions: state.cell_map().junctions.values().map(|it| junction(groups, it)).collect(),
+        junctions: state.cell_map().junctions.values().map(|entry| junction(groups, entry)).collect(),
         cells: std::iter::once(first).chain(others).collect(),
         directories: directories(state)?,
     })
@@ -136,7 +136,8 @@ fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
         })
     };
     let mut seen = BTreeSet::new();
-    let below = state.cell_map().junctions.values().flat_map(|it| it.pinned().zip(&it.components));
+    let below =
+        state.cell_map().junctions.values().flat_map(|junction| junction.pinned().zip(&junction.components));
     let below = below.filter(|(_, component)| seen.insert(component.inode));
     let below =
         below.map(|(parent, component)| directory(parent, component.name.as_bytes(), component.inode));

@@ -23,33 +23,33 @@ pub(super) fn create(
     groups: &Groups,
     now: Duration,
     path: Path,
-    it: &pb::CreateCellRequest,
+    request: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
     let root = groups.root();
     let state = groups.root().state();
-    let count = it.regions.len();
-    if !(2..=MEMBERS_MAX).contains(&count) || it.regions.iter().any(String::is_empty) {
+    let count = request.regions.len();
+    if !(2..=MEMBERS_MAX).contains(&count) || request.regions.iter().any(String::is_empty) {
         return rejected(format!(
             "a shared directory needs 2 to {MEMBERS_MAX} regions: name them with --regions"
         ));
     }
-    if BTreeSet::from_iter(&it.regions).len() < count {
+    if BTreeSet::from_iter(&request.regions).len() < count {
         return rejected("a region is named twice".into());
     }
-    if !it.masters.is_empty() {
+    if !request.masters.is_empty() {
         return rejected("the leader chooses the voters of a shared directory: omit --masters".into());
     }
     let existing = path.last().and_then(|(parent, name)| state.attributes_at(*parent, name).ok());
     // A new directory inherits its parent's default ACL.
     let origin = existing.map(|attr| attr.inode).or(path.last().map(|(parent, _)| *parent));
-    if origin.and_then(|inode| state.root_directory_from(inode)).is_some_and(|it| {
-        it.default_acl.len().max(existing.map_or(0, |_| it.access_acl.len())) > ACL_BYTES_MAX
+    if origin.and_then(|inode| state.root_directory_from(inode)).is_some_and(|directory| {
+        directory.default_acl.len().max(existing.map_or(0, |_| directory.access_acl.len())) > ACL_BYTES_MAX
     }) {
         return rejected(format!(
             "an ACL in a shared directory has at most {ACL_BYTES_MAX} bytes: shorten the directory's ACL first"
         ));
     }
-    let settings = mirrors::changed(MirrorSettings::default(), it.bandwidth_limit, it.interval_ms)?;
+    let settings = mirrors::changed(MirrorSettings::default(), request.bandwidth_limit, request.interval_ms)?;
     if state.cell_map().cells.len() + count > CELLS_MAX {
         return rejected(format!("the cluster would have more than {CELLS_MAX} cells: remove some first"));
     }
@@ -61,13 +61,13 @@ pub(super) fn create(
     };
     let mut sites = Vec::new();
     let mut notes = Vec::new();
-    for region in &it.regions {
+    for region in &request.regions {
         notes.extend(check_region(cluster, state, region)?);
         let choice = voters::choose(&candidates(root, now), region, &[]).or_else(rejected)?;
         notes.extend(choice.notes);
         sites.push(MemberSite { region: region.clone(), voters: choice.voters });
     }
-    if !it.dry_run {
+    if !request.dry_run {
         return Ok(propose(CellCommand::CreateShared { path, sites, settings, after }, Vec::new(), notes));
     }
     let cells = sites.into_iter().zip(0..).map(|(MemberSite { region, voters }, slot)| {
@@ -85,12 +85,12 @@ pub(super) fn repeated(
     groups: &Groups,
     now: Duration,
     junction: &Junction,
-    it: &pb::CreateCellRequest,
+    request: &pb::CreateCellRequest,
 ) -> Result<Action, CallError> {
     let cells = groups.root().state().cell_map();
     if cells.is_linked(junction.id)
-        || !it.shared
-        || !cells.cells_of(junction.id).map(|cell| &cell.region).eq(&it.regions)
+        || !request.shared
+        || !cells.cells_of(junction.id).map(|cell| &cell.region).eq(&request.regions)
     {
         return rejected(format!(
             "{} is a shared directory already: add regions with `mooseng cell add DIR --region REGION`",
@@ -124,19 +124,20 @@ pub(super) fn remove(
     groups: &Groups,
     now: Duration,
     cell: &Cell,
-    it: &pb::RemoveCellRequest,
+    request: &pb::RemoveCellRequest,
 ) -> Result<Action, CallError> {
     let cells = groups.root().state().cell_map();
     let reports = groups.reports();
     let region = &cell.region;
     let others = || cells.siblings(cell.id).filter(|other| other.phase != CellPhase::Creating);
-    let may_be_complete = |other: &Cell| reports.latest(other.id).is_none_or(|it| it.role.state.is_complete);
+    let may_be_complete =
+        |other: &Cell| reports.latest(other.id).is_none_or(|report| report.role.state.is_complete);
     let answers = |other: &Cell| reports.fresh(other.id, now).is_some();
     let refusal = if !others().any(may_be_complete) {
         format!(
             "no region but {region} has the whole directory yet: wait for the new members, or remove them first"
         )
-    } else if it.force {
+    } else if request.force {
         String::new()
     } else if !answers(cell) {
         format!(
@@ -154,17 +155,17 @@ pub(super) fn remove(
     if !refusal.is_empty() {
         return rejected(refusal);
     }
-    if !it.force && reports.latest(cell.id).is_none_or(|own| own.inodes > 1) {
+    if !request.force && reports.latest(cell.id).is_none_or(|own| own.inodes > 1) {
         let keepers = others().filter(|other| answers(other) && may_be_complete(other)).map(|other| other.id);
         let risk = format!("the member in {region} may have the last copy of some data");
         last_copy::require_complete(reports, now, keepers, (&risk, "destroy the member"))?;
     }
     let cells = vec![map::info(groups, now, cell)];
-    if it.dry_run {
+    if request.dry_run {
         return respond(&pb::ChangeCellsReply { cells, notes: Vec::new() });
     }
     let cell = cell.id;
-    let command = if it.force {
+    let command = if request.force {
         CellCommand::Remove { cell, only_if_creating: false }
     } else {
         CellCommand::BeginRemoval { cell }

@@ -18,23 +18,26 @@ pub(super) fn add(
     cluster: &Cluster,
     groups: &Groups,
     now: Now,
-    it: &pb::AddMirrorRequest,
+    request: &pb::AddMirrorRequest,
 ) -> Result<Action, CallError> {
     let root = groups.root();
     let state = groups.root().state();
     root.must_serve_reads(now.mono)?;
     require_version(state, FormatVersion::CELLS, "mirrors")?;
     let cells = state.cell_map();
-    let junction = junction_for(cells, it)?;
+    let junction = junction_for(cells, request)?;
     let path = shown(&junction.path());
-    let region = it.region.clone();
-    let peer = cells.cells_of(junction.id).next().filter(|_| it.member);
-    let settings =
-        changed(peer.map(|cell| cell.settings).unwrap_or_default(), it.bandwidth_limit, it.interval_ms)?;
+    let region = request.region.clone();
+    let peer = cells.cells_of(junction.id).next().filter(|_| request.member);
+    let settings = changed(
+        peer.map(|cell| cell.settings).unwrap_or_default(),
+        request.bandwidth_limit,
+        request.interval_ms,
+    )?;
     let mut notes = check_region(cluster, state, &region)?;
     if let Some(cell) = cells.cells_of(junction.id).find(|cell| cell.region == region) {
         // An addition that is still under way may be repeated.
-        let has_voters = it.masters.is_empty() || voters::sorted(&it.masters) == cell.voters;
+        let has_voters = request.masters.is_empty() || voters::sorted(&request.masters) == cell.voters;
         if cell.phase == CellPhase::Creating
             && cell.id != junction.id
             && cell.settings == settings
@@ -47,12 +50,12 @@ pub(super) fn add(
             cell.id.raw()
         ));
     }
-    if it.member {
+    if request.member {
         members::check_addition(cells, junction)?;
     } else if junction
         .primary
         .and_then(|cell| cells.cell(cell))
-        .is_none_or(|it| it.phase != CellPhase::Active)
+        .is_none_or(|primary| primary.phase != CellPhase::Active)
     {
         return rejected(format!("the cell at {path} is being created or removed: see `mooseng cell list`"));
     }
@@ -63,23 +66,23 @@ pub(super) fn add(
     let (Some(id), Ok(slot)) = (cells.next_id(after), u8::try_from(junction.next_slot)) else {
         return rejected(format!("{path} has used all its cell numbers, and none is used twice"));
     };
-    let choice = voters::choose(&candidates(root, now.mono), &region, &it.masters).or_else(rejected)?;
+    let choice = voters::choose(&candidates(root, now.mono), &region, &request.masters).or_else(rejected)?;
     notes.extend(choice.notes);
     let junction = junction.id;
     let voters = choice.voters;
     let cell = Cell { id, junction, slot, region, voters, phase: CellPhase::Creating, settings };
-    if it.dry_run {
+    if request.dry_run {
         return respond(&pb::ChangeCellsReply { cells: vec![map::unreported(state, &cell)], notes });
     }
     let Cell { region, voters, .. } = cell;
     Ok(propose(CellCommand::AddMirror { junction, region, voters, settings, after }, Vec::new(), notes))
 }
 
-fn junction_for<'a>(cells: &'a CellMap, it: &pb::AddMirrorRequest) -> Result<&'a Junction, CallError> {
-    let number = it.junction;
+fn junction_for<'a>(cells: &'a CellMap, request: &pb::AddMirrorRequest) -> Result<&'a Junction, CallError> {
+    let number = request.junction;
     match u16::try_from(number).ok().and_then(|id| cells.junctions.get(&CellId::from_raw(id))) {
-        Some(junction) if (junction.kind == JunctionKind::Shared) == it.member => Ok(junction),
-        Some(junction) if it.member => rejected(format!(
+        Some(junction) if (junction.kind == JunctionKind::Shared) == request.member => Ok(junction),
+        Some(junction) if request.member => rejected(format!(
             "{} is not shared: add a read-only copy with `mooseng mirror add DIR --region REGION`",
             shown(&junction.path())
         )),
@@ -91,19 +94,19 @@ fn junction_for<'a>(cells: &'a CellMap, it: &pb::AddMirrorRequest) -> Result<&'a
     }
 }
 
-pub(super) fn set(groups: &Groups, now: Now, it: &pb::SetMirrorRequest) -> Result<Action, CallError> {
+pub(super) fn set(groups: &Groups, now: Now, request: &pb::SetMirrorRequest) -> Result<Action, CallError> {
     groups.root().must_serve_reads(now.mono)?;
     let cells = groups.root().state().cell_map();
-    let Some(cell) = u16::try_from(it.cell).ok().and_then(|id| cells.cell(CellId::from_raw(id))) else {
-        return rejected(format!("there is no cell {}: see `mooseng cell list`", it.cell));
+    let Some(cell) = u16::try_from(request.cell).ok().and_then(|id| cells.cell(CellId::from_raw(id))) else {
+        return rejected(format!("there is no cell {}: see `mooseng cell list`", request.cell));
     };
-    let settings = changed(cell.settings, it.bandwidth_limit, it.interval_ms)?;
-    let is_primary = cells.junction_of(cell.id).is_some_and(|it| it.primary == Some(cell.id));
+    let settings = changed(cell.settings, request.bandwidth_limit, request.interval_ms)?;
+    let is_primary = cells.junction_of(cell.id).is_some_and(|junction| junction.primary == Some(cell.id));
     let notes = Vec::from_iter(
         is_primary.then(|| "this cell is the primary: the settings apply once it is a mirror".to_owned()),
     );
     let cells = vec![map::info(groups, now.mono, &Cell { settings, ..cell.clone() })];
-    if it.dry_run {
+    if request.dry_run {
         return respond(&pb::ChangeCellsReply { cells, notes });
     }
     Ok(propose(CellCommand::SetMirror { cell: cell.id, settings }, cells, notes))
@@ -140,7 +143,7 @@ pub(super) fn check_removal(
     force: bool,
 ) -> Option<Result<(), CallError>> {
     let cells = groups.root().state().cell_map();
-    let junction = cells.junction_of(cell.id).filter(|it| cells.cells_of(it.id).count() > 1)?;
+    let junction = cells.junction_of(cell.id).filter(|junction| cells.cells_of(junction.id).count() > 1)?;
     let role = groups.reports().greatest_role(cells, junction)?;
     let path = shown(&junction.path());
     let reported = |cell| groups.reports().fresh(cell, now).map(|report| report.role.state);
@@ -153,7 +156,7 @@ pub(super) fn check_removal(
             "cell {number} is the primary of {path}: remove its mirrors first with `mooseng mirror remove DIR --region REGION`, or promote one with `mooseng mirror promote DIR --region REGION`"
         )
     } else if junction.primary == Some(cell.id)
-        || reported(role.primary).is_some_and(|it| it.successor == Some(cell.id))
+        || reported(role.primary).is_some_and(|report| report.successor == Some(cell.id))
     {
         format!("a promotion at {path} is under way: try again when `mooseng mirror status` shows its end")
     } else if force || cell.phase == CellPhase::Creating {
@@ -166,13 +169,13 @@ pub(super) fn check_removal(
         format!(
             "the primary of {path} does not answer, so the mirror in {region} may be the only copy: start the primary, or destroy the mirror with --force"
         )
-    } else if groups.reports().latest(cell.id).is_some_and(|it| it.role.has_own_files)
-        || own.is_some_and(|it| it.role != role || it.stage != mooseng_meta::RoleStage::Steady)
+    } else if groups.reports().latest(cell.id).is_some_and(|report| report.role.has_own_files)
+        || own.is_some_and(|state| state.role != role || state.stage != mooseng_meta::RoleStage::Steady)
     {
         format!(
             "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found and its snapshots, or destroy them with --force"
         )
-    } else if own.is_some_and(|it| it.was_primary()) && objects(cell.id) > objects(role.primary) {
+    } else if own.is_some_and(|state| state.was_primary()) && objects(cell.id) > objects(role.primary) {
         // Its successor may have had no space for the trash.
         format!(
             "the former primary in {region} has more objects than its successor: try again after the next round, check `mooseng --cell {number} trash list`, or destroy them with --force"

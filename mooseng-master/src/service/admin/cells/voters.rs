@@ -33,7 +33,7 @@ pub(super) fn sorted(numbers: &[u64]) -> Vec<u64> {
 /// Checks the `named` masters, or chooses some if there are none. `region` is empty for any.
 pub(super) fn choose(all: &[Candidate<'_>], region: &str, named: &[u64]) -> Result<Choice, String> {
     let chosen = if named.is_empty() { least_loaded(all, region)? } else { find(all, &sorted(named))? };
-    let voters = sorted(&chosen.iter().map(|it| it.number).collect::<Vec<_>>());
+    let voters = sorted(&chosen.iter().map(|master| master.number).collect::<Vec<_>>());
     let mut notes = Vec::new();
     match chosen[..] {
         [only] => notes.push(format!(
@@ -43,8 +43,8 @@ pub(super) fn choose(all: &[Candidate<'_>], region: &str, named: &[u64]) -> Resu
         [_, _] => notes.push("the cell has two voters: it stops if either of them fails".into()),
         _ => {}
     }
-    let outside = chosen.iter().filter(|it| !region.is_empty() && it.region != region);
-    notes.extend(outside.map(|it| format!("{} is not in region {region}", it.name)));
+    let outside = chosen.iter().filter(|master| !region.is_empty() && master.region != region);
+    notes.extend(outside.map(|master| format!("{} is not in region {region}", master.name)));
     Ok(Choice { voters, notes })
 }
 
@@ -52,7 +52,10 @@ fn find<'a>(all: &[Candidate<'a>], numbers: &[u64]) -> Result<Vec<Candidate<'a>>
     if numbers.len() > CELL_VOTERS_MAX {
         return Err(format!("a cell has at most {CELL_VOTERS_MAX} voters"));
     }
-    let find = |number: &u64| match all.iter().filter(|it| it.number == *number).max_by_key(|it| it.responds)
+    let find = |number: &u64| match all
+        .iter()
+        .filter(|master| master.number == *number)
+        .max_by_key(|master| master.responds)
     {
         Some(found) if found.responds => Ok(*found),
         Some(found) => Err(format!("{} does not respond, and a new cell needs all its voters", found.name)),
@@ -63,12 +66,12 @@ fn find<'a>(all: &[Candidate<'a>], numbers: &[u64]) -> Result<Vec<Candidate<'a>>
 
 /// Prefers the masters with the fewest cells.
 fn least_loaded<'a>(all: &[Candidate<'a>], region: &str) -> Result<Vec<Candidate<'a>>, String> {
-    let permitted = || all.iter().filter(|it| region.is_empty() || it.region == region);
+    let permitted = || all.iter().filter(|master| region.is_empty() || master.region == region);
     let mut chosen: Vec<Candidate<'a>> = Vec::new();
     for _ in 0..DEFAULT_VOTERS {
-        let free =
-            permitted().filter(|it| it.responds && chosen.iter().all(|other| other.number != it.number));
-        let best = free.min_by_key(|it| (it.cells, it.number)).copied();
+        let free = permitted()
+            .filter(|master| master.responds && chosen.iter().all(|other| other.number != master.number));
+        let best = free.min_by_key(|master| (master.cells, master.number)).copied();
         chosen.extend(best);
     }
     match permitted().next() {

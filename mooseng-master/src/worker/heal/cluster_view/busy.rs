@@ -25,7 +25,10 @@ impl<'a> RoundView<'a, '_> {
         let candidates = if needs_failing { candidates } else { &others };
         let with = |occupancy: Occupancy| {
             Vec::from_iter(
-                candidates.iter().filter(|it| (targets.occupancy)(it.server) == occupancy).copied(),
+                candidates
+                    .iter()
+                    .filter(|candidate| (targets.occupancy)(candidate.server) == occupancy)
+                    .copied(),
             )
         };
         let free = with(Occupancy::Free);
@@ -56,5 +59,5 @@ impl<'a> RoundView<'a, '_> {
 
 /// Returns the candidates that this attempt does not avoid.
 pub(super) fn without_failing<'a>(candidates: &[Candidate<'a>], targets: &Targets<'_>) -> Vec<Candidate<'a>> {
-    candidates.iter().filter(|it| !targets.failing.contains(&it.server)).copied().collect()
+    candidates.iter().filter(|candidate| !targets.failing.contains(&candidate.server)).copied().collect()
 }

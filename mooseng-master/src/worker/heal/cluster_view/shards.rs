@@ -111,7 +111,7 @@ impl<'a> RoundView<'a, '_> {
             self.round
                 .registry
                 .get(*id)
-                .is_some_and(|it| !required.wants_in(&it.place.labels, &it.place.region))
+                .is_some_and(|server| !required.wants_in(&server.place.labels, &server.place.region))
         };
         shards.iter().filter(is_wrong).map(|(id, _)| *id).collect()
     }
@@ -121,7 +121,7 @@ impl<'a> RoundView<'a, '_> {
     fn place_together(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Places {
         let Shards { chunk, goal, strictness, indexes, staying, mislabelled } = shards;
         let place = |ignored: &[ServerId]| {
-            let taken = &self.known(staying.iter().copied().filter(|it| !ignored.contains(it)));
+            let taken = &self.known(staying.iter().copied().filter(|server| !ignored.contains(server)));
             let seed = self.seed(chunk);
             choose_shards(
                 &PlacementRequest { goal, strictness, candidates, taken, writer: None, seed },
@@ -148,7 +148,7 @@ impl<'a> RoundView<'a, '_> {
         for shard in &taken {
             room.take(shard.region);
         }
-        let open: Vec<_> = free.iter().filter(|it| room.has(it.region)).copied().collect();
+        let open: Vec<_> = free.iter().filter(|candidate| room.has(candidate.region)).copied().collect();
         let together = self.place_together(shards, &open);
         let mut left = room.clone();
         if together.len() == indexes.len()
@@ -160,22 +160,23 @@ impl<'a> RoundView<'a, '_> {
         let all = self.candidates(staying);
         let mut places = Vec::new();
         for &index in indexes {
-            let is_open = |it: &Candidate<'_>| {
-                room.has(it.region) && taken.iter().all(|other| other.server != it.server)
+            let is_open = |candidate: &Candidate<'_>| {
+                room.has(candidate.region) && taken.iter().all(|other| other.server != candidate.server)
             };
             let exceeds = may_exceed && !rule.is_protected() && !all.iter().any(is_open);
-            let allowed: Vec<_> = free.iter().filter(|it| exceeds || is_open(it)).copied().collect();
+            let allowed: Vec<_> =
+                free.iter().filter(|candidate| exceeds || is_open(candidate)).copied().collect();
             // Shards of other groups would fill this group's slots, so only the limit accounts for them.
             let choice = self.choose(chunk, &goal.shard_group(index).0, strictness, &allowed, &[]);
             let spread = |placed: &&Placed| {
-                let it = allowed.iter().find(|it| it.server == placed.server);
+                let chosen = allowed.iter().find(|candidate| candidate.server == placed.server);
                 let shares = |other: &&Candidate<'_>| {
-                    it.is_some_and(|it| (it.region, it.host) == (other.region, other.host))
+                    chosen.is_some_and(|chosen| (chosen.region, chosen.host) == (other.region, other.host))
                 };
                 (!placed.is_right, taken.iter().filter(shares).count())
             };
             let best = choice.placed.iter().min_by_key(spread).map(|placed| placed.server);
-            if let Some(at) = free.iter().position(|it| Some(it.server) == best) {
+            if let Some(at) = free.iter().position(|candidate| Some(candidate.server) == best) {
                 let chosen = free.remove(at);
                 room.take(chosen.region);
                 places.push((index, chosen.server));

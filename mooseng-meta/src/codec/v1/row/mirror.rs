@@ -68,7 +68,9 @@ impl Reader<'_> {
         let flags = self.u8()?;
         let omitted = match flags & !1 {
             0 => Some(Omitted::default()),
-            HAS_OMITTED => Some(Omitted { lost: self.var()?, no_space: self.var()? }).filter(|it| it.any()),
+            HAS_OMITTED => {
+                Some(Omitted { lost: self.var()?, no_space: self.var()? }).filter(|omitted| omitted.any())
+            }
             _ => None,
         };
         Ok((flags & 1 == 1, omitted.ok_or(CodecError::Value("omitted files"))?))

@@ -66,11 +66,11 @@ impl Failback {
         let mut w = Writer::new(FORMAT, 64);
         w.var(self.files);
         w.var(self.bytes);
-        w.each(&self.path, |w, it| {
-            w.inode(it.inode);
-            w.name(&it.name);
-            w.option(it.copy, Writer::inode);
-            w.bytes(&it.next);
+        w.each(&self.path, |w, component| {
+            w.inode(component.inode);
+            w.name(&component.name);
+            w.option(component.copy, Writer::inode);
+            w.bytes(&component.next);
         });
         w.finish()
     }

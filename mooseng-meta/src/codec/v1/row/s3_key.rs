@@ -11,7 +11,7 @@ use crate::s3_key::S3Key;
 impl Writer {
     pub(crate) fn s3_key(&mut self, key: &S3Key) {
         self.var(key.id);
-        self.option(key.export, |w, it| w.var(it.raw().into()));
+        self.option(key.export, |w, id| w.var(id.raw().into()));
         self.var(key.uid.into());
         self.var(key.gid.into());
         self.time(key.created);

@@ -29,20 +29,20 @@ impl Writer {
         self.var(authority.since);
     }
 
-    pub(crate) fn node_certificate(&mut self, it: &NodeCertificate) {
-        self.raw(&it.node);
-        self.bytes(it.name.as_bytes());
-        self.u8(match it.role {
+    pub(crate) fn node_certificate(&mut self, certificate: &NodeCertificate) {
+        self.raw(&certificate.node);
+        self.bytes(certificate.name.as_bytes());
+        self.u8(match certificate.role {
             NodeRole::Client => 1,
             NodeRole::Master => 2,
             NodeRole::Chunkserver => 3,
             NodeRole::Admin => 4,
         });
-        self.var(it.export.into());
-        self.option(it.enrolled_with, Self::shared_key);
-        self.time(it.issued);
-        self.time(it.expires);
-        self.raw(&it.authority);
+        self.var(certificate.export.into());
+        self.option(certificate.enrolled_with, Self::shared_key);
+        self.time(certificate.issued);
+        self.time(certificate.expires);
+        self.raw(&certificate.authority);
     }
 }
 

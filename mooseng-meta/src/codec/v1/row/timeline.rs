@@ -77,7 +77,7 @@ impl Mark {
         let generation = r.narrow::<u32>()?.into();
         let mut issued = Issued::default();
         for (counter, max) in issued.iter_mut().zip(ISSUED_MAX) {
-            *counter = Some(r.var()?).filter(|it| *it <= max).ok_or(CodecError::Value("counter"))?;
+            *counter = Some(r.var()?).filter(|number| *number <= max).ok_or(CodecError::Value("counter"))?;
         }
         r.finish(Self { timeline, timeline_id, index, generation, issued })
     }

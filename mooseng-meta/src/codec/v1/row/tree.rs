@@ -118,7 +118,7 @@ impl Fields for Schedule {
 
 impl Fields for Counters {
     fn write(&self, w: &mut Writer) {
-        [self.last_snapshot, self.next_page, self.next_portal].into_iter().for_each(|it| w.var(it));
+        [self.last_snapshot, self.next_page, self.next_portal].into_iter().for_each(|number| w.var(number));
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, CodecError> {
@@ -158,7 +158,7 @@ impl Fields for Head {
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, CodecError> {
-        Ok(Self(r.list(|r| r.var().map(|it| (it >> 1, it & 1 == 1)))?))
+        Ok(Self(r.list(|r| r.var().map(|number| (number >> 1, number & 1 == 1)))?))
     }
 }
 

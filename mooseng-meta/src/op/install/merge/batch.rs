@@ -57,9 +57,12 @@ pub(super) fn next(t: &Tables, remote: &Remote, round: &InboundRound, mut budget
 
 fn extents_at_most(t: &Tables, remote: &Remote, key: &PathKey) -> usize {
     let objects = remote.entry(t, key).into_iter().flat_map(|record| record.objects);
-    let heads = objects.filter_map(|(_, it)| t.row(&keys::object_record(remote.source, it.count(), 0)));
+    let heads =
+        objects.filter_map(|(_, object)| t.row(&keys::object_record(remote.source, object.count(), 0)));
     heads.fold(0, |sum: usize, head| match head {
-        Record::Object(it) => sum.saturating_add(usize::try_from(it.size / CHUNK_SIZE).unwrap_or(usize::MAX)),
+        Record::Object(object) => {
+            sum.saturating_add(usize::try_from(object.size / CHUNK_SIZE).unwrap_or(usize::MAX))
+        }
         _ => sum,
     })
 }

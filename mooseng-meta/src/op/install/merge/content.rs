@@ -53,12 +53,14 @@ impl Content {
 
     /// Whether an inode has exactly this content, and no writer may be changing it.
     pub(super) fn is_held_by(&self, t: &Tables, inode: InodeId) -> bool {
-        let it = &self.record;
+        let staged = &self.record;
         let has = |extent: &Extent| {
             chunk_with(t, inode, extent).is_some_and(|(_, row)| row.valid_length == extent.valid_length)
         };
-        t.inode(inode).is_some_and(|row| (row.kind, row.size, row.rdev) == (it.kind, it.size, it.rdev))
-            && (t.inline(inode), t.rows.get(&key::target(inode))) == (it.inline.clone(), it.target.clone())
+        t.inode(inode)
+            .is_some_and(|row| (row.kind, row.size, row.rdev) == (staged.kind, staged.size, staged.rdev))
+            && (t.inline(inode), t.rows.get(&key::target(inode)))
+                == (staged.inline.clone(), staged.target.clone())
             && t.chunks_from(inode, ChunkIndex::from_raw(0), self.extents.len() + 1).len()
                 == self.extents.len()
             && self.extents.iter().all(has)

@@ -56,7 +56,7 @@ fn drops_omitted(t: &Tables, remote: &Remote, row: &PathRow, merged: &Entry) -> 
     let dropped = row.files.iter().filter(|file| merged.version(file.dot).is_none());
     dropped
         .filter_map(|file| t.inode(file.inode))
-        .any(|it| t.rows.contains(&keys::omitted_birth(remote.source, it.btime)))
+        .any(|row| t.rows.contains(&keys::omitted_birth(remote.source, row.btime)))
 }
 
 pub(super) fn merge(
@@ -118,8 +118,10 @@ fn plan(
             pending.push((at.clone(), true));
         }
         let mut added = Vec::new();
-        for version in
-            merged.versions().iter().filter(|it| !it.is_directory() && row.placed(it.dot).is_none())
+        for version in merged
+            .versions()
+            .iter()
+            .filter(|version| !version.is_directory() && row.placed(version.dot).is_none())
         {
             let holder = find_holder(t, remote, &key, version)?;
             if let Holder::Reused(inode) = holder {
@@ -168,7 +170,8 @@ fn find_holder(t: &Tables, remote: &Remote, key: &PathKey, version: &Version) ->
     if !t.rows.contains(&keys::needed(remote.source, object.count())) {
         return Err(Skip::NoData);
     }
-    let content = Content::staged(t, remote.source, object).filter(|it| it.record.kind == version.kind);
+    let content =
+        Content::staged(t, remote.source, object).filter(|staged| staged.record.kind == version.kind);
     let content = content.ok_or(Skip::NoRecord)?;
     let is_usable =
         |inode: &InodeId| content.is_held_by(t, *inode) && is_released(t, remote, *inode, version.kind);
@@ -218,7 +221,9 @@ fn store(t: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row, merg
         row.files.push(PlacedVersion { dot, inode, conflict_name: None });
     }
     for file in &row.files {
-        merged.version(file.dot).inspect(|it| apply_attributes(t, file.inode, &merged.attributes(it)));
+        merged
+            .version(file.dot)
+            .inspect(|version| apply_attributes(t, file.inode, &merged.attributes(version)));
     }
     let changed = merged.directory_attributes().filter(|new| Some(*new) != row.entry.directory_attributes());
     if let Some((directory, attributes)) = row.directory.zip(changed) {

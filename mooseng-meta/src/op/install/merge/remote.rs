@@ -24,7 +24,8 @@ impl Remote {
     /// Returns `None` until the first record is staged.
     pub(super) fn of(t: &Tables, source: CellId, round: &InboundRound) -> Option<Self> {
         let Record::Known(known) = t.row(&keys::known(source))? else { return None };
-        let rivals = t.sources().into_iter().filter(|(other, it)| *other != source && it.round.is_some());
+        let rivals =
+            t.sources().into_iter().filter(|(other, state)| *other != source && state.round.is_some());
         Some(Self {
             source,
             known,

@@ -38,11 +38,11 @@ impl Current {
     /// Returns the state after a record that is not the first, or `None` if it cannot come here.
     fn after(self, record: &Record) -> Option<Self> {
         match record {
-            Record::Entry(it) => (self.count == 0 && is_valid(it)).then_some(self),
-            Record::Object(it) => {
-                (it.object.count() > self.count && it.kind != FileKind::Directory).then(|| Self {
-                    count: it.object.count(),
-                    next_index: if it.kind == FileKind::File { 0 } else { u64::MAX },
+            Record::Entry(entry) => (self.count == 0 && is_valid(entry)).then_some(self),
+            Record::Object(object) => {
+                (object.object.count() > self.count && object.kind != FileKind::Directory).then(|| Self {
+                    count: object.object.count(),
+                    next_index: if object.kind == FileKind::File { 0 } else { u64::MAX },
                 })
             }
             Record::Extents { object, extents } if self.count > 0 && object.count() == self.count => {
@@ -87,9 +87,9 @@ pub(in crate::op::install) fn store(
         let count = record.object().count();
         match record {
             Record::Known(_) => {}
-            Record::Entry(it) => {
-                t.rows.put(&keys::entry(source, &it.key), record.encode().into());
-                note_entry(t, &remote, it);
+            Record::Entry(entry) => {
+                t.rows.put(&keys::entry(source, &entry.key), record.encode().into());
+                note_entry(t, &remote, entry);
             }
             _ => {
                 if count != current {

@@ -13,7 +13,8 @@ use crate::tables::Tables;
 /// Gives a path's inodes the names that its entry implies. Creates the missing directories above it, and removes those
 /// that existed only for it. The map must have the rows above a path that has a version.
 pub(crate) fn materialize(t: &mut Tables, key: &PathKey) {
-    let above = |t: &Tables, key: &PathKey| t.path_by_hash(key.parent).filter(|it| !shared::is_root(it));
+    let above =
+        |t: &Tables, key: &PathKey| t.path_by_hash(key.parent).filter(|parent| !shared::is_root(parent));
     if shared::is_root(key) {
         return;
     }
@@ -57,7 +58,8 @@ pub(crate) fn touched_by(t: &Tables, key: &PathKey) -> Vec<InodeId> {
 
 /// Whether the path has a directory version, or a version below it.
 fn is_directory(t: &Tables, row: &PathRow) -> bool {
-    row.entry.has_directory() || row.directory.and_then(|it| t.inode(it)).is_some_and(|it| it.size > 0)
+    row.entry.has_directory()
+        || row.directory.and_then(|directory| t.inode(directory)).is_some_and(|row| row.size > 0)
 }
 
 /// Changes the names of one path, within one log entry, so that a replaced file is never absent.
@@ -67,7 +69,7 @@ fn arrange(t: &mut Tables, key: &PathKey, gets_child: bool) {
     let visible = row.entry.visible(&key.name, gets_child || is_directory(t, &row));
     let mut moves = Vec::new();
     for (at, file) in row.files.iter().enumerate() {
-        let Some(wanted) = visible.files.iter().find(|it| it.version.dot == file.dot) else { continue };
+        let Some(wanted) = visible.files.iter().find(|shown| shown.version.dot == file.dot) else { continue };
         if !links::is_unnamed(t, file.inode) {
             if *file.name(key) == wanted.name {
                 continue;
