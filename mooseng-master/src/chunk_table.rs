@@ -186,7 +186,7 @@ mod tests {
                 prop_assert_eq!(old, model.insert(raw, new).unwrap_or_default());
             }
             let flat = |(raw, values): (&u64, &Vec<Value>)| values.iter().map(|value| (*raw, value[0])).collect::<Vec<_>>();
-            let listed = table.iter_from(ChunkId::from_raw(from)).map(|(chunk, it)| (chunk.raw(), it[0]));
+            let listed = table.iter_from(ChunkId::from_raw(from)).map(|(chunk, value)| (chunk.raw(), value[0]));
             prop_assert_eq!(listed.collect::<Vec<_>>(), model.range(from..).flat_map(flat).collect::<Vec<_>>());
             prop_assert_eq!(table.len(), model.values().map(Vec::len).sum::<usize>());
         }

@@ -78,13 +78,13 @@ impl Report<'_> {
     }
 
     /// Shows an object, and then `depth` levels of its largest entries.
-    fn add(&mut self, (it, object): (Totals, Object), depth: u8) -> anyhow::Result<()> {
+    fn add(&mut self, (totals, object): (Totals, Object), depth: u8) -> anyhow::Result<()> {
         if self.args.json {
-            output::json_line(&it)?;
+            output::json_line(&totals)?;
         } else {
-            let sizes = [it.length_bytes, it.allocated_bytes, it.stored_bytes].map(output::bytes);
-            let counts = [it.files, it.directories].map(|count| count.to_string());
-            self.rows.push(sizes.into_iter().chain(counts).chain([it.path]).collect());
+            let sizes = [totals.length_bytes, totals.allocated_bytes, totals.stored_bytes].map(output::bytes);
+            let counts = [totals.files, totals.directories].map(|count| count.to_string());
+            self.rows.push(sizes.into_iter().chain(counts).chain([totals.path]).collect());
         }
         let Some(depth) = depth.checked_sub(1).filter(|_| object.stat.is_dir()) else { return Ok(()) };
         let mut skipped = Skipped::default();

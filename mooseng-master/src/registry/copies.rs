@@ -207,7 +207,7 @@ mod tests {
                 match action {
                     0 => {
                         copies.begin_report(server);
-                        model.iter_mut().filter(|((_, on, _), _)| *on == server).for_each(|(_, it)| it.1 = false);
+                        model.iter_mut().filter(|((_, on, _), _)| *on == server).for_each(|(_, state)| state.1 = false);
                     }
                     1 => {
                         copies.end_report(server);

@@ -46,9 +46,9 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn new((it, counts): &Listed) -> Self {
-        let [used, soft, hard] = [it.used, it.soft, it.hard].map(quota::amount);
-        let account = it.account.unwrap_or_default();
+    pub(crate) fn new((status, counts): &Listed) -> Self {
+        let [used, soft, hard] = [status.used, status.soft, status.hard].map(quota::amount);
+        let account = status.account.unwrap_or_default();
         let limit = |limit: u64| (limit != UNLIMITED).then_some(limit);
         Self {
             kind: match account.kind() {
@@ -57,12 +57,12 @@ impl Row {
                 pb::AccountKind::Group => "group",
             },
             id: account.id,
-            path: (!it.path.is_empty() && !it.has_moved).then(|| output::raw_name(&it.path)),
-            cell: it.cell,
-            state: match it.grace_left_s {
-                _ if it.is_full() => "full",
+            path: (!status.path.is_empty() && !status.has_moved).then(|| output::raw_name(&status.path)),
+            cell: status.cell,
+            state: match status.grace_left_s {
+                _ if status.is_full() => "full",
                 Some(_) => "grace",
-                None if it.is_near => "near",
+                None if status.is_near => "near",
                 None => "ok",
             },
             counts: counts.choose("length", "allocated"),
@@ -72,8 +72,8 @@ impl Row {
             used_inodes: used.inodes,
             soft_inodes: limit(soft.inodes),
             hard_inodes: limit(hard.inodes),
-            grace_s: it.grace_s,
-            grace_left_s: it.grace_left_s,
+            grace_s: status.grace_s,
+            grace_left_s: status.grace_left_s,
         }
     }
 
