@@ -40,5 +40,8 @@ impl From<CallError> for Error {
 
 /// Formats an error and its causes on one line.
 pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
+    match error.source() {
+        Some(cause) => format!("{error}: {}", with_causes(cause)),
+        None => error.to_string(),
+    }
 }

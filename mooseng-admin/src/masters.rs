@@ -249,10 +249,10 @@ impl<'a> LeaderSearch<'a> {
     }
 
     fn no_leader(&self) -> Error {
-        let why = self
-            .last_error
-            .as_ref()
-            .map_or_else(String::new, |(_, error)| format!(" ({})", with_causes(error)));
+        let why = match self.last_error.as_ref() {
+            Some((_, error)) => format!(" ({})", with_causes(error)),
+            None => String::new(),
+        };
         let asked = self.addresses.join(", ");
         Error::NoLeader(match self.masters.cell() {
             CellId::ROOT => {

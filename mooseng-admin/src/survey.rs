@@ -58,7 +58,9 @@ impl Masters {
             pending.retain(|other| *other != address);
             match answer {
                 Ok(reply) => {
-                    reply.masters.iter().for_each(|member| add_address(&mut addresses, &member.address));
+                    for member in &reply.masters {
+                        add_address(&mut addresses, &member.address);
+                    }
                     replies.push((address, reply));
                 }
                 Err(error) => {

@@ -129,7 +129,9 @@ impl Config {
             return Err(ConfigError::value("masters", "list the masters' addresses"));
         }
         config::check_directory("data", &self.data)?;
-        self.disks.iter().try_for_each(|disk| config::check_directory("disks", disk))?;
+        for disk in &self.disks {
+            config::check_directory("disks", disk)?;
+        }
         config::check_local("listen", &self.listen)?;
         config::warn_if_unreachable(&self.listen, &self.advertise);
         config::warn_of_unknown_hosts(

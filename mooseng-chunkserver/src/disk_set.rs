@@ -95,7 +95,9 @@ impl DiskSet {
         let set = Self { disk, path, inner: Mutex::new(state) };
         // A server that has only another cluster's disks is misconfigured as a whole.
         if roots.iter().all(|root| set.foreign_owner(root) == Some(ForeignOwner::Cluster)) {
-            roots.iter().try_for_each(|root| set.lock(entropy, root))?;
+            for root in roots {
+                set.lock(entropy, root)?;
+            }
         }
         let states = roots.iter().map(|root| set.open_disk(entropy, root)).collect::<Result<_, _>>()?;
         Ok((set, states))

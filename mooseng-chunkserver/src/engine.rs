@@ -247,11 +247,15 @@ impl ChunkEngine {
             disk.purge_quarantine(disk.expiry_time(now));
             (0..COMPACTIONS_PER_ROUND).all(|_| store.compact(disk, now.mono));
         }
-        store.disks().iter().for_each(|disk| store.expire_deliveries(now.mono, disk));
+        for disk in store.disks().iter() {
+            store.expire_deliveries(now.mono, disk);
+        }
         for scrubber in self.reporter.scrubbers.iter() {
             (0..PIECES_PER_ROUND).all(|_| scrubber.step(store, &self.reporter.events, now));
         }
-        store.disks().iter().for_each(|disk| store.renew_catalogue(disk, RANGES_CHANGED_MIN));
+        for disk in store.disks().iter() {
+            store.renew_catalogue(disk, RANGES_CHANGED_MIN);
+        }
         store.report_failed_disks();
         let mut chunks = store.idle_chunks(now.mono, idle);
         chunks.sort_by_key(|chunk| chunk.id());

@@ -57,7 +57,9 @@ impl ShardPieces {
     pub(crate) fn rebuild_shards(&mut self, wanted: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut pieces = std::mem::take(&mut self.pieces);
         let length = pieces.iter().map(|(_, piece)| piece.len()).max()?;
-        pieces.iter_mut().for_each(|(_, piece)| piece.resize(length, 0));
+        for (_, piece) in &mut pieces {
+            piece.resize(length, 0);
+        }
         let is_lost = |index: &&u8| pieces.iter().all(|(other, _)| other != *index);
         let mut lost: Vec<(u8, Vec<u8>)> =
             wanted.iter().filter(is_lost).map(|index| (*index, vec![0; length])).collect();

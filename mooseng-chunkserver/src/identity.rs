@@ -266,7 +266,9 @@ mod tests {
         let claim = |identity: &Identity| claim(identity).unwrap_err().to_string();
         assert!(claim(&other).contains("belongs to another server"));
         assert!(claim(&foreign).contains("belongs to another cluster"));
-        [&foreign, &other].iter().for_each(|identity| identity.adopt_disk(&FsDisk, disk).unwrap());
+        for identity in &[&foreign, &other] {
+            identity.adopt_disk(&FsDisk, disk).unwrap();
+        }
         drop(other.claim_disk(&FsDisk, &SystemEntropy, disk).unwrap());
         assert!(
             claim(&mine).contains("belongs to another server") && claim(&foreign).contains("another cluster")

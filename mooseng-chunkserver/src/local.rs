@@ -103,8 +103,10 @@ pub fn call(data: &Path, request: &Request) -> io::Result<Reply> {
 
 /// Checks that each directory is empty or a disk of the same server. Returns the ids of that cluster and server.
 pub fn owner_of(roots: &[PathBuf]) -> Result<Option<(ClusterId, ClusterId)>, StartError> {
-    let mut unmarked = roots.iter().filter(|root| marked_id(&FsDisk, root, "server").is_none());
-    unmarked.try_for_each(|root| check_empty(&FsDisk, root))?;
+    let unmarked = roots.iter().filter(|root| marked_id(&FsDisk, root, "server").is_none());
+    for root in unmarked {
+        check_empty(&FsDisk, root)?;
+    }
     let found = common_server(&FsDisk, roots)?;
     Ok(found.and_then(|(root, server)| Some((marked_id(&FsDisk, root, "cluster")?, server))))
 }
@@ -122,7 +124,10 @@ pub fn hand_to(data: &Path, root: &Path) -> Result<(), StartError> {
 
 /// Fails if `/etc/fstab` has a file system for this directory that is not mounted.
 pub fn check_mounted(root: &Path) -> Result<(), StartError> {
-    Mounts::read().missing(root, None).map_or(Ok(()), |point| Err(StartError::named(not_mounted(&point))))
+    match Mounts::read().missing(root, None) {
+        Some(point) => Err(StartError::named(not_mounted(&point))),
+        None => Ok(()),
+    }
 }
 
 /// Calls `act` with a path of the socket that fits the 107 bytes of an address.

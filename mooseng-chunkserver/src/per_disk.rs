@@ -38,7 +38,9 @@ impl<T> Default for PerDisk<T> {
 impl<T> FromIterator<T> for PerDisk<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let list = Self::default();
-        items.into_iter().for_each(|item| list.push(item));
+        for item in items {
+            list.push(item);
+        }
         list
     }
 }

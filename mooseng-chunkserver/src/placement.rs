@@ -118,7 +118,9 @@ mod tests {
             space(3, 0, CHUNK_SIZE - 1),
         ];
         let mut got = [0; 4];
-        (0..100_000).for_each(|chunk| got[choose(replica(chunk), &disks).unwrap()] += 1);
+        for chunk in 0..100_000 {
+            got[choose(replica(chunk), &disks).unwrap()] += 1;
+        }
         for (copies, expected) in got.into_iter().zip([25_000_i32, 50_000, 25_000, 0]) {
             assert!((copies - expected).abs() <= expected / 50, "{got:?}");
         }

@@ -152,7 +152,9 @@ impl Store {
                 last_error = Some(error);
             }
         }
-        opened.iter().for_each(|disk| index_damaged(disk, &open_copies, &mut index));
+        for disk in &opened {
+            index_damaged(disk, &open_copies, &mut index);
+        }
         if let Some(error) = last_error
             && opened.iter().all(|disk| disk.failed())
         {
@@ -267,7 +269,9 @@ impl Store {
 
     /// Removes a disk's partially delivered shards whose senders have timed out.
     pub(crate) fn expire_deliveries(&self, now: Duration, disk: &Arc<ChunkDisk>) {
-        self.deliveries.expire(now, disk).iter().for_each(|chunk| self.remove_if_gone(chunk));
+        for chunk in &self.deliveries.expire(now, disk) {
+            self.remove_if_gone(chunk);
+        }
     }
 
     /// Inserts a chunk into the index, replacing `before` (which is gone) or nothing.
@@ -376,7 +380,9 @@ impl Store {
         for chunk in self.open_copies.list() {
             drop(chunk.clean_if_idle(now, Duration::ZERO));
         }
-        self.disks.iter().for_each(|disk| self.renew_catalogue(disk, 0));
+        for disk in self.disks.iter() {
+            self.renew_catalogue(disk, 0);
+        }
     }
 
     /// Writes a disk's catalogue if there is none or at least `changed_min` chunk ranges have changed.

@@ -40,7 +40,9 @@ impl Observer for Terminal {
     }
 
     fn progress(&self, done: u64, total: Option<u64>) {
-        self.progress.iter().for_each(|progress| progress.lock().update(done, total));
+        if let Some(progress) = &self.progress {
+            progress.lock().update(done, total);
+        }
     }
 
     /// Signals are caught from the first call on. Before it, or if that fails, they end the process at once.

@@ -94,9 +94,9 @@ impl Layout {
         for (nodes, port) in
             [(&mut layout.masters, MASTER_PORT), (&mut layout.chunkservers, CHUNKSERVER_PORT)]
         {
-            nodes
-                .iter_mut()
-                .try_for_each(|node| config::address("address", &mut node.address, port).map(drop))?;
+            for node in nodes.iter_mut() {
+                config::address("address", &mut node.address, port).map(drop)?;
+            }
         }
         Ok(layout)
     }
@@ -142,7 +142,9 @@ impl Layout {
         );
         if let Some(rtt_ms) = options.rtt_ms.filter(|rtt_ms| *rtt_ms != regions.rtt_ms) {
             regions.rtt_ms = rtt_ms;
-            self.masters.iter().try_for_each(|master| set_rtt(&config_path(data, &master.name), rtt_ms))?;
+            for master in &self.masters {
+                set_rtt(&config_path(data, &master.name), rtt_ms)?;
+            }
             write(&data.join(LAYOUT_FILE), &toml::to_string(self)?)?;
         }
         Ok(())
@@ -160,7 +162,9 @@ impl Layout {
         ensure!(masters % 2 == 1 && masters <= 7, "--masters must be 1, 3, 5 or 7");
         ensure!((1..=64).contains(&chunkservers), "--chunkservers must be 1 to 64");
         ensure!((1..=9).contains(&copies), "--copies must be 1 to 9");
-        regions.iter().try_for_each(|regions| regions.check(masters, chunkservers))?;
+        if let Some(regions) = &regions {
+            regions.check(masters, chunkservers)?;
+        }
         // The nodes of each kind take the regions in turn.
         let node = |kind: &str, number: u64, sites: Option<u8>, port: u64| {
             let region = sites.map(|count| ((number - 1) % u64::from(count)) as u8 + 1);

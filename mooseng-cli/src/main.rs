@@ -313,7 +313,10 @@ fn main() -> ExitCode {
     if let Some(tool) = mfs::named(&args) {
         return tool.run(args);
     }
-    exit::parse(help::lay_out(Cli::command()), args).map_or_else(|code| code, |Invocation(cli)| run(cli))
+    match exit::parse(help::lay_out(Cli::command()), args) {
+        Ok(Invocation(cli)) => run(cli),
+        Err(code) => code,
+    }
 }
 
 fn run(cli: Cli) -> ExitCode {

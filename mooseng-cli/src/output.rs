@@ -96,7 +96,9 @@ fn finish_json(text: String, schema: &str) -> anyhow::Result<String> {
 
 /// Prints a table with a header, each column as wide as its widest cell.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
-    Table::new(head).lines(rows).iter().for_each(|text| line(text));
+    for text in &Table::new(head).lines(rows) {
+        line(text);
+    }
 }
 
 /// Prints a table, without the column `optional` if all its cells are empty.
@@ -105,7 +107,9 @@ pub(crate) fn table_with_optional(head: &[&str], optional: &str, mut rows: Vec<V
     let is_empty = |column: &usize| rows.iter().all(|row| row.get(*column).is_some_and(String::is_empty));
     if let Some(column) = head.iter().position(|name| *name == optional).filter(is_empty) {
         head.remove(column);
-        rows.iter_mut().for_each(|row| drop(row.remove(column)));
+        for row in &mut rows {
+            row.remove(column);
+        }
     }
     table(&head, &rows);
 }
@@ -121,7 +125,10 @@ pub(crate) fn bytes(count: u64) -> String {
 
 /// Formats a value, or a dash if it is unknown.
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+    match value {
+        Some(value) => value.to_string(),
+        None => "-".to_owned(),
+    }
 }
 
 /// Formats a size, or a dash if it is unknown.

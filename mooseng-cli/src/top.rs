@@ -76,7 +76,9 @@ fn once(monitor: &Monitor, args: &TopArgs) -> anyhow::Result<ExitCode> {
     if args.json {
         output::json_line(&view)?;
     } else {
-        screen::text(view).iter().for_each(|line| output::line(line));
+        for line in &screen::text(view) {
+            output::line(line);
+        }
     }
     Ok(exit.into())
 }

@@ -98,8 +98,10 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     let mounting = if args.no_mount {
         Mounting::Unwanted
     } else {
-        system::check()
-            .map_or_else(|error| Mounting::Unavailable(format!("{error:#}")), |()| Mounting::Wanted)
+        match system::check() {
+            Ok(()) => Mounting::Wanted,
+            Err(error) => Mounting::Unavailable(format!("{error:#}")),
+        }
     };
     std::fs::create_dir_all(&data).with_context(|| format!("create {}", data.display()))?;
     let _lock = lock(&data)?;
@@ -177,8 +179,10 @@ fn secure(
     layout: &Layout,
     mounts: &[Mount],
 ) -> anyhow::Result<()> {
-    let regions =
-        layout.regions.as_ref().map_or_else(|| vec![String::new()], |regions| regions.names.clone());
+    let regions = match layout.regions.as_ref() {
+        Some(regions) => regions.names.clone(),
+        None => vec![String::new()],
+    };
     let stored = |mount: &Mount| Some((layout::mount_certificate(data, &mount.name)?, mount.name.clone()));
     if choices.apply(masters, &regions, &mounts.iter().filter_map(stored).collect::<Vec<_>>())? {
         provision::write_authorities(masters, &data.join(AUTHORITIES))?;
@@ -328,14 +332,18 @@ impl Startup<'_> {
     fn mounts(&mut self, mounts: &[Mount], mut mounting: Mounting) -> anyhow::Result<Option<Mounting>> {
         if mounting == Mounting::Wanted {
             let created: Vec<&Mount> = mounts.iter().filter(|mount| !mount.point.exists()).collect();
-            mounts.iter().try_for_each(|mount| self.daemons.start(&mount.name))?;
+            for mount in mounts {
+                self.daemons.start(&mount.name)?;
+            }
             let refusal = match self.wait(|| missing_mount(mounts)) {
                 Ok(is_mounted) => return Ok(is_mounted.then_some(mounting)),
                 Err(error) => self.daemons.mount_refusal().ok_or(error)?,
             };
             mounting = Mounting::Unavailable(format!("this system forbids mounting ({refusal})"));
             // Files that a user copied there would land on the local disk.
-            created.iter().for_each(|mount| drop(std::fs::remove_dir(&mount.point)));
+            for mount in &created {
+                drop(std::fs::remove_dir(&mount.point));
+            }
         }
         self.daemons.omit_mounts()?;
         Ok(Some(mounting))
@@ -393,17 +401,23 @@ fn announce(
     output::line(&format!("  data {}", data.display()));
     output::line(&format!("  logs {}/log", data.display()));
     output::line(&format!("  metrics targets {}", output::path(&targets)));
-    mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
+    for mount in mounts {
+        output::line(&format!("  mounted at {}", mount.point.display()));
+    }
     if let Some(web) = web {
         output::line(&format!("  web view {}", web.url));
         output::line(&format!("  web view with paths {}", web.link));
     }
-    s3.iter().for_each(|url| output::line(&format!("  S3 gateway {url}")));
+    if let Some(url) = &s3 {
+        output::line(&format!("  S3 gateway {url}"));
+    }
     let examples =
         layout.regions.as_ref().map(|regions| examples::describe(masters, regions)).unwrap_or_default();
     if !examples.is_empty() {
         output::line("example directories in every mount (all others are stretched over the regions):");
-        examples.iter().for_each(|line| output::line(&format!("  {line}")));
+        for line in &examples {
+            output::line(&format!("  {line}"));
+        }
     }
     hints::print(data, layout, mounts, s3);
 }

@@ -99,10 +99,13 @@ pub(crate) fn class(mut parameters: BTreeMap<String, String>) -> Result<Option<S
 }
 
 pub(crate) fn refuse_unknown(parameters: &BTreeMap<String, String>, hint: &str) -> Result<(), Status> {
-    parameters.keys().find(|key| !key.starts_with(RESERVED)).map_or(Ok(()), |key| {
-        let key: String = key.chars().take(64).collect();
-        Err(Status::invalid_argument(format!("the parameter {key:?} is unknown: {hint}")))
-    })
+    match parameters.keys().find(|key| !key.starts_with(RESERVED)) {
+        Some(key) => {
+            let key: String = key.chars().take(64).collect();
+            Err(Status::invalid_argument(format!("the parameter {key:?} is unknown: {hint}")))
+        }
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

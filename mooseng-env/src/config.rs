@@ -153,9 +153,12 @@ fn parse_keys<T: DeserializeOwned>(
                 .chars()
                 .find(|c| matches!(c, '\u{a0}' | '\u{200b}' | '\u{2018}'..='\u{201f}'))
         });
-        let hint = lookalike.map_or_else(String::new, |c| {
-            format!(" (the line has U+{:04X}; type plain quotes and spaces)", u32::from(c))
-        });
+        let hint = match lookalike {
+            Some(c) => {
+                format!(" (the line has U+{:04X}; type plain quotes and spaces)", u32::from(c))
+            }
+            None => String::new(),
+        };
         ConfigError::Syntax { line, problem: problem + &hint }
     })
 }
@@ -172,7 +175,10 @@ pub fn show(config: &impl Serialize) -> String {
         let number =
             value.as_integer().and_then(|number| u64::try_from(number).ok()).filter(|number| *number > 0);
         let quantity = number.zip(Unit::of(key)).and_then(|(number, (_, unit))| unit.show(number));
-        let comment = quantity.map_or_else(String::new, |quantity| format!("  # {quantity}"));
+        let comment = match quantity {
+            Some(quantity) => format!("  # {quantity}"),
+            None => String::new(),
+        };
         // Writing to a string cannot fail.
         writeln!(text, "{key} = {value}{comment}").unwrap_or_default();
     }

@@ -125,7 +125,9 @@ impl Recipe {
         for from in (0..length).step_by(stretch) {
             let to = length.min(from + stretch);
             let mut slices = [&[][..]; DATA_MAX];
-            slices.iter_mut().zip(inputs).for_each(|(slices, input)| *slices = &input[from..to]);
+            for (slices, input) in slices.iter_mut().zip(inputs) {
+                *slices = &input[from..to];
+            }
             let inputs = &slices[..inputs.len()];
             let mut outputs = outputs.iter_mut().map(|output| &mut output[from..to]);
             for group in &self.groups {
@@ -157,7 +159,9 @@ fn pass<const ROWS: usize>(
     mode: OutputMode,
 ) {
     let mut blocks = [&[][..]; DATA_MAX];
-    blocks.iter_mut().zip(inputs).for_each(|(blocks, input)| *blocks = input.as_chunks::<BLOCK>().0);
+    for (blocks, input) in blocks.iter_mut().zip(inputs) {
+        *blocks = input.as_chunks::<BLOCK>().0;
+    }
     let blocks = &blocks[..inputs.len()];
     let computed = match kernel {
         Kernel::Scalar => 0,

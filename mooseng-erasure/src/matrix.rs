@@ -61,7 +61,9 @@ impl Matrix {
                 let other = matrix.row(column).to_vec();
                 matrix.row_mut(pivot).copy_from_slice(&other);
                 let scaled = one.iter().map(|value| multiply(*value, scale));
-                matrix.row_mut(column).iter_mut().zip(scaled).for_each(|(place, value)| *place = value);
+                for (place, value) in matrix.row_mut(column).iter_mut().zip(scaled) {
+                    *place = value;
+                }
             }
             for row in (0..size).filter(|row| *row != column) {
                 let factor = left.row(row)[column];
@@ -76,7 +78,9 @@ impl Matrix {
 }
 
 fn add_multiple(to: &mut [u8], from: &[u8], factor: u8) {
-    to.iter_mut().zip(from).for_each(|(to, from)| *to ^= multiply(*from, factor));
+    for (to, from) in to.iter_mut().zip(from) {
+        *to ^= multiply(*from, factor);
+    }
 }
 
 #[cfg(test)]

@@ -66,7 +66,9 @@ impl Sketcher {
             let factors = scramble(!at).to_le_bytes();
             // No factor is 0, so that a change of a single byte is always detected.
             let products = factors.map(|factor| multiply(factor.max(1), *sum));
-            sketch.iter_mut().zip(products).for_each(|(byte, product)| *byte ^= product);
+            for (byte, product) in sketch.iter_mut().zip(products) {
+                *byte ^= product;
+            }
         }
         Sketch(sketch)
     }

@@ -214,7 +214,9 @@ impl<S> CachedStore<S> {
     fn keep_all(&self, read_at: Writes, rows: Vec<(Box<[u8]>, Option<Row>)>) {
         let writes = self.cache.0.writes.lock();
         if *writes == read_at {
-            rows.into_iter().for_each(|(key, row)| self.keep(key, row));
+            for (key, row) in rows {
+                self.keep(key, row);
+            }
         }
     }
 

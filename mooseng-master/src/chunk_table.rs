@@ -196,10 +196,14 @@ mod tests {
     fn set_takes_under_three_bytes_per_chunk_and_shrinks() {
         let mut set = ChunkSet::default();
         let all = || (0..100_000).map(|at| ChunkId::from_raw(at * 3));
-        all().chain(all()).for_each(|chunk| set.insert(chunk));
+        for chunk in all().chain(all()) {
+            set.insert(chunk);
+        }
         assert!(set.len() == 100_000 && set.0.heap_bytes() < 300_000, "{}", set.0.heap_bytes());
         assert_eq!(set.iter_after(Some(ChunkId::from_raw(3))).next(), Some(ChunkId::from_raw(6)));
-        all().filter(|chunk| chunk.raw() % 300 != 0).for_each(|chunk| set.remove(chunk));
+        for chunk in all().filter(|chunk| chunk.raw() % 300 != 0) {
+            set.remove(chunk);
+        }
         assert!(set.len() == 1000 && set.0.heap_bytes() < 20_000, "{}", set.0.heap_bytes());
     }
 }

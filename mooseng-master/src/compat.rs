@@ -165,7 +165,9 @@ impl Registry {
     pub fn clear_reports(&mut self) {
         self.discard_reports();
         for id in self.iter().map(|(id, _)| id).collect::<Vec<_>>() {
-            self.get_mut(id).into_iter().for_each(|server| server.copies.clear());
+            if let Some(server) = self.get_mut(id) {
+                server.copies.clear();
+            }
         }
     }
 

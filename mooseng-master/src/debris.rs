@@ -45,7 +45,9 @@ mod tests {
         debris.add(vec![Arc::clone(&piece); 4 * PIECES_PER_TICK].into_iter().map(drop));
         debris.tick();
         assert!(Arc::strong_count(&piece) > PIECES_PER_TICK);
-        (0..2).for_each(|_| debris.tick());
+        for _ in 0..2 {
+            debris.tick();
+        }
         assert!(Arc::strong_count(&piece) == 1 && debris.0.is_empty());
     }
 }

@@ -195,7 +195,9 @@ impl Registry {
 
     /// Updates all servers from the replicated state, removing those that it no longer has.
     pub fn sync_servers(&mut self, rows: &[ServerRow]) {
-        rows.iter().for_each(|row| self.copy_row(row));
+        for row in rows {
+            self.copy_row(row);
+        }
         let known: BTreeSet<ServerId> = rows.iter().map(|row| row.server).collect();
         for (removed, _) in self.servers.extract_if(.., |id, _| !known.contains(id)) {
             self.copies.remove_server(removed);
@@ -252,7 +254,9 @@ impl Registry {
 
     /// Clears the unconfirmed deletions, so that they are sent again.
     pub fn clear_deletions(&mut self) {
-        self.servers.values_mut().for_each(|server| server.deleting.clear());
+        for server in self.servers.values_mut() {
+            server.deleting.clear();
+        }
     }
 
     /// Drops the confirmations of replicas whose deletion everywhere has been committed.

@@ -217,7 +217,9 @@ impl Server {
         let mut core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         core.enable_authority(config.secret.bytes());
         core.service.cluster.daemons.host = mooseng_env::host::name();
-        closed.into_iter().for_each(|cell| core.store_closed(Now { mono: now, wall: clock.wall() }, cell));
+        for cell in closed {
+            core.store_closed(Now { mono: now, wall: clock.wall() }, cell);
+        }
         let metrics = core.service.metrics();
         let node = Arc::clone(security.node());
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);

@@ -272,7 +272,9 @@ impl Service {
             body: Some(body),
             ..Default::default()
         });
-        message.body.into_iter().for_each(|body| self.cell_messages.send(to, body));
+        if let Some(body) = message.body {
+            self.cell_messages.send(to, body);
+        }
     }
 
     /// Handles the Hello of an authenticated node.

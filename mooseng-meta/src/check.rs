@@ -187,14 +187,18 @@ fn check_objects(findings: &mut Findings<'_>) {
         let row = decode::<InodeRow>(key, value);
         names.check_object(findings, inode, &row);
         contents.check_object(findings, inode, &row);
-        classes.iter_mut().for_each(|classes| classes.check_object(findings, inode, row.class));
+        if let Some(classes) = &mut classes {
+            classes.check_object(findings, inode, row.class);
+        }
         chunks::check_allocation(findings, inode, &row);
         acls::check_object(findings, inode, &row);
         cells::check_object(findings, inode, row.flags, pinned.contains(&inode));
     });
     names::check_deleted(findings);
     contents.finish(findings);
-    classes.into_iter().for_each(|classes| classes.finish(findings));
+    if let Some(classes) = classes {
+        classes.finish(findings);
+    }
     check_totals(findings, used);
 }
 

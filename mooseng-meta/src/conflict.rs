@@ -44,7 +44,9 @@ impl Resolution {
         w.inode(self.parent);
         w.name(&self.name);
         w.u8(self.keep.is_some().into());
-        self.keep.into_iter().for_each(|kept| version(w, kept));
+        if let Some(kept) = self.keep {
+            version(w, kept);
+        }
         w.list(&self.discard, version);
     }
 

@@ -76,7 +76,9 @@ impl Locks {
                 let held = decode_holding(session, value)?;
                 let file = self.files.entry(inode).or_default();
                 file.delegate = file.delegate.or(held.is_empty().then_some(session));
-                held.iter().for_each(|lock| file.table.set(*lock));
+                for lock in &held {
+                    file.table.set(*lock);
+                }
                 self.count(session, inode, Some(held.len()));
             }
             (Some(b'u'), 18) => {

@@ -108,10 +108,12 @@ impl Model {
 
     pub(crate) fn nlink(&self, inode: u64) -> usize {
         let node = &self.nodes[&inode];
-        match () {
-            () if self.orphan(inode) => 0,
-            () if node.is_dir() => 2 + node.entries.values().filter(|to| self.nodes[to].is_dir()).count(),
-            () => self.names(inode),
+        if self.orphan(inode) {
+            0
+        } else if node.is_dir() {
+            2 + node.entries.values().filter(|to| self.nodes[to].is_dir()).count()
+        } else {
+            self.names(inode)
         }
     }
 

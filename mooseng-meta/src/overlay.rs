@@ -119,7 +119,10 @@ impl Overlay {
         if self.is_shown(key) {
             return self.get_shown(key).is_some();
         }
-        self.changed(key).map_or_else(|| self.store.row(key).is_some(), |value| value.is_some())
+        match self.changed(key) {
+            Some(value) => value.is_some(),
+            None => self.store.row(key).is_some(),
+        }
     }
 
     /// Sets a replica-local row, which is excluded from the divergence check.

@@ -59,7 +59,9 @@ pub(crate) struct Reference {
 impl Reference {
     /// Returns the row that the chunk would have if it were the position's own.
     pub(crate) fn view(self, mut row: ChunkRow, (inode, index): (InodeId, ChunkIndex)) -> ChunkRow {
-        row.below.iter_mut().for_each(|below| below.patched.remove(self.valid_length..u32::MAX));
+        if let Some(below) = &mut row.below {
+            below.patched.remove(self.valid_length..u32::MAX);
+        }
         ChunkRow { inode, index, valid_length: self.valid_length, holes: self.holes, ..row }
     }
 }

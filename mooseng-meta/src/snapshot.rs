@@ -163,14 +163,12 @@ impl Snapshots {
 
     /// Returns the phase that the subscribers require of a snapshot.
     pub(crate) fn required_phase(&self, id: SnapshotId) -> SnapshotPhase {
-        match () {
-            () if self.subscribers.values().any(|subscriber| subscriber.open == Some(id)) => {
-                SnapshotPhase::Open
-            }
-            () if self.subscribers.values().any(|subscriber| subscriber.base == Some(id)) => {
-                SnapshotPhase::Base
-            }
-            () => SnapshotPhase::Released,
+        if self.subscribers.values().any(|subscriber| subscriber.open == Some(id)) {
+            SnapshotPhase::Open
+        } else if self.subscribers.values().any(|subscriber| subscriber.base == Some(id)) {
+            SnapshotPhase::Base
+        } else {
+            SnapshotPhase::Released
         }
     }
 }

@@ -225,7 +225,9 @@ mod tests {
 
     #[test]
     fn memory_store_meets_contract() {
-        CONTRACT.iter().for_each(|check| check(&MemoryStore::new()));
+        for check in &CONTRACT {
+            check(&MemoryStore::new());
+        }
     }
 
     proptest! {

@@ -154,10 +154,12 @@ impl Tables {
     /// The regular file, or `ENOENT`, `EISDIR` or `EINVAL`.
     pub(crate) fn need_file(&self, inode: InodeId) -> Result<InodeRow, FsError> {
         let row = self.need(inode)?;
-        match () {
-            () if row.is_file() => Ok(row),
-            () if row.is_dir() => Err(FsError::IsDirectory),
-            () => Err(FsError::Invalid),
+        if row.is_file() {
+            Ok(row)
+        } else if row.is_dir() {
+            Err(FsError::IsDirectory)
+        } else {
+            Err(FsError::Invalid)
         }
     }
 

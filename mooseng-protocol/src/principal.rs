@@ -103,7 +103,10 @@ impl fmt::Display for Principal {
                 }
             }
         }
-        self.credential.address.map_or(Ok(()), |address| write!(f, " at {address}"))
+        match self.credential.address {
+            Some(address) => write!(f, " at {address}"),
+            None => Ok(()),
+        }
     }
 }
 

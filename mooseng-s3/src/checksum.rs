@@ -108,10 +108,9 @@ impl Checksum {
     }
 
     pub(crate) fn fill(&self, fields: [&mut Option<String>; 5]) {
-        fields
-            .into_iter()
-            .zip(ALGORITHMS)
-            .for_each(|(field, name)| *field = (name == self.algorithm).then(|| self.value.clone()));
+        for (field, name) in fields.into_iter().zip(ALGORITHMS) {
+            *field = (name == self.algorithm).then(|| self.value.clone());
+        }
     }
 
     /// Computes the value from the checksums and lengths of parts.
@@ -120,7 +119,9 @@ impl Checksum {
             parts.iter().map(|(value, length)| (STANDARD.decode_to_vec(value).unwrap_or_default(), *length));
         if self.is_composite {
             let mut hasher = self.hasher();
-            digests.for_each(|(digest, _)| hasher.update(&digest));
+            for (digest, _) in digests {
+                hasher.update(&digest);
+            }
             self.finish(hasher);
             self.value += &format!("-{}", parts.len());
             return;

@@ -150,7 +150,9 @@ impl Connections {
     /// Has each connection end after its present response. No other may be admitted afterwards.
     pub(crate) fn close_all(&self) {
         *self.admission.lock() = Admission::Stopping;
-        self.open().iter().for_each(|connection| connection.close());
+        for connection in &self.open() {
+            connection.close();
+        }
     }
 }
 
@@ -172,7 +174,9 @@ mod tests {
         let later = Instant::now() + IDLE_MIN;
         connections.close_idlest(later);
         assert_eq!(closed(), [false, false, true]);
-        (0..2).for_each(|_| connections.close_idlest(later));
+        for _ in 0..2 {
+            connections.close_idlest(later);
+        }
         assert_eq!(closed(), [false, true, true]);
         connections.close_all();
         assert!(closed() == [true; 3] && connections.readiness().is_err());

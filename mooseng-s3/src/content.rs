@@ -159,8 +159,8 @@ pub(crate) fn splice(call: &Call, from: &File, mut rest: Range<u64>, to: &File, 
             copied => copied?,
         };
         require!(count > 0, SlowDown, "A program has shortened the file: try again.");
-        rest.start = rest.start + count;
-        at = at + count;
+        rest.start += count;
+        at += count;
     }
     Ok(())
 }

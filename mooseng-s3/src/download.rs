@@ -97,7 +97,9 @@ fn describe(call: &mut Call, object: &Object, part: Option<i32>) -> Result<Range
         Some((name.strip_prefix("response-")?.to_owned(), value.as_bytes().into()))
     });
     headers.extend(asked.filter(|(name, _)| label::is_stored(name)));
-    headers.iter().for_each(|(name, value)| call.reply(name, value));
+    for (name, value) in &headers {
+        call.reply(name, value);
+    }
     if !object.label.tags.is_empty() {
         call.reply("x-amz-tagging-count", object.label.tags.len().to_string().as_bytes());
     }

@@ -37,9 +37,10 @@ pub(crate) fn boundary(head: &Parts) -> Option<String> {
 
 fn malformed(error: multer::Error) -> S3Error {
     match error {
-        multer::Error::StreamReadFailed(source) => {
-            source.downcast().map_or_else(|_| s3_error!(IncompleteBody), |own| *own)
-        }
+        multer::Error::StreamReadFailed(source) => match source.downcast() {
+            Ok(own) => *own,
+            Err(_) => s3_error!(IncompleteBody),
+        },
         error => s3_error!(MalformedPOSTRequest, "{error}"),
     }
 }

@@ -36,14 +36,12 @@ impl Metrics {
     }
 
     pub(crate) fn collect(&self, running: usize, connections: usize, samples: &mut Samples) {
-        self.responses
-            .lock()
-            .iter()
-            .for_each(|(status, count)| samples.set(&RESPONSES, &[status.as_str()], *count));
-        self.durations
-            .lock()
-            .iter()
-            .for_each(|(name, histogram)| samples.set(&DURATION, &[name], histogram.value()));
+        for (status, count) in self.responses.lock().iter() {
+            samples.set(&RESPONSES, &[status.as_str()], *count);
+        }
+        for (name, histogram) in self.durations.lock().iter() {
+            samples.set(&DURATION, &[name], histogram.value());
+        }
         samples.set(&BYTES, &["read"], self.read.get());
         samples.set(&BYTES, &["written"], self.written.get());
         samples.set(&RUNNING, &[], running);

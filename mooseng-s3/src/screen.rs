@@ -54,7 +54,9 @@ pub(crate) fn check(head: &Parts) -> S3Result<()> {
     if head.method == Method::OPTIONS {
         return Ok(());
     }
-    head.headers.iter().try_for_each(|(name, value)| check_option(name.as_str(), value.as_bytes()))?;
+    for (name, value) in &head.headers {
+        check_option(name.as_str(), value.as_bytes())?;
+    }
     query(&head.uri).try_for_each(|(name, value)| check_option(&name.to_ascii_lowercase(), value.as_bytes()))
 }
 

@@ -198,8 +198,12 @@ impl Walk<'_> {
                     self.pair([old_path, new_path], [&old, &new], false)
                 }
                 (old, new) => {
-                    old.into_iter().for_each(|old| self.found(OLD, old_path.clone(), old));
-                    new.into_iter().for_each(|new| self.found(NEW, new_path.clone(), new));
+                    if let Some(old) = old {
+                        self.found(OLD, old_path.clone(), old);
+                    }
+                    if let Some(new) = new {
+                        self.found(NEW, new_path.clone(), new);
+                    }
                 }
             }
         }
@@ -214,10 +218,9 @@ impl Walk<'_> {
                 continue;
             };
             if let Some((path, _)) = entry.remove().pop() {
-                self.directory(side, &path)?
-                    .list()?
-                    .into_iter()
-                    .for_each(|(name, stat)| self.found(side, path.join(name), stat));
+                for (name, stat) in self.directory(side, &path)?.list()? {
+                    self.found(side, path.join(name), stat);
+                }
                 self.lines.push((path, change));
             }
             return Ok(true);

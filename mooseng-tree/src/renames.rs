@@ -21,7 +21,10 @@ fn rename((from, name): (&Directory, &OsStr), (to, new_name): (&Directory, &OsSt
 
 /// Frees a name. The restore then removes its object, like any that was added.
 fn vacate(directory: &Directory, name: &OsStr) -> Result<()> {
-    directory.stat(name).map_or(Ok(()), |_| rename((directory, name), (directory, &temporary_name())))
+    match directory.stat(name) {
+        Ok(_) => rename((directory, name), (directory, &temporary_name())),
+        Err(_) => Ok(()),
+    }
 }
 
 /// Returns the directory and the name of a path below `root`, and `creates` the directories that are missing.

@@ -160,7 +160,9 @@ fn remove(
     if stat.is_dir() {
         let kept = kept.enter(name)?;
         let live = enter_kept((live, name), stat)?;
-        kept.list()?.iter().try_for_each(|(name, stat)| remove(&kept, &live, name, stat, observer))?;
+        for (name, stat) in &kept.list()? {
+            remove(&kept, &live, name, stat, observer)?;
+        }
     }
     match remove_entry(&live.entry(name), stat) {
         Err(error) if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::DirectoryNotEmpty) => {

@@ -151,10 +151,12 @@ impl Export {
         let is_valid = name.len() <= EXPORT_NAME_MAX
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-        match () {
-            () if !is_valid => Err(ExportError::Name(name.chars().take(EXPORT_NAME_MAX + 1).collect())),
-            () if name.eq_ignore_ascii_case(CLIENT_KEY_NAME) => Err(ExportError::ReservedName),
-            () => Ok(()),
+        if !is_valid {
+            Err(ExportError::Name(name.chars().take(EXPORT_NAME_MAX + 1).collect()))
+        } else if name.eq_ignore_ascii_case(CLIENT_KEY_NAME) {
+            Err(ExportError::ReservedName)
+        } else {
+            Ok(())
         }
     }
 
@@ -166,15 +168,14 @@ impl Export {
     pub fn check(&self) -> Result<(), ExportError> {
         Self::check_name(&self.name)?;
         let path = &self.path;
-        match () {
-            () if !path.starts_with(b"/") || path.len() > EXPORT_PATH_MAX || path.contains(&0) => {
-                Err(ExportError::Path)
-            }
-            () if [self.anon_uid, self.anon_gid].iter().any(|id| matches!(*id, 0 | u32::MAX)) => {
-                Err(ExportError::Anonymous)
-            }
-            () if self.networks.len() > EXPORT_NETWORKS_MAX => Err(ExportError::Networks),
-            () => Ok(()),
+        if !path.starts_with(b"/") || path.len() > EXPORT_PATH_MAX || path.contains(&0) {
+            Err(ExportError::Path)
+        } else if [self.anon_uid, self.anon_gid].iter().any(|id| matches!(*id, 0 | u32::MAX)) {
+            Err(ExportError::Anonymous)
+        } else if self.networks.len() > EXPORT_NETWORKS_MAX {
+            Err(ExportError::Networks)
+        } else {
+            Ok(())
         }
     }
 

@@ -240,7 +240,9 @@ mod tests {
     #[test]
     fn durations_fall_below_their_bucket_bound() {
         let histogram = Histogram::default();
-        [0, 15, 16, 1000, 5_000_000].into_iter().for_each(|us| histogram.record(Duration::from_micros(us)));
+        for us in [0, 15, 16, 1000, 5_000_000] {
+            histogram.record(Duration::from_micros(us));
+        }
         let Value::Histogram { sum, mut buckets } = histogram.value() else { panic!() };
         buckets.retain(|(_, count)| *count > 0);
         assert_eq!(buckets, [(16e-6, 2), (32e-6, 1), (1024e-6, 1), (f64::INFINITY, 1)]);
@@ -252,7 +254,9 @@ mod tests {
         let mut samples = Samples::default();
         samples.set(&FILL, &[&format!("{}/17", "é".repeat(300))], 7u64);
         samples.set(&FILL, &[&format!("{}/2", "é".repeat(300))], 8u64);
-        (0..2 * SERIES_MAX).for_each(|disk| samples.set(&FILL, &[&disk.to_string()], disk));
+        for disk in 0..2 * SERIES_MAX {
+            samples.set(&FILL, &[&disk.to_string()], disk);
+        }
         let (_, series) = samples.iter().next().unwrap();
         assert_eq!(series.len(), SERIES_MAX);
         assert_eq!(

@@ -104,7 +104,9 @@ impl RegionLayout {
         if self.regions.len() > REGIONS_MAX {
             return Err(RegionError::TooMany(self.regions.len()));
         }
-        self.regions.iter().try_for_each(|region| check_name(&region.name))?;
+        for region in &self.regions {
+            check_name(&region.name)?;
+        }
         if !self.regions.is_sorted_by(|one, next| one.name < next.name) {
             return Err(RegionError::Order);
         }

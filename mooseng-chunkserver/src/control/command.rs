@@ -148,7 +148,9 @@ fn malformed(error: prost::DecodeError) -> CallError {
 /// Deletes copies and reports them lost. The packed ones share a sync; deleting files needs none.
 pub(crate) fn delete_all(store: &Store, events: &CopyEvents, replicas: &[ReplicaId]) {
     store.delete_packed(replicas);
-    replicas.iter().for_each(|id| delete(store, events, *id));
+    for id in replicas {
+        delete(store, events, *id);
+    }
 }
 
 /// Deletes a copy and reports it lost, even if it was not present.

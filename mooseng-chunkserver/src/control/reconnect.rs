@@ -38,7 +38,9 @@ mod tests {
     fn pause_grows_until_a_connection_lasts() {
         let mut reconnect = Reconnect::default();
         let mut pause_ms = |lasted: Option<Duration>| {
-            lasted.into_iter().for_each(|after| reconnect.connection_ended(after));
+            if let Some(after) = lasted {
+                reconnect.connection_ended(after);
+            }
             reconnect.next_pause().as_millis()
         };
         for lasted in [None, Some(BRIEF / 10)] {

@@ -31,5 +31,8 @@ pub(crate) fn record(disk: &dyn Disk, data: &Path, reason: &str) -> StartError {
 /// Fails if the server has been refused.
 pub(crate) fn check(disk: &dyn Disk, data: &Path) -> Result<(), StartError> {
     let reason = disk.read_whole(&data.join(REFUSAL_FILE)).ok();
-    reason.map_or(Ok(()), |reason| Err(error(data, &String::from_utf8_lossy(&reason))))
+    match reason {
+        Some(reason) => Err(error(data, &String::from_utf8_lossy(&reason))),
+        None => Ok(()),
+    }
 }

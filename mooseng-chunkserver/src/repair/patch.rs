@@ -60,7 +60,9 @@ impl Patches {
                 return Err(BadMessage { field: "addresses" });
             }
             let taken: ByteRanges = convert::ranges(&source.patched)?.intersection(&wanted).collect();
-            taken.iter().for_each(|range| wanted.remove(range.clone()));
+            for range in taken.iter() {
+                wanted.remove(range.clone());
+            }
             end = end.max(taken.last().map_or(0, |range| range.end));
             sources.push((source.clone(), taken));
         }
@@ -167,7 +169,10 @@ impl Patches {
 
     /// Returns the patched span.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
-        self.span.take().map_or_else(Vec::new, |span| span.bytes)
+        match self.span.take() {
+            Some(span) => span.bytes,
+            None => Vec::new(),
+        }
     }
 }
 

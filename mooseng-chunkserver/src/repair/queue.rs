@@ -117,7 +117,7 @@ impl<O> FetchQueue<O> {
         let is_ready = |lane: &Lane| !lane.is_claimed && lane.running < limit && !lane.waiting.is_empty();
         let (disk, lane) = self.lanes.iter_mut().enumerate().find(|(_, lane)| is_ready(lane))?;
         lane.is_claimed = true;
-        lane.running = lane.running + 1;
+        lane.running += 1;
         Some((disk, lane.waiting.len()))
     }
 
@@ -273,7 +273,9 @@ mod tests {
     #[test]
     fn awaited_fetches_go_first_and_exceed_limit() {
         let mut queue = FetchQueue::new(1);
-        (1..4).for_each(|chunk| queue.push(0, replica(chunk), (), false).unwrap());
+        for chunk in 1..4 {
+            queue.push(0, replica(chunk), (), false).unwrap();
+        }
         let started = |queue: &mut FetchQueue<()>| {
             queue.start(1, Network::Free).map(|(_, replica, ())| replica.chunk().raw())
         };
@@ -281,9 +283,13 @@ mod tests {
         queue.push(0, replica(9), (), true).unwrap();
         queue.push(0, replica(3), (), true).unwrap();
         assert_eq!([(); 3].map(|()| started(&mut queue)), [Some(9), Some(3), None]);
-        [1, 9, 3].into_iter().for_each(|chunk| queue.finished(0, replica(chunk)));
+        for chunk in [1, 9, 3] {
+            queue.finished(0, replica(chunk));
+        }
         assert_eq!(started(&mut queue), Some(2));
-        (10..20).for_each(|chunk| queue.push(0, replica(chunk), (), true).unwrap());
+        for chunk in 10..20 {
+            queue.push(0, replica(chunk), (), true).unwrap();
+        }
         assert_eq!((0..20).filter_map(|_| started(&mut queue)).count(), AWAITED_MAX, "bounded");
     }
 
@@ -304,13 +310,17 @@ mod tests {
         };
         queue.push(1, replica(0), 0, false).unwrap();
         assert_eq!(queue.claim_batch(2), Some((1, 1)));
-        (1..8).for_each(|chunk| queue.push(1, replica(chunk), chunk % 2, false).unwrap());
+        for chunk in 1..8 {
+            queue.push(1, replica(chunk), chunk % 2, false).unwrap();
+        }
         assert_eq!(queue.claim_batch(2), None, "the burst goes to the first batch");
         assert_eq!(take(&mut queue), [0, 2, 4]);
         assert_eq!((queue.claim_batch(2), take(&mut queue)), (Some((1, 5)), vec![1, 3, 5]));
         assert_eq!((queue.claim_batch(2), queue.counts()), (None, (2, 6)));
         queue.left_batch(replica(0));
-        [0, 2].into_iter().for_each(|chunk| queue.push(1, replica(chunk), 0, false).unwrap());
+        for chunk in [0, 2] {
+            queue.push(1, replica(chunk), 0, false).unwrap();
+        }
         queue.batch_finished(1);
         assert_eq!((queue.claim_batch(2), take(&mut queue)), (Some((1, 3)), vec![6, 0]));
     }

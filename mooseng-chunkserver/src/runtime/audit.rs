@@ -40,7 +40,9 @@ pub(crate) fn action(server: &str, from: &Principal, what: &str) -> pb::AdminAct
 impl AuditLog {
     /// Queues an action that has been executed, if there is one.
     pub(crate) fn record(&self, action: Option<pb::AdminAction>) {
-        action.into_iter().for_each(|action| self.state.lock().queue.push(action));
+        if let Some(action) = action {
+            self.state.lock().queue.push(action);
+        }
     }
 
     /// Waits briefly until the leader has received all actions.

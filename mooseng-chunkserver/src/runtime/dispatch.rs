@@ -106,7 +106,9 @@ impl Dispatcher {
                     .into_iter()
                     .filter_map(|replica| command::verify(store, events, scrubbers, replica));
                 let disks: BTreeSet<usize> = queued.collect();
-                disks.into_iter().for_each(|disk| start_scrubber(&self.service, disk));
+                for disk in disks {
+                    start_scrubber(&self.service, disk);
+                }
             }
             Some(Command::Reconcile(copy)) => {
                 let now = self.service.now().mono;

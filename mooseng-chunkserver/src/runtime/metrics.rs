@@ -84,13 +84,14 @@ impl Source for Monitor {
     fn readiness(&self) -> Result<(), &'static str> {
         let Service { store, events, counters, clock, .. } = &*self.service;
         let replied = Duration::from_micros(counters.leader_replied_us.load(Ordering::Relaxed));
-        match () {
-            () if events.stopping() => Err("stopping"),
-            () if store.disks().iter().all(|disk| disk.failed()) => Err("no usable disk"),
-            () if replied.is_zero() || clock.monotonic() > replied + self.heartbeat + LEADER_GRACE => {
-                Err("no contact with a leader")
-            }
-            () => Ok(()),
+        if events.stopping() {
+            Err("stopping")
+        } else if store.disks().iter().all(|disk| disk.failed()) {
+            Err("no usable disk")
+        } else if replied.is_zero() || clock.monotonic() > replied + self.heartbeat + LEADER_GRACE {
+            Err("no contact with a leader")
+        } else {
+            Ok(())
         }
     }
 }

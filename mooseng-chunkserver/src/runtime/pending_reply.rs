@@ -94,7 +94,9 @@ impl DiskReplies {
         let is_stalled = watchdog.is_stalled();
         drop(watchdog);
         disk.set_stalled(is_stalled);
-        overdue.iter().for_each(|reply| reply.finish_local(Err(stalled(disk))));
+        for reply in &overdue {
+            reply.finish_local(Err(stalled(disk)));
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Watchdog<Arc<PendingReply>>> {

@@ -227,7 +227,9 @@ impl ChunkServer {
         self.service.gateway.stop();
         self.fetcher.stop();
         self.events.stop();
-        self.local_admin.iter().for_each(|admin| admin.stop());
+        if let Some(admin) = &self.local_admin {
+            admin.stop();
+        }
         self.threads.join();
         self.service.chain.close();
         for pool in self.service.pools.iter() {

@@ -149,6 +149,8 @@ impl<'a> Backups<'a> {
 
     fn discard_unfinished(&self) {
         // The next backup tries again.
-        self.0.iter().for_each(|dir| drop(dir.discard_unfinished()));
+        for dir in &self.0 {
+            drop(dir.discard_unfinished());
+        }
     }
 }

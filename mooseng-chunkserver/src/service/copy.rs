@@ -114,7 +114,7 @@ impl RangeCopy {
                     _ => read_shards(from, source, offset, range)?,
                 }
                 rest = tail;
-                offset = offset + length as u64;
+                offset += length as u64;
             }
         }
         Ok(())

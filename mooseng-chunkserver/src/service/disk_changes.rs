@@ -100,7 +100,9 @@ impl DiskChanges<'_> {
 
     fn close(self, disk: &Arc<ChunkDisk>) {
         self.store.close_disk(disk);
-        self.scrubbers.get(self.store.number(disk)).into_iter().for_each(|scrubber| scrubber.close_files());
+        if let Some(scrubber) = self.scrubbers.get(self.store.number(disk)) {
+            scrubber.close_files();
+        }
         self.disk_set.release(disk.root());
     }
 
@@ -122,10 +124,9 @@ impl DiskChanges<'_> {
             self.close(disk);
             return Err(rejection(reason));
         }
-        self.scrubbers
-            .get(self.store.number(disk))
-            .into_iter()
-            .for_each(|scrubber| scrubber.reload_checkpoint(disk));
+        if let Some(scrubber) = self.scrubbers.get(self.store.number(disk)) {
+            scrubber.reload_checkpoint(disk);
+        }
         self.save_state(disk, state)
     }
 

@@ -28,7 +28,9 @@ impl DiskBalancer {
     pub(crate) fn step(&mut self, store: &Store, now: Duration, percent: Option<u64>) {
         self.marked.retain(|chunk| chunk.published().is_some());
         if now >= self.until || percent.is_none() {
-            self.marked.drain(..).for_each(|chunk| chunk.set_surplus(false));
+            for chunk in self.marked.drain(..) {
+                chunk.set_surplus(false);
+            }
         }
         let Some(percent) = percent.filter(|_| self.marked.is_empty()) else { return };
         let Some(Surplus { disk, copies }) = surplus(&store.spaces(), percent) else { return };
@@ -45,6 +47,8 @@ impl DiskBalancer {
         self.at = replicas.last().filter(|_| remaining > replicas.len() as u64).map(|last| (disk, *last));
         self.until = now + TIMEOUT;
         self.marked = replicas.into_iter().filter_map(|replica| store.find(replica)).collect();
-        self.marked.iter().for_each(|chunk| chunk.set_surplus(true));
+        for chunk in &self.marked {
+            chunk.set_surplus(true);
+        }
     }
 }

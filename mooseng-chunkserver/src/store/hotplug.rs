@@ -143,7 +143,9 @@ impl Store {
         }
         while let page @ [_, ..] = &found.ids_after(self.number(disk), None, WALK_STEP)[..] {
             for replica in page {
-                found.get(*replica).into_iter().for_each(|chunk| self.adopt(chunk, until_unix_s));
+                if let Some(chunk) = found.get(*replica) {
+                    self.adopt(chunk, until_unix_s);
+                }
                 found.remove(*replica);
             }
         }

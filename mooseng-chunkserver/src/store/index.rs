@@ -138,7 +138,10 @@ impl Index {
         replica: ReplicaId,
     ) -> Option<(ReplicaId, ChunkVersion)> {
         let entry = self.entries[disk].get(replica)?;
-        self.chunks.get(&replica).map_or_else(|| entry.catalogue_entry(), |chunk| chunk.entry())
+        match self.chunks.get(&replica) {
+            Some(chunk) => chunk.entry(),
+            None => entry.catalogue_entry(),
+        }
     }
 
     /// Returns the highest chunk of each cell, in order.

@@ -61,7 +61,9 @@ impl PackedCopy<'_> {
 impl Store {
     /// Makes small fetched copies go into containers. The cluster's format version never falls, so `false` is ignored.
     pub(crate) fn set_packing(&self, allowed: bool) {
-        self.disks.iter().filter(|_| allowed).for_each(|disk| disk.packs.allow());
+        for disk in self.disks.iter().filter(|_| allowed) {
+            disk.packs.allow();
+        }
     }
 
     /// Whether small fetched copies go into containers.
@@ -71,12 +73,16 @@ impl Store {
 
     /// Makes packed copies move into the quarantine in bundles. As for packing, `false` is ignored.
     pub(crate) fn set_bundling(&self, allowed: bool) {
-        self.disks.iter().filter(|_| allowed).for_each(|disk| disk.packs.allow_bundles());
+        for disk in self.disks.iter().filter(|_| allowed) {
+            disk.packs.allow_bundles();
+        }
     }
 
     /// Replaces the default limits of containers. Call it before the store is shared.
     pub(crate) fn limit_containers(&self, limits: Limits) {
-        self.disks.iter().for_each(|disk| disk.packs.limit(limits));
+        for disk in self.disks.iter() {
+            disk.packs.limit(limits);
+        }
     }
 
     /// Returns the index of the disk for a packed write whose first copy is `first`. Does no I/O.
@@ -186,7 +192,9 @@ impl Store {
                 .collect();
             bundle(disk, &mut locked, until_unix_s);
             locked.retain(|(_, state)| state.phase == Phase::Gone);
-            locked.iter().for_each(|(chunk, _)| self.events.record(chunk.id(), CopyEvent::Lost));
+            for (chunk, _) in &locked {
+                self.events.record(chunk.id(), CopyEvent::Lost);
+            }
             // Removing one takes its lock again, which must not happen under the locks of later ones.
             for chunk in locked.into_iter().map(|(chunk, _)| chunk).collect::<Vec<_>>() {
                 self.remove_if_gone(chunk);

@@ -216,7 +216,7 @@ impl Quarantine {
     ) -> Vec<QuarantineEntry> {
         let mut state = self.lock();
         let mut claimed = Vec::new();
-        for (entry, slot) in state.entries.iter_mut() {
+        for (entry, slot) in &mut state.entries {
             if claimed.len() >= max || !matches_entry(entry) {
                 break;
             }

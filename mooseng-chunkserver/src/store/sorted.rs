@@ -180,7 +180,9 @@ mod tests {
     fn any_order_of_insertion_wastes_little() {
         for order in [|step| step, |step: u64| !step, random] {
             let mut set = SortedSet::default();
-            (0..20_000).for_each(|step| set.insert((order(step), 0)));
+            for step in 0..20_000 {
+                set.insert((order(step), 0));
+            }
             assert!(set.allocated() < 20_000 * 18, "{}", set.allocated());
         }
     }

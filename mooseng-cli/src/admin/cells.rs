@@ -115,7 +115,10 @@ impl Cells {
     /// Returns the selected cell, or else all that are active, the root cell first.
     pub(crate) fn covered(&self) -> Vec<CellId> {
         let all = std::iter::once(CellId::ROOT).chain(self.active());
-        self.selected.map_or_else(|| all.collect(), |cell| vec![cell])
+        match self.selected {
+            Some(cell) => vec![cell],
+            None => all.collect(),
+        }
     }
 
     /// Returns those of the covered cells that can hold anything at or below one of these paths from the root.

@@ -85,10 +85,12 @@ impl Chunk {
     /// Formats the live and wanted copies or shards for a table.
     pub(crate) fn count(&self) -> String {
         let Self { live, wanted, data_shards, .. } = self;
-        match () {
-            () if *data_shards > 0 => format!("{live}/{wanted} shards, {data_shards} needed"),
-            () if self.leased => format!("{live}/{wanted}, being written"),
-            () => format!("{live}/{wanted}"),
+        if *data_shards > 0 {
+            format!("{live}/{wanted} shards, {data_shards} needed")
+        } else if self.leased {
+            format!("{live}/{wanted}, being written")
+        } else {
+            format!("{live}/{wanted}")
         }
     }
 
@@ -142,7 +144,9 @@ pub(crate) fn chunks(
 fn name(masters: &Masters, chunks: &mut [Chunk]) {
     match find_names(masters, chunks.iter().map(|chunk| chunk.inode)) {
         Ok(files) => {
-            chunks.iter_mut().for_each(|chunk| chunk.file = files.get(&chunk.inode).cloned());
+            for chunk in chunks.iter_mut() {
+                chunk.file = files.get(&chunk.inode).cloned();
+            }
         }
         Err(error) => {
             output::note(&format!("failed to look up file names; showing inode numbers instead: {error:#}"))

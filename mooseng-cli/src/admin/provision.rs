@@ -96,7 +96,9 @@ impl Choices {
             }
         }
         let policy = Policy::new(policy);
-        clients.iter().try_for_each(|(path, name)| issue_client(masters, &policy, path, name))?;
+        for (path, name) in clients {
+            issue_client(masters, &policy, path, name)?;
+        }
         if self.authority.is_some()
             && policy.message().authorities.len() > 1
             && let Err(error) = poll(|| change(Change::RetireAuthorities(true)))

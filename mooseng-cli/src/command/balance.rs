@@ -97,7 +97,7 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
         let reply = admin::call_leader(masters, &pb::BalanceStatusRequest { percent })?;
         match &mut sum {
             Some(sum) => {
-                sum.under_way = sum.under_way + reply.under_way;
+                sum.under_way += reply.under_way;
                 sum.waits = sum.waits || reply.waits;
             }
             None => sum = Some(reply),

@@ -133,7 +133,9 @@ impl Listing {
                 Ok(page) => page,
                 Err(error) => break Err(error),
             };
-            page.gap.iter().try_for_each(|gap| printer.gap(gap))?;
+            if let Some(gap) = &page.gap {
+                printer.gap(gap)?;
+            }
             let selected = page.changes.into_iter().filter(|change| filter.selects(change));
             if filter.args.follow && page.next_index > end {
                 self.overlap.extend(selected);
@@ -192,7 +194,9 @@ fn follow(
         }
         was_waiting = is_waiting;
         if clock.monotonic() >= refreshed + REFRESH_EVERY {
-            scope.feeds(since_ns).into_iter().for_each(|current| renew(&mut feeds, current));
+            if let Ok(current) = scope.feeds(since_ns) {
+                renew(&mut feeds, current);
+            }
             refreshed = clock.monotonic();
         }
         if !has_more {
@@ -216,11 +220,12 @@ fn renew(feeds: &mut Vec<Feed>, mut current: Vec<Feed>) {
 fn print_new(feed: &mut Feed, filter: &Filter<'_>, printer: &mut Printer) -> anyhow::Result<bool> {
     for _ in 0..PAGES_PER_TURN {
         let page = feed.next_page()?;
-        page.gap.iter().try_for_each(|gap| printer.gap(gap))?;
-        page.changes
-            .iter()
-            .filter(|change| filter.selects(change))
-            .try_for_each(|change| printer.change(change))?;
+        if let Some(gap) = &page.gap {
+            printer.gap(gap)?;
+        }
+        for change in page.changes.iter().filter(|change| filter.selects(change)) {
+            printer.change(change)?;
+        }
         if !page.has_more {
             return Ok(false);
         }

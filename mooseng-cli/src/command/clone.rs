@@ -41,7 +41,10 @@ pub(crate) fn run(target: &Target, args: &CloneArgs) -> Result<ExitCode> {
         Some(_) if paths::rooted(&args.destination).is_some() => {
             // The user may mean a copy to a local directory.
             let parent = args.destination.parent().filter(|parent| parent.is_absolute());
-            let checked = parent.map_or(Ok(()), |parent| Namesake::Refuse.check(parent));
+            let checked = match parent {
+                Some(parent) => Namesake::Refuse.check(parent),
+                None => Ok(()),
+            };
             checked.and_then(|()| without_mount(target, args, &terminal))
         }
         Some(source) => {

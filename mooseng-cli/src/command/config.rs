@@ -118,7 +118,9 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             if args.json {
                 return json(settings);
             }
-            settings.iter().for_each(|setting| output::line(&setting.value));
+            for setting in &settings {
+                output::line(&setting.value);
+            }
         }
         ConfigCommand::Set(args) => {
             let setting = change(target, &args.name, &args.value)?;

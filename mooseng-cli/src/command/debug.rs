@@ -94,7 +94,9 @@ pub(crate) fn run(target: &Target, DebugCommand::Bundle(args): &DebugCommand) ->
     if args.json {
         output::json(&manifest)?;
     } else {
-        bundle.problems.iter().for_each(|problem| output::note(&format!("not included: {problem}")));
+        for problem in &bundle.problems {
+            output::note(&format!("not included: {problem}"));
+        }
         output::line(&output::path(&path));
         output::note("the archive holds no keys or tokens, but addresses and some file names");
     }

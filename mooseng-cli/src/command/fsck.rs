@@ -44,11 +44,15 @@ pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> 
     if args.json {
         output::json(&report)?;
     } else {
-        report.violations.iter().for_each(|violation| output::line(violation));
-        let verdict = match () {
-            () if !report.violations.is_empty() => "NOT clean",
-            () if !unanswered.is_empty() => "INCOMPLETE",
-            () => "clean",
+        for violation in &report.violations {
+            output::line(violation);
+        }
+        let verdict = if !report.violations.is_empty() {
+            "NOT clean"
+        } else if !unanswered.is_empty() {
+            "INCOMPLETE"
+        } else {
+            "clean"
         };
         let checked = report.checked_cells.len();
         let all = cells.map.cells.len();

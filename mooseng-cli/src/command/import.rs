@@ -153,7 +153,9 @@ fn print(totals: &Totals, args: &ImportArgs) {
     let Totals { objects, created, updated, deleted, extra, verified, .. } = totals;
     for (what, Omission { count, paths, .. }) in &totals.not_kept {
         output::line(&output::printable(&format!("not kept: {what}")));
-        paths.iter().take(SHOWN_MAX).for_each(|path| output::line(&format!("  {}", output::printable(path))));
+        for path in paths.iter().take(SHOWN_MAX) {
+            output::line(&format!("  {}", output::printable(path)));
+        }
         if paths.len() > SHOWN_MAX {
             output::line(&format!("  and {} more", count - SHOWN_MAX as u64));
         }

@@ -201,7 +201,9 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
     if args.node.json {
         return output::json(&renewed);
     }
-    renewed.files.iter().for_each(|path| output::line(&format!("renewed {path}")));
+    for path in &renewed.files {
+        output::line(&format!("renewed {path}"));
+    }
     output::line("running daemons and mounts load the new certificates; start those that have stopped");
     Ok(())
 }

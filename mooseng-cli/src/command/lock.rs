@@ -103,7 +103,10 @@ fn print(locks: &[Lock]) {
         let details = lock.details.as_ref().map_or_else(
             || ["-"; 4].map(String::from),
             |details| {
-                let last = details.last_byte.map_or_else(|| "end".into(), |last| last.to_string());
+                let last = match details.last_byte {
+                    Some(last) => last.to_string(),
+                    None => "end".into(),
+                };
                 [
                     details.pid.to_string(),
                     details.kind.into(),

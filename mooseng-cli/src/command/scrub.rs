@@ -93,7 +93,9 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     if args.json {
         output::json(&Done { schema: 1, done, servers: &did, masters: &started })?;
     } else {
-        did.iter().chain(&started).for_each(|name| output::line(&format!("{}: {done}", output::name(name))));
+        for name in did.iter().chain(&started) {
+            output::line(&format!("{}: {done}", output::name(name)));
+        }
     }
     failed.iter().for_each(output::error);
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -19,7 +19,9 @@ pub(crate) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
     if args.json {
         output::json(&overview)?;
     } else {
-        overview.lines().iter().for_each(|line| output::line(line));
+        for line in &overview.lines() {
+            output::line(line);
+        }
     }
     Ok(overview.exit().into())
 }

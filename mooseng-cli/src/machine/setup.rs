@@ -145,7 +145,9 @@ impl Setup {
     fn check_disks(&self, node: &Node) -> anyhow::Result<()> {
         let mut owners = Vec::new();
         for disks in node.disks_by_server() {
-            disks.iter().try_for_each(|disk| local::check_mounted(disk))?;
+            for disk in disks {
+                local::check_mounted(disk)?;
+            }
             let Some(owner) = local::owner_of(disks)? else { continue };
             ensure!(
                 !self.pending.ends_with("init.pending"),
@@ -241,9 +243,9 @@ impl Setup {
             }
             if location.is_some() {
                 files::create_dir(&self.machine.state_dir(), 0o750, self.user)?;
-                self.directories(node, role)
-                    .iter()
-                    .try_for_each(|dir| super::disks::hand_over(dir, self.user))?;
+                for dir in &self.directories(node, role) {
+                    super::disks::hand_over(dir, self.user)?;
+                }
             }
             files::create(&path, &self.config_text(node, cluster, role, location)?, 0o644, None)?;
         }

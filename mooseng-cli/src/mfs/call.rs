@@ -69,10 +69,10 @@ impl<'a> Call<'a> {
 
     /// Fails if one of these options is given.
     pub(super) fn refuse(&self, letters: &str, remedy: &str) -> Result<()> {
-        letters
-            .chars()
-            .find(|letter| self.has(*letter))
-            .map_or(Ok(()), |letter| bail!("MooseNG does not support -{letter}: {remedy}"))
+        match letters.chars().find(|letter| self.has(*letter)) {
+            Some(letter) => bail!("MooseNG does not support -{letter}: {remedy}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -120,10 +120,10 @@ pub(super) fn describe_lookup(error: &io::Error) -> String {
         (Errno::NOTDIR, "ENOTDIR"),
         (Errno::LOOP, "ELOOP"),
     ];
-    names
-        .iter()
-        .find(|name| Some(name.0) == Errno::from_io_error(error))
-        .map_or_else(|| error.to_string(), |(errno, name)| format!("{name} ({})", strerror(*errno)))
+    match names.iter().find(|name| Some(name.0) == Errno::from_io_error(error)) {
+        Some((errno, name)) => format!("{name} ({})", strerror(*errno)),
+        None => error.to_string(),
+    }
 }
 
 /// Finds a file or directory, through symbolic links.

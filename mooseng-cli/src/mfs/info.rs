@@ -72,7 +72,9 @@ pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
                 .and_modify(|fewest| *fewest = copies(&chunk).min(*fewest))
                 .or_insert(copies(&chunk));
         }
-        by_index.values().for_each(|copies| *counts.entry(*copies).or_insert(0) += 1);
+        for copies in by_index.values() {
+            *counts.entry(*copies).or_insert(0) += 1;
+        }
         let holes =
             by_index.keys().next_back().map_or(0, |last| u64::from(*last) + 1) - by_index.len() as u64;
         let rows = counts.into_iter().map(|(copies, count)| {
@@ -107,8 +109,9 @@ pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
         }
         let mut next = 0;
         for chunk @ Chunk { index, chunk: id, version, .. } in &chunks {
-            (std::mem::replace(&mut next, index + 1)..*index)
-                .for_each(|hole| line(&format!("\tchunk {hole}: empty")));
+            for hole in std::mem::replace(&mut next, index + 1)..*index {
+                line(&format!("\tchunk {hole}: empty"));
+            }
             line(&format!("\tchunk {index}: {id:016X}_{version:08X} / (id:{id} ver:{version})"));
             for (number, copy) in
                 (1..).zip(chunk.copies.iter().filter(|copy| !["away", "lost"].contains(&copy.state.as_str())))

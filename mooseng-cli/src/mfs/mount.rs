@@ -179,13 +179,14 @@ pub(crate) fn translate(source: Option<&str>, point: Option<&Path>, options: &[S
     for file in options.iter().filter_map(|option| option.strip_prefix("mfscfgfile=")) {
         settings.add_file(file.as_ref()).with_context(|| file.to_owned())?;
     }
-    options
-        .iter()
-        .filter(|option| !option.starts_with("mfscfgfile="))
-        .try_for_each(|option| settings.add(option))?;
+    for option in options.iter().filter(|option| !option.starts_with("mfscfgfile=")) {
+        settings.add(option)?;
+    }
     source.map_or(Ok(()), |source| settings.add_source(source))?;
     let Settings { host, port, subfolder, point: configured, options, warnings } = settings;
-    warnings.iter().for_each(|warning| output::note(warning));
+    for warning in &warnings {
+        output::note(warning);
+    }
     // Without a host, the configuration names the masters, with their ports.
     let masters = host.split(',').filter(|host| !host.is_empty()).map(|host| format!("{host}{port}"));
     Ok(StartArgs {

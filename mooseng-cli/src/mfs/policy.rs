@@ -54,7 +54,10 @@ impl Property {
 
 impl Value {
     fn of_class(name: &str) -> Self {
-        derived::copies(name).map_or_else(|| Self::Name(name.into()), |copies| Self::Number(copies.into()))
+        match derived::copies(name) {
+            Some(copies) => Self::Number(copies.into()),
+            None => Self::Name(name.into()),
+        }
     }
 }
 
@@ -87,7 +90,9 @@ fn tally<K: Ord + Send>(
             {
                 return result.map(drop);
             }
-            skipped.filter(result)?.into_iter().for_each(|key| *counts.entry(key).or_default() += 1);
+            if let Some(key) = skipped.filter(result)? {
+                *counts.entry(key).or_default() += 1;
+            }
         }
         Ok(())
     })?;

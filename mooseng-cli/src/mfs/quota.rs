@@ -57,9 +57,10 @@ fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
         });
         format!("\n {name:8} | {} | {soft} | {hard} |", show(used))
     });
-    let grace = own
-        .filter(|quota| quota.grace_s != DEFAULT_GRACE_S)
-        .map_or_else(|| "default".into(), |quota| format!("{} seconds", quota.grace_s));
+    let grace = match own.filter(|quota| quota.grace_s != DEFAULT_GRACE_S) {
+        Some(quota) => format!("{} seconds", quota.grace_s),
+        None => "default".into(),
+    };
     Ok(format!(
         " (current values | soft quota | hard quota) ; soft quota grace period: {grace}{}",
         rows.concat()

@@ -102,7 +102,7 @@ pub(super) fn remove(call: &Call<'_>) -> Result<ExitCode> {
         require(marked::remove(&object.path, partly, &terminal)? || call.has('f'), Errno::PERM)
     };
     let mut code = ExitCode::SUCCESS;
-    for path in call.operands.iter() {
+    for path in &call.operands {
         ensure!(!terminal.should_stop(), "interrupted");
         if let Err(error) = remove(path) {
             let shown: PathBuf = std::path::absolute(path).unwrap_or_default().components().collect();

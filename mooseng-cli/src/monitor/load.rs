@@ -99,7 +99,9 @@ impl Counters {
 
 impl Load {
     pub(super) fn plus(mut self, other: Self) -> Self {
-        self.values_mut().zip(other.values()).for_each(|(sum, rate)| *sum += rate);
+        for (sum, rate) in self.values_mut().zip(other.values()) {
+            *sum += rate;
+        }
         self
     }
 

@@ -306,7 +306,9 @@ mod tests {
     #[test]
     fn history_is_bounded_and_ordered() {
         let mut sampler = Sampler::default();
-        (0..1000).for_each(|seconds| sampler.sample(at(seconds), at(1), 1000 * seconds));
+        for seconds in 0..1000 {
+            sampler.sample(at(seconds), at(1), 1000 * seconds);
+        }
         assert_eq!((sampler.history.len(), sampler.history[0].unix_ms), (HISTORY_POINTS_MAX, 700_000));
         sampler.sample(at(1000), at(1), 701_500);
         let times: Vec<u64> = sampler.history.iter().map(|point| point.unix_ms).collect();

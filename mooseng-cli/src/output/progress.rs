@@ -113,7 +113,10 @@ impl Rate {
 }
 
 fn describe(done: u64, total: Option<u64>, rate: Option<f64>, unit: &str) -> String {
-    let count = total.map_or_else(|| done.to_string(), |total| format!("{done} of {}", total.max(done)));
+    let count = match total {
+        Some(total) => format!("{done} of {}", total.max(done)),
+        None => done.to_string(),
+    };
     let Some(rate) = rate else { return format!(": {count} {unit}") };
     let left = |total: u64| Duration::try_from_secs_f64((total.saturating_sub(done) as f64 / rate).ceil());
     let eta = match total.map(left) {

@@ -17,7 +17,9 @@ impl<'a> Table<'a> {
     /// Prints further rows. The heading comes before the first.
     pub(crate) fn print(&mut self, rows: &[Vec<String>]) {
         if !rows.is_empty() {
-            self.lines(rows).iter().for_each(|text| line(text));
+            for text in &self.lines(rows) {
+                line(text);
+            }
         }
     }
 
@@ -26,10 +28,9 @@ impl<'a> Table<'a> {
         let rows = rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect());
         let rows: Vec<Vec<String>> = head.into_iter().chain(rows).collect();
         for row in &rows {
-            self.widths
-                .iter_mut()
-                .zip(row)
-                .for_each(|(width, cell)| *width = cell.chars().count().max(*width));
+            for (width, cell) in self.widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
         }
         let render = |row: &Vec<String>| {
             let padded: Vec<String> =

@@ -27,12 +27,16 @@ impl Backup {
     pub(crate) fn of(status: &ClusterStatus) -> Option<Self> {
         let summary = status.reply.backup.as_ref()?;
         let now = TimeNs::from_raw(status.reply.wall_ns?);
-        let state = match () {
-            () if summary.suspended => "suspended",
-            () if summary.running => "running",
-            () if summary.interval_s == 0 => "off",
-            () if !summary.problem.is_empty() => "failing",
-            () => "scheduled",
+        let state = if summary.suspended {
+            "suspended"
+        } else if summary.running {
+            "running"
+        } else if summary.interval_s == 0 {
+            "off"
+        } else if !summary.problem.is_empty() {
+            "failing"
+        } else {
+            "scheduled"
         };
         let age_s = summary.newest_ns.map(|ns| now.seconds_since(TimeNs::from_raw(ns)));
         let problem = Some(summary.problem.clone()).filter(|problem| !problem.is_empty());

@@ -38,7 +38,10 @@ impl Cell {
         let lacks_copies = ["missing", "endangered", "undergoal"].iter().any(|name| chunks.count(name) > 0);
         let name = |report: &pb::CellReport| {
             let leader = info.masters.iter().find(|master| master.address == report.leader_address);
-            leader.map_or_else(|| report.leader_address.clone(), |master| master.name.clone())
+            match leader {
+                Some(master) => master.name.clone(),
+                None => report.leader_address.clone(),
+            }
         };
         Self {
             cell: info.cell,

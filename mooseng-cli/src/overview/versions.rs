@@ -58,9 +58,10 @@ impl Versions {
                 (count > 0).then(|| format!("{count} {what}{}", if count == 1 { "" } else { "s" }))
             };
             // The commit tells the builds apart.
-            let short = version
-                .split_once(", format")
-                .map_or_else(|| version.clone(), |(head, _)| format!("{head})"));
+            let short = match version.split_once(", format") {
+                Some((head, _)) => format!("{head})"),
+                None => version.clone(),
+            };
             format!("{short}: {}", counts.iter().filter_map(count).collect::<Vec<_>>().join(", "))
         };
         self.mixed

@@ -117,7 +117,9 @@ impl Daemons {
             |daemon: &&Daemon| daemon.child.is_none() && (region.is_none() || daemon.region == region);
         let names: Vec<String> =
             self.daemons.iter().filter(is_dead).map(|daemon| daemon.name.clone()).collect();
-        names.iter().try_for_each(|name| self.start(name))?;
+        for name in &names {
+            self.start(name)?;
+        }
         Ok(names)
     }
 
@@ -127,8 +129,12 @@ impl Daemons {
         let names = self.names_in(region, true);
         let daemons = self.daemons.iter_mut().filter(|daemon| daemon.region == Some(region));
         let mut children: Vec<Child> = daemons.filter_map(|daemon| daemon.child.take()).collect();
-        children.iter().for_each(|child| signal(child, Signal::KILL));
-        children.iter_mut().try_for_each(|child| child.wait().map(drop))?;
+        for child in &children {
+            signal(child, Signal::KILL);
+        }
+        for child in &mut children {
+            child.wait().map(drop)?;
+        }
         Ok(names)
     }
 

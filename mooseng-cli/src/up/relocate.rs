@@ -51,7 +51,9 @@ pub(super) fn relocate(data: &Path, layout: &Layout) -> anyhow::Result<()> {
         Some(data.join(path.strip_prefix(root).ok()?))
     };
     for original in origins.iter().filter(|origin| origin.join(LAYOUT_FILE).exists()) {
-        configs.iter().try_for_each(|config| config.check_unshared(data, original, &moved))?;
+        for config in &configs {
+            config.check_unshared(data, original, &moved)?;
+        }
     }
     for config in &configs {
         let text = config.rewritten(&moved)?;

@@ -14,7 +14,9 @@ const EXEMPT: [&str; 3] = ["servers", "clients", "classes"];
 pub(super) fn paths(reply: &mut Value) {
     shorten_cell_names(reply);
     let fields = reply.as_object_mut().into_iter().flatten();
-    fields.filter(|(key, _)| !EXEMPT.contains(&key.as_str())).for_each(|(_, value)| cut_all(value));
+    for (_, value) in fields.filter(|(key, _)| !EXEMPT.contains(&key.as_str())) {
+        cut_all(value);
+    }
 }
 
 /// A finding about a cell begins with the cell's path. Without that, the rest can stay.

@@ -153,14 +153,16 @@ impl Ledger {
 
     /// Drops inherited records, once this process has its own for whatever is still true.
     pub(crate) fn drop_inherited(&self, is_done: impl Fn(&Record) -> bool) {
-        self.0.iter().for_each(|shared| shared.inherited.lock().retain(|(record, _)| !is_done(record)));
+        if let Some(shared) = &self.0 {
+            shared.inherited.lock().retain(|(record, _)| !is_done(record));
+        }
     }
 
     /// Drops the inherited entries of a topic.
     pub(crate) fn drop_inherited_entries(&self, topic: Topic) {
-        self.0
-            .iter()
-            .for_each(|shared| shared.inherited_pages.lock().retain(|page| !topic.owns(page.words())));
+        if let Some(shared) = &self.0 {
+            shared.inherited_pages.lock().retain(|page| !topic.owns(page.words()));
+        }
     }
 }
 

@@ -209,7 +209,9 @@ impl Router {
         let ledger = &self.succession.ledger;
         if recorded.as_ref().is_none_or(|(known, _)| *known != masters) {
             let mut log = ledger.log(Topic::Masters);
-            (0..).zip(masters.iter().rev()).for_each(|(rank, address)| log.push(rank, address.as_bytes()));
+            for (rank, address) in (0..).zip(masters.iter().rev()) {
+                log.push(rank, address.as_bytes());
+            }
             *recorded = Some((masters, log));
             ledger.drop_inherited_entries(Topic::Masters);
         }

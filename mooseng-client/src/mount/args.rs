@@ -130,14 +130,18 @@ fn check_credentials_exist(overrides: &[(String, String)]) -> Result<(), ConfigE
             .find(|known| known.eq_ignore_ascii_case(key))?;
         matches!(Path::new(path).try_exists(), Ok(false)).then_some((key, path))
     });
-    missing.map_or(Ok(()), |(key, path)| {
-        Err(ConfigError::value(key, format!("{path} does not exist: correct the path")))
-    })
+    match missing {
+        Some((key, path)) => Err(ConfigError::value(key, format!("{path} does not exist: correct the path"))),
+        None => Ok(()),
+    }
 }
 
 /// Parses a duration, or a number of seconds.
 fn seconds(text: &str) -> Result<Duration, time::ParseDurationError> {
-    text.parse::<u32>().map_or_else(|_| time::parse(text), |seconds| Ok(Duration::from_secs(seconds.into())))
+    match text.parse::<u32>() {
+        Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
+        Err(_) => time::parse(text),
+    }
 }
 
 #[cfg(test)]

@@ -83,7 +83,9 @@ impl Deadline {
     fn signalled(&mut self, now: Duration, timeout: Option<Duration>) {
         let first = *self.first_signal.get_or_insert(now);
         let remaining = if now >= first + SAME_SIGNAL { Some(LAST_CHANCE) } else { timeout };
-        remaining.into_iter().for_each(|remaining| self.limit(now + remaining));
+        if let Some(remaining) = remaining {
+            self.limit(now + remaining);
+        }
     }
 
     fn limit(&mut self, at: Duration) {
@@ -202,7 +204,9 @@ impl Mount {
             let before = self.calls.write_backs();
             let open = self.open_files();
             for (client, files) in &open {
-                files.iter().for_each(|file| client.stale_pages.note(*file));
+                for file in files {
+                    client.stale_pages.note(*file);
+                }
             }
             for (client, files) in &open {
                 while !client.stale_pages.await_dropped(files, LINGER) {}

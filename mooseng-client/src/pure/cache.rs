@@ -226,7 +226,9 @@ impl MetaCache {
         let objects = std::mem::take(&mut self.objects);
         self.entry_count = 0;
         if self.kernel_leases > 0 {
-            objects.into_iter().for_each(|(inode, object)| self.end_kernel_lease(inode, object));
+            for (inode, object) in objects {
+                self.end_kernel_lease(inode, object);
+            }
         }
     }
 

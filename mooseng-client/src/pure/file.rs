@@ -228,7 +228,9 @@ impl File {
     /// Adapts to the cluster's round-trip time. Across regions, the executor must honour [`WriteJob::sync`].
     pub fn set_timers(&mut self, timers: Timers) {
         self.timers = timers;
-        self.leases.values_mut().for_each(|lease| lease.timers = timers);
+        for lease in self.leases.values_mut() {
+            lease.timers = timers;
+        }
     }
 
     /// Sets the pool for write buffers.

@@ -72,7 +72,9 @@ impl Locks {
 
     /// Handles a signal to the program that waits for a call.
     pub fn interrupt(&mut self, id: u64, inode: InodeId, now: Conditions) {
-        self.files.get_mut(&inode).into_iter().for_each(|file| file.interrupt(id));
+        if let Some(file) = self.files.get_mut(&inode) {
+            file.interrupt(id);
+        }
         self.advance(inode, now);
     }
 
@@ -206,7 +208,9 @@ impl Locks {
 
     /// Lets one file make progress, and drops it if nothing is left.
     fn step(&mut self, inode: InodeId, now: Conditions) {
-        self.touched.iter_mut().for_each(|touched| touched.push(inode));
+        if let Some(touched) = &mut self.touched {
+            touched.push(inode);
+        }
         let may_delegate = self.totals.delegations < DELEGATIONS_MAX
             && !self
                 .active_files()

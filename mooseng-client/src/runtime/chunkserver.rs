@@ -101,7 +101,9 @@ impl ChunkClient {
     pub(crate) fn trim(&self) {
         let now = self.clock.monotonic();
         let servers: Vec<_> = self.servers.lock().values().cloned().collect();
-        servers.iter().for_each(|server| server.expire(now, self.timers.get().idle_connection()));
+        for server in &servers {
+            server.expire(now, self.timers.get().idle_connection());
+        }
         self.buffers.trim();
         self.local.iter().for_each(LocalCopies::release);
     }
@@ -433,7 +435,10 @@ impl ChunkClient {
 
     fn ensure_responsive(&self, grant: &Grant) -> Result<(), Fault> {
         let silent = self.still_silent(grant);
-        silent.map_or(Ok(()), |silent| Err(Fault { server: Some(silent), cause: ChunkCause::Silent }))
+        match silent {
+            Some(silent) => Err(Fault { server: Some(silent), cause: ChunkCause::Silent }),
+            None => Ok(()),
+        }
     }
 
     /// Returns a server of the chain that was recently found silent and still is. A sole server is waited for instead.

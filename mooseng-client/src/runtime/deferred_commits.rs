@@ -44,6 +44,8 @@ impl SharedCommits {
     pub(crate) fn send_ready_acks(&self) {
         let _sending = self.sending_acks.lock();
         let ready = self.enter().take_ready_acks(self.clock.monotonic());
-        ready.into_iter().for_each(|ack| ack());
+        for ack in ready {
+            ack();
+        }
     }
 }

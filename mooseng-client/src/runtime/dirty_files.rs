@@ -210,7 +210,9 @@ impl DirtyFileState {
     pub(crate) fn finish(&self, inodes: impl IntoIterator<Item = InodeId>) {
         {
             let mut state = self.state.lock();
-            inodes.into_iter().for_each(|inode| state.files.saved(inode));
+            for inode in inodes {
+                state.files.saved(inode);
+            }
         }
         self.saved.notify_all();
         self.send_ready_acks();
@@ -252,6 +254,8 @@ impl DirtyFileState {
     fn send_ready_acks(&self) {
         let _sending = self.sending_acks.lock();
         let confirmed = self.state.lock().files.take_ready_acks();
-        confirmed.into_iter().for_each(|ack| ack());
+        for ack in confirmed {
+            ack();
+        }
     }
 }

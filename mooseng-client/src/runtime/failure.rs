@@ -65,7 +65,10 @@ impl Failure {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        self.reason.get().map_or(Ok(()), |reason| Err(ClientError::Failed { reason: reason.clone() }))
+        match self.reason.get() {
+            Some(reason) => Err(ClientError::Failed { reason: reason.clone() }),
+            None => Ok(()),
+        }
     }
 
     /// Runs a program's call, whose result counts only if the client has not failed by its end. A panic in it reaches the

@@ -122,7 +122,7 @@ impl JobQueue for Schedule {
         self.lanes[lane as usize].remove(&(due, inode));
         self.files.insert(inode, None);
         if lane == Lane::Stalled {
-            self.retrying = self.retrying + 1;
+            self.retrying += 1;
             self.retried = now;
         }
         Some(Job::File(inode, lane))

@@ -31,7 +31,7 @@ impl IdleTrim {
     pub(crate) fn waited(&mut self, time: Duration) {
         self.idle += time;
         if self.timeout() == Some(Duration::ZERO) {
-            self.trims = self.trims + 1;
+            self.trims += 1;
             self.idle = Duration::ZERO;
             #[cfg(feature = "mimalloc")]
             // SAFETY: `mi_collect` has no preconditions and releases only free blocks. It finds none in a program that

@@ -136,7 +136,9 @@ mod tests {
         offers.change((1, 100), |offer| offer.source = Some(source));
         assert_eq!(source_of(&offers, (1, 100), here), Some(6));
         assert_eq!([source_of(&offers, (1, 100), source), source_of(&offers, (1, 200), here)], [None; 2]);
-        (0..OFFERS_MAX as u64).for_each(|token| offers.change((token, 7), |_| {}));
+        for token in 0..OFFERS_MAX as u64 {
+            offers.change((token, 7), |_| {});
+        }
         assert_eq!((offers.0.len(), source_of(&offers, (1, 100), here)), (OFFERS_MAX, None));
     }
 }

@@ -203,7 +203,9 @@ impl KernelLeases {
             if ended.is_directory() {
                 self.kernel.invalidate_listing(ended.inode);
             }
-            ended.names().for_each(|name| self.kernel.invalidate_name(ended.inode, name));
+            for name in ended.names() {
+                self.kernel.invalidate_name(ended.inode, name);
+            }
         }
         ended
     }
@@ -276,7 +278,9 @@ mod tests {
                 if word == "confirmed" && kernel_leases.may_have_stale_names(&meta_cache) {
                     order.push("stale");
                 }
-                unlock.take_if(|_| word == unlock_after).iter().for_each(|unlock| unlock.send(()).unwrap());
+                if let Some(unlock) = &unlock.take_if(|_| word == unlock_after) {
+                    unlock.send(()).unwrap();
+                }
             }
             drop(unlock);
             meta_cache.close();

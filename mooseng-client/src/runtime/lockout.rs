@@ -59,7 +59,10 @@ impl Lockout {
     /// Fails if the client is locked out.
     pub(crate) fn check(&self) -> Result<()> {
         let reason = self.is_refused().then(|| self.refusals.lock().as_ref()?.confirmed.clone());
-        reason.flatten().map_or(Ok(()), |reason| Err(ClientError::Denied { reason }))
+        match reason.flatten() {
+            Some(reason) => Err(ClientError::Denied { reason }),
+            None => Ok(()),
+        }
     }
 }
 

@@ -307,7 +307,9 @@ impl SharedCache {
     pub(crate) fn invalidate(&self, inodes: impl IntoIterator<Item = InodeId>) {
         let mut cache = self.enter();
         let now = self.stamp();
-        inodes.into_iter().for_each(|inode| cache.invalidate(inode, now.stamp, now.at));
+        for inode in inodes {
+            cache.invalidate(inode, now.stamp, now.at);
+        }
     }
 
     /// Records a file's last attributes when its local state is dropped.

@@ -309,7 +309,9 @@ impl SharedOpQueue {
         if has_steps {
             self.due.notify_all();
         }
-        confirmed.into_iter().for_each(|ack| ack());
+        for ack in confirmed {
+            ack();
+        }
     }
 
     /// Runs `ack` once the masters have all operations made so far.

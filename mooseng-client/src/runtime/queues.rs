@@ -64,7 +64,9 @@ impl Queues {
     pub(crate) fn relieve(&self, has_stalls: bool) {
         let pools =
             [&self.flushers.workers, &self.cleaners, &self.dirty_files.savers, &self.reservations.workers];
-        pools.into_iter().for_each(|pool| pool.relieve(has_stalls));
+        for pool in pools {
+            pool.relieve(has_stalls);
+        }
         self.write_recalls.relieve(has_stalls);
         self.write_back.relieve(has_stalls);
     }

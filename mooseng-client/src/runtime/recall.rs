@@ -104,7 +104,9 @@ impl RecallHandler {
     fn invalidate_client(&self, recall: &pb::Forget) {
         let mut cache = self.meta_cache.enter();
         let now = self.meta_cache.stamp();
-        invalidations(recall).for_each(|change| cache.apply_invalidation(change, now.stamp, now.at));
+        for change in invalidations(recall) {
+            cache.apply_invalidation(change, now.stamp, now.at);
+        }
     }
 
     /// Invalidates the kernel's cache, then runs `next`.
@@ -162,8 +164,12 @@ fn invalidate_files(
         };
     }
     let open: Vec<InodeId> = inodes.iter().copied().filter(|inode| opens.is_open(*inode)).collect();
-    open.iter().filter(|inode| !watched.contains(inode)).for_each(|inode| files.drop_pages(*inode));
-    watched.iter().for_each(|inode| opens.watch(*inode));
+    for inode in open.iter().filter(|inode| !watched.contains(inode)) {
+        files.drop_pages(*inode);
+    }
+    for inode in &watched {
+        opens.watch(*inode);
+    }
     reply.watched = watched.into_iter().map(InodeId::raw).collect();
     (reply, open)
 }

@@ -169,7 +169,9 @@ mod tests {
         let mut recording = Recording { id: 7, first: 0, calls: VecDeque::new(), until: Duration::ZERO };
         let call =
             |inode| TracedCall { inode, names: vec![vec![b'n'; NAME_MAX].into(); 2], ..Default::default() };
-        (0..CALLS_MAX as u64 + 10).for_each(|number| recording.push(call(number)));
+        for number in 0..CALLS_MAX as u64 + 10 {
+            recording.push(call(number));
+        }
         let mut page = recording.page(7, 4);
         assert_eq!((page.missed, page.calls[0].inode), (6, 10));
         let mut seen = page.calls.len();

@@ -154,7 +154,9 @@ impl<Q: JobQueue> ThreadPool<Q> {
         let mut state = self.0.state.lock();
         state.is_closed = true;
         state.woken += state.idle.len();
-        state.idle.drain(..).for_each(|thread| thread.unpark());
+        for thread in state.idle.drain(..) {
+            thread.unpark();
+        }
     }
 
     /// Makes the threads end, and waits for them.

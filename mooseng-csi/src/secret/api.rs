@@ -95,9 +95,9 @@ fn send(server: &Server, authorities: &Path, request: &str) -> Result<String> {
 
 fn client_config(authorities: &Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    read_authorities(authorities)?
-        .iter()
-        .try_for_each(|read_authority| roots.add(CertificateDer::from(&read_authority[..])))?;
+    for read_authority in &read_authorities(authorities)? {
+        roots.add(CertificateDer::from(&read_authority[..]))?;
+    }
     #[expect(deprecated, reason = "it lacks post-quantum key exchange, like the cluster's own connections")]
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     Ok(Arc::new(

@@ -27,7 +27,10 @@ pub fn masters(list: &[String]) -> Result<Vec<String>, ConfigError> {
 #[must_use]
 pub fn cluster_id(text: &str) -> String {
     let text = text.trim();
-    ClusterId::parse(&text.replace('-', "")).map_or_else(|| text.to_owned(), |id| id.to_string())
+    match ClusterId::parse(&text.replace('-', "")) {
+        Some(id) => id.to_string(),
+        None => text.to_owned(),
+    }
 }
 
 /// Looks up `host:port`, and returns the address to listen on.

@@ -37,7 +37,7 @@ impl CacheBypass {
             .unwrap_or(0);
         let first = self.started & bit == 0;
         if first {
-            self.started = self.started | bit;
+            self.started |= bit;
             self.last = now;
         }
         first

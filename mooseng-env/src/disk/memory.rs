@@ -79,14 +79,18 @@ impl MemoryDisk {
         state.names = state.durable_names.clone();
         let named: BTreeSet<FileId> = state.names.values().copied().collect();
         state.files.retain(|id, _| named.contains(id));
-        state.files.values_mut().for_each(|content| content.lose_unsynced(&mut survives));
+        for content in state.files.values_mut() {
+            content.lose_unsynced(&mut survives);
+        }
     }
 
     /// Simulates failed write-backs on a running machine: each unsynced sector survives or not, as after a power cut.
     pub fn fail_writebacks(&self, mut survives: impl FnMut() -> bool) {
         let mut state = self.state.lock();
         state.failed_writebacks = true;
-        state.files.values_mut().for_each(|content| content.lose_unsynced(&mut survives));
+        for content in state.files.values_mut() {
+            content.lose_unsynced(&mut survives);
+        }
     }
 
     /// Kills the process after this many more changes: the next write stores half its pages, and later ones nothing.
@@ -276,7 +280,9 @@ impl Disk for MemoryDisk {
             return Err(io::Error::other("injected write-back failure"));
         }
         state.durable_names = state.names.clone();
-        state.files.values_mut().for_each(|content| content.durable.clone_from(&content.now));
+        for content in state.files.values_mut() {
+            content.durable.clone_from(&content.now);
+        }
         Ok(())
     }
 }

@@ -18,7 +18,9 @@ pub(super) fn combine<const ROWS: usize>(
         }
         for (input, factors) in inputs.iter().zip(factors) {
             let bytes = output.iter_mut().zip(&input[from..]);
-            bytes.for_each(|(sum, byte)| *sum ^= factors[row].times(*byte));
+            for (sum, byte) in bytes {
+                *sum ^= factors[row].times(*byte);
+            }
         }
     }
 }

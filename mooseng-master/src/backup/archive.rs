@@ -67,7 +67,7 @@ impl<R: Read> Archive<R> {
         let rows = self.rows(&page.rows).ok_or(Damaged("a page has malformed rows"))?;
         self.number += 1;
         if page.last {
-            self.cells_done = self.cells_done + 1;
+            self.cells_done += 1;
             self.number = 0;
             self.last_key = Bytes::new();
         }

@@ -77,7 +77,7 @@ fn copy_cell(
         }
         // Only this master has the view, and it keeps that if it loses the leadership.
         masters = vec![master];
-        request.number = request.number + 1;
+        request.number += 1;
         request.from = reply.next;
     }
 }

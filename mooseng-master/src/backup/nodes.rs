@@ -61,11 +61,9 @@ impl Dialer {
     pub(crate) fn cancel(&self) {
         let mut state = self.state.lock();
         state.is_cancelled = true;
-        state
-            .sockets
-            .iter()
-            .filter_map(Weak::upgrade)
-            .for_each(|socket| drop(socket.shutdown(std::net::Shutdown::Both)));
+        for socket in state.sockets.iter().filter_map(Weak::upgrade) {
+            drop(socket.shutdown(std::net::Shutdown::Both));
+        }
     }
 
     fn connect(&self, role: Role, address: &str, cell: CellId) -> Result<FrameStream, CallError> {

@@ -76,7 +76,9 @@ mod tests {
     #[test]
     fn retention_keeps_recent_and_daily_backups_whatever_the_clock_does() {
         let mut backups = Vec::new();
-        (0..492).for_each(|hour| drop(back_up(&mut backups, hour)));
+        for hour in 0..492 {
+            drop(back_up(&mut backups, hour));
+        }
         assert_eq!(back_up(&mut backups, 492), [0, 1, 2, 3, 4, 5, 13, 37, 61, 85, 109, 133]);
         assert_eq!(back_up(&mut backups, 900_000).len(), 12);
         assert_eq!(back_up(&mut backups, 493)[..2], [0, 1]);

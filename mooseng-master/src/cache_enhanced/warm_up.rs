@@ -189,7 +189,9 @@ mod tests {
         let (_, cached, hot) = process();
         assert_eq!(hot.load(&mut || true).unwrap(), 0, "there is none yet");
         // The last row is absent, which is also worth caching.
-        (100..=200).for_each(|number| drop(cached.get(&[b'i', number])));
+        for number in 100..=200 {
+            drop(cached.get(&[b'i', number]));
+        }
         hot.save().unwrap();
 
         let (cache, cached, hot) = process();
@@ -197,7 +199,9 @@ mod tests {
         let mut once = || std::mem::replace(&mut turns, 1) == 0;
         assert_eq!(hot.load(&mut once).unwrap(), AT_ONCE, "the load is cancelled");
         assert_eq!(hot.load(&mut || true).unwrap(), 101 - AT_ONCE);
-        (100..=200).for_each(|number| assert_eq!(cached.get(&[b'i', number]).is_some(), number < 200));
+        for number in 100..=200 {
+            assert_eq!(cached.get(&[b'i', number]).is_some(), number < 200);
+        }
         let counts = cache.counts();
         assert_eq!((counts[0].hits, counts[0].misses), (101, 0));
         drop(cached);

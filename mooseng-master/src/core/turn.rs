@@ -117,7 +117,9 @@ impl MasterCore {
     /// Reports whether the disk has space for backlogs of purged entries.
     #[doc(hidden)]
     pub fn set_backlog_space(&mut self, has_space: bool) {
-        self.groups.iter_mut().for_each(|group| group.set_backlog_space(has_space));
+        for group in self.groups.iter_mut() {
+            group.set_backlog_space(has_space);
+        }
     }
 
     /// Returns the work on the cells' backlogs since the last call, in order.

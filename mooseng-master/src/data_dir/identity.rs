@@ -23,8 +23,7 @@ pub(super) fn load_or_create(
         Ok(found) => {
             let ours = parse(&found).filter(|(found, id)| (*found, id.number()) == (cluster, number.into()));
             ours.map(|(_, id)| id).with_context(|| {
-                let owner = parse(&found)
-                    .map_or_else(|| mooseng_env::excerpt::first_line(&found), |(found, id)| format!("{found} master {}", id.number()));
+                let owner = match parse(&found) { Some((found, id)) => format!("{found} master {}", id.number()), None => mooseng_env::excerpt::first_line(&found), };
                 format!(
                     "{} belongs to cluster {owner}, not to {cluster} master {number}: correct `cluster_id` and `id`, or point `data` at this master's own directory or an empty one",
                     data.display(),

@@ -116,7 +116,9 @@ impl Groups {
     /// Calls `with` for each group, the root's first. The others come with the root group.
     pub(crate) fn each_with_root(&mut self, mut with: impl FnMut(&mut Group, Option<&Group>)) {
         with(&mut self.root, None);
-        self.others.values_mut().for_each(|group| with(group, Some(&self.root)));
+        for group in self.others.values_mut() {
+            with(group, Some(&self.root));
+        }
     }
 
     /// Returns the group that serves a cell.

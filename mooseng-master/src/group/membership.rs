@@ -303,17 +303,16 @@ impl Group {
         }
         let there = view.members.iter().any(|member| member.id == self.config.id);
         let later = view.epoch == self.members.epoch && view.index > self.state.applied_index();
-        match () {
-            () if view.epoch > self.members.epoch => self.log_claimed_epoch(view.epoch),
-            () if later && !there => self.leave_permanently(view.epoch),
-            () if later
-                && self.cell() == CellId::ROOT
-                && self.routes.later.as_ref().is_none_or(|known| known.index < view.index) =>
-            {
-                self.routes.later = Some(view.clone());
-                self.relink();
-            }
-            () => {}
+        if view.epoch > self.members.epoch {
+            self.log_claimed_epoch(view.epoch)
+        } else if later && !there {
+            self.leave_permanently(view.epoch)
+        } else if later
+            && self.cell() == CellId::ROOT
+            && self.routes.later.as_ref().is_none_or(|known| known.index < view.index)
+        {
+            self.routes.later = Some(view.clone());
+            self.relink();
         }
     }
 

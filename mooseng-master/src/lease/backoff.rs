@@ -87,7 +87,9 @@ mod tests {
     fn overflow_pauses_all_objects() {
         let mut backoff = Backoff::<200>::default();
         let now = Duration::from_secs(1);
-        (0..=PAUSES_MAX as u64).for_each(|raw| backoff.extend(InodeId::from_raw(raw), now));
+        for raw in 0..=PAUSES_MAX as u64 {
+            backoff.extend(InodeId::from_raw(raw), now);
+        }
         assert!(
             backoff.has(INODE, now + Duration::from_millis(199))
                 && !backoff.has(INODE, now + Duration::from_millis(200))

@@ -163,9 +163,10 @@ impl LeaseTable {
 
     /// Whether a session other than `by` may have buffered changes of an inode.
     pub(crate) fn may_be_buffered(&self, inode: InodeId, by: SessionId, now: Duration) -> bool {
-        self.delegations
-            .get(inode, now)
-            .map_or_else(|| self.has_inherited(by, now), |(holder, _)| holder != by)
+        match self.delegations.get(inode, now) {
+            Some((holder, _)) => holder != by,
+            None => self.has_inherited(by, now),
+        }
     }
 
     /// Recalls the buffer rights on inodes that the leader itself will change. Returns whether it must wait. Meanwhile none

@@ -151,9 +151,9 @@ impl Tails {
 
     /// Lets a stalled recovery close the tail at the committed length.
     pub(crate) fn give_up(&mut self, inode: InodeId) {
-        self.recoveries
-            .range_mut((inode, 0)..=(inode, u64::MAX))
-            .for_each(|recovery| recovery.1.is_given_up = true);
+        for recovery in self.recoveries.range_mut((inode, 0)..=(inode, u64::MAX)) {
+            recovery.1.is_given_up = true;
+        }
     }
 
     pub(super) fn has_ended(&self, wait: &TailWait) -> bool {

@@ -150,13 +150,16 @@ impl Arbiter {
         let file = state.locks().file(inode).unwrap_or(&empty);
         let place = if let Ask::Wait(ticket) = ask { Some((ticket, lock.owner)) } else { None };
         if file.delegate == Some(session) {
-            place.into_iter().for_each(|place| self.leave(inode, place));
+            if let Some(place) = place {
+                self.leave(inode, place);
+            }
             return Ok(Verdict::Delegated);
         }
         self.note_user(inode, session, file.delegate.is_some(), now);
-        let obstacles = file
-            .delegate
-            .map_or_else(|| lapsed_holders(state, &file.table, &lock), |delegate| vec![delegate]);
+        let obstacles = match file.delegate {
+            Some(delegate) => vec![delegate],
+            None => lapsed_holders(state, &file.table, &lock),
+        };
         if self.files.len() >= CONTENDED_MAX && !self.files.contains_key(&inode) {
             return Err(FsError::NoLocks);
         }

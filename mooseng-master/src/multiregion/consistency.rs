@@ -208,9 +208,9 @@ mod tests {
     #[test]
     fn freshness_counts_from_request_once_applied() {
         let mut freshness = Freshness::default();
-        [(7, 100), (8, 200), (9, 300)]
-            .into_iter()
-            .for_each(|(number, ms)| freshness.requested(number, ms * MS));
+        for (number, ms) in [(7, 100), (8, 200), (9, 300)] {
+            freshness.requested(number, ms * MS);
+        }
         assert!(!freshness.is_due(399 * MS) && freshness.is_due(400 * MS));
         freshness.confirmed(6, 1);
         assert_eq!(freshness.current_at(99), None, "the reply was meant for another process");
@@ -228,7 +228,9 @@ mod tests {
     #[test]
     fn unanswered_requests_are_bounded() {
         let mut freshness = Freshness::default();
-        (0..1000).for_each(|number| freshness.requested(number, MS));
+        for number in 0..1000 {
+            freshness.requested(number, MS);
+        }
         assert_eq!(freshness.requests.len(), REQUESTS_MAX);
     }
 }

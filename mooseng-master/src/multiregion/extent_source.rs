@@ -78,7 +78,9 @@ impl ExtentSource {
         if let SourceReplicas::Copies(addresses) = &mut self.replicas {
             addresses.sort_by_key(|address| address != own);
         }
-        self.patches.iter_mut().for_each(|patch| patch.addresses.sort_by_key(|address| address != own));
+        for patch in &mut self.patches {
+            patch.addresses.sort_by_key(|address| address != own);
+        }
         self
     }
 
@@ -91,7 +93,9 @@ impl ExtentSource {
             SourceReplicas::Copies(addresses) => rotate(addresses, steps),
             SourceReplicas::Shards { shards, .. } => rotate(shards, steps),
         }
-        self.patches.iter_mut().for_each(|patch| rotate(&mut patch.addresses, steps));
+        for patch in &mut self.patches {
+            rotate(&mut patch.addresses, steps);
+        }
         self
     }
 }

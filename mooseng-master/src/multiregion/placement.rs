@@ -204,7 +204,9 @@ fn substitute(
     let open = Slots { copies: vec![&LabelExpression::ANY; missing.len()], taken: slots.taken };
     let mut rest = problem(request, right.servers, right.topology, &open, strictness == Strictness::Loose);
     rest.distinguish = distinguish;
-    pairs.iter().for_each(|(_, server)| rest.uses[*server] = Use::Counted);
+    for (_, server) in pairs.iter() {
+        rest.uses[*server] = Use::Counted;
+    }
     pairs.extend(draw(&rest, &[], rng).into_iter().map(|(copy, server)| (missing[copy], server)));
 }
 
@@ -220,12 +222,18 @@ fn problem<'a>(
     slots: &Slots<'a>,
     accepts_overloaded: bool,
 ) -> Problem<'a> {
-    let in_use = |(at, server): (usize, &Candidate<'_>)| match () {
-        () if at < request.taken.len() => slots.taken,
-        () if server.free_bytes == 0 => Use::Not,
-        () if server.is_overloaded && !accepts_overloaded => Use::Not,
-        () if server.is_overloaded || !capacity::has_space_for_chunk(server) => Use::Reluctant,
-        () => Use::Ready,
+    let in_use = |(at, server): (usize, &Candidate<'_>)| {
+        if at < request.taken.len() {
+            slots.taken
+        } else if server.free_bytes == 0 {
+            Use::Not
+        } else if server.is_overloaded && !accepts_overloaded {
+            Use::Not
+        } else if server.is_overloaded || !capacity::has_space_for_chunk(server) {
+            Use::Reluctant
+        } else {
+            Use::Ready
+        }
     };
     let uses = servers.iter().enumerate().map(in_use).collect();
     Problem { servers, topology, uses, copies: slots.copies.clone(), distinguish: request.goal.distinguish() }

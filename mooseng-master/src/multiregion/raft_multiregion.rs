@@ -120,10 +120,12 @@ impl LeaderPlacement {
 }
 
 fn rank(regions: &Regions, region: &str) -> u8 {
-    match () {
-        () if regions.state.degraded() == Some(region) => 0,
-        () if regions.layout.preferred.as_deref() == Some(region) => 2,
-        () => regions.layout.holds_data(region).into(),
+    if regions.state.degraded() == Some(region) {
+        0
+    } else if regions.layout.preferred.as_deref() == Some(region) {
+        2
+    } else {
+        regions.layout.holds_data(region).into()
     }
 }
 

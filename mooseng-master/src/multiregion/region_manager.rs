@@ -229,10 +229,12 @@ impl RegionManager {
             let Some(report) = self.reported(from, to, now) else { return LinkHealth::Unknown };
             (report.silent, true)
         };
-        match () {
-            () if silent >= DOWN_AFTER => LinkHealth::Down,
-            () if has_arrived => LinkHealth::Up,
-            () => LinkHealth::Unknown,
+        if silent >= DOWN_AFTER {
+            LinkHealth::Down
+        } else if has_arrived {
+            LinkHealth::Up
+        } else {
+            LinkHealth::Unknown
         }
     }
 
@@ -274,12 +276,14 @@ impl RegionManager {
     /// Returns the number of regions with which a master has a link that works in both directions, including its own.
     #[must_use]
     pub fn reach(&self, number: u64, now: Duration) -> usize {
-        let is_connected = |other: u64| match () {
-            () if other == number => true,
-            () if number == self.number => {
+        let is_connected = |other: u64| {
+            if other == number {
+                true
+            } else if number == self.number {
                 self.peers.get(&other).is_some_and(|peer| peer.fresh(now).is_some() && peer.sample.is_some())
+            } else {
+                self.reported(other, number, now).is_some_and(|report| report.rtt.is_some())
             }
-            () => self.reported(other, number, now).is_some_and(|report| report.rtt.is_some()),
         };
         let reached = self.masters().filter(|(other, region)| !region.is_empty() && is_connected(*other));
         reached.map(|(_, region)| region).collect::<BTreeSet<_>>().len()
@@ -298,7 +302,7 @@ impl RegionManager {
         let median = middle.into_iter().min_by_key(|skew| skew.ns.unsigned_abs()).unwrap_or(own);
         for skew in &mut skews {
             skew.ns = skew.ns.saturating_sub(median.ns);
-            skew.error = skew.error + median.error;
+            skew.error += median.error;
         }
         skews.sort_by_key(|skew| skew.master);
         skews

@@ -70,10 +70,12 @@ pub(super) fn check_snapshot(message: &eraftpb::Message, own: u64) -> Result<(),
     let listed = (1..=COUNTER_MAX).contains(&metadata.index) && (1..=message.term).contains(&metadata.term);
     let members: BTreeSet<u64> = state.voters.iter().chain(&state.learners).copied().collect();
     let distinct = members.len() == state.voters.len() + state.learners.len() && !members.contains(&0);
-    match () {
-        () if !listed => bad("snapshot"),
-        () if !distinct || state.voters.is_empty() || !members.contains(&own) => bad("voters"),
-        () => Ok(()),
+    if !listed {
+        bad("snapshot")
+    } else if !distinct || state.voters.is_empty() || !members.contains(&own) {
+        bad("voters")
+    } else {
+        Ok(())
     }
 }
 
@@ -115,7 +117,7 @@ fn check_append(message: &eraftpb::Message) -> Result<(), BadMessage> {
     }
     let mut index = message.index;
     let mut term = message.log_term;
-    for entry in message.entries.iter() {
+    for entry in &message.entries {
         index += 1;
         // Members change one at a time, so no master proposes the other kind of membership entry.
         let known = entry.entry_type != EntryType::EntryConfChangeV2;

@@ -24,7 +24,7 @@ impl Load {
             *self = Self { began: now, ..Self::default() };
         } else if elapsed >= WINDOW {
             self.previous = std::mem::take(&mut self.running);
-            self.began = self.began + WINDOW;
+            self.began += WINDOW;
         }
         *self.running.entry(client).or_default() += operations;
     }

@@ -106,12 +106,16 @@ mod tests {
         logs.record(&change(2, 2));
         assert!(logs.since(busy, of_busy).unwrap().eq([&change(1, 1)[0].1]));
         assert!(logs.since(busy, Cursor { log: TimeNs::from_raw(4), ..of_busy }).is_none());
-        (0..BYTES_MAX / 200).for_each(|number| logs.record(&change(1, number)));
+        for number in 0..BYTES_MAX / 200 {
+            logs.record(&change(1, number));
+        }
         assert!(logs.bytes <= BYTES_MAX && logs.since(busy, of_busy).is_none());
         assert_eq!(logs.since(quiet, of_quiet).unwrap().count(), 1);
         let end = logs.watch(busy, TimeNs::from_raw(6));
         assert_eq!(logs.since(busy, end).unwrap().count(), 0);
-        (3..2 + LOGS_MAX as u64).for_each(|raw| _ = logs.watch(InodeId::from_raw(raw), TimeNs::from_raw(7)));
+        for raw in 3..2 + LOGS_MAX as u64 {
+            _ = logs.watch(InodeId::from_raw(raw), TimeNs::from_raw(7));
+        }
         assert!(logs.since(quiet, of_quiet).is_none() && logs.since(busy, end).is_some());
     }
 }

@@ -91,7 +91,9 @@ impl Registry {
     pub(crate) fn begin_leading(&mut self, cell: CellId) {
         self.end_leading(cell);
         self.kept.led.insert(cell);
-        self.servers.values_mut().for_each(|server| server.coverage.await_cell(cell));
+        for server in self.servers.values_mut() {
+            server.coverage.await_cell(cell);
+        }
     }
 
     /// Drops a cell's reports, unless the root cell has taken them over after its removal.
@@ -101,7 +103,9 @@ impl Registry {
             self.discard_reports();
         } else if !(self.kept.removed.contains(&cell) && self.kept.led.contains(&CellId::ROOT)) {
             self.copies.remove_cell(cell, &mut self.debris);
-            self.servers.values_mut().for_each(|server| server.drop_cell(cell));
+            for server in self.servers.values_mut() {
+                server.drop_cell(cell);
+            }
         }
     }
 
@@ -109,7 +113,9 @@ impl Registry {
     /// removed cell, whose chunks it quarantines.
     pub(crate) fn follow_cells(&mut self, map: &CellMap, is_hosted: impl Fn(CellId) -> bool) {
         let stopped: Vec<CellId> = self.kept.led.iter().copied().filter(|cell| !is_hosted(*cell)).collect();
-        stopped.iter().for_each(|cell| self.end_leading(*cell));
+        for cell in &stopped {
+            self.end_leading(*cell);
+        }
         let has_changed = self.kept.removed.len() != map.removed.len();
         if has_changed {
             self.kept.removed.clone_from(&map.removed);
@@ -117,7 +123,9 @@ impl Registry {
         let is_due = (has_changed || !stopped.is_empty()) && self.kept.led.contains(&CellId::ROOT);
         // Any removed cell stands for all of them, because a full report covers them all.
         if let Some(&cell) = map.removed.last().filter(|_| is_due) {
-            self.servers.values_mut().for_each(|server| server.coverage.await_cell(cell));
+            for server in self.servers.values_mut() {
+                server.coverage.await_cell(cell);
+            }
         }
     }
 

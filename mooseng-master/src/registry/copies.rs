@@ -73,10 +73,9 @@ impl Copies {
     /// Ends a full report: the server has only what it has reported since that began.
     pub(super) fn end_report(&mut self, server: ServerId) {
         let latest = self.latest.get(&server).map_or(self.owners.len(), |report| *report as usize);
-        self.owners[..latest]
-            .iter_mut()
-            .filter(|owner| **owner == Some(server))
-            .for_each(|owner| *owner = None);
+        for owner in self.owners[..latest].iter_mut().filter(|owner| **owner == Some(server)) {
+            *owner = None;
+        }
     }
 
     /// Drops everything that a server has reported.
@@ -87,12 +86,16 @@ impl Copies {
 
     /// Drops the copies of a cell.
     pub(super) fn remove_cell(&mut self, cell: CellId, debris: &mut Debris) {
-        self.cells.remove(&cell).into_iter().for_each(|copies| debris.add(copies.table.into_debris()));
+        if let Some(copies) = self.cells.remove(&cell) {
+            debris.add(copies.table.into_debris());
+        }
     }
 
     /// Drops all copies.
     pub(super) fn clear(&mut self, debris: &mut Debris) {
-        std::mem::take(self).cells.into_values().for_each(|copies| debris.add(copies.table.into_debris()));
+        for copies in std::mem::take(self).cells.into_values() {
+            debris.add(copies.table.into_debris());
+        }
     }
 
     /// Records that a server has this copy of a replica, or none.

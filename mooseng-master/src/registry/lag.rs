@@ -42,7 +42,9 @@ mod tests {
             history.sample(at(second), commit);
         }
         assert_eq!([4, 5, 9].map(|matched| history.lag(at(30), matched).as_secs()), [30, 10, 0]);
-        (100..2000).for_each(|second| history.sample(at(second), second));
+        for second in 100..2000 {
+            history.sample(at(second), second);
+        }
         assert_eq!(history.lag(at(2000), 0), at(SAMPLES_MAX as u64));
     }
 }

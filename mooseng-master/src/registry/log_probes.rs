@@ -48,9 +48,9 @@ impl LogProbes {
         }
         let mut all: Vec<u32> = self.members.values().map(|member| member.series.typical_ms()).collect();
         all.sort_unstable();
-        self.members
-            .values_mut()
-            .for_each(|member| member.verdict.update(now, SYNC, member.series.typical_ms(), &all));
+        for member in self.members.values_mut() {
+            member.verdict.update(now, SYNC, member.series.typical_ms(), &all);
+        }
     }
 
     /// Returns how long a master takes to store an entry; 0 unless that is slow.

@@ -49,8 +49,9 @@ mod tests {
     fn only_a_lasting_outlier_is_slow() {
         let is_slow = |all: &[u32], seconds| {
             let mut verdict = Verdict::default();
-            (0..=seconds)
-                .for_each(|at| verdict.update(Duration::from_secs(at), SYNC, all[all.len() - 1], all));
+            for at in 0..=seconds {
+                verdict.update(Duration::from_secs(at), SYNC, all[all.len() - 1], all);
+            }
             verdict.slow_ms > 0
         };
         assert!(is_slow(&[5, 300], 8) && is_slow(&[5, 5, 300, 300], 8) && is_slow(&[30_000], 8));

@@ -148,9 +148,13 @@ impl Registry {
                 .or_default()
                 .extend(probes.disks.iter_mut().map(|disk| (disk.ms, &mut disk.verdict)));
         }
-        regions.into_values().for_each(|links| compare(now, LINK, links, &[]));
+        for links in regions.into_values() {
+            compare(now, LINK, links, &[]);
+        }
         let all_disks = known_times(kinds.values().flatten());
-        kinds.into_values().for_each(|disks| compare(now, SYNC, disks, &all_disks));
+        for disks in kinds.into_values() {
+            compare(now, SYNC, disks, &all_disks);
+        }
     }
 }
 

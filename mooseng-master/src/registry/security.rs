@@ -103,7 +103,9 @@ impl Credentials {
 
     /// Gives up recording these certificates.
     pub(crate) fn abandon(&mut self, certificates: &[NodeCertificate]) {
-        certificates.iter().for_each(|certificate| drop(self.unrecorded.remove(&certificate.node)));
+        for certificate in certificates {
+            self.unrecorded.remove(&certificate.node);
+        }
     }
 }
 

@@ -478,7 +478,9 @@ mod tests {
         let connected = SessionId::from_raw(3);
         sessions.begin(SECOND, [dead, alive, connected].map(|id| (id, [0; 16])));
         sessions.resumed(connected, ConnId::Framed(3), SECOND);
-        [dead, alive, connected].into_iter().for_each(|id| sessions.replaced(id));
+        for id in [dead, alive, connected] {
+            sessions.replaced(id);
+        }
         assert_eq!(
             sessions.due_to_end(2 * SECOND, 60 * SECOND, Duration::ZERO),
             [],
@@ -520,7 +522,9 @@ mod tests {
         let mut sessions = Sessions::default();
         let ids = (0..=LAPSED_MAX as u32).map(|number| (number, SessionId::from_raw(number.into())));
         sessions.begin(Duration::ZERO, ids.clone().map(|(_, id)| (id, [0; 16])));
-        ids.for_each(|(number, id)| sessions.lapsed(id, number * SECOND, Duration::ZERO));
+        for (number, id) in ids {
+            sessions.lapsed(id, number * SECOND, Duration::ZERO);
+        }
         let expired = sessions.due_to_end(11 * SECOND, 10 * SECOND, Duration::MAX);
         assert_eq!(expired, [SessionId::from_raw(LAPSED_MAX as u64)]);
     }

@@ -196,10 +196,12 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
     if view.leased {
         return Some((tally, None));
     }
-    let step = match () {
-        () if sources.is_empty() => adopt(view).or_else(|| rescue(view)).or_else(|| salvage(view)),
-        () if !view.is_quiet() => reconcile(view, sources),
-        () => improve(view, sources),
+    let step = if sources.is_empty() {
+        adopt(view).or_else(|| rescue(view)).or_else(|| salvage(view))
+    } else if !view.is_quiet() {
+        reconcile(view, sources)
+    } else {
+        improve(view, sources)
     };
     let urgency = |step: &Step| match step {
         Step::Remove { .. } | Step::Quarantine { .. } => Urgency::TooMany,

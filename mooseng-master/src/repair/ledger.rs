@@ -297,7 +297,9 @@ impl Ledger {
 
     /// Takes a chunk off the planner's lists until it is assessed again.
     pub(crate) fn note_stuck(&mut self, chunk: ChunkId, obstacle: Obstacle) {
-        self.todo.values_mut().for_each(|list| list.remove(chunk));
+        for list in self.todo.values_mut() {
+            list.remove(chunk);
+        }
         self.stuck.set(chunk, Some(obstacle));
         self.quiescer.end(chunk);
     }

@@ -209,7 +209,9 @@ impl Jobs {
         let concerns = |job: &RunningJob| job.tasks.iter().any(|(other, _)| *other == server);
         let over: Vec<ChunkId> =
             self.running.iter().filter(|(_, job)| concerns(job)).map(|(chunk, _)| *chunk).collect();
-        over.into_iter().for_each(|chunk| drop(self.end(chunk)));
+        for chunk in over {
+            drop(self.end(chunk));
+        }
     }
 
     /// Ends the jobs that have timed out without progress.

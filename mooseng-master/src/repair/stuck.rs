@@ -24,7 +24,9 @@ pub(crate) struct Stuck(BTreeMap<Obstacle, ChunkSet>);
 impl Stuck {
     /// Records a chunk's obstacle, or that it has none.
     pub(super) fn set(&mut self, chunk: ChunkId, obstacle: Option<Obstacle>) {
-        self.0.values_mut().for_each(|chunks| chunks.remove(chunk));
+        for chunks in self.0.values_mut() {
+            chunks.remove(chunk);
+        }
         if let Some(obstacle) = obstacle {
             self.0.entry(obstacle).or_default().insert(chunk);
         }

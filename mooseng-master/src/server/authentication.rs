@@ -85,7 +85,9 @@ impl Server {
         }
         counted?;
         let reply = self.core.welcome(conn, hello);
-        principal.credential.address.into_iter().for_each(|address| self.core.located(conn, address));
+        if let Some(address) = principal.credential.address {
+            self.core.located(conn, address);
+        }
         let reply = reply
             .inspect_err(|error| tracing::warn!(%error, peer = %principal, "a connection was rejected"))?;
         self.core.admitted(conn, &principal);

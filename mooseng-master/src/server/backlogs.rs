@@ -75,8 +75,12 @@ impl Backlogs {
     pub(super) fn perform(&mut self, core: &mut MasterCore, now: std::time::Duration) {
         let stopped: Vec<CellId> =
             self.files.keys().copied().filter(|cell| core.groups.get(*cell).is_none()).collect();
-        stopped.into_iter().for_each(|cell| self.submit(cell, BacklogWork::Discard));
-        core.take_backlog_work(now).into_iter().for_each(|(cell, work)| self.submit(cell, work));
+        for cell in stopped {
+            self.submit(cell, BacklogWork::Discard);
+        }
+        for (cell, work) in core.take_backlog_work(now) {
+            self.submit(cell, work);
+        }
     }
 
     fn submit(&mut self, cell: CellId, work: BacklogWork) {

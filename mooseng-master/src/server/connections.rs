@@ -123,7 +123,9 @@ impl Connections {
             connection.listed_at = Some(now);
             self.evictable.insert((now, token));
         }
-        self.count_of(role).into_iter().for_each(|(open, _)| *open += 1);
+        if let Some((open, _)) = self.count_of(role) {
+            *open += 1;
+        }
         Ok(())
     }
 
@@ -243,7 +245,9 @@ impl Connections {
         match connection.principal() {
             Some(principal) => {
                 self.limiter.release(principal);
-                self.count_of(principal.role).into_iter().for_each(|(open, _)| *open -= 1);
+                if let Some((open, _)) = self.count_of(principal.role) {
+                    *open -= 1;
+                }
             }
             None => self.limiter.end(connection.peer().ip(), token.0 as u64),
         }

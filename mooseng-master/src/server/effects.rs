@@ -31,7 +31,9 @@ impl Server {
                 Effect::Group(cell, effect) => self.perform_for_group(cell, effect)?,
                 Effect::Desk(effect) => self.perform_for_service(effect),
                 Effect::Send(to, batch) => {
-                    wire::frames(batch).iter().for_each(|frame| self.pacemaker.peers().send(to, frame));
+                    for frame in &wire::frames(batch) {
+                        self.pacemaker.peers().send(to, frame);
+                    }
                 }
                 // The queue holds one item per cell, and a cell submits one at a time.
                 Effect::Store(cell, effect) => drop(self.stores.send((cell, effect))),
@@ -40,7 +42,9 @@ impl Server {
         }
         self.pacemaker.peers().flush(self.poll.registry());
         let broken = self.connections.flush(self.poll.registry());
-        broken.into_iter().for_each(|token| self.close(token));
+        for token in broken {
+            self.close(token);
+        }
         Ok(())
     }
 

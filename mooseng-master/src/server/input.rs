@@ -197,7 +197,9 @@ impl Server {
         match batch.and_then(|frame| wire::read(frame).map_err(|error| error.to_string())) {
             Ok(batch) => batch.into_iter().for_each(|batch| self.core.peer_messages(now, batch)),
             Err(error) => {
-                self.connections.get(token).into_iter().for_each(|connection| connection.fail(&error))
+                if let Some(connection) = self.connections.get(token) {
+                    connection.fail(&error);
+                }
             }
         }
     }

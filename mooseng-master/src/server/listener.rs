@@ -115,7 +115,9 @@ mod tests {
         let poll = mio::Poll::new().unwrap();
         let mut listener = Listener::bind(([127, 0, 0, 1], 0).into(), poll.registry(), Token(0)).unwrap();
         let mut peers = [0; 8].map(|_| TcpStream::connect(listener.address().unwrap()).unwrap());
-        peers.iter_mut().for_each(|peer| peer.write_all(b"hello").unwrap());
+        for peer in &mut peers {
+            peer.write_all(b"hello").unwrap();
+        }
         for abandoned in [0, 1, 2, 4, 5, 7] {
             peers[abandoned].shutdown(std::net::Shutdown::Write).unwrap();
         }

@@ -133,13 +133,14 @@ impl Monitor {
 fn readiness(core: &MasterCore) -> Result<(), &'static str> {
     let group = core.groups().root();
     let node = core.node();
-    match () {
-        () if group.is_removed() || !node.is_member() => Err("not a member of the master group"),
-        () if node.leader().is_none() => Err("no leader"),
-        () if node.commit_index().saturating_sub(group.state().applied_index()) > UNAPPLIED_MAX => {
-            Err("applying the log")
-        }
-        () => Ok(()),
+    if group.is_removed() || !node.is_member() {
+        Err("not a member of the master group")
+    } else if node.leader().is_none() {
+        Err("no leader")
+    } else if node.commit_index().saturating_sub(group.state().applied_index()) > UNAPPLIED_MAX {
+        Err("applying the log")
+    } else {
+        Ok(())
     }
 }
 

@@ -72,7 +72,9 @@ impl Pacemaker {
                 let due = shared.published.lock().due(clock.monotonic(), heartbeat);
                 for (to, batch) in due {
                     let mut peers = shared.peers.lock();
-                    wire::frames(batch).iter().for_each(|frame| peers.send(to, frame));
+                    for frame in &wire::frames(batch) {
+                        peers.send(to, frame);
+                    }
                     peers.flush(&registry);
                 }
             }

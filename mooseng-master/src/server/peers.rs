@@ -162,12 +162,16 @@ impl Peers {
 
     /// Sends as much queued output as the sockets accept.
     pub(super) fn flush(&mut self, registry: &Registry) {
-        self.links.values_mut().for_each(|link| link.flush(registry));
+        for link in self.links.values_mut() {
+            link.flush(registry);
+        }
     }
 
     /// Closes the links that the node's current policy refuses. They are dialled again.
     pub(super) fn sweep(&mut self, node: &NodeTls, registry: &Registry) {
-        self.links.values_mut().for_each(|link| link.check(node, registry));
+        for link in self.links.values_mut() {
+            link.check(node, registry);
+        }
     }
 }
 
@@ -234,7 +238,9 @@ mod tests {
             poll.poll(&mut events, Some(LIMIT)).unwrap();
             assert!(!events.is_empty(), "the handshake has stalled");
             let own = || LocalState { epoch: 0, last: BTreeMap::new() };
-            events.iter().for_each(|event| peers.event(event, poll.registry(), own));
+            for event in &events {
+                peers.event(event, poll.registry(), own);
+            }
         }
     }
 
@@ -277,14 +283,18 @@ mod tests {
         assert_eq!(peers.turn(Duration::ZERO, poll.registry()), []);
         assert_eq!(peers.turn(DIAL_MAX / 2, poll.registry()), []);
         assert_eq!(peers.turn(DIAL_MAX, poll.registry()), [id]);
-        waiting.iter().for_each(|_| drop(listener.accept().unwrap()));
+        for _ in &waiting {
+            drop(listener.accept().unwrap());
+        }
         assert_eq!(peers.turn(DIAL_MAX + RETRY, poll.registry()), []);
         let (mut received, _) = listener.accept().unwrap();
         received.set_read_timeout(Some(LIMIT)).unwrap();
         let mut events = Events::with_capacity(8);
         poll.poll(&mut events, Some(LIMIT)).unwrap();
         let own = || LocalState { epoch: 0, last: BTreeMap::new() };
-        events.iter().for_each(|event| peers.event(event, poll.registry(), own));
+        for event in &events {
+            peers.event(event, poll.registry(), own);
+        }
         let mut head = [0; 8];
         received.read_exact(&mut head).unwrap();
     }

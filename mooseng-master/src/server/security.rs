@@ -130,6 +130,8 @@ impl Server {
             let closed = refused.len();
             tracing::info!(closed, %example, "closed connections that the security policy no longer admits");
         }
-        refused.into_iter().for_each(|(token, _)| self.close(token));
+        for (token, _) in refused {
+            self.close(token);
+        }
     }
 }

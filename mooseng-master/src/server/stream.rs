@@ -119,7 +119,10 @@ impl Stream {
 
     fn switch_if_due(&mut self) -> io::Result<()> {
         let due = self.plaintext_after.take_if(|left| *left == 0);
-        due.map_or(Ok(()), |_| self.socket.continue_in_plaintext())
+        match due {
+            Some(_) => self.socket.continue_in_plaintext(),
+            None => Ok(()),
+        }
     }
 
     /// Handles a poll event.
@@ -261,7 +264,9 @@ mod tests {
     fn poll_events(poll: &mut Poll, stream: &mut Stream) -> bool {
         let mut events = Events::with_capacity(8);
         poll.poll(&mut events, Some(LIMIT)).unwrap();
-        events.iter().for_each(|event| stream.event(event));
+        for event in &events {
+            stream.event(event);
+        }
         events.iter().any(Event::is_readable)
     }
 
@@ -340,7 +345,9 @@ mod tests {
         let mut events = Events::with_capacity(8);
         let mut unread = [false; 2];
         while !done(streams) || unread != [false; 2] {
-            streams.iter_mut().for_each(|stream| stream.flush(poll.registry()).unwrap());
+            for stream in streams.iter_mut() {
+                stream.flush(poll.registry()).unwrap();
+            }
             let is_idle = unread == [false; 2];
             poll.poll(&mut events, Some(if is_idle { LIMIT } else { Duration::ZERO })).unwrap();
             assert!(!is_idle || !events.is_empty(), "data is stranded");

@@ -153,9 +153,15 @@ impl Server {
         peers.set_rtt(rtt);
         let lost = peers.turn(now.mono, self.poll.registry());
         drop(peers);
-        answered.iter().for_each(|(peer, address)| self.core.probe_answered(*peer, address));
-        hellos.iter().for_each(|hello| self.core.hello_received(hello));
-        lost.into_iter().for_each(|peer| self.core.peer_lost(now, peer));
+        for (peer, address) in &answered {
+            self.core.probe_answered(*peer, address);
+        }
+        for hello in &hellos {
+            self.core.hello_received(hello);
+        }
+        for peer in lost {
+            self.core.peer_lost(now, peer);
+        }
     }
 
     fn tick_if_due(&mut self) {
@@ -166,7 +172,9 @@ impl Server {
         self.last_tick = now.mono;
         let overdue = self.connections.take_overdue(now.mono);
         let idle = self.connections.take_idle(now.mono);
-        overdue.into_iter().chain(idle).for_each(|token| self.close(token));
+        for token in overdue.into_iter().chain(idle) {
+            self.close(token);
+        }
         self.listener.retry();
         self.report_storage();
         self.exchange_paths(now);

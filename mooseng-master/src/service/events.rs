@@ -30,21 +30,24 @@ impl Service {
             }
             Event::Applied { index, command, response, session, ticket, mut touched } => {
                 self.touched(group, &touched.chunks, now.mono);
-                let waits = self.cells.led_mut(group.cell()).map_or_else(Waits::default, |cell| {
-                    if super::snapshots::trees::may_remove(group.state(), &command) {
-                        touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
+                let waits = match self.cells.led_mut(group.cell()) {
+                    Some(cell) => {
+                        if super::snapshots::trees::may_remove(group.state(), &command) {
+                            touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
+                        }
+                        let waits = cell.invalidator(&mut self.out).invalidate_changed(
+                            &touched,
+                            || Written::by(&command, &response),
+                            session,
+                            now.mono,
+                        );
+                        cell.recent.record(&command, &response, &touched);
+                        let applied = (&command, &response);
+                        cell.snapshots.note_unseen((group.state(), &cell.leases), applied, &waits, now.mono);
+                        waits
                     }
-                    let waits = cell.invalidator(&mut self.out).invalidate_changed(
-                        &touched,
-                        || Written::by(&command, &response),
-                        session,
-                        now.mono,
-                    );
-                    cell.recent.record(&command, &response, &touched);
-                    let applied = (&command, &response);
-                    cell.snapshots.note_unseen((group.state(), &cell.leases), applied, &waits, now.mono);
-                    waits
-                });
+                    None => Waits::default(),
+                };
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.
                 let waits = if command.is_delegated() { Waits::default() } else { waits };
@@ -286,7 +289,9 @@ impl Service {
 
     /// Disconnects the nodes that do not support this format version.
     fn disconnect_below(&mut self, level: FormatVersion) {
-        self.cluster.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
+        for conn in self.cluster.versions.take_below(level) {
+            self.out.cut(conn);
+        }
     }
 
     /// Empties the tables that belong to one term and grow with the cell.

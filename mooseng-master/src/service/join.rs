@@ -113,11 +113,14 @@ fn new_token(request: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinTo
 }
 
 fn status(token: &JoinToken, now: TimeNs) -> pb::JoinTokenStatus {
-    let state = match () {
-        () if token.revoked => "revoked",
-        () if token.is_used_up() => "used",
-        () if token.expires <= now => "expired",
-        () => "valid",
+    let state = if token.revoked {
+        "revoked"
+    } else if token.is_used_up() {
+        "used"
+    } else if token.expires <= now {
+        "expired"
+    } else {
+        "valid"
     };
     let listed = &token.uses[token.uses.len().saturating_sub(HOSTS_LISTED)..];
     pb::JoinTokenStatus {
@@ -141,11 +144,14 @@ fn admit<'a>(
     now: TimeNs,
 ) -> Result<Option<&'a TokenUse>, CallError> {
     let earlier = token.use_by(node_key);
-    match () {
-        () if token.revoked => Err(refusal(FsError::NotPermitted)),
-        () if earlier.is_none() && token.is_used_up() => Err(refusal(FsError::InUse)),
-        () if token.expires <= now => rejected(format!("the token has expired: {REMEDY}")),
-        () => Ok(earlier),
+    if token.revoked {
+        Err(refusal(FsError::NotPermitted))
+    } else if earlier.is_none() && token.is_used_up() {
+        Err(refusal(FsError::InUse))
+    } else if token.expires <= now {
+        rejected(format!("the token has expired: {REMEDY}"))
+    } else {
+        Ok(earlier)
     }
 }
 

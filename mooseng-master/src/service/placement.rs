@@ -117,9 +117,12 @@ impl Placer<'_> {
         }
         // No copy is dropped in favor of a server that has lost its disk. A copy that is being created is reported to the
         // leader later.
-        let up = found_one.map_or_else(Vec::new, |(_, chunk, row)| {
-            self.cluster.registry.up_with(*chunk, !row.is_uncommitted(), &having, now)
-        });
+        let up = match found_one {
+            Some((_, chunk, row)) => {
+                self.cluster.registry.up_with(*chunk, !row.is_uncommitted(), &having, now)
+            }
+            None => Vec::new(),
+        };
         // The missing heartbeats arrive soon, whereas too few copies, wrong placement or a no-space error would be
         // permanent.
         if !is_as_asked && self.cluster.is_young(now) && self.cluster.registry.awaits(&failed) && is_new {
@@ -232,7 +235,9 @@ impl Placer<'_> {
                 && state.attributes(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
                 && shortages.may_be_closed(*orphan, now)
         });
-        orphans.iter().for_each(|orphan| self.recaller.recall(state, *orphan, ChunkIndex::from_raw(0), now));
+        for orphan in &orphans {
+            self.recaller.recall(state, *orphan, ChunkIndex::from_raw(0), now);
+        }
         !orphans.is_empty()
     }
 
@@ -304,10 +309,10 @@ pub(super) fn place_in(
     writer: Option<Place<'_>>,
     leave_out: &[ServerId],
 ) -> Choice {
-    let goal = class.map_or_else(
-        || Goal::any(copies(&cluster.config, state)),
-        |class| class.goal(ClassState::Create).while_written(),
-    );
+    let goal = match class {
+        Some(class) => class.goal(ClassState::Create).while_written(),
+        None => Goal::any(copies(&cluster.config, state)),
+    };
     let strictness = class.map_or(Strictness::default(), |class| class.strictness);
     choose_for(cluster, state, now, &state.across_regions(goal), strictness, writer, leave_out)
 }

@@ -157,11 +157,14 @@ impl Placer<'_> {
             .replicas(chunk)
             .map(|(other, _)| self.cluster.registry.region_of(other))
             .chain([writer]);
-        match () {
-            () if has_failed => Fault::Server,
-            () if region == writer => Fault::Local,
-            () if chain.any(|other| self.cluster.registry.links.is_down(other, region)) => Fault::Cut,
-            () => Fault::Link,
+        if has_failed {
+            Fault::Server
+        } else if region == writer {
+            Fault::Local
+        } else if chain.any(|other| self.cluster.registry.links.is_down(other, region)) {
+            Fault::Cut
+        } else {
+            Fault::Link
         }
     }
 }

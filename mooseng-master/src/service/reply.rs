@@ -219,7 +219,9 @@ impl Replier<'_> {
         let now = self.now;
         let conn = self.conn;
         if grant.fresh {
-            grant.servers.iter().for_each(|server| self.cluster.registry.record_assignment(*server));
+            for server in &grant.servers {
+                self.cluster.registry.record_assignment(*server);
+            }
         }
         let row = state.chunk(grant.chunk);
         let code = row.as_ref().filter(|row| row.lease == Some(session)).and_then(|row| row.layout.code());

@@ -220,7 +220,9 @@ impl Timelines {
                         // More versions now belong to the lost history.
                         cell.ledger.sweep_rows();
                     }
-                    ended.iter().for_each(|session| cell.session_closed(*session));
+                    for session in ended {
+                        cell.session_closed(*session);
+                    }
                     start.next_proposal = Duration::ZERO;
                     true
                 }

@@ -102,13 +102,14 @@ fn check_forced(group: &Group, target: CellId) -> Result<(), CallError> {
     let state = group.state();
     let own = group.state().role();
     let is_published = state.sources().iter().any(|(_, source)| source.published().is_some());
-    rejected(match () {
-        () if target != group.cell() => "a forced promotion must be sent to the mirror's own leader".into(),
-        () if own.stage != RoleStage::Steady => "the cell is moving its changed files to lost+found: try again shortly".into(),
-        () if !own.is_complete && !own.was_primary() && !is_published => {
-            "the mirror has no complete round, so it has nothing to serve: restore the primary, or promote another mirror".into()
-        }
-        () => return Ok(()),
+    rejected(if target != group.cell() {
+        "a forced promotion must be sent to the mirror's own leader".into()
+    } else if own.stage != RoleStage::Steady {
+        "the cell is moving its changed files to lost+found: try again shortly".into()
+    } else if !own.is_complete && !own.was_primary() && !is_published {
+        "the mirror has no complete round, so it has nothing to serve: restore the primary, or promote another mirror".into()
+    } else {
+        return Ok(());
     })
 }
 

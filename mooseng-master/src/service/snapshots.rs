@@ -94,7 +94,9 @@ impl SnapshotHandler<'_> {
     /// must be repeated until then, and is ignored while the subscriber has an open snapshot.
     pub(crate) fn request_cut(&mut self, group: &mut Group, subscribers: &[CellId], now: Now) {
         if self.leads && group.state().format_version() >= FormatVersion::CELLS {
-            subscribers.iter().for_each(|subscriber| self.work.cutter.request(*subscriber, now.mono));
+            for subscriber in subscribers {
+                self.work.cutter.request(*subscriber, now.mono);
+            }
             self.poll_cut(group, now.mono);
         }
     }
@@ -227,7 +229,9 @@ impl SnapshotHandler<'_> {
         let pending = state.pending_clones(COPIES_MAX);
         work.is_clean = open.is_empty() && pending.is_empty() && !must_sweep;
         work.review_at = now + REVIEW_EVERY;
-        pending.into_iter().for_each(|(extent, _)| work.copier.want(Purpose::Clone, extent, now));
+        for (extent, _) in pending {
+            work.copier.want(Purpose::Clone, extent, now);
+        }
         if must_sweep {
             propose(group, PinCommand::Sweep);
         }

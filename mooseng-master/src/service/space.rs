@@ -31,7 +31,10 @@ pub(super) enum Trash {
 
 /// The goal of new chunks of a class; that of any server before the cluster has classes.
 fn goal_of(class: Option<&StorageClass>) -> Goal {
-    class.map_or_else(|| Goal::any(1), |class| class.goal(ClassState::Create).while_written())
+    match class {
+        Some(class) => class.goal(ClassState::Create).while_written(),
+        None => Goal::any(1),
+    }
 }
 
 /// Returns the copies that [`Space::placeable`] counts.

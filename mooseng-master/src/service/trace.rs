@@ -206,13 +206,14 @@ fn describe_log(group: &Group) -> String {
     let lags = |member: &&Member| member.voter && node.matched(member.id) < node.last_index();
     let lagging: Vec<_> =
         group.members().members.iter().filter(lags).map(|member| member.name.as_str()).collect();
-    match () {
-        () if !group.leads() || node.is_handing_over() => "a change of the leader".into(),
-        () if group.has_unapplied() => "this master to apply earlier entries".into(),
-        () if lagging.is_empty() || node.commit_index() == node.last_index() => {
-            format!("the log of {}", group.config().name)
-        }
-        () => format!("the log of {}", lagging.join(", ")),
+    if !group.leads() || node.is_handing_over() {
+        "a change of the leader".into()
+    } else if group.has_unapplied() {
+        "this master to apply earlier entries".into()
+    } else if lagging.is_empty() || node.commit_index() == node.last_index() {
+        format!("the log of {}", group.config().name)
+    } else {
+        format!("the log of {}", lagging.join(", "))
     }
 }
 

@@ -28,7 +28,9 @@ mod tests {
 
     fn hash(rows: &[(&[u8], &[u8])]) -> u64 {
         let mut hash = RowsHash::default();
-        rows.iter().for_each(|(key, value)| hash.row(key, value));
+        for (key, value) in rows {
+            hash.row(key, value);
+        }
         hash.value()
     }
 

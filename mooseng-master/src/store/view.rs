@@ -45,7 +45,9 @@ impl Views {
 
     /// Revokes all views. An engine that is opened again deletes their tables, and may reuse the names.
     pub(super) fn revoke_all(&self) {
-        self.open().iter().for_each(|tables| *tables.reader.write() = None);
+        for tables in &self.open() {
+            *tables.reader.write() = None;
+        }
     }
 
     /// Revokes the views that hold more than `bytes` in tables that the engine has replaced. Returns how many.
@@ -57,7 +59,9 @@ impl Views {
             let replaced = tables.bytes_by_id.iter().filter(|(id, _)| !current.contains(id));
             replaced.map(|(_, bytes)| bytes).sum::<u64>() > bytes
         });
-        views.iter().for_each(|tables| *tables.reader.write() = None);
+        for tables in &views {
+            *tables.reader.write() = None;
+        }
         views.len()
     }
 }

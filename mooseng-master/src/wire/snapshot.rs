@@ -55,7 +55,7 @@ pub(crate) fn send(
         if is_due && !unsent.rows.is_empty() {
             let part = std::mem::take(&mut unsent);
             stream.call(&part, &[], REPLY_TIMEOUT).map_err(|source| SnapshotError::Call { rows, source })?;
-            rows = rows + part.rows.len() as u64;
+            rows += part.rows.len() as u64;
             frame_bytes = 0;
             if !throttle(part.rows.iter().map(|row| row.key.len() + row.value.len()).sum()) {
                 return Err(SnapshotError::Stopped);

@@ -69,7 +69,9 @@ impl Window {
         let has_batches = round.state().format_version() >= FormatVersion::RESILIENCE;
         let small_bytes_max = if has_batches { size / 1000 * percent } else { 0 };
         let mut window = Self { count: 0, small: 0, small_bytes: 0, small_bytes_max };
-        working(round.ledger).for_each(|(_, transfer)| window.add(transfer.bytes));
+        for (_, transfer) in working(round.ledger) {
+            window.add(transfer.bytes);
+        }
         window
     }
 

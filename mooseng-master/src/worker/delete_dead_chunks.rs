@@ -52,7 +52,9 @@ impl Worker for DeleteDeadChunks {
         let mut deleted = Vec::new();
         let mut deleted_replicas = Vec::new();
         let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
-        round.state().spared_chunk().into_iter().for_each(|chunk| self.report(chunk));
+        if let Some(chunk) = round.state().spared_chunk() {
+            self.report(chunk);
+        }
         for (chunk, mut replicas) in dead {
             if round.state().is_in_use(chunk) {
                 self.report(chunk);
@@ -78,9 +80,9 @@ impl Worker for DeleteDeadChunks {
                 deleted_replicas.extend(replicas.into_iter().map(|(_, replica)| replica));
             }
         }
-        server_commands
-            .into_iter()
-            .for_each(|(server, replicas)| round.send_command(ServerCommand::Delete(server, replicas)));
+        for (server, replicas) in server_commands {
+            round.send_command(ServerCommand::Delete(server, replicas));
+        }
         if !deleted.is_empty() {
             round.registry.clear_confirmed(&deleted_replicas);
             round.propose(RepairCommand::ForgetDead { chunks: deleted });

@@ -94,9 +94,11 @@ fn chunks(round: &Round<'_>, rule: Protection<'_>) -> Chunks {
         };
         is_undecided && rule.layout.holds_data(&known.place.region)
     });
-    match () {
-        () if !round.ledger.dependent.is_empty() => Chunks::Dependent,
-        () if is_undecided || !round.ledger.is_complete() => Chunks::Unknown,
-        () => Chunks::Clean,
+    if !round.ledger.dependent.is_empty() {
+        Chunks::Dependent
+    } else if is_undecided || !round.ledger.is_complete() {
+        Chunks::Unknown
+    } else {
+        Chunks::Clean
     }
 }

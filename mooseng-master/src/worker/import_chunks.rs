@@ -49,7 +49,9 @@ impl ImportChunks {
                 dropped.entry(source).or_default().push(StageStep::Drop(position, chunk));
             }
         }
-        dropped.into_iter().for_each(|(source, steps)| round.propose(StageCommand { source, steps }));
+        for (source, steps) in dropped {
+            round.propose(StageCommand { source, steps });
+        }
     }
 }
 
@@ -176,21 +178,26 @@ impl StagedExtents<'_> {
             Holding::Absent | Holding::Unavailable => true,
             Holding::Present | Holding::Unknown => false,
         };
-        match () {
-            () if row.is_uncommitted() => Staged::Allocated(chunk, servers),
-            () if row.layout.code().is_none() && servers.iter().all(is_lost) => Staged::None,
-            () => Staged::Committed,
+        if row.is_uncommitted() {
+            Staged::Allocated(chunk, servers)
+        } else if row.layout.code().is_none() && servers.iter().all(is_lost) {
+            Staged::None
+        } else {
+            Staged::Committed
         }
     }
 
     fn holding(&self, id: ServerId, chunk: ChunkId) -> Holding {
         let Some(server) = self.registry.get(id) else { return Holding::Unavailable };
         let copy = self.registry.copy(id, ReplicaId::full_copy(chunk));
-        match () {
-            () if !server.is_up(self.now) => Holding::Unavailable,
-            () if !server.has_reported(chunk.cell()) => Holding::Unknown,
-            () if copy.is_some_and(|copy| !copy.in_doubt) => Holding::Present,
-            () => Holding::Absent,
+        if !server.is_up(self.now) {
+            Holding::Unavailable
+        } else if !server.has_reported(chunk.cell()) {
+            Holding::Unknown
+        } else if copy.is_some_and(|copy| !copy.in_doubt) {
+            Holding::Present
+        } else {
+            Holding::Absent
         }
     }
 }
@@ -293,7 +300,9 @@ impl ImportView for View<'_, '_> {
         }
         // An assignment counts as a whole chunk, so many small ones would make a server look full.
         if u64::from(wanted.valid_length) >= CHUNK_SIZE / 4 {
-            servers.iter().for_each(|server| self.round.registry.record_assignment(*server));
+            for server in &servers {
+                self.round.registry.record_assignment(*server);
+            }
         }
         Ok(servers)
     }

@@ -30,8 +30,10 @@ impl Jobs {
                 }
                 // A listed shard is quarantined if it contradicts the others.
                 ServerCommand::Quarantine(server, copies, _) => {
-                    let mut full = copies.iter().filter(|copy| copy.0.is_full_copy());
-                    full.try_for_each(|copy| may_remove(*server, copy.0))?;
+                    let full = copies.iter().filter(|copy| copy.0.is_full_copy());
+                    for copy in full {
+                        may_remove(*server, copy.0)?;
+                    }
                 }
                 _ => continue,
             }

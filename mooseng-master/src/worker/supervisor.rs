@@ -125,7 +125,9 @@ impl Supervisor {
         self.last = Duration::ZERO;
         self.idle_at = None;
         self.is_running = false;
-        self.workers.iter_mut().for_each(|slot| slot.worker.begin());
+        for slot in &mut self.workers {
+            slot.worker.begin();
+        }
     }
 
     /// Runs a round of the workers that have no pending proposals, if one is due.
@@ -248,7 +250,9 @@ impl Supervisor {
 
     /// Reports that a chunkserver failed to execute a command for this chunk, possibly because of its `source`.
     pub(crate) fn failed(&mut self, now: Duration, chunk: ChunkId, source: Option<ServerId>) {
-        self.workers.iter_mut().for_each(|slot| slot.worker.failed(now, chunk, source));
+        for slot in &mut self.workers {
+            slot.worker.failed(now, chunk, source);
+        }
     }
 
     /// Returns the status of each worker.

@@ -72,7 +72,9 @@ impl Shortages {
 
     /// Lets the next request start another move of the chunk.
     pub(crate) fn fetch_failed(&mut self, chunk: ChunkId) {
-        self.waits.values_mut().filter(|wait| wait.moving == Some(chunk)).for_each(|wait| wait.fetch = None);
+        for wait in self.waits.values_mut().filter(|wait| wait.moving == Some(chunk)) {
+            wait.fetch = None;
+        }
     }
 
     /// Whether an unlinked file may be closed already, so that it is about to be deleted.

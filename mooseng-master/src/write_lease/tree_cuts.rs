@@ -76,7 +76,7 @@ impl Cut {
             let Some(delegated) = leases.known(now) else { return false };
             let mut is_within = state.within(self.wanted.root);
             self.delegated = delegated.filter(|inode| is_within(*inode)).collect();
-            self.passes = self.passes + 1;
+            self.passes += 1;
         }
     }
 

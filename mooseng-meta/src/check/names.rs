@@ -124,8 +124,8 @@ impl Names {
         let is_dir = dentry.kind == FileKind::Directory;
         if self.is_suspect(parent) {
             let links = self.found.entry(parent).or_default();
-            links.entries = links.entries + 1;
-            links.subdirs = links.subdirs + u32::from(is_dir);
+            links.entries += 1;
+            links.subdirs += u32::from(is_dir);
         }
         if !self.is_suspect(dentry.inode) {
             return;
@@ -142,7 +142,7 @@ impl Names {
             format!("{} leads to an object that records another directory", describe(key))
         });
         let links = self.found.entry(dentry.inode).or_default();
-        links.names = links.names + 1;
+        links.names += 1;
         links.above = is_dir.then_some(parent).or(links.above);
     }
 

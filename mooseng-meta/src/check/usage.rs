@@ -48,7 +48,9 @@ fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
     each(state, b"i", |key, value| {
         if let Some(charge) = t.charge(inode_of(key), &decode(key, value)) {
             let accounts = charge.owners.into_iter().chain([Account::Directory(charge.directory)]);
-            accounts.for_each(|account| visit(account, &charge.usage, -1));
+            for account in accounts {
+                visit(account, &charge.usage, -1);
+            }
         }
     });
     each(state, CARRIES, |key, value| visit(account_in(key), &decode(key, value), 1));

@@ -209,7 +209,10 @@ impl AttrCommand {
                 let checked =
                     view.apply_rule(*inode, &row, |actor, attr, acl| actor.check_set_attr(attr, acl, change));
                 let Some(change) = checked.transpose()? else { return unchanged(Ok(())) };
-                let before = change.size.map_or_else(Vec::new, |_| view.dropping_privileges(*inode));
+                let before = match change.size {
+                    Some(_) => view.dropping_privileges(*inode),
+                    None => Vec::new(),
+                };
                 // A mode that comes with a truncation must not bring the dropped bits back.
                 let foreign = view.apply_rule(*inode, &row, |actor, attr, _| actor.foreign_set_id_bits(attr));
                 let dropped = foreign.filter(|_| change.size.is_some()).unwrap_or(0);

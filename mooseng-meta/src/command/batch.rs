@@ -95,7 +95,9 @@ impl CommandBatch {
     pub(super) fn encode(&self, w: &mut Writer) {
         w.u8(tag::BATCH);
         w.var(self.0.len() as u64);
-        self.0.iter().for_each(|change| change.encode(w));
+        for change in &self.0 {
+            change.encode(w);
+        }
     }
 
     /// Decodes a batch after its tag; `None` for any other tag.

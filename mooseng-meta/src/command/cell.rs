@@ -120,7 +120,9 @@ impl CellCommand {
     pub(super) fn each_object(&self, with: &mut impl FnMut(InodeId)) {
         match self {
             Self::Create { path, .. } | Self::CreateShared { path, .. } => {
-                path.iter().for_each(|(parent, _)| with(*parent))
+                for (parent, _) in path {
+                    with(*parent);
+                }
             }
             Self::Seal { cell, .. } => with(cell.root()),
             Self::AddMirror { .. }

@@ -428,10 +428,12 @@ fn has_blocks(chunks: &[CommittedChunk]) -> bool {
 
 /// Returns the tag of the oldest encoding that can represent a commit of these chunks.
 fn commit_tag(chunks: &[CommittedChunk]) -> u8 {
-    match () {
-        () if has_blocks(chunks) => tag::COMMIT_BLOCKS,
-        () if has_patches(chunks) => tag::COMMIT_PATCHES,
-        () => tag::COMMIT_WRITE,
+    if has_blocks(chunks) {
+        tag::COMMIT_BLOCKS
+    } else if has_patches(chunks) {
+        tag::COMMIT_PATCHES
+    } else {
+        tag::COMMIT_WRITE
     }
 }
 

@@ -189,11 +189,15 @@ impl NameCommand {
             Self::RemoveAs { change, .. } => change.each_object(with),
             Self::Replace(replace) => {
                 with(replace.parent);
-                replace.new.iter().for_each(|new| with(new.0));
+                if let Some(new) = &replace.new {
+                    with(new.0);
+                }
             }
             Self::Resolve(resolution) => {
                 with(resolution.parent);
-                resolution.versions().for_each(|(_, inode)| with(*inode));
+                for (_, inode) in resolution.versions() {
+                    with(*inode);
+                }
             }
         }
     }
@@ -306,7 +310,10 @@ impl NameCommand {
             let parent = lost_found::resolve(t, parent);
             let both = attr(parent).zip(t.dentry(parent, name).and_then(|dentry| attr(dentry.inode)));
             let actor = Actor::One(Accessor { uid, groups: &[] });
-            both.map_or(Ok(()), |(directory, object)| actor.check_sticky(&directory, &object))
+            match both {
+                Some((directory, object)) => actor.check_sticky(&directory, &object),
+                None => Ok(()),
+            }
         };
         match self {
             // An existing target gives `EEXIST`, regardless of its owner.

@@ -82,7 +82,9 @@ impl QuotaCommand {
                 w.account(request.account);
                 w.inode(request.inode);
                 w.amount(request.need);
-                unlinked.into_iter().for_each(|bytes| w.var(bytes));
+                if let Some(bytes) = unlinked {
+                    w.var(bytes);
+                }
             }
             Self::Return(session, account) => {
                 w.u8(tag::RETURN_CREDIT);

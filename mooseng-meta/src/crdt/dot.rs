@@ -90,7 +90,9 @@ impl VersionVector {
 
     /// Raises the vector to include `other`.
     pub fn join(&mut self, other: &Self) {
-        other.0.iter().for_each(|&dot| self.observe(dot));
+        for &dot in &other.0 {
+            self.observe(dot);
+        }
     }
 
     /// Returns the vector of the dots that both cover.
@@ -107,7 +109,9 @@ impl VersionVector {
 impl FromIterator<Dot> for VersionVector {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         let mut vector = Self::new();
-        dots.into_iter().for_each(|dot| vector.observe(dot));
+        for dot in dots {
+            vector.observe(dot);
+        }
         vector
     }
 }

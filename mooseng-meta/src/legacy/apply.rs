@@ -79,7 +79,9 @@ fn store_reply(t: &mut Tables, Request { id, acked_below }: Request) {
         acknowledged.extend(is_acknowledged.then(|| key.to_vec()));
         is_acknowledged
     });
-    acknowledged.iter().for_each(|key| t.rows.delete_written_once(key));
+    for key in &acknowledged {
+        t.rows.delete_written_once(key);
+    }
     t.rows.put(&key::response(id.session, id.seq), STORED_REPLY.encode().into());
 }
 

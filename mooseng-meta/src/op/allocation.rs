@@ -117,8 +117,10 @@ pub(crate) fn holes_after(
     changes: Option<&BlockChanges>,
     size: u64,
 ) -> ByteRanges {
-    changes
-        .map_or_else(ByteRanges::new, |changes| changes.holes_after(&data_of(t, row, size), row.inside(size)))
+    match changes {
+        Some(changes) => changes.holes_after(&data_of(t, row, size), row.inside(size)),
+        None => ByteRanges::new(),
+    }
 }
 
 /// Counts a chunk's holes as data, because its copies may hold bytes that no commit has reported. The caller stores

@@ -200,6 +200,9 @@ impl Tables {
 
     /// Returns the first ids of a session's reservations, oldest first.
     pub(crate) fn reservations_of(&self, session: SessionId) -> Vec<ChunkId> {
-        self.row(&key::session_reservations(session)).map_or_else(Vec::new, |SessionReservations(held)| held)
+        match self.row(&key::session_reservations(session)) {
+            Some(SessionReservations(held)) => held,
+            None => Vec::new(),
+        }
     }
 }

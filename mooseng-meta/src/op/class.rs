@@ -114,7 +114,9 @@ pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) ->
             None => changes.push((free.next().ok_or(FsError::NoSpace)?, class)),
         }
     }
-    changes.iter().for_each(|(_, class)| update_derived(t, &known, class));
+    for (_, class) in &changes {
+        update_derived(t, &known, class);
+    }
     for &(id, class) in &changes {
         put(t, id, class);
     }

@@ -87,8 +87,12 @@ pub(crate) fn commit(
         return Err(FsError::LeaseHeld);
     }
 
-    chunks.iter().for_each(|committed| lapse::end_suspension(t, committed.chunk));
-    chunks.iter().for_each(|committed| t.preserve_extent((inode, committed.index)));
+    for committed in chunks {
+        lapse::end_suspension(t, committed.chunk);
+    }
+    for committed in chunks {
+        t.preserve_extent((inode, committed.index));
+    }
     let size = file.size.max(update.size_at_least);
     let recount = Recount::begin(t, (inode, &file), size, chunks.iter().map(|committed| committed.index));
     for committed in chunks {

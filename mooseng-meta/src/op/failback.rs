@@ -77,9 +77,9 @@ fn visit_next(
             Some(copy) if t.inode(copy).is_some_and(|row| row.nlink > 0) => copy,
             _ => {
                 let (copy, chunks) = move_content(t, inode)?;
-                walk.files = walk.files + 1;
+                walk.files += 1;
                 walk.bytes = walk.bytes.saturating_add(row.size);
-                cost = cost + chunks;
+                cost += chunks;
                 copy
             }
         };
@@ -169,7 +169,9 @@ fn move_content(t: &mut Tables, inode: InodeId) -> Result<(InodeId, usize), FsEr
             }
         }
         t.place_chunk(chunk, copy, index);
-        stack.into_iter().skip(1).for_each(|base| t.thaw(base));
+        for base in stack.into_iter().skip(1) {
+            t.thaw(base);
+        }
     }
     if row.is_file() {
         // The cell's used bytes stay the same.

@@ -278,20 +278,24 @@ fn keep(t: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) 
     let is_better = || chosen.len() > remaining.len() || (t.survive(&chosen, 1) && !t.survive(&remaining, 1));
     let replacement = row.is_uncommitted()
         && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
-    match () {
-        () if replacement && is_better() && t.may_write_to(&chosen) => Placement::Replace(chosen),
-        () if remaining.iter().any(is_up) && t.may_write_to(&remaining) => Placement::Keep(remaining),
-        () => Placement::Keep(current.to_vec()),
+    if replacement && is_better() && t.may_write_to(&chosen) {
+        Placement::Replace(chosen)
+    } else if remaining.iter().any(is_up) && t.may_write_to(&remaining) {
+        Placement::Keep(remaining)
+    } else {
+        Placement::Keep(current.to_vec())
     }
 }
 
 /// Returns the servers of a new chunk. The writer waits if they would break the rule of regions.
 fn new_chain(t: &Tables, servers: Servers<'_>) -> Result<Vec<ServerId>, FsError> {
     let chosen = without(servers.candidates, servers.failed);
-    match () {
-        () if chosen.is_empty() => Err(FsError::NoSpace),
-        () if !t.may_write_to(&chosen) => Err(FsError::LeaseHeld),
-        () => Ok(chosen),
+    if chosen.is_empty() {
+        Err(FsError::NoSpace)
+    } else if !t.may_write_to(&chosen) {
+        Err(FsError::LeaseHeld)
+    } else {
+        Ok(chosen)
     }
 }
 

@@ -45,7 +45,9 @@ pub(crate) fn bootstrap(
     must_be_heir(t)?;
     let acls = [(AclKind::Access, &directory.access_acl), (AclKind::Default, &directory.default_acl)];
     let acls = acls.into_iter().filter(|(_, value)| !value.is_empty());
-    acls.clone().try_for_each(|(_, value)| Acl::parse(value).map(drop))?;
+    for (_, value) in acls.clone() {
+        Acl::parse(value).map(drop)?;
+    }
     if !t.rows.contains(&key::class(class::DEFAULT)) || !t.rows.contains(&key::class(directory.class)) {
         return Err(FsError::NotFound);
     }
@@ -73,10 +75,12 @@ pub(crate) fn bootstrap(
 }
 
 fn must_be_heir(t: &Tables) -> Result<(), FsError> {
-    match () {
-        () if t.format_version < FormatVersion::CELLS => Err(FsError::NotSupported),
-        () if t.cell == CellId::ROOT => Err(FsError::Invalid),
-        () => Ok(()),
+    if t.format_version < FormatVersion::CELLS {
+        Err(FsError::NotSupported)
+    } else if t.cell == CellId::ROOT {
+        Err(FsError::Invalid)
+    } else {
+        Ok(())
     }
 }
 

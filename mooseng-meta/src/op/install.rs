@@ -74,11 +74,12 @@ pub(crate) fn begin(
     let Source { installed, round, .. } = t.source(source).unwrap_or_default();
     let has =
         |base| installed.is_some_and(|installed| (installed.epoch, installed.snapshot) == (cut.epoch, base));
-    match () {
-        () if source == t.cell => return Err(FsError::Invalid),
-        () if round.is_some() => return Err(FsError::Exists),
-        () if base.is_some_and(|base| !has(base)) => return Err(FsError::Stale),
-        () => {}
+    if source == t.cell {
+        return Err(FsError::Invalid);
+    } else if round.is_some() {
+        return Err(FsError::Exists);
+    } else if base.is_some_and(|base| !has(base)) {
+        return Err(FsError::Stale);
     }
     let round = InboundRound {
         cut,

@@ -34,7 +34,9 @@ pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Reply, FsError
     if is_full && obsolete.is_empty() {
         return Err(FsError::NoSpace);
     }
-    obsolete.into_iter().for_each(|id| t.rows.delete(&key::join_token(id)));
+    for id in obsolete {
+        t.rows.delete(&key::join_token(id));
+    }
     Ok(put(t, token))
 }
 
@@ -42,11 +44,12 @@ pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Reply, FsError
 pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, FsError> {
     let mut token = t.join_token(id).ok_or(FsError::NotFound)?;
     let earlier = token.uses.iter().position(|used| used.node_key == by.node_key);
-    match () {
-        () if by.host.len() > JOIN_HOST_MAX => return Err(FsError::Invalid),
-        () if token.revoked => return Err(FsError::NotPermitted),
-        () if earlier.is_none() && token.is_used_up() => return Err(FsError::InUse),
-        () => {}
+    if by.host.len() > JOIN_HOST_MAX {
+        return Err(FsError::Invalid);
+    } else if token.revoked {
+        return Err(FsError::NotPermitted);
+    } else if earlier.is_none() && token.is_used_up() {
+        return Err(FsError::InUse);
     }
     let master = match earlier.map_or(0, |at| token.uses[at].master) {
         0 if by.master > 0 => {

@@ -164,6 +164,8 @@ fn name_of(t: &Tables, parent: InodeId, inode: InodeId) -> Option<FileName> {
 fn mark_changed(t: &mut Tables, inode: InodeId) -> usize {
     t.rows.mark_changed(&key::inode(inode));
     let chunks = t.extents_from(inode, ChunkIndex::from_raw(0), usize::MAX);
-    chunks.iter().for_each(|(chunk, row)| t.mark_chunk_changed(*chunk, row));
+    for (chunk, row) in &chunks {
+        t.mark_chunk_changed(*chunk, row);
+    }
     chunks.len()
 }

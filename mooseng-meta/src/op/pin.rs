@@ -289,7 +289,10 @@ pub(crate) fn end_clone(
 
     t.rows.delete(&key::pending_clone(at));
     let source = t.chunk_at(at.0, at.1).filter(|(source, row)| t.content_tag(*source, row) == clone.tag);
-    let mut pins = source.map_or_else(Vec::new, |(source, row)| t.pins_on(source, &row));
+    let mut pins = match source {
+        Some((source, row)) => t.pins_on(source, &row),
+        None => Vec::new(),
+    };
     pins.retain(|(_, extent)| extent.valid_length <= clone.length);
     match server.filter(|_| !pins.is_empty()) {
         Some(server) => {

@@ -95,8 +95,12 @@ pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: boo
     let new = ChunkRow { committed: granted, granted, layout, below, ..row.clone() };
     replace(t, (source, row), chunk, &new);
     // The bytes are the same, so mirrors need not fetch them again.
-    tag.into_iter().for_each(|tag| t.set_content_tag(chunk, &new, tag));
-    birth.into_iter().for_each(|birth| t.set_birth(chunk, birth));
+    if let Some(tag) = tag {
+        t.set_content_tag(chunk, &new, tag);
+    }
+    if let Some(birth) = birth {
+        t.set_birth(chunk, birth);
+    }
     Ok(Reply::Done)
 }
 

@@ -47,10 +47,12 @@ pub(crate) fn place_master(t: &mut Tables, number: u64, region: &str) -> Result<
 
 /// Returns the regions, if they may be changed and still have this generation.
 fn current(t: &Tables, generation: u64) -> Result<Regions, FsError> {
-    match () {
-        () if t.format_version < FormatVersion::REGIONS => Err(FsError::NotSupported),
-        () if t.regions.generation != generation => Err(FsError::Stale),
-        () => Ok(t.regions.clone()),
+    if t.format_version < FormatVersion::REGIONS {
+        Err(FsError::NotSupported)
+    } else if t.regions.generation != generation {
+        Err(FsError::Stale)
+    } else {
+        Ok(t.regions.clone())
     }
 }
 

@@ -54,12 +54,16 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
     for added in own.authorities.into_iter().rev().filter(|authority| authority.since > common) {
         if !has(&policy.authorities, &added) {
             policy.number += 1;
-            policy.authorities.iter_mut().for_each(|old| old.sealed_key = Bytes::new());
+            for old in &mut policy.authorities {
+                old.sealed_key = Bytes::new();
+            }
             policy.authorities.insert(0, Authority { since: policy.number, ..added });
         }
     }
     // Either side may have issued certificates to the nodes that the other had revoked.
-    policy.revoked_nodes.values_mut().for_each(|since| *since = policy.number);
+    for since in policy.revoked_nodes.values_mut() {
+        *since = policy.number;
+    }
 }
 
 /// `next` is the first id that the lost history has not issued.

@@ -140,7 +140,9 @@ fn replace(
     let more = DirChange { entries: 1 - replaced_entries, subdirs: i32::from(is_dir(moved)) - replaced_dirs };
     change_dir(t, stamp, new.dir, more);
     put_moved(t, stamp, moved, new);
-    existing.into_iter().for_each(|existing| places::unlinked(t, existing.inode));
+    if let Some(existing) = existing {
+        places::unlinked(t, existing.inode);
+    }
     Ok(Reply::Done)
 }
 

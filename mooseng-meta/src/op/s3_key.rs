@@ -19,11 +19,14 @@ impl Tables {
 
 pub(crate) fn set(t: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Reply, FsError> {
     let mut keys = t.s3_keys();
-    match () {
-        () if !is_valid => keys.retain(|key| key.id != wanted.id),
-        () if keys.iter().any(|key| key.id == wanted.id) => return Err(FsError::Exists),
-        () if keys.len() >= S3Key::COUNT_MAX => return Err(FsError::NoSpace),
-        () => keys.push(S3Key { since: t.security.number + 1, ..*wanted }),
+    if !is_valid {
+        keys.retain(|key| key.id != wanted.id)
+    } else if keys.iter().any(|key| key.id == wanted.id) {
+        return Err(FsError::Exists);
+    } else if keys.len() >= S3Key::COUNT_MAX {
+        return Err(FsError::NoSpace);
+    } else {
+        keys.push(S3Key { since: t.security.number + 1, ..*wanted })
     }
     t.rows.put(key::S3_KEYS, encode(&keys));
     t.raise_policy_version();

@@ -21,12 +21,16 @@ pub(crate) fn set_mode(t: &mut Tables, mode: TlsMode) {
 
 pub(crate) fn set_plaintext(t: &mut Tables, region: &str, is_plaintext: bool) -> Result<(), FsError> {
     let regions = &mut t.security.plaintext_regions;
-    match () {
-        () if regions.contains(region) == is_plaintext => return Ok(()),
-        () if !is_plaintext => regions.remove(region),
-        () if region.len() > NAME_BYTES_MAX => return Err(FsError::Invalid),
-        () if regions.len() >= PLAINTEXT_REGIONS_MAX => return Err(FsError::NoSpace),
-        () => regions.insert(region.to_owned()),
+    if regions.contains(region) == is_plaintext {
+        return Ok(());
+    } else if !is_plaintext {
+        regions.remove(region)
+    } else if region.len() > NAME_BYTES_MAX {
+        return Err(FsError::Invalid);
+    } else if regions.len() >= PLAINTEXT_REGIONS_MAX {
+        return Err(FsError::NoSpace);
+    } else {
+        regions.insert(region.to_owned())
     };
     t.raise_policy_version();
     Ok(())
@@ -44,16 +48,18 @@ pub(crate) fn set_key(t: &mut Tables, key: SharedKey, is_revoked: bool) {
 pub(crate) fn add_authority(t: &mut Tables, authority: &Authority, after: u64) -> Result<(), FsError> {
     let security = &mut t.security;
     let is_known = security.authorities.iter().any(|known| known.certificate == authority.certificate);
-    match () {
-        () if authority.bytes() > AUTHORITY_BYTES_MAX => return Err(FsError::Invalid),
-        () if authority.certificate.is_empty() || authority.sealed_key.is_empty() => {
-            return Err(FsError::Invalid);
-        }
-        () if security.issuer() != after || is_known => return Err(FsError::Exists),
-        () if security.authorities.len() >= AUTHORITIES_MAX => return Err(FsError::NoSpace),
-        () => {}
+    if authority.bytes() > AUTHORITY_BYTES_MAX {
+        return Err(FsError::Invalid);
+    } else if authority.certificate.is_empty() || authority.sealed_key.is_empty() {
+        return Err(FsError::Invalid);
+    } else if security.issuer() != after || is_known {
+        return Err(FsError::Exists);
+    } else if security.authorities.len() >= AUTHORITIES_MAX {
+        return Err(FsError::NoSpace);
     }
-    security.authorities.iter_mut().for_each(|old| old.sealed_key = Bytes::new());
+    for old in &mut security.authorities {
+        old.sealed_key = Bytes::new();
+    }
     security.authorities.insert(0, Authority { since: security.number + 1, ..authority.clone() });
     t.raise_policy_version();
     Ok(())
@@ -106,7 +112,9 @@ pub(crate) fn record_nodes(t: &mut Tables, stamp: TimeNs, nodes: &[NodeCertifica
             return Err(FsError::NoSpace);
         }
         oldest.sort_unstable();
-        oldest.iter().take(excess).for_each(|(_, node)| t.delete_node(node));
+        for (_, node) in oldest.iter().take(excess) {
+            t.delete_node(node);
+        }
     }
     for new in nodes {
         // Times cannot order the certificates of two authorities. The leader has done that by the authorities' age.
@@ -136,7 +144,9 @@ pub(crate) fn revoke_node(t: &mut Tables, node: NodeId) -> Result<(), FsError> {
 
 pub(crate) fn expire_nodes(t: &mut Tables, expired_before: TimeNs) {
     let nodes: Vec<NodeId> = t.forgettable_nodes(expired_before).take(NODE_BATCH_MAX).collect();
-    nodes.iter().for_each(|node| t.delete_node(node));
+    for node in &nodes {
+        t.delete_node(node);
+    }
 }
 
 impl Tables {

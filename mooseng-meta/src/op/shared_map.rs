@@ -25,7 +25,9 @@ pub(crate) fn create(
     if !(2..=MEMBERS_MAX).contains(&sites.len()) || regions.len() != sites.len() || !settings.is_valid() {
         return Err(FsError::Invalid);
     }
-    sites.iter().try_for_each(|site| cell::check_voters(&site.voters))?;
+    for site in sites {
+        cell::check_voters(&site.voters)?;
+    }
     let count = sites.len() as u16;
     let map = &t.cell_map;
     let first =

@@ -131,7 +131,9 @@ impl Tables {
 
     /// Removes a holder from a shared chunk, and from all chunks underneath it.
     pub(crate) fn release_extent(&mut self, chunk: ChunkId, holder: Holder) {
-        self.stack_ids(chunk).into_iter().for_each(|chunk| self.release(chunk, holder));
+        for chunk in self.stack_ids(chunk) {
+            self.release(chunk, holder);
+        }
     }
 
     /// Makes a file's own chunk a shared one.

@@ -183,8 +183,8 @@ pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
                 rest = Some(key);
                 return false;
             }
-            rows_left = rows_left - 1;
-            bytes = bytes + value.len();
+            rows_left -= 1;
+            bytes += value.len();
             keys.push(key);
             true
         });

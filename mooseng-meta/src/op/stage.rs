@@ -198,7 +198,9 @@ impl Tables {
         row.index = wanted.index;
         row.valid_length = wanted.valid_length;
         row.holes = holes;
-        row.below.iter_mut().for_each(|below| below.patched.remove(wanted.valid_length..u32::MAX));
+        if let Some(below) = &mut row.below {
+            below.patched.remove(wanted.valid_length..u32::MAX);
+        }
         self.put_chunk(chunk, &row);
         self.set_content_tag(chunk, &row, wanted.tag);
         Some(chunk)
@@ -215,7 +217,10 @@ impl Tables {
 
     /// Returns up to `limit` staged chunks of all sources, starting at `from`.
     pub(crate) fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
-        let from = from.map_or_else(Vec::new, |last| position_key(last.source, last.position));
+        let from = match from {
+            Some(last) => position_key(last.source, last.position),
+            None => Vec::new(),
+        };
         self.rows.collect(POSITIONS, &from, limit, parse)
     }
 

@@ -135,7 +135,9 @@ pub(crate) fn follow_merge(t: &mut Tables, patch: ChunkId, servers: &[ServerId])
     let row = t.chunk(patch).unwrap_or(row);
     let key = tree::of_extent(tree::COPIES, row.position());
     let pending = t.row::<PendingCopy>(&key).inspect(|_| t.rows.delete(&key));
-    pending.iter().filter(|pending| pending.chunk != chunk).for_each(|other| t.kill_detached(other.chunk));
+    for other in pending.iter().filter(|pending| pending.chunk != chunk) {
+        t.kill_detached(other.chunk);
+    }
     let granted = t.chunk(chunk).map(|row| row.granted);
     t.counters.totals.chunks += u64::from(granted.is_none());
     let granted = granted.map_or(committed, |granted| granted.max(committed));

@@ -104,7 +104,9 @@ pub(crate) fn restore_backup(t: &mut Tables, first_lost: u64) {
     let last_known = t.cell_map.last_id;
     force_recover(t, first_lost);
     if t.timeline.holds_deletions {
-        (last_known..t.cell_map.last_id).for_each(|before| t.put_removed_cell(CellId::from_raw(before + 1)));
+        for before in last_known..t.cell_map.last_id {
+            t.put_removed_cell(CellId::from_raw(before + 1));
+        }
     }
 }
 

@@ -95,8 +95,12 @@ pub(super) fn begin_mirroring(t: &mut Tables) {
         return;
     }
     for (cell, subscriber) in t.rows.snapshots().subscribers.clone() {
-        subscriber.open.into_iter().for_each(|open| snapshot::abandon(t, Some(cell), open));
-        subscriber.base.into_iter().for_each(|base| snapshot::drop_base(t, cell, base));
+        if let Some(open) = subscriber.open {
+            snapshot::abandon(t, Some(cell), open);
+        }
+        if let Some(base) = subscriber.base {
+            snapshot::drop_base(t, cell, base);
+        }
     }
 }
 

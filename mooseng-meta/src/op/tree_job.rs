@@ -26,13 +26,14 @@ use crate::tree_snapshot::Origin;
 impl Tables {
     /// Checks that the cell can run one more job. `ENOTSUP` means that only a client can do the work.
     pub(crate) fn check_runs_jobs(&self) -> Result<(), FsError> {
-        match () {
-            () if !self.supports_integrity() || self.is_shared() || self.timeline.holds_deletions => {
-                Err(FsError::NotSupported)
-            }
-            () if self.is_read_only() => Err(FsError::ReadOnly),
-            () if self.rows.trees.running_jobs.len() >= RUNNING_MAX => Err(FsError::InUse),
-            () => Ok(()),
+        if !self.supports_integrity() || self.is_shared() || self.timeline.holds_deletions {
+            Err(FsError::NotSupported)
+        } else if self.is_read_only() {
+            Err(FsError::ReadOnly)
+        } else if self.rows.trees.running_jobs.len() >= RUNNING_MAX {
+            Err(FsError::InUse)
+        } else {
+            Ok(())
         }
     }
 

@@ -69,12 +69,12 @@ impl Tables {
     /// Checks that a directory can have snapshots.
     pub(crate) fn check_snapshot_root(&self, root: InodeId) -> Result<(), FsError> {
         self.need_live_dir(root)?;
-        match () {
-            () if self.is_read_only() || self.rows.trees.shows(root) => Err(FsError::ReadOnly),
-            () if self.is_shared() || self.accounting.backfill != Backfill::Done => {
-                Err(FsError::NotSupported)
-            }
-            () => Ok(()),
+        if self.is_read_only() || self.rows.trees.shows(root) {
+            Err(FsError::ReadOnly)
+        } else if self.is_shared() || self.accounting.backfill != Backfill::Done {
+            Err(FsError::NotSupported)
+        } else {
+            Ok(())
         }
     }
 
@@ -127,10 +127,12 @@ pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result
         open_portal(t, Portal { inherits: false, directory: t.cell.root() });
     }
     // Sessions from before the upgrade have none yet.
-    t.confined.roots().into_iter().for_each(|root| open_export(t, root));
+    for root in t.confined.roots() {
+        open_export(t, root);
+    }
     announce(t, new.root, true);
     let counters = &mut t.rows.trees.counters;
-    counters.last_snapshot = counters.last_snapshot + 1;
+    counters.last_snapshot += 1;
     counters.next_page = first_page + pages.len() as u64;
     let counters = *counters;
     t.rows.put(tree::COUNTERS, counters.to_row());

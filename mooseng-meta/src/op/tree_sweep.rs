@@ -20,7 +20,9 @@ pub(crate) fn sweep(t: &mut Tables, table: u64) -> Reply {
     let images = t
         .rows
         .collect(&prefix, &cursor, IMAGES_MAX, |key, value| (key.to_vec(), decode::<TreeImage>(key, value)));
-    images.iter().for_each(|(key, image)| pass_on(t, table, key::imaged(key), image));
+    for (key, image) in &images {
+        pass_on(t, table, key::imaged(key), image);
+    }
     if let Some((last, _)) = images.get(IMAGES_MAX - 1) {
         t.rows.put(&removed, last.clone().into());
     } else {
@@ -38,7 +40,9 @@ fn pass_on(t: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
         is_read && (key[0] == b'i' || !t.rows.is_born_after(inode, *heir))
     });
     t.rows.delete_tree_image(table, key, image.value.as_ref());
-    heir.into_iter().for_each(|heir| t.rows.put_tree_image(heir, key, image));
+    if let Some(heir) = heir {
+        t.rows.put_tree_image(heir, key, image);
+    }
     match (key[0], &image.value) {
         (b'f', Some(value)) => {
             let chunk = decode::<Number>(key, value).chunk();

@@ -137,7 +137,9 @@ pub(crate) fn advance(t: &mut Tables) -> Reply {
         settle(t);
         let carries = t.carries(CARRIES_PER_STEP);
         t.accounting.has_carries = carries.len() == CARRIES_PER_STEP;
-        carries.iter().for_each(|(account, _)| t.rows.delete(&key::usage::of(CARRIES, *account)));
+        for (account, _) in &carries {
+            t.rows.delete(&key::usage::of(CARRIES, *account));
+        }
         apply(t, carries.into_iter().collect());
         backfill(t, BACKFILL_ROWS);
     }
@@ -163,7 +165,9 @@ pub(crate) fn backfill(t: &mut Tables, limit: usize) {
         let inodes = t
             .rows
             .collect(b"i", &key::inode(from), limit + 1, |key, _| InodeId::from_raw(key::number_at(key, 1)));
-        inodes.iter().take(limit).for_each(|inode| t.note_charge(*inode));
+        for inode in inodes.iter().take(limit) {
+            t.note_charge(*inode);
+        }
         t.accounting.backfill = inodes.get(limit).map_or(Backfill::Done, |next| Backfill::Objects(*next));
     }
     t.rows.put(BACKFILL, t.accounting.backfill.encode());

@@ -33,11 +33,14 @@ pub(super) fn listed(name: &Bytes) -> u32 {
 
 /// Validates an attribute name and value. Also called before a command is proposed.
 pub(crate) fn check(name: &[u8], value: &[u8]) -> Result<(), FsError> {
-    match () {
-        () if name.len() > NAME_MAX => Err(FsError::NameTooLong),
-        () if name.is_empty() || name.contains(&0) => Err(FsError::Invalid),
-        () if value.len() > XATTR_VALUE_MAX => Err(FsError::AttributeTooBig),
-        () => Ok(()),
+    if name.len() > NAME_MAX {
+        Err(FsError::NameTooLong)
+    } else if name.is_empty() || name.contains(&0) {
+        Err(FsError::Invalid)
+    } else if value.len() > XATTR_VALUE_MAX {
+        Err(FsError::AttributeTooBig)
+    } else {
+        Ok(())
     }
 }
 

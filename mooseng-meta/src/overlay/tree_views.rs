@@ -66,7 +66,7 @@ impl Overlay {
                     row.rdev = 0
                 } else if row.mode & SET_ID != 0 {
                     // A backup mount asks for the privileges only of objects that may have extended attributes.
-                    row.mode = row.mode & !SET_ID;
+                    row.mode &= !SET_ID;
                     row.xattr_names = row.xattr_names.max(1);
                 }
                 row.flags = row

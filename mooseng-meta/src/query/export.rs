@@ -92,7 +92,9 @@ fn each_row(
     let mut next = Some(from.to_vec());
     while let Some(from) = next {
         let page = page(&from);
-        page.rows.into_iter().try_for_each(|(key, value)| visit(&key, value))?;
+        for (key, value) in page.rows {
+            visit(&key, value)?;
+        }
         next = page.next;
     }
     Continue(())

@@ -44,7 +44,10 @@ impl MetaState {
         let own = chunks.iter().filter(|(_, chunk)| !t.is_shared_chunk(*chunk));
         let imaged = own.map(|(index, _)| self.image_before(&key::file_chunk(file, *index), u64::MAX));
         let after = if chunks.len() > COMPARED_MAX { Some(0) } else { imaged.min() };
-        after.map_or_else(Vec::new, |after| self.versions(file, &cover, after, u64::MAX))
+        match after {
+            Some(after) => self.versions(file, &cover, after, u64::MAX),
+            None => Vec::new(),
+        }
     }
 
     /// Returns the files that read through a reference. Snapshots use it back to the previous image of its position.

@@ -109,7 +109,9 @@ impl MetaState {
         };
         if rows.encode().len() > PolicyRows::BYTES_MAX {
             // Paths are only shown.
-            rows.exports.iter_mut().for_each(|export| export.path = b"/...".into());
+            for export in &mut rows.exports {
+                export.path = b"/...".into();
+            }
         }
         rows
     }

@@ -57,7 +57,9 @@ impl Step {
         }
         for (chunk, prior) in chunks {
             let row = t.chunk(chunk);
-            row.iter().try_for_each(|row| validate_chunk(t, chunk, row))?;
+            if let Some(row) = &row {
+                validate_chunk(t, chunk, row)?;
+            }
             match (prior, row) {
                 (Some(prior), Some(row)) => validate_change(t, chunk, &prior, &row)?,
                 (Some(PriorChunk { row, .. }), None) => {

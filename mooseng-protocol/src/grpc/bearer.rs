@@ -157,7 +157,9 @@ mod tests {
         for changed in [token.replace(".1000.", ".2000."), token.replace("Upgrade", "all")] {
             assert_eq!(check(&changed, 0), Err(BearerError::Forged));
         }
-        (0..token.len()).for_each(|end| assert_eq!(check(&token[..end], 0), Err(BearerError::Malformed)));
+        for end in 0..token.len() {
+            assert_eq!(check(&token[..end], 0), Err(BearerError::Malformed));
+        }
     }
 
     proptest! {

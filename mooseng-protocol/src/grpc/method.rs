@@ -76,7 +76,9 @@ mod tests {
 
     #[test]
     fn method_is_found_by_its_exact_path() {
-        METHODS.iter().for_each(|method| assert_eq!(Method::at(&method.path()), Some(*method)));
+        for method in METHODS {
+            assert_eq!(Method::at(&method.path()), Some(*method));
+        }
         for path in ["", "/", "/mooseng.v1.Admin", "/mooseng.v1.Admin/Lookup", "mooseng.v1.Admin/Check"] {
             assert_eq!(Method::at(path), None, "{path}");
         }

@@ -253,7 +253,10 @@ fn explain(peer: &str, error: CallError) -> CallError {
 
 /// Another server may be trusted, and this one once it has renewed its certificate, so the error is not final.
 pub(crate) fn untrusted(socket: &Socket, refusal: &Refusal) -> CallError {
-    let peer = socket.peer_address().map_or_else(|_| "the server".into(), |address| address.to_string());
+    let peer = match socket.peer_address() {
+        Ok(address) => address.to_string(),
+        Err(_) => "the server".into(),
+    };
     CallError::Unavailable { message: format!("{peer} {NOT_TRUSTED}: {refusal}") }
 }
 

@@ -153,7 +153,9 @@ mod tests {
             let principal = principal(role, 1, None);
             let admitted = (0..10).filter(|_| limiter.admit(&principal, setting).is_ok()).count();
             assert_eq!(admitted, expected, "{role}");
-            (0..admitted).for_each(|_| limiter.release(&principal));
+            for _ in 0..admitted {
+                limiter.release(&principal);
+            }
             assert!(limiter.connections.is_empty());
         }
     }

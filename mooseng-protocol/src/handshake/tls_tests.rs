@@ -137,9 +137,10 @@ fn reason(result: Result<FrameStream, CallError>) -> String {
 
 fn is_closed(stream: &FrameStream) -> bool {
     stream.socket().set_read_timeout(Some(LIMIT)).unwrap();
-    { stream.socket() }
-        .read(&mut [0])
-        .map_or_else(|error| error.kind() != std::io::ErrorKind::WouldBlock, |n| n == 0)
+    match { stream.socket() }.read(&mut [0]) {
+        Ok(n) => n == 0,
+        Err(error) => error.kind() != std::io::ErrorKind::WouldBlock,
+    }
 }
 
 #[test]
@@ -234,7 +235,9 @@ fn plaintext_is_tried_only_while_the_mode_may_be_off() {
     let ca = authority();
     let attempts = |mode: Option<TlsMode>| {
         let endpoint = Endpoint::new(NodeTls::in_memory());
-        mode.into_iter().for_each(|mode| adopt(&endpoint, policy(&ca, 1, mode)));
+        if let Some(mode) = mode {
+            adopt(&endpoint, policy(&ca, 1, mode));
+        }
         call(&caller(Role::Client, &endpoint, true), |stream| old_server(stream, &pb::HelloReply::default()))
             .1
     };

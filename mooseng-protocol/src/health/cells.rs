@@ -126,7 +126,10 @@ fn problems(cell: &pb::CellInfo) -> Vec<Finding> {
     let voters: Vec<&str> =
         cell.masters.iter().filter(|master| master.voter).map(|master| master.name.as_str()).collect();
     if leading_report(cell).is_none() {
-        let since = cell.report_age_ms.map_or_else(String::new, |age| format!(" for {}s", age / 1000));
+        let since = match cell.report_age_ms {
+            Some(age) => format!(" for {}s", age / 1000),
+            None => String::new(),
+        };
         let message = format!("no leader has reported{since}; its voters are {}", voters.join(", "));
         return vec![Finding::new("CELL_NO_LEADER", Severity::Error, message)];
     }
@@ -161,7 +164,9 @@ mod tests {
         };
         let mut chunks = pb::ChunkHealthReply { complete: true, ..Default::default() };
         change(&mut cell, &mut chunks);
-        cell.report.iter_mut().for_each(|report| report.chunk_health = Some(chunks.encode_to_vec().into()));
+        if let Some(report) = &mut cell.report {
+            report.chunk_health = Some(chunks.encode_to_vec().into());
+        }
         let junction = pb::Junction { id: 4, path: "/east".into(), ..Default::default() };
         cells(&pb::CellMap { cells: vec![cell], junctions: vec![junction], ..Default::default() })
     }

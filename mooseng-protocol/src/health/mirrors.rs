@@ -87,7 +87,10 @@ impl<'a> Mirror<'a> {
 
     /// A failed round is no finding while the recovery point is recent: the next round may succeed.
     pub(super) fn lag(&self, subject: &str, source: &str) -> Option<String> {
-        let why = self.last_error().map_or_else(String::new, |error| format!(": {error}"));
+        let why = match self.last_error() {
+            Some(error) => format!(": {error}"),
+            None => String::new(),
+        };
         match self.recovery_point_age_ms() {
             _ if self.status.is_some_and(|status| status.omitted_files > 0) => {
                 Some(format!("{subject} lacks files of {source}{why}"))

@@ -190,5 +190,8 @@ impl Refusal {
 }
 
 fn shown(address: Option<IpAddr>) -> String {
-    address.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string())
+    match address {
+        Some(address) => address.to_string(),
+        None => "an unknown address".to_owned(),
+    }
 }

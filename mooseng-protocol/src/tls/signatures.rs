@@ -103,7 +103,9 @@ mod tests {
         assert_eq!([check("k", "ab", "k"), check("k", "ab", "k")], [(true, 1), (true, 0)]);
         assert_eq!([check("ka", "b", "k"), check("ka", "b", "k")], [(false, 1); 2]);
         assert_eq!(check("k", "other", "k"), (true, 1));
-        (0..2 * GENERATION_MAX).for_each(|number| assert!(check("k", &number.to_string(), "k").0));
+        for number in 0..2 * GENERATION_MAX {
+            assert!(check("k", &number.to_string(), "k").0);
+        }
         assert_eq!(check("k", "ab", "k"), (true, 1));
     }
 }

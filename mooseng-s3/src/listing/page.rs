@@ -83,7 +83,10 @@ impl Walk<'_> {
         if let Some(marker) = place.occupant()?.filter(|object| object.suits(true)) {
             self.add(base, Some(marker));
         }
-        place.parent()?.map_or(Ok(()), |parent| self.descend(&parent, place.name, base))
+        match place.parent()? {
+            Some(parent) => self.descend(&parent, place.name, base),
+            None => Ok(()),
+        }
     }
 
     /// Omitting an unreadable directory would make a backup incomplete without notice.
@@ -150,6 +153,9 @@ impl Walk<'_> {
         if object.suits(name.ends_with('/')) {
             self.add(key, Some(object));
         }
-        name.strip_suffix('/').map_or(Ok(()), |name| self.descend(parent, name, key))
+        match name.strip_suffix('/') {
+            Some(name) => self.descend(parent, name, key),
+            None => Ok(()),
+        }
     }
 }

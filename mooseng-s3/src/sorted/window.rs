@@ -46,7 +46,9 @@ impl Window {
             let text = std::mem::take(&mut self.text);
             let starts = std::mem::take(&mut self.starts);
             self.until = Some(name_at(&text, starts[starts.len() * 3 / 4]).into());
-            starts.into_iter().for_each(|start| self.add(name_at(&text, start), usize::MAX));
+            for start in starts {
+                self.add(name_at(&text, start), usize::MAX);
+            }
         }
     }
 
@@ -92,7 +94,9 @@ impl Window {
         }
         if self.changes.len() > self.changes_max() {
             let mut merged = Self { until: self.until.clone(), ..Self::new(&self.from) };
-            self.names(&[]).for_each(|name| merged.add(name, bytes_max));
+            for name in self.names(&[]) {
+                merged.add(name, bytes_max);
+            }
             *self = merged;
         }
     }
@@ -148,7 +152,9 @@ mod tests {
         let mut listed = Vec::new();
         while let Some(start) = from {
             let mut window = Window { from: start.into(), ..Window::default() };
-            names.iter().for_each(|name| window.add(name, 500));
+            for name in &names {
+                window.add(name, 500);
+            }
             window.sort();
             assert!(window.bytes() <= 500);
             listed.extend(window.starts.iter().map(|start| name_at(&window.text, *start).to_owned()));

@@ -93,7 +93,9 @@ impl Selection {
     }
 
     pub(super) fn report_omissions(&self, job: &Job<'_>, item: &Item<'_>) {
-        self.omitted.iter().for_each(|what| job.report.omit(what, Some(&item.shown())));
+        for what in &self.omitted {
+            job.report.omit(what, Some(&item.shown()));
+        }
         for flag in item.moosefs.flags().filter(|flag| *flag != "snapshot") {
             job.report.omit(&format!("the extra attribute {flag}"), Some(&item.shown()));
         }

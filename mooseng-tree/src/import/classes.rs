@@ -105,7 +105,9 @@ impl Transfer<'_> {
         for Class { mut definition, omissions } in listing {
             let name = rename(&definition.name, &planned);
             let old = std::mem::replace(&mut definition.name, name.clone());
-            omissions.iter().for_each(|what| self.report.omit(&format!("{what} the class {old}"), None));
+            for what in &omissions {
+                self.report.omit(&format!("{what} the class {old}"), None);
+            }
             if name != old {
                 self.report.omit(&format!("the name of the class {old}, which becomes {name}"), None);
             }
@@ -229,7 +231,10 @@ impl Classes {
         let mut prepared = self.prepared.lock();
         let error =
             prepared.entry(name.into()).or_insert_with(|| create().err().map(|error| format!("{error:#}")));
-        error.as_ref().map_or(Ok(()), |error| Err(anyhow!("{error}")))
+        match error.as_ref() {
+            Some(error) => Err(anyhow!("{error}")),
+            None => Ok(()),
+        }
     }
 
     /// Checks that a class can be created, and reports if the chunkservers cannot fulfil it.

@@ -198,9 +198,9 @@ impl<F: Fn(u64, Difference<'_>) -> Result<()>> Comparison<'_, F> {
                         .context("cannot read its copy; if that is damaged, delete it")?,
                     false => present.clear(),
                 }
-                runs(&wanted, &present)
-                    .into_iter()
-                    .try_for_each(|(start, run)| (self.found)(piece.start + start as u64, run))?;
+                for (start, run) in runs(&wanted, &present) {
+                    (self.found)(piece.start + start as u64, run)?;
+                }
                 next = if piece.end < end { self.next_piece(source, piece.end)? } else { None };
             }
         }
@@ -225,7 +225,10 @@ pub(super) fn compare(
     let comparison = Comparison { job, item, copy, copied, equal, found, untaken: Mutex::new(0) };
     let assist = || {
         // The source reads ahead for each descriptor. If its name has gone meanwhile, the first thread does the work.
-        let done = item.open().map_or(Ok(()), |source| comparison.work(&source, || {}));
+        let done = match item.open() {
+            Ok(source) => comparison.work(&source, || {}),
+            Err(_) => Ok(()),
+        };
         job.spare_threads.give_back();
         done
     };

@@ -175,7 +175,9 @@ fn create(item: &Item<'_>) -> Result<Metadata> {
 
 fn open(item: &Item<'_>) -> Result<File> {
     let fs = item.fs()?;
-    item.copy.iter().try_for_each(|copy| attributes::make_writable(fs, &item.name, copy))?;
+    if let Some(copy) = &item.copy {
+        attributes::make_writable(fs, &item.name, copy)?;
+    }
     Ok(fs.open_with(
         &item.name,
         OpenOptions::new().read(true).write(true).create_new(item.copy.is_none()).mode(0o600),

@@ -168,9 +168,10 @@ impl<'a> Job<'a> {
     /// Fails if the import must stop.
     pub(super) fn check(&self) -> Result<()> {
         ensure!(!self.observer.should_stop(), Interrupted);
-        self.fatal.get().map_or(Ok(()), |why| {
-            Err(anyhow!("{why}; correct that, and the same command resumes the import"))
-        })
+        match self.fatal.get() {
+            Some(why) => Err(anyhow!("{why}; correct that, and the same command resumes the import")),
+            None => Ok(()),
+        }
     }
 
     /// Lists an object's failure, or stops the import if the others would fail too.

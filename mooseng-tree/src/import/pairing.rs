@@ -114,11 +114,14 @@ fn first_exposed(
         let entry = entry?;
         let below = directory.join(entry.file_name());
         let is_directory = entry.metadata()?.is_dir();
-        let found = match () {
-            () if job.excluded.has(&below, is_directory) => None,
-            () if dropped.has(&below, is_directory) => Some(below),
-            () if is_directory => first_exposed(job, &copy.with_root(entry.file_name())?, &below, dropped)?,
-            () => None,
+        let found = if job.excluded.has(&below, is_directory) {
+            None
+        } else if dropped.has(&below, is_directory) {
+            Some(below)
+        } else if is_directory {
+            first_exposed(job, &copy.with_root(entry.file_name())?, &below, dropped)?
+        } else {
+            None
         };
         if found.is_some() {
             return Ok(found);

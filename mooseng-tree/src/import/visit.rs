@@ -119,7 +119,9 @@ impl<V: Visitor> Walk<'_, V> {
         let copy = level.copy.as_ref().map(|fs| if_found(fs.metadata(name))).transpose()?.flatten();
         let is_reserved = copy.is_some_and(|copy| is_in_snapshot(copy.inode.raw()));
         ensure!(!is_reserved, "the destination shows its snapshots under this name: rename it");
-        copy.iter().try_for_each(|copy| neighbours::check(job, &level.path.join(name), copy))?;
+        if let Some(copy) = &copy {
+            neighbours::check(job, &level.path.join(name), copy)?;
+        }
         let acls = if job.hides_acls { attributes::acls(&source, &stat)? } else { Xattrs::new() };
         job.claims.with(&[Key::Inode(stat.ino())], || {
             let record = job.state.record(stat.ino())?;

@@ -14,7 +14,9 @@ impl Goal {
         if goals.len() < 2 {
             return goals.pop().map(|(goal, strictness)| (vec![goal], strictness));
         }
-        goals.iter_mut().for_each(|(goal, own)| *own = goal.strictness.take().unwrap_or(*own));
+        for (goal, own) in &mut goals {
+            *own = goal.strictness.take().unwrap_or(*own);
+        }
         goals.sort_by_key(|(goal, _)| (Reverse(goal.losses_survived()), goal.code.is_some()));
         let least = goals.iter().map(|(_, strictness)| *strictness).min()?;
         let in_copies =

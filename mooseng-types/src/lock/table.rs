@@ -134,7 +134,9 @@ impl FromIterator<Lock> for LockTable {
     /// Sets the locks in order, without checking for conflicts.
     fn from_iter<I: IntoIterator<Item = Lock>>(locks: I) -> Self {
         let mut table = Self::default();
-        locks.into_iter().for_each(|lock| table.set(lock));
+        for lock in locks {
+            table.set(lock);
+        }
         table
     }
 }

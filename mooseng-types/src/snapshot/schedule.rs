@@ -38,12 +38,12 @@ fn date(seconds: u64) -> (u64, u64, u64) {
     let mut day = seconds / DAY;
     while day >= 365 + is_leap(year) {
         day = day - 365 - is_leap(year);
-        year = year + 1;
+        year += 1;
     }
     let lengths = [31, 28 + is_leap(year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     while day >= lengths[month] {
-        day = day - lengths[month];
-        month = month + 1;
+        day -= lengths[month];
+        month += 1;
     }
     (year, month as u64 + 1, day + 1)
 }
@@ -69,7 +69,7 @@ impl Retention {
             let mut is_kept = position == 0;
             for ((left, last), period) in rules.iter_mut().zip(periods) {
                 if *left > 0 && last.replace(period) != Some(period) {
-                    *left = *left - 1;
+                    *left -= 1;
                     is_kept = true;
                 }
             }

@@ -60,9 +60,9 @@ impl Sources {
     /// Fails the requests in flight.
     pub(super) fn close(&self) {
         let all = std::mem::take(&mut *self.0.lock());
-        all.values()
-            .filter_map(|(connection, _)| connection.get()?.as_ref().ok())
-            .for_each(|mux| mux.close());
+        for mux in all.values().filter_map(|(connection, _)| connection.get()?.as_ref().ok()) {
+            mux.close();
+        }
     }
 }
 
@@ -114,7 +114,9 @@ impl Fetcher {
                 tracing::warn!(%error, "failed to start a thread; dropped fetch commands that the leader will resend");
                 let batch = self.take_batch(kind, lane);
                 let mut state = self.lock();
-                batch.iter().for_each(|(replica, _)| state.queue_of(kind).left_batch(*replica));
+                for (replica, _) in &batch {
+                    state.queue_of(kind).left_batch(*replica);
+                }
                 state.queue_of(kind).batch_finished(lane);
             }
         }
@@ -146,7 +148,9 @@ impl Fetcher {
             let count =
                 left.iter().take(round_max).take_while(|member| member.fetch.source() == source).count();
             let unfinished = self.run_round(kind, &source, left.drain(..count).collect());
-            unfinished.into_iter().rev().for_each(|member| left.push_front(member));
+            for member in unfinished.into_iter().rev() {
+                left.push_front(member);
+            }
             round_max = LATER_ROUND_MAX;
         }
     }
@@ -166,7 +170,9 @@ impl Fetcher {
             }
         }
         let results = self.publish(kind, &mut complete);
-        complete.into_iter().zip(results).for_each(|(fetch, result)| self.leave_batch(kind, fetch, result));
+        for (fetch, result) in complete.into_iter().zip(results) {
+            self.leave_batch(kind, fetch, result);
+        }
         if kind == Kind::SmallRepair {
             self.pause(self.spend(bytes));
         }

@@ -196,7 +196,9 @@ impl Chunk {
         if let Err(error) = self.write_files(&staged, &record) {
             // Best effort: what is left over is found at the next start.
             let paths = staged.into_iter().chain([disk.meta_path(id), disk.data_path(id)]);
-            paths.for_each(|path| drop(disk.remove_if_exists(&path)));
+            for path in paths {
+                drop(disk.remove_if_exists(&path));
+            }
             return Err(error);
         }
         disk.consume_space(bytes);

@@ -159,7 +159,9 @@ impl StagedCopy {
             }
         }
         self.table.extend_from_slice(checksums);
-        self.sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
+        if let Some(sketcher) = &mut self.sketcher {
+            sketcher.add(bytes);
+        }
         self.length = end;
         Ok(())
     }

@@ -133,7 +133,9 @@ impl Verification {
         let to = piece.to;
         let read = piece.read(&mut self.buffer, |bytes| {
             let mut sketcher = self.sketcher.clone();
-            sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
+            if let Some(sketcher) = &mut sketcher {
+                sketcher.add(bytes);
+            }
             (checksum::of_range(replica, from, bytes), sketcher)
         });
         if self.cold {

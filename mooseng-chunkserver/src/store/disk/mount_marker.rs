@@ -17,7 +17,10 @@ impl ChunkDisk {
     /// Names the directory too, because a copy of it on the same file system lacks the later writes.
     fn marker(&self, mount: &str) -> String {
         let inode = self.disk.inode(self.root());
-        inode.map_or_else(|| mount.to_owned(), |inode| format!("{mount} directory {inode}"))
+        match inode {
+            Some(inode) => format!("{mount} directory {inode}"),
+            None => mount.to_owned(),
+        }
     }
 
     /// Whether all data written before this start is intact, and now durable. If not, later starts get the same answer

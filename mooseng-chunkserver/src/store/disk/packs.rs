@@ -35,7 +35,9 @@ impl PackSlot {
     /// Closes the containers, so that the disk can be unmounted.
     pub(in crate::store) fn close(&self) {
         let packs = self.packs.lock().take();
-        packs.iter().for_each(|packs| packs.close());
+        if let Some(packs) = &packs {
+            packs.close();
+        }
     }
 
     /// Replaces the default limits. Has no effect while another thread uses the containers.

@@ -39,7 +39,10 @@ impl Writer {
     }
 
     pub(super) fn check_running(&self) -> io::Result<()> {
-        self.stopped.as_ref().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
+        match self.stopped.as_ref() {
+            Some(why) => Err(io::Error::other(why.clone())),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn is_active(&self, number: u32) -> bool {

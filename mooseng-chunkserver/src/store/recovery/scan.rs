@@ -98,7 +98,9 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
             }
         }
     }
-    deleted.iter().try_for_each(|replica| disk.disk.remove(&disk.deletion_path(*replica)))?;
+    for replica in &deleted {
+        disk.disk.remove(&disk.deletion_path(*replica))?;
+    }
     resolve_pairs(disk, &mut found)?;
     found.sort_unstable_by_key(|copy| copy.replica);
     Ok(found)

@@ -145,7 +145,9 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
     if args.json {
         output::json(&restored)?;
     } else {
-        restored.next.iter().for_each(|step| output::line(&format!("next: {step}")));
+        for step in &restored.next {
+            output::line(&format!("next: {step}"));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -168,7 +170,9 @@ impl Restored {
     fn print(&self) {
         let Self { backup, replaced, .. } = self;
         output::line(&format!("restored {} from {}", backup.describe(), backup.copies.join(", ")));
-        replaced.iter().for_each(|dir| output::line(&format!("the master's earlier state is in {dir}")));
+        if let Some(dir) = replaced {
+            output::line(&format!("the master's earlier state is in {dir}"));
+        }
     }
 
     /// Runs [`Self::start`], if need be with a new credential. A chunkserver can bring a revocation at any moment.
@@ -243,7 +247,10 @@ fn prepare(
         }
         None => select(discovery.found(key.as_ref()), args.id.as_deref())?.copies,
     };
-    let data = config.map_or_else(|| machine.data(Role::Master), |config| config.data.clone());
+    let data = match config {
+        Some(config) => config.data.clone(),
+        None => machine.data(Role::Master),
+    };
     let mut prepared = fetch(&copies, &discovery, key.as_ref(), &data).map_err(|error| match args.file {
         None if !error.is::<SpoolError>() => {
             anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from HOST`")

@@ -117,7 +117,9 @@ pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<()> {
     }
     let done = if args.dry_run { "would be created" } else { "is active" };
     output::line(&format!("{} {done}, with the voters {}", cell.title(), cell.voters()));
-    reply.notes.iter().for_each(|note| output::note(&output::printable(note)));
+    for note in &reply.notes {
+        output::note(&output::printable(note));
+    }
     Ok(())
 }
 

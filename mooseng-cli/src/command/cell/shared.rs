@@ -61,7 +61,9 @@ impl Outcome<'_> {
         for (info, cell) in self.cells.iter().zip(&cells) {
             output::line(&format!("{} {}", title(self.path, info), done(cell)));
         }
-        self.notes.iter().for_each(|note| output::note(&output::printable(note)));
+        for note in self.notes {
+            output::note(&output::printable(note));
+        }
         Ok(())
     }
 

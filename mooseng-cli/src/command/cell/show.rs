@@ -138,14 +138,14 @@ impl Summary {
 
     /// Describes what the cell holds.
     pub(super) fn contents(&self) -> String {
-        self.inodes.zip(self.used_bytes).map_or_else(
-            || "an unknown number of objects".to_owned(),
-            |(inodes, bytes)| {
+        match self.inodes.zip(self.used_bytes) {
+            Some((inodes, bytes)) => {
                 let objects = inodes.saturating_sub(1);
                 let bytes = output::bytes(bytes);
                 format!("{objects} {} ({bytes})", if objects == 1 { "object" } else { "objects" })
-            },
-        )
+            }
+            None => "an unknown number of objects".to_owned(),
+        }
     }
 
     fn row(&self) -> Vec<String> {
@@ -191,10 +191,12 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<()> {
     output::table_with_optional(&HEAD, "REPLICATION", vec![cell.row()]);
     output::line("");
     let row = |member: &Member| {
-        let role = match () {
-            () if cell.leader.as_ref() == Some(&member.name) => "leader",
-            () if member.voter => "voter",
-            () => "learner",
+        let role = if cell.leader.as_ref() == Some(&member.name) {
+            "leader"
+        } else if member.voter {
+            "voter"
+        } else {
+            "learner"
         };
         let region =
             or_dash(if member.region.is_empty() { None } else { Some(output::name(&member.region)) });

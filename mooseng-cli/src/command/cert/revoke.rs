@@ -62,7 +62,9 @@ pub(super) fn run(masters: &Masters, args: &RevokeArgs) -> anyhow::Result<()> {
             })
     };
     // A machine keeps all of its certificates if one of them cannot be revoked.
-    chosen.iter().try_for_each(|certificate| revoke(certificate, true).map(drop))?;
+    for certificate in &chosen {
+        revoke(certificate, true).map(drop)?;
+    }
     // Afterwards this command's own certificate may be refused.
     let keys = admitting_keys(&chosen, &security::status(masters)?.revoked_keys);
     let count =

@@ -69,7 +69,10 @@ impl Condition {
 const HEAD: [&str; 5] = ["CHUNK", "INDEX", "LIVE", "COPIES", "FILE"];
 
 fn row(chunk: &Chunk) -> Vec<String> {
-    let file = chunk.file.as_ref().map_or_else(|| format!("inode {}", chunk.inode), |file| file.describe());
+    let file = match chunk.file.as_ref() {
+        Some(file) => file.describe(),
+        None => format!("inode {}", chunk.inode),
+    };
     vec![format!("{:#x}", chunk.chunk), chunk.index.to_string(), chunk.count(), chunk.format_copies(), file]
 }
 
@@ -114,7 +117,9 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
     ));
     match &chunk.file {
         Some(file) if file.links as usize == file.paths.len() && file.links > 0 => {
-            file.paths.iter().for_each(|path| output::line(&format!("file: {}", output::printable(path))));
+            for path in &file.paths {
+                output::line(&format!("file: {}", output::printable(path)));
+            }
         }
         Some(file) => output::line(&format!("file: {}", file.describe())),
         None => {}

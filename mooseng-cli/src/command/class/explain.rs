@@ -111,7 +111,9 @@ fn print(explanation: &Explanation) {
     };
     let head = ["COPY", "REQUIRED", "MATCHES", "SERVER", "LABELS", "REGION", "RACK", "HOST", "FREE"];
     output::table(&head, &explanation.copies.iter().map(row).collect::<Vec<_>>());
-    explanation.warnings.iter().for_each(|warning| output::line(warning));
+    for warning in &explanation.warnings {
+        output::line(warning);
+    }
     if explanation.must_wait {
         output::line("a new chunk must wait: the matching servers are overloaded");
     }

@@ -73,7 +73,9 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
     } else {
         let would = if dry_run { "would be " } else { "" };
         for (names, what) in [(&done.created, "created"), (&done.changed, "changed")] {
-            names.iter().for_each(|name| output::line(&format!("class {name} {would}{what}")));
+            for name in names {
+                output::line(&format!("class {name} {would}{what}"));
+            }
         }
         output::line(&format!(
             "{} {would}created, {} {would}changed, {} unchanged",

@@ -65,7 +65,10 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
 
 fn print(class: &Class) {
     let definition = &class.definition;
-    let objects = class.objects.map_or_else(String::new, |objects| format!(", {objects} objects"));
+    let objects = match class.objects {
+        Some(objects) => format!(", {objects} objects"),
+        None => String::new(),
+    };
     output::line(&format!("class {} (id {}){objects}", definition.name, class.id));
     if !definition.description.is_empty() {
         output::line(&definition.description);

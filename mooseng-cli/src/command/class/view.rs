@@ -100,7 +100,9 @@ impl Class {
         let rows: Vec<_> = self.states.iter().map(row).collect();
         output::table(&["STATE", "GOAL", "SERVERS", "PLACED", "SUBSTITUTED", "TOLERATES"], &rows);
         for state in &self.states {
-            state.warnings.iter().for_each(|warning| output::line(&format!("{}: {warning}", state.state)));
+            for warning in &state.warnings {
+                output::line(&format!("{}: {warning}", state.state));
+            }
         }
     }
 }

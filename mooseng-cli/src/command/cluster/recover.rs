@@ -158,14 +158,18 @@ pub(super) fn run(target: &Target, args: &RecoverArgs) -> anyhow::Result<ExitCod
         if args.json {
             output::json(&report)?;
         } else {
-            report.lines().iter().for_each(|line| output::line(line));
+            for line in &report.lines() {
+                output::line(line);
+            }
             output::line("nothing was changed; use --unsafe to perform the recovery");
         }
         return Ok(ExitCode::SUCCESS);
     }
     ensure_group_is_down(&config, &plan)?;
     let lines = report.lines().into_iter().chain(report.warning());
-    lines.for_each(|line| output::note(&line));
+    for line in lines {
+        output::note(&line);
+    }
     confirm(&report.cluster_id, args.cluster.as_deref()).map_err(|error| Exit::Usage.error(error))?;
     recover::recover(&config, &plan)?;
     report.done = true;

@@ -67,7 +67,9 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
             .with_context(|| format!("set the masters in {shown} by hand"))?;
         changes.extend((new != old).then_some((path, new)));
     }
-    changes.iter().try_for_each(|(path, text)| files::replace(path, text))?;
+    for (path, text) in &changes {
+        files::replace(path, text)?;
+    }
     let mut changed: Vec<_> = changes.into_iter().map(|(path, _)| path).collect();
     let addresses = master_addresses(&peers, &detours);
     machine.remember(&addresses)?;
@@ -86,7 +88,9 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
     if args.json {
         output::json(&refreshed)?;
     } else {
-        refreshed.changed.iter().for_each(|path| output::line(&format!("updated {path}")));
+        for path in &refreshed.changed {
+            output::line(&format!("updated {path}"));
+        }
         output::line(&format!("this machine knows the masters {}", refreshed.masters.join(", ")));
     }
     Ok(ExitCode::SUCCESS)

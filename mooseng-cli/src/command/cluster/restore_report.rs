@@ -124,7 +124,9 @@ pub(crate) fn print_summary(cells: &Cells, wait: Duration) -> anyhow::Result<Sum
 }
 
 fn print_files(files: &mut Vec<Entry>) -> anyhow::Result<()> {
-    files.drain(..).for_each(|file| output::line(&file.describe()));
+    for file in files.drain(..) {
+        output::line(&file.describe());
+    }
     Ok(())
 }
 
@@ -227,11 +229,10 @@ impl Summary {
         while let Some(after) = next {
             let reply = page(masters, RestoreList::Unknown, after)?;
             next = Some(reply.next).filter(|next| *next != 0);
-            sampled = sampled + reply.sampled_chunks;
-            reply
-                .sample
-                .into_iter()
-                .for_each(|sample| by_server.entry(sample.address).or_default().extend(sample.copy));
+            sampled += reply.sampled_chunks;
+            for sample in reply.sample {
+                by_server.entry(sample.address).or_default().extend(sample.copy);
+            }
         }
         let lengths = admin::in_parallel(&Vec::from_iter(by_server), |(address, copies)| {
             let measure = |copies: &[pb::PartRef]| {

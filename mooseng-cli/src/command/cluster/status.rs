@@ -42,9 +42,9 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
             let masters = admin::with_discovered(masters.clone(), &status);
             match health::persistent_findings(&masters, &status) {
                 Ok(findings) => {
-                    findings
-                        .iter()
-                        .for_each(|finding| output::line(&format!("warning: {}", finding.message)));
+                    for finding in &findings {
+                        output::line(&format!("warning: {}", finding.message));
+                    }
                 }
                 Err(error) => output::note(&format!("failed to check for further warnings: {error:#}")),
             }
@@ -126,9 +126,9 @@ fn print_masters(status: &ClusterStatus) {
         };
         output::line(&format!("{} at {} requests to join; {message}", master.name, master.address));
     }
-    warnings(status)
-        .iter()
-        .for_each(|warning| output::line(&format!("warning: {}", output::printable(warning))));
+    for warning in &warnings(status) {
+        output::line(&format!("warning: {}", output::printable(warning)));
+    }
 }
 
 /// Returns the problems that an administrator should fix.

@@ -29,12 +29,17 @@ pub(super) fn collect(bundle: &mut Bundle, data: Option<&Path>, machine: &Machin
         let is_wanted = move |path: &PathBuf| path.extension().is_some_and(|found| found == extension);
         entries(dir).filter(is_wanted).take(ENTRIES_MAX).collect::<Vec<_>>()
     };
-    let log_dir = data.map_or_else(|| machine.log_dir(), |data| data.join("log"));
+    let log_dir = match data {
+        Some(data) => data.join("log"),
+        None => machine.log_dir(),
+    };
     for log in with_extension(&log_dir, "log") {
         add(bundle, format!("logs/{}", name(&log)), &log);
     }
-    let configs = data
-        .map_or_else(|| with_extension(&machine.config_dir(), "toml"), |data| vec![data.join(LAYOUT_FILE)]);
+    let configs = match data {
+        Some(data) => vec![data.join(LAYOUT_FILE)],
+        None => with_extension(&machine.config_dir(), "toml"),
+    };
     for config in configs {
         add(bundle, format!("config/{}", name(&config)), &config);
     }

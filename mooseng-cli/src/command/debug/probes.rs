@@ -76,9 +76,9 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
     bundle.add("cluster/cluster-status.json".into(), output::json_text(&status)?.as_bytes());
     let (silent, replied): (Vec<_>, Vec<_>) =
         status.masters.iter().partition(|master| master.role == "unreachable");
-    silent
-        .iter()
-        .for_each(|master| bundle.missed(&format!("the state of {}", master.name), "it does not reply"));
+    for master in &silent {
+        bundle.missed(&format!("the state of {}", master.name), "it does not reply");
+    }
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
     let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
     let program = std::env::current_exe()?;

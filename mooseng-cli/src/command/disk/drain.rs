@@ -61,26 +61,24 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let Disk { name, disk: path, .. } = &disk;
     let name = output::name(name);
     let shown = output::name(path);
-    match () {
-        () if args.dry_run => {
-            let others = disks(&masters, server)?;
-            let open = others.iter().filter(|disk| disk.disk != *path && disk.state == "read-write");
-            let free_bytes = open.map(|disk| disk.free_bytes).fold(0, u64::saturating_add);
-            output::line(&format!(
-                "{} copies would move to other disks of {name} ({} free), and then to other servers",
-                before.copies,
-                output::bytes(free_bytes)
-            ));
-        }
-        () if disk.safe_to_pull => {
-            output::line(&format!(
-                "{shown} is drained: safe to pull now, after `mooseng disk remove {name} {shown}`"
-            ));
-        }
-        () => output::line(&format!(
+    if args.dry_run {
+        let others = disks(&masters, server)?;
+        let open = others.iter().filter(|disk| disk.disk != *path && disk.state == "read-write");
+        let free_bytes = open.map(|disk| disk.free_bytes).fold(0, u64::saturating_add);
+        output::line(&format!(
+            "{} copies would move to other disks of {name} ({} free), and then to other servers",
+            before.copies,
+            output::bytes(free_bytes)
+        ));
+    } else if disk.safe_to_pull {
+        output::line(&format!(
+            "{shown} is drained: safe to pull now, after `mooseng disk remove {name} {shown}`"
+        ));
+    } else {
+        output::line(&format!(
             "{shown} is draining, {} copies left; `mooseng disk list` shows when it can be pulled",
             disk.copies
-        )),
+        ))
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -117,6 +117,8 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
         ("last scrub", scrubbed),
         ("damaged copies", disk.damaged_found.to_string()),
     ];
-    rows.iter().for_each(|(name, value)| output::line(&format!("{name:<16}{value}")));
+    for (name, value) in &rows {
+        output::line(&format!("{name:<16}{value}"));
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -165,7 +165,9 @@ fn print(args: &HostArgs, changed: &Changed) -> anyhow::Result<ExitCode> {
     if let Some(Disk { disk, name, copies, free_bytes, .. }) = &changed.added {
         output::line(&format!("{name} uses {disk}: {copies} copies, {} free", output::bytes(*free_bytes)));
     }
-    changed.retired.iter().for_each(|disk| output::line(&format!("{disk} is retired and can be unmounted")));
+    if let Some(disk) = &changed.retired {
+        output::line(&format!("{disk} is retired and can be unmounted"));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

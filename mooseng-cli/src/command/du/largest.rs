@@ -50,7 +50,10 @@ pub(super) fn entries<'a>(
             Some((_, why)) => Err(anyhow!("{}: {why}", output::path(&path))),
             None => source.object(path),
         };
-        skipped.filter(entry)?.filter(is_wanted).map_or(Ok(()), |entry| selection.add(entry, skipped))
+        match skipped.filter(entry)?.filter(is_wanted) {
+            Some(entry) => selection.add(entry, skipped),
+            None => Ok(()),
+        }
     })?;
     selection.finish(skipped)
 }

@@ -78,7 +78,9 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
         matches!(directory::state(&cells, export), Ok(State::InPlace) | Err(_))
     });
     plan::warn_of_precedence(&lines, &planned, &mut warnings);
-    warnings.iter_mut().for_each(|warning| warning.message = mooseng_env::excerpt::lines(&warning.message));
+    for warning in &mut warnings {
+        warning.message = mooseng_env::excerpt::lines(&warning.message);
+    }
     warnings.sort_by_key(|warning| warning.line);
     check_limits(&planned, &existing)?;
     check_directories(&masters, &cells, &mut planned, &shown)?;
@@ -87,9 +89,9 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
     let files: Vec<PathBuf> = new_exports(&planned).map(file).collect();
     check_files(&args.output_dir, &files, args.dry_run)?;
     // The warnings come first, so that a failure half-way does not hide them.
-    warnings
-        .iter()
-        .for_each(|warning| output::note(&format!("{shown}, line {}: {}", warning.line, warning.message)));
+    for warning in &warnings {
+        output::note(&format!("{shown}, line {}: {}", warning.line, warning.message));
+    }
     if !args.dry_run {
         let mut progress = Progress::new("importing", "exports");
         for (done, entry) in (0..).zip(planned.iter_mut().filter(|entry| entry.export.id == ExportId::NEW)) {
@@ -98,7 +100,9 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
             entry.export = created.context("the import is incomplete, and continues if you repeat it")?.0;
         }
     }
-    planned.iter().for_each(|entry| directory::note_member(&cells, &entry.export));
+    for entry in &planned {
+        directory::note_member(&cells, &entry.export);
+    }
     let is_other = |old: &&Export| planned.iter().all(|entry| entry.export.id != old.id);
     let others: Vec<&str> = existing.iter().filter(is_other).map(|old| old.name.as_str()).collect();
     let exports = planned.iter().zip(is_new).map(|(entry, is_new)| Imported {

@@ -134,7 +134,10 @@ impl<'a> Access<'a> {
     }
 
     fn refuse_silent(&self, local: &Path) -> anyhow::Result<()> {
-        self.known_cells().map_or(Ok(()), |cells| cells.silent_below(local).map(drop))
+        match self.known_cells() {
+            Some(cells) => cells.silent_below(local).map(drop),
+            None => Ok(()),
+        }
     }
 
     /// Returns the directories below an object that a walk must not enter, and why. Only a known cluster can tell.

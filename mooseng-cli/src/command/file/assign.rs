@@ -142,7 +142,9 @@ impl<'a> Assignment<'a> {
             // The leader refuses the class, whatever the object.
             Err(error) if matches!(error.downcast_ref(), Some(FileRequestError::Refused(_))) => Err(error),
             result => {
-                skipped.filter(result)?.into_iter().for_each(|(name, changed)| self.count(&name, 1, changed));
+                if let Some((name, changed)) = skipped.filter(result)? {
+                    self.count(&name, 1, changed);
+                }
                 Ok(())
             }
         }

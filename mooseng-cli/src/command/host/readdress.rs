@@ -336,10 +336,9 @@ impl Host {
         if options.json {
             return output::json(&report);
         }
-        report
-            .daemons
-            .iter()
-            .for_each(|(role, address)| output::line(&format!("the {role} runs on {address}")));
+        for (role, address) in &report.daemons {
+            output::line(&format!("the {role} runs on {address}"));
+        }
         for server in further_servers {
             output::line(&format!("a further chunkserver runs on {}", server.announced));
         }
@@ -388,11 +387,17 @@ impl Host {
     /// Writes the files and restarts the daemons. Returns whether enough masters reply for the cluster to serve.
     fn restart(&self, masters: &Masters, timeout: Duration) -> anyhow::Result<bool> {
         let machine = &self.setup.machine;
-        self.texts.iter().try_for_each(|(role, text)| files::replace(&machine.config(*role), text))?;
+        for (role, text) in &self.texts {
+            files::replace(&machine.config(*role), text)?;
+        }
         machine.remember(&self.masters)?;
         // The gateway's transfers need the other daemons.
-        self.gateway.iter().try_for_each(|_| Service::stop(machine, gateway::NAME))?;
-        self.daemons.keys().try_for_each(|role| Service::stop(machine, role.name()))?;
+        if let Some(_) = &self.gateway {
+            Service::stop(machine, gateway::NAME)?;
+        }
+        for role in self.daemons.keys() {
+            Service::stop(machine, role.name())?;
+        }
         let mut gateway = self.gateway.as_ref().map(|to| self.setup.move_gateway(to)).transpose()?;
         let start = |role: &Role| Ok((*role, Service::start(machine, role.name())?));
         let mut services = self.daemons.keys().map(start).collect::<anyhow::Result<BTreeMap<_, _>>>()?;

@@ -93,13 +93,17 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
         }
         retire(&cells, &host, &local)
             .context("the host is not retired yet; repeat the command to continue")?;
-        host.certificates.iter_mut().for_each(|certificate| certificate.state = "revoked".into());
+        for certificate in &mut host.certificates {
+            certificate.state = "revoked".into();
+        }
         say(&format!("retired {name}"));
     }
     if args.json {
         return output::json(&Report { dry_run: args.dry_run, host: &host });
     }
-    host.notes.iter().for_each(|note| output::note(note));
+    for note in &host.notes {
+        output::note(note);
+    }
     Ok(())
 }
 
@@ -156,10 +160,9 @@ fn remains(host: &Selection, policy: &security::Security, local: &[Role]) -> Vec
 fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()> {
     let mut root = cells.chosen();
     let cut_off = |root: &Masters, role: Role| {
-        host.certificates
-            .iter()
-            .filter(|certificate| certificate.role == role.name())
-            .try_for_each(|certificate| revoke(root, certificate, false))?;
+        for certificate in host.certificates.iter().filter(|certificate| certificate.role == role.name()) {
+            revoke(root, certificate, false)?;
+        }
         if local.contains(&role) { Service::disable(&Machine::this(), role.name()) } else { Ok(()) }
     };
     let mut servers = led_status(&root)?.servers;
@@ -167,7 +170,9 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
     for server in servers.iter().filter(|server| server.mode != "draining") {
         admin::call_leader(&root, &checks::drain_request(server.id, false))?;
     }
-    servers.iter().try_for_each(|server| drain::wait(&root, server.id))?;
+    for server in &servers {
+        drain::wait(&root, server.id)?;
+    }
     // The drain may have taken hours.
     checks::check_mounts(&root, host)?;
     if local.contains(&Role::Client) {

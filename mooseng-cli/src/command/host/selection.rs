@@ -280,9 +280,9 @@ mod tests {
     #[test]
     fn renamed_host_has_both_names() {
         let mut cluster = cluster(["a", "b"]);
-        cluster.0[2..]
-            .iter_mut()
-            .for_each(|daemon| daemon.joined_as = std::mem::replace(&mut daemon.host, "c".into()));
+        for daemon in &mut cluster.0[2..] {
+            daemon.joined_as = std::mem::replace(&mut daemon.host, "c".into());
+        }
         for word in ["b", "c"] {
             assert_eq!(
                 select(&cluster, word).unwrap(),
@@ -311,9 +311,13 @@ mod tests {
     #[test]
     fn removed_master_still_leads_to_its_renewed_certificate() {
         let mut cluster = cluster(["a", "b"]);
-        cluster.0[2..].iter_mut().for_each(|daemon| daemon.address.clear());
+        for daemon in &mut cluster.0[2..] {
+            daemon.address.clear();
+        }
         cluster.1[3].name = "master-2".into();
-        cluster.1[4..].iter_mut().for_each(|certificate| certificate.state = "revoked".into());
+        for certificate in &mut cluster.1[4..] {
+            certificate.state = "revoked".into();
+        }
         assert_eq!(select(&cluster, "b").unwrap(), "master2");
     }
 }

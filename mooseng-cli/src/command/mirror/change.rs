@@ -76,7 +76,9 @@ fn print(
     }
     let region = output::printable(&info.region);
     output::line(&format!("the mirror of {} in {region} (cell {}) {done}", shown(junction), info.cell));
-    notes.iter().for_each(|note| output::note(&output::printable(note)));
+    for note in notes {
+        output::note(&output::printable(note));
+    }
     Ok(())
 }
 

@@ -67,7 +67,9 @@ pub(super) fn run(target: &Target, args: &PromoteArgs) -> anyhow::Result<()> {
     let is_change = !reply.is_primary;
     if args.force && is_change && !which.json {
         output::line(&recovery_point(&reply));
-        reply.notes.iter().for_each(|note| output::line(&output::printable(note)));
+        for note in &reply.notes {
+            output::line(&output::printable(note));
+        }
     }
     if !which.dry_run {
         if is_change && args.force && !args.yes {
@@ -129,7 +131,9 @@ fn recovery_point(reply: &pb::PromoteReply) -> String {
 fn confirm(title: &str, reply: &pb::PromoteReply, is_json: bool) -> anyhow::Result<()> {
     if is_json {
         output::note(&recovery_point(reply));
-        reply.notes.iter().for_each(|note| output::note(&output::printable(note)));
+        for note in &reply.notes {
+            output::note(&output::printable(note));
+        }
     }
     if !std::io::stdin().is_terminal() {
         return Err(Exit::Usage

@@ -178,6 +178,8 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<()> {
     }
     let head = ["PATH", "REGION", "CELL", "ROLE", "STATE", "RECOVERY POINT", "ROUND", "BACKLOG", "LIMIT"];
     output::table_with_optional(&head, "LIMIT", rows.iter().map(Row::columns).collect());
-    rows.iter().flat_map(Row::notes).for_each(|note| output::line(&note));
+    for note in rows.iter().flat_map(Row::notes) {
+        output::line(&note);
+    }
     Ok(())
 }

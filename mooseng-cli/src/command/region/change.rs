@@ -119,7 +119,9 @@ impl Settings {
 }
 
 pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
-    args.regions.iter().chain(&args.tiebreaker).try_for_each(|name| check_name(name.trim()))?;
+    for name in args.regions.iter().chain(&args.tiebreaker) {
+        check_name(name.trim())?;
+    }
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let mut known = listed(&masters)?;
@@ -183,7 +185,9 @@ fn send(masters: &Masters, request: pb::ChangeRegionsRequest, common: &Common) -
     if done.is_empty() {
         output::line(&format!("{prefix}nothing to change"));
     }
-    done.iter().for_each(|note| output::line(&format!("{prefix}{}", output::name(note))));
+    for note in &done {
+        output::line(&format!("{prefix}{}", output::name(note)));
+    }
     if !status.regions.is_empty() {
         output::line(&format!("{prefix}{}", describe_state(&status)));
     }

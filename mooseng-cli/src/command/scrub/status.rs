@@ -51,12 +51,16 @@ impl DiskScrub {
     fn new(server: &Server, disk: pb::DiskStatus, now_unix_s: u64) -> Self {
         let started_unix_s = disk.scrub_started_unix_s;
         let last_scrub_unix_s = disk.last_complete_unix_s;
-        let state = match () {
-            () if disk.failed || disk.state() == pb::DiskState::Removed => "out of service",
-            () if disk.scrub_period_s == 0 => "disabled",
-            () if disk.scrub_paused => "paused",
-            () if started_unix_s > 0 => "running",
-            () => "idle",
+        let state = if disk.failed || disk.state() == pb::DiskState::Removed {
+            "out of service"
+        } else if disk.scrub_period_s == 0 {
+            "disabled"
+        } else if disk.scrub_paused {
+            "paused"
+        } else if started_unix_s > 0 {
+            "running"
+        } else {
+            "idle"
         };
         let since_unix_s = if last_scrub_unix_s > 0 { last_scrub_unix_s } else { started_unix_s };
         Self {

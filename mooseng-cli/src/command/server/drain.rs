@@ -94,17 +94,20 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         return Ok(ExitCode::SUCCESS);
     }
     let name = output::name(name);
-    match () {
-        () if args.undo => output::line(&format!("drain cancelled: {name} accepts new copies again")),
-        () if args.dry_run => {
-            output::line(&format!("{} copies of {name} would move to other servers", plan.copies));
-            plan.warnings.iter().for_each(|warning| output::line(&format!("blocked: {warning}")));
+    if args.undo {
+        output::line(&format!("drain cancelled: {name} accepts new copies again"))
+    } else if args.dry_run {
+        output::line(&format!("{} copies of {name} would move to other servers", plan.copies));
+        for warning in &plan.warnings {
+            output::line(&format!("blocked: {warning}"));
         }
-        () if safe => output::line(&format!("{name} is drained: safe to pull now")),
-        () => output::line(&format!(
+    } else if safe {
+        output::line(&format!("{name} is drained: safe to pull now"))
+    } else {
+        output::line(&format!(
             "{name} is draining, {} copies left; `mooseng server list` shows when it can be removed",
             plan.copies
-        )),
+        ))
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -198,6 +198,8 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> Result<()> {
         return output::json(&json!({ "removed": args.names, "dry_run": args.dry_run }));
     }
     let done = if args.dry_run { "would remove" } else { "removed" };
-    args.names.iter().for_each(|name| output::line(&format!("{done} {}", output::name(name))));
+    for name in &args.names {
+        output::line(&format!("{done} {}", output::name(name)));
+    }
     Ok(())
 }

@@ -39,7 +39,9 @@ struct Purged {
 }
 
 pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode> {
-    args.paths.iter().try_for_each(|path| admin::Namesake::Note.check(path))?;
+    for path in &args.paths {
+        admin::Namesake::Note.check(path)?;
+    }
     let cells = admin::Cells::open(target)?;
     let Contents { all: mut found, paths: below, unanswered } = contents::at(&cells, &args.paths)?;
     found.retain(|object| args.all || below.iter().any(|path| object.is_at_or_below(path)));

@@ -84,7 +84,9 @@ impl<'a> Restorer<'a> {
         }
         // Of the directories with one name, the last that was deleted gets it, with its owner and mode.
         let order = |object: &&Deleted| (cell_of(object.inode), Reverse(object.deleted), object.inode);
-        levels.values_mut().for_each(|level| level.sort_by_key(order));
+        for level in levels.values_mut() {
+            level.sort_by_key(order);
+        }
         levels
     }
 

@@ -58,7 +58,9 @@ impl Log {
         };
         let pack = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
         let values = [number, text.len() as u64].into_iter().chain(text.chunks(8).map(pack));
-        page[at..].iter().zip(values).for_each(|(word, value)| store(word, value));
+        for (word, value) in page[at..].iter().zip(values) {
+            store(word, value);
+        }
         store(&page[1], (at + needed) as u64);
         self.count += 1;
     }

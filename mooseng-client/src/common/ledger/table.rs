@@ -122,7 +122,9 @@ impl Table {
         }
         store(&self.words[HIGHEST], self.highest().max(index) as u64);
         drop(free);
-        self.block(index).iter().zip(values).rev().for_each(|(word, value)| store(word, *value));
+        for (word, value) in self.block(index).iter().zip(values).rev() {
+            store(word, *value);
+        }
         Slot(Some((Arc::clone(self), index)))
     }
 }

@@ -332,7 +332,9 @@ impl Filesystem for Adapter {
                     let names = [(fs.id(newparent), newname), (fs.id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
-                    moved.iter().filter(|_| parent != newparent).for_each(|(to, _)| fs.revoke_names(*to));
+                    for (to, _) in moved.iter().filter(|_| parent != newparent) {
+                        fs.revoke_names(*to);
+                    }
                 }
                 empty(result, call);
             },

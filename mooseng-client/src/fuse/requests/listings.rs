@@ -50,7 +50,9 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &listings.get(2, InodeId::ROOT)));
         listings.end(1, InodeId::ROOT);
         assert!(!Arc::ptr_eq(&first, &listings.get(1, InodeId::ROOT)));
-        (0..3 * LISTINGS_MAX as u32).for_each(|thread| drop(listings.get(thread, InodeId::ROOT)));
+        for thread in 0..3 * LISTINGS_MAX as u32 {
+            drop(listings.get(thread, InodeId::ROOT));
+        }
         assert!(listings.0.lock().len() <= LISTINGS_MAX);
     }
 }

@@ -207,9 +207,10 @@ impl LockUsers {
             owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
         let is_wanted = is_watched && !is_known(&self.files.lock());
         let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
-        let siblings = descriptor
-            .as_ref()
-            .map_or_else(Vec::new, |descriptor| descriptor.read_only_siblings(request.thread));
+        let siblings = match descriptor.as_ref() {
+            Some(descriptor) => descriptor.read_only_siblings(request.thread),
+            None => Vec::new(),
+        };
         let skips_flush = file.skips_flush.load(Ordering::Relaxed);
         let descriptor = descriptor.filter(|_| skips_flush);
         let closes_silently = skips_flush && descriptor.is_none();
@@ -234,11 +235,9 @@ impl LockUsers {
     /// Releases the POSIX locks of a process that closes a descriptor.
     pub(crate) fn flush(&self, inode: InodeId, handle: FileHandle, owner: LockOwner) -> Unlocking {
         let mut files = self.files.lock();
-        files
-            .get_mut(&inode)
-            .into_iter()
-            .flatten()
-            .for_each(|lock_use| lock_use.is_flushed |= lock_use.handle == handle);
+        for lock_use in files.get_mut(&inode).into_iter().flatten() {
+            lock_use.is_flushed |= lock_use.handle == handle;
+        }
         if !files.get(&inode).is_some_and(|uses| uses.iter().any(|lock_use| lock_use.owner == owner)) {
             return Unlocking(None);
         }
@@ -275,7 +274,9 @@ impl LockUsers {
         };
         let owners: Vec<LockOwner> = uses.iter().filter(ends).map(|lock_use| lock_use.owner).collect();
         forget(&mut files, inode, |lock_use| lock_use.handle == handle);
-        owners.into_iter().for_each(|owner| self.unlock(inode, owner, Box::new(drop)));
+        for owner in owners {
+            self.unlock(inode, owner, Box::new(drop));
+        }
     }
 
     fn unlock(&self, inode: InodeId, owner: LockOwner, done: Done) {
@@ -372,9 +373,9 @@ impl FuseFs {
         let watch = (!is_interruptible).then(|| self.killable.watch(request.id, request.thread));
         let traced = self.begin_trace(request, kind);
         move |result| {
-            traced
-                .into_iter()
-                .for_each(|call| call.end(result.as_ref().map_or_else(ClientError::errno, |_| 0)));
+            if let Some(call) = traced {
+                call.end(result.as_ref().map_or_else(ClientError::errno, |_| 0));
+            }
             done(result);
             drop(watch);
         }

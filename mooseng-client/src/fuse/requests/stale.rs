@@ -87,7 +87,7 @@ impl StaleRetries {
             }
             if attr.kind != FileKind::Directory && retry.file_lookups < FILE_LOOKUPS_MAX {
                 retry.at = now;
-                retry.file_lookups = retry.file_lookups + 1;
+                retry.file_lookups += 1;
             }
         }
     }
@@ -243,7 +243,9 @@ mod tests {
     #[test]
     fn tracked_threads_are_bounded() {
         let retry = StaleRetries::default();
-        (0..3 * THREADS_MAX as u32).for_each(|thread| retry.note(thread, NOW));
+        for thread in 0..3 * THREADS_MAX as u32 {
+            retry.note(thread, NOW);
+        }
         assert!(retry.0.lock().len() <= THREADS_MAX);
     }
 }

@@ -315,7 +315,9 @@ impl Calls {
     pub(crate) fn enter(&self, phase: Phase) {
         let over = self.state.lock().table.enter(phase, self.clock.monotonic());
         self.interrupted.notify_one();
-        over.into_iter().for_each(|(key, reply)| self.abandoned(key, reply, Errno::ENOTCONN));
+        for (key, reply) in over {
+            self.abandoned(key, reply, Errno::ENOTCONN);
+        }
     }
 
     /// How many requests have been received, and how many of them are in progress.

@@ -367,7 +367,9 @@ mod tests {
 
         fn unmount(self) {
             drop(self.requests);
-            self.threads.into_iter().for_each(|thread| thread.join().unwrap());
+            for thread in self.threads {
+                thread.join().unwrap();
+            }
         }
     }
 
@@ -450,7 +452,9 @@ mod tests {
     fn some_thread_is_always_active() {
         let mut roster = Roster::new(2);
         let mut random = 1_u64;
-        (0..THREADS).for_each(|_| roster.join());
+        for _ in 0..THREADS {
+            roster.join();
+        }
         let mut waiting = Vec::new();
         for thread in 0..100_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -263,7 +263,9 @@ impl Router {
             &arguments,
         );
         let end = move |error: Option<Errno>| {
-            traced.into_iter().for_each(|call| call.end(error.map_or(0, Errno::code)))
+            if let Some(call) = traced {
+                call.end(error.map_or(0, Errno::code));
+            }
         };
         let Some(ticket) = self.calls.admit(request.clone(), reply.into_any(), bytes) else { return };
         if !ticket.needs_worker {

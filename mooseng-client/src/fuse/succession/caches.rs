@@ -93,14 +93,18 @@ pub(crate) fn invalidate_inherited(
     let open: BTreeSet<InodeId> = ledger.inherited(None).into_iter().filter_map(file).collect();
     let objects: BTreeSet<InodeId> =
         entries.iter().map(|entry| InodeId::from_raw(entry.0)).chain(open.iter().copied()).collect();
-    objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
+    for object in &objects {
+        kernel.invalidate_own_change(*object);
+    }
     let threads = Threads::default();
     let (working, ended) = sync_channel::<()>(0);
     let for_pages = Arc::clone(&kernel);
     let on_pages = working.clone();
     let ledger = ledger.clone();
     threads.spawn("inval-pages", move || {
-        open.into_iter().for_each(|file| for_pages.invalidate_content(file));
+        for file in open {
+            for_pages.invalidate_content(file);
+        }
         drop(on_pages);
     })?;
     threads.spawn("inval-names", move || {
@@ -108,7 +112,9 @@ pub(crate) fn invalidate_inherited(
         drop(working);
         // The kernel may apply the predecessor's last replies late.
         SystemClock::default().sleep(IN_FLIGHT);
-        objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
+        for object in &objects {
+            kernel.invalidate_own_change(*object);
+        }
         invalidate_names(&kernel, &entries);
         ledger.drop_inherited_entries(Topic::KernelCache);
     })?;

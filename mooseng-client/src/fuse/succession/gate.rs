@@ -58,7 +58,9 @@ impl Gate {
     }
 
     pub(super) fn open(&self) {
-        self.lanes.lock().iter_mut().for_each(|lane| lane.is_closed = false);
+        for lane in self.lanes.lock().iter_mut() {
+            lane.is_closed = false;
+        }
         self.changed.notify_all();
     }
 }

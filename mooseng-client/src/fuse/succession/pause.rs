@@ -64,7 +64,9 @@ impl Router {
         self.record_errors();
         self.record_errors_of_handles();
         self.succession.ledger.drop_inherited(|record| matches!(record, Record::Begun(_)));
-        self.namespace.clients().iter().for_each(|client| client.locks.freeze());
+        for client in &self.namespace.clients() {
+            client.locks.freeze();
+        }
         Ok(())
     }
 

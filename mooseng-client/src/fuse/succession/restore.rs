@@ -122,7 +122,9 @@ impl Inheritance {
             // The kernel caches their pages, so they need read leases. A new epoch requests them.
             client.meta_cache.enter().new_epoch();
         }
-        self.handles.values_mut().for_each(|handle| handle.is_fenced |= gone.lock().contains(&handle.inode));
+        for handle in self.handles.values_mut() {
+            handle.is_fenced |= gone.lock().contains(&handle.inode);
+        }
         Ok(())
     }
 
@@ -201,7 +203,9 @@ impl Router {
             return;
         }
         inheritance.restore_locks(&fs, &records);
-        inheritance.handles.into_values().for_each(|handle| fs.inherit_handle(handle));
+        for handle in inheritance.handles.into_values() {
+            fs.inherit_handle(handle);
+        }
         self.retry(cell, || {
             start_locks(&fs.client, &self.kernel).map_err(crate::library::operations::no_thread)
         });

@@ -57,6 +57,8 @@ impl Upgrades {
 
     /// Tells those who wait why this process goes on.
     pub(crate) fn refuse(&self, reason: &str) {
-        self.waiting.lock().drain(..).for_each(|reply| answer(reply, reason));
+        for reply in self.waiting.lock().drain(..) {
+            answer(reply, reason);
+        }
     }
 }

@@ -88,7 +88,9 @@ impl<'a> WaitingRoom<'a> {
     pub(crate) fn release(self, protocol: Protocol) -> io::Result<()> {
         if !protocol.can_resend {
             // After this error the kernel resolves the path again.
-            self.requests.held.keys().for_each(|id| self.fail(*id, libc::ESTALE));
+            for id in self.requests.held.keys() {
+                self.fail(*id, libc::ESTALE);
+            }
         }
         protocol.requeue(self.device)?;
         Ok(ioctl_fionbio(self.device, false)?)

@@ -63,7 +63,9 @@ impl Changes {
             interrupt::check()?;
             self.ended.wait_for(&mut state, POLL_INTERVAL);
         }
-        state.entries.iter_mut().for_each(|entry| entry.is_running |= entry.id == running.1);
+        for entry in &mut state.entries {
+            entry.is_running |= entry.id == running.1;
+        }
         drop(state);
         // Either this check fails, or the caller's next call finds the entry.
         interrupt::check().map(|()| running)

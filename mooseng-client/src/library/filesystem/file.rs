@@ -207,10 +207,10 @@ impl File {
         let write = move |fs: &FileSystem, cell: &CellFs, file: &OpenFile, data: &[u8]| {
             cell.admit_write(fs.ids(), file, at, Some(Cause::UncheckedWrite))?;
             crate::common::interrupt::check()?;
-            at.map_or_else(
-                || cell.client.append(file, data),
-                |at| cell.client.write(file, at, data).map(|()| at),
-            )
+            match at {
+                Some(at) => cell.client.write(file, at, data).map(|()| at),
+                None => cell.client.append(file, data),
+            }
         };
         let paced_write = move |fs: &FileSystem, handle: &Handle, data: &[u8]| {
             if at.is_none() {

@@ -73,7 +73,9 @@ impl Clients {
         if self.is_closing.swap(true, Ordering::AcqRel) {
             return Vec::new();
         }
-        state.opening.values().for_each(|link| link.mark_removed());
+        for link in state.opening.values() {
+            link.mark_removed();
+        }
         self.changed.notify_all();
         self.all()
     }
@@ -217,7 +219,9 @@ impl Namespace {
                 // Each attempt is short, so that the next one uses the masters of a newer map.
                 let masters = self.masters_of(described.as_ref(), true);
                 let started = Client::start(&self.resources, link, &masters, remaining.min(START_TIMEOUT));
-                started.iter().for_each(|client| client.report_extra_attributes());
+                if let Ok(client) = &started {
+                    client.report_extra_attributes();
+                }
                 match self.clients.publish(cell, started) {
                     Err(ClientError::GaveUp { .. }) if remaining > START_TIMEOUT => {}
                     Err(_) if self.clients.is_closing() => return Err(ClientError::Closed),
@@ -245,8 +249,12 @@ impl Namespace {
     pub(super) fn update_links(&self) {
         let state = self.clients.state.lock();
         let map = self.map();
-        state.opening.values().for_each(|link| self.update_link(&map, link));
-        self.clients().iter().for_each(|client| self.update_link(&map, client.masters.cell()));
+        for link in state.opening.values() {
+            self.update_link(&map, link);
+        }
+        for client in &self.clients() {
+            self.update_link(&map, client.masters.cell());
+        }
     }
 
     /// Passes the newest map on to the clients, and returns those whose cell has been removed.
@@ -255,7 +263,9 @@ impl Namespace {
         // Read under the lock, so that the map is no older than the one with which any of these cells was opened.
         let map: Arc<CellMap> = self.map();
         let is_removed = |cell: CellId| cell != CellId::ROOT && map.cell(cell).is_none();
-        state.opening.values().filter(|link| is_removed(link.id)).for_each(|link| link.mark_removed());
+        for link in state.opening.values().filter(|link| is_removed(link.id)) {
+            link.mark_removed();
+        }
         let mut removed = Vec::new();
         for client in self.clients().into_iter().filter(|client| client.cell() != CellId::ROOT) {
             if let Some(cell) = map.cell(client.cell()) {

@@ -67,7 +67,9 @@ impl Namespace {
     pub(super) fn new_link(&self, cell: CellId) -> Arc<CellLink> {
         let namespace = Weak::clone(&self.roles.namespace);
         let link = CellLink::with_refresh(cell, move || {
-            namespace.upgrade().iter().for_each(|namespace| namespace.refresh_roles())
+            if let Some(namespace) = &namespace.upgrade() {
+                namespace.refresh_roles();
+            }
         });
         self.update_link(&self.map(), &link);
         link
@@ -98,12 +100,9 @@ impl Namespace {
             let flushing = Arc::clone(&client);
             let flush = move || {
                 let pages = || {
-                    namespace
-                        .roles
-                        .page_writer
-                        .get()
-                        .into_iter()
-                        .for_each(|write_pages| write_pages(flushing.cell()))
+                    if let Some(write_pages) = namespace.roles.page_writer.get() {
+                        write_pages(flushing.cell());
+                    }
                 };
                 flushing.syncer.flush_for_switch(attempt, pages);
             };

@@ -96,7 +96,9 @@ impl AccessTimeWriter {
             if let Err(error) = this.send() {
                 tracing::debug!(%error, "failed to send access times; trying again later");
             }
-            this.relatime.iter().for_each(|relatime| relatime.is_sending.store(false, Ordering::Release));
+            if let Some(relatime) = &this.relatime {
+                relatime.is_sending.store(false, Ordering::Release);
+            }
         };
         if !self.cleaners.try_submit(send) {
             relatime.is_sending.store(false, Ordering::Release);

@@ -256,7 +256,9 @@ impl Client {
         );
         self.masters.set_timers(timers);
         self.chunks.set_timers(timers);
-        self.inodes.all().iter().for_each(|inode| inode.lock().file.set_timers(timers));
+        for inode in &self.inodes.all() {
+            inode.lock().file.set_timers(timers);
+        }
         self.queues.flushers.set_timers(timers);
         self.queues.fetchers.set_timers(timers);
     }

@@ -66,7 +66,9 @@ impl ClosedFiles {
                 None => self.dirty_files.shared.finish([id]),
             }
         }
-        small.chunks(FILES_MAX).for_each(|files| hand(files.to_vec(), true));
+        for files in small.chunks(FILES_MAX) {
+            hand(files.to_vec(), true);
+        }
     }
 
     fn submit(self: &Arc<Self>, files: Vec<Arc<Inode>>) {

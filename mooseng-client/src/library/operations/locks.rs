@@ -134,7 +134,9 @@ impl LockService {
             }
             None
         });
-        refused.into_iter().for_each(|(done, error)| done(Err(error)));
+        if let Some((done, error)) = refused {
+            done(Err(error));
+        }
     }
 
     /// Handles a signal to a call's program. Returns `false` if there is no such call.
@@ -187,9 +189,13 @@ impl LockService {
             self.masters.revocations.heard();
         }
         self.update(|state, now| {
-            notice.ready.iter().for_each(|inode| state.locks.ready(InodeId::from_raw(*inode), now));
+            for inode in &notice.ready {
+                state.locks.ready(InodeId::from_raw(*inode), now);
+            }
             let recalled = notice.recalled.iter().take(DELEGATIONS_MAX);
-            recalled.for_each(|inode| state.locks.recall(InodeId::from_raw(*inode), now));
+            for inode in recalled {
+                state.locks.recall(InodeId::from_raw(*inode), now);
+            }
         });
         if let Some(probe) = notice.probe {
             self.answer_probe(InodeId::from_raw(probe.inode), probe.ticket);
@@ -237,7 +243,9 @@ impl LockService {
             }
         }
         drop(state);
-        replies.into_iter().for_each(|(done, result)| done(self.masters.failure().check().and(result)));
+        for (done, result) in replies {
+            done(self.masters.failure().check().and(result));
+        }
         let (idle, others): (Vec<Job>, Vec<Job>) =
             jobs.into_iter().partition(|job| job.action == Action::Return(Vec::new()));
         for batch in others.chunks(1).chain(idle.chunks(RETURNS_MAX)) {
@@ -254,12 +262,16 @@ impl LockService {
             let run = || caches.ok_or(ClientError::Closed)?.run_lock_jobs(&jobs);
             let result = Revocations::scope_since(Subject::Locks(jobs[0].inode), since, run);
             service.update(|state, now| {
-                jobs.iter().for_each(|job| state.locks.done(job.inode, result.clone(), now))
+                for job in &jobs {
+                    state.locks.done(job.inode, result.clone(), now);
+                }
             });
         });
         if !is_started {
             self.update(|state, now| {
-                inodes.iter().for_each(|inode| state.locks.done(*inode, Err(ClientError::Closed), now));
+                for inode in &inodes {
+                    state.locks.done(*inode, Err(ClientError::Closed), now);
+                }
             });
         }
     }
@@ -273,7 +285,9 @@ impl LockService {
     /// Ends all calls with this error.
     pub(super) fn fail_calls(&self, error: &ClientError) {
         let calls = std::mem::take(&mut self.state.lock().calls);
-        calls.into_values().for_each(|(_, done)| done(Err(error.clone())));
+        for (_, done) in calls.into_values() {
+            done(Err(error.clone()));
+        }
     }
 
     /// Ends the threads. The locks end with the session.

@@ -291,7 +291,9 @@ impl Quotas {
         let mut credits = self.masters.credits.lock();
         if let Ok((credit, counts)) = &granted {
             credits.granted(account, *credit, summary);
-            counts.iter().for_each(|counts| credits.set_counts(account, *counts, summary));
+            if let Some(counts) = counts {
+                credits.set_counts(account, *counts, summary);
+            }
         }
         credits.release(account, false);
         match granted {

@@ -139,7 +139,9 @@ impl SmallFiles {
             }
         }
         drop(sender);
-        receiver.into_iter().for_each(|(run, is_done)| is_written[run].fill(is_done));
+        for (run, is_done) in receiver {
+            is_written[run].fill(is_done);
+        }
         for (chunk, is_written) in chunks.into_iter().zip(is_written) {
             *chunk.stored = is_written.then_some(chunk.slot);
         }

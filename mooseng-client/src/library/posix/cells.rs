@@ -98,7 +98,9 @@ impl<T: AsRef<CellFs>> Cells<T> {
 
     /// With `consistency = bounded`, waits until a mirror is within the bound.
     pub(crate) fn await_mirror(&self, cell: &T) -> Result<()> {
-        self.staleness_bound()
-            .map_or(Ok(()), |bound| cell.as_ref().client.admission.await_recovery_point(bound))
+        match self.staleness_bound() {
+            Some(bound) => cell.as_ref().client.admission.await_recovery_point(bound),
+            None => Ok(()),
+        }
     }
 }

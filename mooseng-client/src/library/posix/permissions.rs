@@ -177,7 +177,9 @@ impl CellFs {
     }
 
     pub(super) fn check_rename(&self, ids: Ids<'_>, names: [Name<'_>; 2], mode: RenameMode) -> Result<()> {
-        names.into_iter().try_for_each(|name| self.check_remove(ids, name))?;
+        for name in names {
+            self.check_remove(ids, name)?;
+        }
         if !ids.needs_checks() || names[0].0 == names[1].0 {
             return Ok(());
         }

@@ -111,7 +111,9 @@ mod tests {
     fn loss_in_a_cell_reaches_its_sync_or_the_mounts() {
         let unreported = Unreported::default();
         let cell = |id| Scope::Cell(CellId::from_raw(id));
-        (1..=3).for_each(|id| unreported.keep(cell(id), Loss::LeaseTaken.into()));
+        for id in 1..=3 {
+            unreported.keep(cell(id), Loss::LeaseTaken.into());
+        }
         assert!(unreported.take(cell(4)).is_ok());
         assert!(unreported.take(cell(1)).is_err());
         assert!(unreported.take(Scope::Mount).is_err());

@@ -80,7 +80,9 @@ mod tests {
         assert_eq!([4, 5, 6].map(|stamp| is_since(&changes, 1, stamp)), [true, true, false]);
         assert!(!is_since(&changes, 2, 4));
         assert!(changes.is_since(inode(2), requested_at(4, SECOND), 2 * SECOND), "too long ago to know");
-        (0..=CHANGES_MAX as u64).for_each(|raw| changes.note(inode(100 + raw), 10 + raw, SECOND));
+        for raw in 0..=CHANGES_MAX as u64 {
+            changes.note(inode(100 + raw), 10 + raw, SECOND);
+        }
         assert!(is_since(&changes, 2, 7));
         assert!(changes.stamps.iter().map(HashMap::len).sum::<usize>() <= 2 * CHANGES_MAX);
     }

@@ -221,11 +221,9 @@ impl MetaCache {
         let leased = self.objects.iter().filter(|(_, object)| !object.kernel_leased_at.is_zero());
         for (inode, object) in leased.chain(self.ended.iter().map(|ended| (&ended.inode, &ended.object))) {
             visit(*inode, if object.directory.is_some() { b"." } else { b"" });
-            object
-                .directory
-                .iter()
-                .flat_map(|directory| directory.names.keys())
-                .for_each(|name| visit(*inode, name));
+            for name in object.directory.iter().flat_map(|directory| directory.names.keys()) {
+                visit(*inode, name);
+            }
         }
     }
 

@@ -40,7 +40,9 @@ impl Listing {
         }
         // Copy the names: the page's buffer would keep all its attributes in memory too.
         let mut names = BytesMut::with_capacity(page.entries.iter().map(|entry| entry.name.len()).sum());
-        page.entries.iter().for_each(|entry| names.extend_from_slice(&entry.name));
+        for entry in &page.entries {
+            names.extend_from_slice(&entry.name);
+        }
         let mut names = names.freeze();
         self.entries.extend(page.entries.iter().map(|entry| ListedEntry {
             cookie: entry.cookie,

@@ -139,11 +139,15 @@ impl Directory {
         if sorted == files.len() {
             return;
         }
-        self.orders.iter_mut().for_each(|order| order.extend(sorted as u32..files.len() as u32));
+        for order in &mut self.orders {
+            order.extend(sorted as u32..files.len() as u32);
+        }
         self.orders[1].sort_by_key(|at| &files[*at as usize].name);
         self.orders[2].sort_by_key(|at| files[*at as usize].inode);
         for (number, order) in self.orders.iter().enumerate() {
-            order.iter().zip(0..).for_each(|(at, rank)| files[*at as usize].ranks[number] = rank);
+            for (at, rank) in order.iter().zip(0..) {
+                files[*at as usize].ranks[number] = rank;
+            }
         }
     }
 

@@ -183,8 +183,8 @@ mod tests {
                 assert_eq!(ahead.wanted(DIR, None, MS), None, "one page at a time");
                 let to = files.min(wanted.cookie + u64::from(wanted.entries_max));
                 let page = wanted.cookie..to;
-                requests = requests + 1;
-                entries = entries + page.clone().count();
+                requests += 1;
+                entries += page.clone().count();
                 ahead.fetched(DIR, page.clone().count(), (to < files).then_some(to), CACHE_TTL);
                 is_complete = to == files;
                 known.extend(page);
@@ -251,8 +251,9 @@ mod tests {
     #[test]
     fn tracked_directories_are_bounded() {
         let mut ahead = DirPrefetch::default();
-        (0..3 * DIRECTORIES_MAX as u64)
-            .for_each(|raw| ahead.record_lookup(InodeId::from_raw(raw), true, MS, CACHE_TTL));
+        for raw in 0..3 * DIRECTORIES_MAX as u64 {
+            ahead.record_lookup(InodeId::from_raw(raw), true, MS, CACHE_TTL);
+        }
         assert!(ahead.dirs.len() <= DIRECTORIES_MAX);
     }
 
@@ -264,7 +265,9 @@ mod tests {
         assert!(!comes(&mut ahead, 2));
         ahead.record_lookup(DIR, true, MS, CACHE_TTL);
         ahead.fetched(DIR, 10, None, CACHE_TTL);
-        (0..100).for_each(|_| ahead.hit(DIR));
+        for _ in 0..100 {
+            ahead.hit(DIR);
+        }
         assert_eq!([2, 2, 3, 4].map(|raw| comes(&mut ahead, raw)), [true, false, true, false]);
     }
 }

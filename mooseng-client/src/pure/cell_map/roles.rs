@@ -187,7 +187,7 @@ mod tests {
     fn after(known: &CellMap, cell: CellId, at_ms: i64, change: impl FnOnce(&mut Role)) -> CellMap {
         let mut next = known.clone();
         let reported = next.cells.get_mut(&cell).unwrap().reported.as_mut().unwrap();
-        reported.position.2 = reported.position.2 + 1;
+        reported.position.2 += 1;
         reported.at_ms = at_ms;
         change(reported.role.as_mut().unwrap());
         next.absorb(known);

@@ -227,7 +227,9 @@ impl File {
             Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_recreated() => {
                 self.acknowledged(job, job.piece.data.len());
                 self.acknowledged_more(job);
-                job.pieces().for_each(|piece| self.buffer.finish(piece));
+                for piece in job.pieces() {
+                    self.buffer.finish(piece);
+                }
             }
             // The lease is being or has been replaced, so it is uncertain which copies have the piece.
             Ok(()) => self.put_back(job),
@@ -243,11 +245,15 @@ impl File {
     }
 
     fn put_back(&mut self, job: &WriteJob) {
-        job.pieces().for_each(|piece| self.buffer.put_back(piece));
+        for piece in job.pieces() {
+            self.buffer.put_back(piece);
+        }
     }
 
     fn lose_pieces(&mut self, job: &WriteJob, cause: ChunkCause) {
-        job.more.iter().for_each(|piece| self.buffer.finish(piece));
+        for piece in &job.more {
+            self.buffer.finish(piece);
+        }
         self.lose_piece(&job.piece, Loss::Unwritable(cause));
     }
 
@@ -359,7 +365,9 @@ impl File {
                     if let Some(lease) = self.lease(*key).filter(|lease| !lease.is_commit_outdated) {
                         let length = attr.size.saturating_sub(key.index.start());
                         lease.committed(*confirmed, (chunk.chunk, chunk.version), length);
-                        lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
+                        if let Some(patch) = &mut lease.patch {
+                            patch.commit(&chunk.written);
+                        }
                     }
                     self.overwrites.committed(*key, job);
                     // Drop the old location, which would be used again after the lease ends.
@@ -424,7 +432,9 @@ impl File {
             | Err(ClientError::Refused(
                 FsError::NotFound | FsError::Stale | FsError::LeaseLost | FsError::ReadOnly,
             )) => {
-                job.leases.iter().for_each(|key| self.end_lease(*key));
+                for key in &job.leases {
+                    self.end_lease(*key);
+                }
                 Ok(())
             }
             Err(error) => Err(error),
@@ -479,7 +489,9 @@ impl File {
         self.content.invalidate_locations();
         self.content.touch();
         self.acked_end = 0;
-        self.leases.values_mut().for_each(|lease| lease.acked_end = 0);
+        for lease in self.leases.values_mut() {
+            lease.acked_end = 0;
+        }
         // An emptied file may be written with a different access pattern.
         self.streams |= attr.size == 0;
         if attr.size == 0 {

@@ -149,9 +149,9 @@ impl OpenFiles {
 
     /// Marks all files as possibly changed after a gap in the read leases. Returns the open ones.
     pub fn mark_all_stale(&mut self) -> Vec<InodeId> {
-        self.open
-            .values_mut()
-            .for_each(|entry| (entry.changes, entry.is_watched) = (entry.changes + 1, false));
+        for entry in self.open.values_mut() {
+            (entry.changes, entry.is_watched) = (entry.changes + 1, false);
+        }
         self.open.iter().filter(|(_, entry)| entry.is_open()).map(|(inode, _)| *inode).collect()
     }
 
@@ -348,7 +348,9 @@ impl OpenFiles {
     pub fn list(&mut self) -> OpenList {
         self.released_since = false;
         self.lists += 1;
-        self.open.values_mut().for_each(|entry| entry.may_be_reported = true);
+        for entry in self.open.values_mut() {
+            entry.may_be_reported = true;
+        }
         let as_of = self.creating.first().map_or(self.last, |first| first - 1);
         OpenList { as_of, inodes: self.open.keys().copied().collect() }
     }
@@ -464,7 +466,9 @@ mod tests {
         );
         files.begin(inode(6));
         files.end(inode(6), false);
-        (0..2).for_each(|_| files.end_removal());
+        for _ in 0..2 {
+            files.end_removal();
+        }
         assert!(files.begin_local(inode(9)));
         files.end_local(inode(9), false);
         assert_eq!(files.take_closed(|_| true), Some(Closed { inodes: vec![inode(9)], release: None }));

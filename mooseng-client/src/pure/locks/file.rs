@@ -203,11 +203,15 @@ impl FileLocks {
     }
 
     pub(super) fn interrupt(&mut self, id: u64) {
-        self.calls.iter_mut().filter(|call| call.id == id).for_each(|call| call.is_interrupted = true);
+        for call in self.calls.iter_mut().filter(|call| call.id == id) {
+            call.is_interrupted = true;
+        }
     }
 
     pub(super) fn notify(&mut self) {
-        self.calls.iter_mut().for_each(|call| call.is_notified = true);
+        for call in &mut self.calls {
+            call.is_notified = true;
+        }
     }
 
     pub(super) fn recall(&mut self) {
@@ -245,7 +249,9 @@ impl FileLocks {
         self.held = LockTable::default();
         self.stored = LockTable::default();
         self.is_recalled = false;
-        self.running.iter_mut().for_each(|running| running.is_void = true);
+        if let Some(running) = &mut self.running {
+            running.is_void = true;
+        }
         Revoked { was_locked, changes: self.changes }
     }
 

@@ -144,7 +144,9 @@ mod tests {
         let mut actions = Vec::new();
         old.call(1, FILE, CallKind::Try, LOCK, NOW);
         old.attribute(FILE, OWNER, PROGRAM, |_| false);
-        reply.into_iter().for_each(|reply| old.done(FILE, Ok(reply), NOW));
+        if let Some(reply) = reply {
+            old.done(FILE, Ok(reply), NOW);
+        }
         new.inherit(&old.records(FILE), |_, _| fate, NOW);
         new.tick(NOW);
         while let Some(Effect::Run(job)) = new.take_effects().pop() {

@@ -101,10 +101,14 @@ impl FileLocks {
                 // The request may have been executed.
                 self.stored.set(Lock { mode: LockMode::Exclusive, ..lock });
                 self.surplus.insert(lock.owner);
-                call.into_iter().for_each(|id| self.fail(id, error.clone(), totals));
+                if let Some(id) = call {
+                    self.fail(id, error.clone(), totals);
+                }
             }
             (Action::Query(..), Err(error)) => {
-                call.into_iter().for_each(|id| self.fail(id, error.clone(), totals))
+                if let Some(id) = call {
+                    self.fail(id, error.clone(), totals);
+                }
             }
             (Action::Acquire { lock, .. } | Action::Query(_, lock, _), Ok(outcome)) => {
                 self.answered(call, lock, outcome, now, totals);

@@ -245,7 +245,9 @@ mod tests {
     fn concurrent_failures_advance_once() {
         let mut hint = three();
         let now = hint.now();
-        (0..8).for_each(|_| hint.silent(now.term, &now.leader, NOW));
+        for _ in 0..8 {
+            hint.silent(now.term, &now.leader, NOW);
+        }
         assert_eq!(leader(&hint), "b");
     }
 
@@ -274,7 +276,9 @@ mod tests {
     #[test]
     fn silent_list_is_bounded() {
         let mut hint = three();
-        (0..2 * SILENT_MAX).for_each(|number| hint.silent(0, &number.to_string(), NOW));
+        for number in 0..2 * SILENT_MAX {
+            hint.silent(0, &number.to_string(), NOW);
+        }
         assert_eq!(hint.silent.len(), SILENT_MAX);
     }
 

@@ -199,7 +199,9 @@ mod tests {
     #[test]
     fn pause_doubles_once_per_failure_and_ends_on_reconnect() {
         let mut router = router(Consistency::Bounded);
-        (0..8).for_each(|_| router.unreachable("own", Duration::ZERO));
+        for _ in 0..8 {
+            router.unreachable("own", Duration::ZERO);
+        }
         router.unreachable("own", 500 * MS);
         assert_eq!([1499, 1500].map(|ms| router.route(ms * MS).unwrap().to_string()), ["near", "own"]);
         router.reached("own", true, MS);

@@ -63,7 +63,7 @@ impl Budget {
         self.used += bytes;
         self.stalled += if share.is_stalled { bytes } else { 0 };
         share.group = Some(group);
-        share.bytes = share.bytes + bytes;
+        share.bytes += bytes;
         self.debug_validate();
         true
     }

@@ -99,9 +99,9 @@ impl Credits {
         self.trees.clear();
         self.unlimited.clear();
         self.counts.clear();
-        self.balances
-            .values_mut()
-            .for_each(|balance| (balance.left, balance.is_recalled) = (Amount::ZERO, true));
+        for balance in self.balances.values_mut() {
+            (balance.left, balance.is_recalled) = (Amount::ZERO, true);
+        }
     }
 
     pub(crate) fn tree(&self, inode: InodeId) -> Option<Tree> {
@@ -189,7 +189,9 @@ impl Credits {
     }
 
     pub(crate) fn end_spending(&mut self, accounts: &[Account]) {
-        accounts.iter().for_each(|account| self.update(*account, |balance| balance.spenders -= 1));
+        for account in accounts {
+            self.update(*account, |balance| balance.spenders -= 1);
+        }
     }
 
     fn update(&mut self, account: Account, change: impl FnOnce(&mut Balance)) {

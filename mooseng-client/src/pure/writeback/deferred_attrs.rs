@@ -156,7 +156,9 @@ mod tests {
     fn changes_are_visible_locally_and_sent_merged() {
         let mut file = DeferredAttrs::created();
         let owner = SetAttr { uid: Some(5), mtime: Some(SetTime::At(time(3))), ..SetAttr::default() };
-        [mode(0o755), owner, mode(0o644)].into_iter().for_each(|change| file.add(change, time(9)));
+        for change in [mode(0o755), owner, mode(0o644)] {
+            file.add(change, time(9));
+        }
         let visible = file.visible(attr());
         assert_eq!((visible.mode, visible.uid, visible.mtime, visible.ctime), (0o644, 5, time(3), time(9)));
         let sent = file.begin().unwrap();

@@ -297,7 +297,9 @@ mod tests {
 
     fn held(count: u64) -> DirtyFiles<&'static str> {
         let mut files = DirtyFiles::new(20 * MS);
-        (0..count).for_each(|raw| assert!(files.hold(inode(raw), raw as u32 * MS)));
+        for raw in 0..count {
+            assert!(files.hold(inode(raw), raw as u32 * MS));
+        }
         files
     }
 

@@ -136,7 +136,9 @@ impl<T> OpQueue<T> {
     fn measure(&mut self) {
         self.backlog = Backlog::default();
         if self.has_large_batches() {
-            self.waiting.iter().for_each(|change| self.backlog.add(change));
+            for change in &self.waiting {
+                self.backlog.add(change);
+            }
         }
     }
 

@@ -129,7 +129,9 @@ mod tests {
             FrameStream::new(socket.unwrap()).unwrap()
         };
         let server = ServerConnections::default();
-        (0..8).for_each(|_| server.release(connect()));
+        for _ in 0..8 {
+            server.release(connect());
+        }
         server.park(connect());
         let open = || server.idle.lock().len() + server.late.lock().len();
         for second in 0..=IDLE_TIMEOUT.as_secs() {

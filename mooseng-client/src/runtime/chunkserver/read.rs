@@ -232,7 +232,9 @@ impl<'a> PendingReads<'a> {
         let sockets: Vec<_> = self.in_flight.iter().map(|pending| pending.stream.socket()).collect();
         let ready = Socket::readable(&sockets, wait).unwrap_or_default();
         if ready.is_empty() {
-            self.in_flight.iter_mut().for_each(|pending| pending.silent += wait);
+            for pending in &mut self.in_flight {
+                pending.silent += wait;
+            }
         }
         // Read from each in turn, so that a slow sender does not delay the others.
         ready.into_iter().find_map(|at| {

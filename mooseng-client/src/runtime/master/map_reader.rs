@@ -222,6 +222,8 @@ impl State {
             }
         }
         self.peers.sort_by_key(|peer| peer.latency.unwrap_or(Duration::MAX));
-        self.peers.iter_mut().skip(1).for_each(|peer| peer.stream = None);
+        for peer in self.peers.iter_mut().skip(1) {
+            peer.stream = None;
+        }
     }
 }

@@ -286,7 +286,9 @@ mod tests {
         let pool = Pool::new();
         let idle = || pool.state.lock().idle.iter().map(|idle| idle.connection).collect::<Vec<_>>();
         pool.put("other".into(), 0);
-        (1..=9).for_each(|number| pool.put("m".into(), number));
+        for number in 1..=9 {
+            pool.put("m".into(), number);
+        }
         for second in 0..=TIMEOUT.as_secs() {
             assert_eq!(idle().len(), 10);
             assert!(matches!(acquire(&pool, 9, || false), Ok(Acquired::Idle(9) | Acquired::Rested(9))));

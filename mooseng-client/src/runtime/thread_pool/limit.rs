@@ -52,7 +52,9 @@ mod tests {
     fn only_a_stalled_pool_gets_spares() {
         let mut limit = Limit::new(2);
         let mut review = |begun, busy, has_stalls| {
-            (0..begun).for_each(|_| limit.job_begun());
+            for _ in 0..begun {
+                limit.job_begun();
+            }
             limit.review(busy, has_stalls);
             limit.get()
         };

@@ -238,7 +238,9 @@ mod tests {
     #[test]
     fn digests_are_recorded_at_intervals() {
         let mut all = Digests::new();
-        (0..RECORD_EVERY).for_each(|index| all.record(index, 5));
+        for index in 0..RECORD_EVERY {
+            all.record(index, 5);
+        }
         assert_eq!(all.latest(), None);
         all.record(RECORD_EVERY, 6);
         all.record(RECORD_EVERY + 1, 7);

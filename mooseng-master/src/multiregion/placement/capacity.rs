@@ -107,7 +107,9 @@ fn fill(weights: &[f64], sizes: &[f64], copies: f64) -> Vec<f64> {
         let (full, rest): (Vec<usize>, Vec<usize>) =
             open.iter().partition(|at| weights[**at] * scale >= limit(at));
         if full.is_empty() || rest.is_empty() {
-            open.iter().for_each(|at| shares[*at] = (weights[*at] * scale).min(limit(at)));
+            for at in &open {
+                shares[*at] = (weights[*at] * scale).min(limit(at));
+            }
             return shares;
         }
         for at in full {

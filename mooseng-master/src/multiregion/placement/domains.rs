@@ -132,7 +132,9 @@ pub(super) fn crowded(
     let mut found = Vec::new();
     for (at, level) in Level::ALL.into_iter().enumerate() {
         let mut having: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        chosen.iter().for_each(|server| having.entry(topology.ids[*server][at]).or_default().push(*server));
+        for server in chosen {
+            having.entry(topology.ids[*server][at]).or_default().push(*server);
+        }
         let known = topology.counts[at];
         let mut usable: Vec<usize> =
             (0..servers.len()).filter(|s| is_usable(*s)).map(|s| topology.ids[s][at]).collect();

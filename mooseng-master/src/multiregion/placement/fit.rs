@@ -28,7 +28,9 @@ impl Fit {
     pub fn of(goal: &Goal, strictness: Strictness, candidates: &[Candidate<'_>]) -> Self {
         let strictness = goal.strictness().unwrap_or(strictness);
         let mut candidates = candidates.to_vec();
-        candidates.iter_mut().for_each(|candidate| candidate.is_overloaded = false);
+        for candidate in &mut candidates {
+            candidate.is_overloaded = false;
+        }
         let request =
             PlacementRequest { goal, strictness, candidates: &candidates, taken: &[], writer: None, seed: 0 };
         let choice = choose(&request);

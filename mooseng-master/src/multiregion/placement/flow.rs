@@ -102,7 +102,9 @@ mod tests {
         for (from, to, cost) in [(0, 1, 0), (0, 1, 0), (0, 1, 0), (1, 2, 0), (1, 2, 5), (1, 3, 3)] {
             flow.arc(from, to, cost);
         }
-        (0..3).for_each(|_| flow.arc(2, 3, 0));
+        for _ in 0..3 {
+            flow.arc(2, 3, 0);
+        }
         assert_eq!(flow.fill(0, 3), 8);
     }
 }

@@ -226,7 +226,9 @@ impl Problem<'_> {
                 let to = if at == 0 { sink } else { node(Level::ALL[at - 1], above[at][id]) };
                 let there = taken[at][id];
                 let most = if self.keeps_apart(level) { 1 } else { there + self.copies.len() };
-                (there..most).for_each(|others| flow.arc(node(level, id), to, level.price() * others as i64));
+                for others in there..most {
+                    flow.arc(node(level, id), to, level.price() * others as i64);
+                }
             }
         }
     }

@@ -37,11 +37,14 @@ impl Distance {
     #[must_use]
     pub fn between(client: &Place<'_>, server: &Place<'_>) -> Self {
         let same = |one: &str, other: &str| !one.is_empty() && one == other;
-        match () {
-            () if same(client.host, server.host) => Self::Host,
-            () if client.region != server.region => Self::Far,
-            () if same(client.rack, server.rack) => Self::Rack,
-            () => Self::Region,
+        if same(client.host, server.host) {
+            Self::Host
+        } else if client.region != server.region {
+            Self::Far
+        } else if same(client.rack, server.rack) {
+            Self::Rack
+        } else {
+            Self::Region
         }
     }
 }

@@ -77,12 +77,12 @@ impl Survey<'_> {
         self.names().filter_map(move |name| {
             let nodes = self.census.of(name);
             let holds_data = layout.protects_data() && layout.holds_data(name);
-            let message = match () {
-                () if self.is_silent(name) => format!("region {name} is lost: none of its nodes responds"),
-                () if holds_data && nodes.servers > 0 && nodes.servers_up == 0 => {
-                    format!("region {name} has lost all its chunkservers")
-                }
-                () => return None,
+            let message = if self.is_silent(name) {
+                format!("region {name} is lost: none of its nodes responds")
+            } else if holds_data && nodes.servers > 0 && nodes.servers_up == 0 {
+                format!("region {name} has lost all its chunkservers")
+            } else {
+                return None;
             };
             let is_awaited = holds_data
                 && layout.on_region_loss == LossPolicy::Wait

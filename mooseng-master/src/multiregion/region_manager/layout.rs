@@ -232,10 +232,12 @@ pub fn failover(regions: &Regions, region: &str, census: &Census) -> Result<Regi
 /// Returns the state in which this region is no longer left out.
 pub fn failback(regions: &Regions, region: &str, census: &Census) -> Result<RegionState, Refusal> {
     listed(&regions.layout, region)?;
-    match () {
-        () if regions.state.degraded() != Some(region) => Err(Refusal::NotDegraded(region.into())),
-        () if census.of(region).servers_up == 0 => Err(Refusal::StillAway(region.into())),
-        () => Ok(RegionState::Recovering),
+    if regions.state.degraded() != Some(region) {
+        Err(Refusal::NotDegraded(region.into()))
+    } else if census.of(region).servers_up == 0 {
+        Err(Refusal::StillAway(region.into()))
+    } else {
+        Ok(RegionState::Recovering)
     }
 }
 

@@ -90,7 +90,7 @@ impl Window {
         self.stall_limit = STALL_MIN;
         if self.growth > 0 {
             self.size = (self.size + 1).min(WINDOW_MAX);
-            self.growth = self.growth - 1;
+            self.growth -= 1;
         }
         Ok(Some((std::mem::replace(&mut self.read.start, page.end.clone()), page)))
     }

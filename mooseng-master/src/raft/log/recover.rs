@@ -142,7 +142,9 @@ impl Replay {
             chain = found.crc;
             batch.push((found.cell, found.content));
             if found.last {
-                batch.drain(..).for_each(|(cell, content)| self.take(cell, content));
+                for (cell, content) in batch.drain(..) {
+                    self.take(cell, content);
+                }
                 tail = Tail { offset: at, chain, batch: found.batch, ..tail };
             }
         }

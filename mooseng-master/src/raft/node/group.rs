@@ -317,7 +317,9 @@ mod tests {
         let entry = LogEntry { term: 1, index: 2, ..Default::default() };
         node.step(NOW, Message { entries: vec![entry], index: 1, log_term: 1, ..append });
         let pass = |node: &mut Node, from: u64| {
-            (from..from + 20).for_each(|beat| node.tick(Duration::from_millis(50 * beat)));
+            for beat in from..from + 20 {
+                node.tick(Duration::from_millis(50 * beat));
+            }
         };
         pass(&mut node, 1);
         assert_eq!(node.role(), Role::Follower);

@@ -258,8 +258,12 @@ mod tests {
             let is_beat =
                 |message: &&Message| message.to == 3 && message.kind == MessageType::MsgHeartbeat as u32;
             beats += output.messages.iter().filter(is_beat).count();
-            output.committed.iter().for_each(|entry| node.applied(entry.index));
-            output.persist.iter().for_each(|persist| drop(node.persisted(persist.number)));
+            for entry in &output.committed {
+                node.applied(entry.index);
+            }
+            if let Some(persist) = &output.persist {
+                drop(node.persisted(persist.number));
+            }
         }
         beats
     }
@@ -337,7 +341,9 @@ mod tests {
             output.messages.iter().find(|message| message.to == 3 && !message.context.is_empty()).unwrap();
         assert_eq!(asked.kind, MessageType::MsgHeartbeat as u32);
         assert!(!node.may_serve_reads(now));
-        output.committed.iter().for_each(|entry| node.applied(entry.index));
+        for entry in &output.committed {
+            node.applied(entry.index);
+        }
         let context = asked.context.clone();
         node.step(now, Message { context, ..from(3, MessageType::MsgHeartbeatResponse, 1) });
         drain_output(&mut node);

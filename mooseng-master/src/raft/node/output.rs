@@ -49,7 +49,9 @@ impl Node {
         let (snapshots, messages): (Vec<_>, Vec<_>) =
             ready.take_messages().into_iter().partition(|m| m.msg_type == MessageType::MsgSnapshot);
         output.snapshots.extend(snapshots.into_iter().map(from_library));
-        output.snapshots.iter().for_each(|snapshot| self.begin_backlog(snapshot));
+        for snapshot in &output.snapshots {
+            self.begin_backlog(snapshot);
+        }
         output.committed = ready.committed_entries().iter().map(to_log).collect();
         let mut after = ready.take_persisted_messages();
         let snapshot = self.take_snapshot(&ready);

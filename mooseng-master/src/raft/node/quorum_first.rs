@@ -134,9 +134,13 @@ mod tests {
     fn leader(voters: u64) -> Node {
         let mut node = node(voters);
         campaign(&mut node);
-        (4..voters).for_each(|id| node.step(NOW, from(id, MessageType::MsgRequestPreVoteResponse, 2)));
+        for id in 4..voters {
+            node.step(NOW, from(id, MessageType::MsgRequestPreVoteResponse, 2));
+        }
         drain_output(&mut node);
-        (3..=voters).for_each(|id| node.step(NOW, from(id, MessageType::MsgRequestVoteResponse, 1)));
+        for id in 3..=voters {
+            node.step(NOW, from(id, MessageType::MsgRequestVoteResponse, 1));
+        }
         drain_output(&mut node);
         assert_eq!(node.role(), Role::Leader);
         node
@@ -145,7 +149,9 @@ mod tests {
     /// Returns a leader whose first entry all peers have acknowledged, in this order.
     fn confirmed<const N: usize>(voters: u64, order: [u64; N]) -> Node {
         let mut node = leader(voters);
-        order.iter().for_each(|peer| confirm(&mut node, *peer, NOW));
+        for peer in &order {
+            confirm(&mut node, *peer, NOW);
+        }
         // Discard the deferred commit notifications.
         drop([NOW, DEFER_MAX].map(|now| node.take_deferred(now)));
         node
@@ -169,7 +175,9 @@ mod tests {
                     .filter(|message| !message.entries.is_empty())
                     .map(|message| message.to),
             );
-            output.persist.iter().for_each(|persist| drop(node.persisted(persist.number)));
+            if let Some(persist) = &output.persist {
+                drop(node.persisted(persist.number));
+            }
         }
         recipients
     }

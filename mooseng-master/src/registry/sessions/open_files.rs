@@ -181,7 +181,9 @@ mod tests {
     #[test]
     fn release_history_is_bounded() {
         let mut files = OpenFiles::default();
-        (1..10_000).for_each(|number| files.release(inode(number), number));
+        for number in 1..10_000 {
+            files.release(inode(number), number);
+        }
         assert_eq!((files.released.len(), files.releases.len()), (RELEASED_MAX, RELEASED_MAX));
         files.open(inode(9_999), 5);
         assert!(!files.is_open(inode(9_999)));

@@ -19,10 +19,12 @@ impl Jobs {
     }
 
     fn occupancy(&self, server: ServerId, task: Task, limits: &Limits, now: Duration) -> Occupancy {
-        match () {
-            () if self.has_space(server, task, limits) => Occupancy::Free,
-            () if self.attempts.is_late(server, now) => Occupancy::Late,
-            () => Occupancy::Busy,
+        if self.has_space(server, task, limits) {
+            Occupancy::Free
+        } else if self.attempts.is_late(server, now) {
+            Occupancy::Late
+        } else {
+            Occupancy::Busy
         }
     }
 

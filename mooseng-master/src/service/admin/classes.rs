@@ -160,11 +160,16 @@ fn must_differ_beyond_case(
         return Ok(());
     }
     let mut others = state.classes().into_iter().filter(|(id, _)| Some(*id) != changed);
-    others.find(|(_, other)| is_spelt_like(&other.name, class.name.as_str())).map_or(Ok(()), |(_, other)| {
-        let message =
-            format!("{} differs from the class {} only in case: choose another name", class.name, other.name);
-        Err(CallError::Rejected { message })
-    })
+    match others.find(|(_, other)| is_spelt_like(&other.name, class.name.as_str())) {
+        Some((_, other)) => {
+            let message = format!(
+                "{} differs from the class {} only in case: choose another name",
+                class.name, other.name
+            );
+            Err(CallError::Rejected { message })
+        }
+        None => Ok(()),
+    }
 }
 
 fn must_be_fulfilled(cluster: &Cluster, now: Duration, class: &StorageClass) -> Result<(), CallError> {
@@ -288,7 +293,10 @@ fn explain(
     at_most(request.inodes.len(), SET_CLASS_MAX, "inodes")?;
     let name = |inode: InodeId| {
         let class = state.class_of(inode).ok().and_then(|_| state.class_for(inode));
-        class.map_or_else(String::new, |class| class.name.to_string())
+        match class {
+            Some(class) => class.name.to_string(),
+            None => String::new(),
+        }
     };
     let object = |raw: &u64| pb::ObjectClass { inode: *raw, class: name(InodeId::from_raw(*raw)) };
     let mut reply =

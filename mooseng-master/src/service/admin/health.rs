@@ -138,24 +138,27 @@ pub(crate) fn list_chunks(
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
     let state = group.state();
     let mut indexes = Vec::new();
-    let wanted: Vec<ChunkId> = match () {
-        () if request.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
-        () if request.only != 0 => vec![only],
-        () if request.inode != 0 && inode.cell() != group.cell() => return elsewhere(inode.cell()),
-        () if request.inode != 0 => {
-            indexes = state.indexed_chunks_of((inode, ChunkIndex::from_raw(request.from_index)), limit);
-            state.chunks_of(inode, ChunkIndex::from_raw(request.from_index), limit)?
-        }
-        () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
+    let wanted: Vec<ChunkId> = if request.only != 0 && only.cell() != group.cell() {
+        return elsewhere(only.cell());
+    } else if request.only != 0 {
+        vec![only]
+    } else if request.inode != 0 && inode.cell() != group.cell() {
+        return elsewhere(inode.cell());
+    } else if request.inode != 0 {
+        indexes = state.indexed_chunks_of((inode, ChunkIndex::from_raw(request.from_index)), limit);
+        state.chunks_of(inode, ChunkIndex::from_raw(request.from_index), limit)?
+    } else {
+        cell.ledger.by_condition(condition, Some(after)).take(limit).collect()
     };
     let named = wanted.len();
     let inspector = Inspector::new(state, &view.cluster.registry, &cell.ledger, now.wall, now.mono);
     let placed = |(position, chunk): (usize, ChunkId)| {
         let mut status = status(inspector, chunk)?;
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
-            let at = indexes
-                .get(position)
-                .map_or_else(|| state.shown_position(chunk, &row), |(index, _)| (inode, *index));
+            let at = match indexes.get(position) {
+                Some((index, _)) => (inode, *index),
+                None => state.shown_position(chunk, &row),
+            };
             status.inode = at.0.raw();
             status.index = at.1.raw();
         }

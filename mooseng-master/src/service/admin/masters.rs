@@ -112,13 +112,12 @@ pub(crate) fn transfer_leader(
     let Some(member) = to.and_then(|to| group.members().get(to)).cloned() else {
         return rejected("no other voter responds".into());
     };
-    match () {
-        () if member.id == group.config().id => return rejected(format!("{} leads already", member.name)),
-        () if !member.voter => return rejected(format!("{} is a learner and cannot lead", member.name)),
-        () if !group.node().has_caught_up(member.id) => {
-            return rejected(format!("{} does not respond, or lags behind", member.name));
-        }
-        () => {}
+    if member.id == group.config().id {
+        return rejected(format!("{} leads already", member.name));
+    } else if !member.voter {
+        return rejected(format!("{} is a learner and cannot lead", member.name));
+    } else if !group.node().has_caught_up(member.id) {
+        return rejected(format!("{} does not respond, or lags behind", member.name));
     }
     if !request.dry_run {
         group.hand_over_to(now, member.id);

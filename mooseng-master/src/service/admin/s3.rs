@@ -52,9 +52,10 @@ pub(crate) fn dispatch(
         pb::RevokeS3KeyRequest::KIND => {
             let id = decode::<pb::RevokeS3KeyRequest>(body)?.id;
             // A repeated request finds no key.
-            keys.iter()
-                .find(|key| key.id == id)
-                .map_or_else(|| respond(&pb::S3Key::default()), |key| set(*key, false, shown(state, key)))
+            match keys.iter().find(|key| key.id == id) {
+                Some(key) => set(*key, false, shown(state, key)),
+                None => respond(&pb::S3Key::default()),
+            }
         }
         pb::ServeS3Request::KIND => {
             let schema::ServeS3Request { url, gateway_key } = decode(body)?;

@@ -53,10 +53,9 @@ impl AuditState {
                         return Action::Reply(body);
                     }
                     (Command::Cluster(ClusterCommand::RecordEvents { records }), context, _) => {
-                        records
-                            .iter_mut()
-                            .flat_map(|record| &mut record.event)
-                            .for_each(|event| event.actor.clone_from(&actor));
+                        for event in records.iter_mut().flat_map(|record| &mut record.event) {
+                            event.actor.clone_from(&actor);
+                        }
                         context
                     }
                     (_, Context::Audited(audited), _) => {
@@ -70,12 +69,9 @@ impl AuditState {
                 return Action::Propose { cell, request, command, context };
             }
             Action::Later(cell) if kind == pb::EvictSessionRequest::KIND => {
-                cells
-                    .state(cell)
-                    .evictions
-                    .back_mut()
-                    .into_iter()
-                    .for_each(|eviction| eviction.event.actor.clone_from(&actor));
+                if let Some(eviction) = cells.state(cell).evictions.back_mut() {
+                    eviction.event.actor.clone_from(&actor);
+                }
             }
             // The leader can propose nothing while it hands over.
             Action::Reply(ref reply)

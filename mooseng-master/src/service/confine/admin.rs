@@ -96,7 +96,9 @@ impl Screened for pb::ExplainClassRequest {
 
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         at_most(self.inodes.len(), SET_CLASS_MAX, "inodes")?;
-        self.inodes.iter_mut().for_each(|raw| screen.mask(raw));
+        for raw in &mut self.inodes {
+            screen.mask(raw);
+        }
         Ok(())
     }
 }
@@ -178,7 +180,9 @@ impl Screened for schema::GetQuotasRequest {
 
     /// The paths begin outside the export.
     fn filter(&self, reply: &mut Self::Reply, _: &Screen<'_>) -> Option<ConfineCommand> {
-        reply.quotas.iter_mut().for_each(|quota| quota.path.clear());
+        for quota in &mut reply.quotas {
+            quota.path.clear();
+        }
         None
     }
 }

@@ -113,7 +113,9 @@ pub(super) fn list_snapshots(
     call.check_below_root(inode(request.directory))?;
     let mut reply: pb::ListSnapshotsReply = ask(call, request.encode_to_vec().into())?;
     // The paths begin outside the export.
-    reply.snapshots.iter_mut().flat_map(|snapshot| &mut snapshot.root).for_each(|root| root.path.clear());
+    for root in reply.snapshots.iter_mut().flat_map(|snapshot| &mut snapshot.root) {
+        root.path.clear();
+    }
     respond(&reply)
 }
 

@@ -42,10 +42,9 @@ fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response:
     };
     match (context, response) {
         (Context::Batch(contexts), Reply::Batch(responses)) => {
-            contexts
-                .iter_mut()
-                .zip(responses)
-                .for_each(|(context, response)| restrict(state, view, context, response));
+            for (context, response) in contexts.iter_mut().zip(responses) {
+                restrict(state, view, context, response);
+            }
         }
         (Context::Linked(directory), _) => mask(directory),
         (Context::EntryChange(change), _) => {

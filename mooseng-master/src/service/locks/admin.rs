@@ -93,9 +93,9 @@ pub(crate) fn list(
             });
         }
     }
-    asked
-        .into_iter()
-        .for_each(|session| locks.notify(session, pb::LockNotice { survey, ..Default::default() }));
+    for session in asked {
+        locks.notify(session, pb::LockNotice { survey, ..Default::default() });
+    }
     respond(&reply)
 }
 

@@ -95,7 +95,9 @@ impl LockHandler<'_> {
                 }
             }
         }
-        notices.into_iter().for_each(|(session, notice)| self.notify(session, notice));
+        for (session, notice) in notices {
+            self.notify(session, notice);
+        }
         revocations
     }
 

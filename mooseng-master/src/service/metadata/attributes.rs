@@ -127,7 +127,9 @@ impl Change for pb::SetAccessTimesRequest {
 
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         at_most(self.accesses.len(), LARGE_BATCH_MAX, "accesses")?;
-        self.accesses.iter_mut().for_each(|access| screen.mask(&mut access.inode));
+        for access in &mut self.accesses {
+            screen.mask(&mut access.inode);
+        }
         Ok(())
     }
 

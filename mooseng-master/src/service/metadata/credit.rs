@@ -48,11 +48,9 @@ fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     let mut holders: Vec<_> = state.credit_holders(request.account).collect();
     holders.sort_by_key(|(_, left)| Reverse(if request.need.bytes > 0 { left.bytes } else { left.inodes }));
     if let Some(notice) = notice(state, [request.account]) {
-        holders
-            .iter()
-            .filter_map(|holder| sessions.conn(holder.0))
-            .take(RECALLS_MAX)
-            .for_each(|conn| call.out.push(conn, &notice));
+        for conn in holders.iter().filter_map(|holder| sessions.conn(holder.0)).take(RECALLS_MAX) {
+            call.out.push(conn, &notice);
+        }
     }
 }
 

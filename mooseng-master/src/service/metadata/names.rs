@@ -126,7 +126,9 @@ impl Change for pb::ReplaceRequest {
     }
 
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
-        self.inode.iter_mut().chain([&mut self.parent]).for_each(|inode| screen.mask(inode));
+        for inode in self.inode.iter_mut().chain([&mut self.parent]) {
+            screen.mask(inode);
+        }
         Ok(())
     }
 
@@ -242,7 +244,10 @@ impl Change for pb::WhiteoutRequest {
     }
 
     fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
-        self.rename.as_mut().map_or(Ok(()), |rename| rename.confine(screen))
+        match self.rename.as_mut() {
+            Some(rename) => rename.confine(screen),
+            None => Ok(()),
+        }
     }
 
     fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {

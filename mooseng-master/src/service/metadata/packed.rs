@@ -121,7 +121,9 @@ pub(in crate::service) fn reply(
             unknown_servers()
         });
     }
-    row.servers.iter().for_each(|server| cluster.registry.record_assignment(*server));
+    for server in &row.servers {
+        cluster.registry.record_assignment(*server);
+    }
     Ok(pb::ReserveChunksReply {
         first: first.raw(),
         count: row.count,

@@ -148,10 +148,10 @@ impl Inbound {
                     page.records.iter().map(|bytes| Record::decode(bytes)).collect();
                 let why = |error| {
                     let oversized = page.records.iter().find_map(|bytes| state.oversized_path(bytes));
-                    oversized.map_or_else(
-                        || format!("a record of the source cannot be decoded: {error}"),
-                        |path| too_many_versions(&path),
-                    )
+                    match oversized {
+                        Some(path) => too_many_versions(&path),
+                        None => format!("a record of the source cannot be decoded: {error}"),
+                    }
                 };
                 let records =
                     decoded.map_err(|error| self.subscriber.give_up(page.snapshot, why(error))).ok()?;

@@ -105,10 +105,10 @@ impl SourceHandler<'_> {
                 .get(&subscriber)
                 .is_some_and(|outbound| now.mono < outbound.heard_at + silence_max);
             // A failback needs all bases, because the new primary may have followed a mirror that is gone.
-            let is_gone = members.map_or_else(
-                || map.was_removed(subscriber) && rounds.role.stage == RoleStage::Steady,
-                |members| members.evicted.contains(&subscriber),
-            );
+            let is_gone = match members {
+                Some(members) => members.evicted.contains(&subscriber),
+                None => map.was_removed(subscriber) && rounds.role.stage == RoleStage::Steady,
+            };
             if is_gone {
                 releases.push(SnapshotCommand::Unsubscribe { subscriber });
             } else if let Some(snapshot) = logged.open.filter(|_| !is_heard) {
@@ -119,9 +119,9 @@ impl SourceHandler<'_> {
             releases.push(SnapshotCommand::Merge);
         }
         rounds.releases = releases.len() as u64;
-        releases
-            .into_iter()
-            .for_each(|command| propose_for_round(self.pending, group, Purpose::Release, command));
+        for command in releases {
+            propose_for_round(self.pending, group, Purpose::Release, command);
+        }
     }
 
     /// Asks for a cut for these subscribers. A member with writers first invites its other peers to share it.

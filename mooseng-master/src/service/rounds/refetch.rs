@@ -142,7 +142,9 @@ impl Refetcher<'_> {
         let batch = self.lost_among(state, batch, now);
         let awaited = self.lost_among(state, awaited, now);
         if siblings.iter().all(|sibling| reports.fresh(sibling.id, now).is_some()) {
-            awaited.iter().for_each(|extent| search.asked_all(extent.position()));
+            for extent in &awaited {
+                search.asked_all(extent.position());
+            }
         }
         let requests = siblings.iter().map(|sibling| (sibling.id, &awaited)).chain([(asked.id, &batch)]);
         for (to, lost) in requests.filter(|(_, lost)| !lost.is_empty()) {

@@ -71,7 +71,9 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
         ..Default::default()
     };
     if !is_admin {
-        status.policy.iter_mut().for_each(|policy| policy.exports.clear());
+        if let Some(policy) = &mut status.policy {
+            policy.exports.clear();
+        }
     } else if status.policy.is_some() {
         status.plaintext_peers = census.plaintext_peers().into_iter().take(LISTED_MAX).collect();
         status.outdated_peers = census.outdated_servers().into_iter().take(LISTED_MAX).collect();
@@ -147,8 +149,9 @@ pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertific
     );
     nodes.sort_unstable();
     let next = nodes.get(PAGE_MAX).map(|_| Bytes::copy_from_slice(nodes[PAGE_MAX - 1])).unwrap_or_default();
-    let status = |node: &NodeId| {
-        records.get(node).map_or_else(|| revoked(census, node), |record| certificate(census, record))
+    let status = |node: &NodeId| match records.get(node) {
+        Some(record) => certificate(census, record),
+        None => revoked(census, node),
     };
     let certificates = nodes.into_iter().take(PAGE_MAX).map(status).collect();
     Ok(pb::ListCertificatesReply { certificates, next, now_ns: census.now.wall.raw() })

@@ -134,10 +134,12 @@ impl SnapshotHandler<'_> {
         let state = group.state();
         let copier = &mut self.work.copier;
         let parked = self.parked.requests.iter().filter(|request| request.lease.holder == NO_SESSION);
-        parked
+        for at in parked
             .map(|request| (request.lease.inode, request.lease.index))
             .filter(|at| state.needs_copy(*at))
-            .for_each(|at| copier.want(Purpose::Private, at, now.mono));
+        {
+            copier.want(Purpose::Private, at, now.mono);
+        }
         self.advance_copies(group, now, Purpose::Private);
         self.advance_copies(group, now, Purpose::StandIn);
     }
@@ -164,7 +166,9 @@ impl SnapshotHandler<'_> {
                 request.lease.holder == NO_SESSION && !is_futile(&request.proposal.command)
             });
             let pinned = parked.filter_map(|request| blocking_pin(state, &request.proposal.command));
-            pinned.for_each(|pin| work.copier.want(Purpose::Clone, (pin.inode, pin.index), now.mono));
+            for pin in pinned {
+                work.copier.want(Purpose::Clone, (pin.inode, pin.index), now.mono);
+            }
         }
         self.advance_copies(group, now, Purpose::Clone);
     }
@@ -207,9 +211,9 @@ impl SnapshotHandler<'_> {
             }
             (CopyStep::Begin(failed), Purpose::StandIn) => {
                 let servers = self.copy_targets(group.state(), now.mono, extent, &failed, Urgency::Awaited);
-                servers
-                    .into_iter()
-                    .for_each(|server| propose(group, TreeCommand::BeginStandIn(extent, server)));
+                if let Some(server) = servers {
+                    propose(group, TreeCommand::BeginStandIn(extent, server));
+                }
             }
             (CopyStep::Fill(chunk), _) => {
                 let sent = self.fill_copy(group.state(), now, purpose, extent, chunk);
@@ -297,7 +301,9 @@ impl SnapshotHandler<'_> {
             [failed, &[]].into_iter().map(|left_out| place_copy(self.cluster, state, now, at.0, left_out));
         let choice =
             choices.find(|choice| !choice.placed.is_empty() && (choice.missing.is_empty() || may_degrade))?;
-        choice.servers().into_iter().for_each(|server| self.cluster.registry.record_assignment(server));
+        for server in choice.servers() {
+            self.cluster.registry.record_assignment(server);
+        }
         Some(choice.servers())
     }
 

@@ -123,7 +123,9 @@ impl SnapshotHandler<'_> {
         } else if let Some(account) = job.short_of {
             let holders =
                 state.credit_holders(account).filter_map(|(session, _)| self.recaller.sessions.conn(session));
-            holders.collect::<Vec<_>>().into_iter().for_each(|conn| self.recaller.out.push(conn, &notice));
+            for conn in holders.collect::<Vec<_>>() {
+                self.recaller.out.push(conn, &notice);
+            }
         }
     }
 }

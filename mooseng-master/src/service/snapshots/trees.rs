@@ -90,8 +90,12 @@ impl SnapshotHandler<'_> {
         if !work.recalls.is_empty() {
             self.recaller.send_recalls(now.mono);
         }
-        work.stand_ins.into_iter().for_each(|at| self.work.copier.want(Purpose::StandIn, at, now.mono));
-        work.proposals.into_iter().for_each(|new| propose(group, TreeCommand::Create(new)));
+        for at in work.stand_ins {
+            self.work.copier.want(Purpose::StandIn, at, now.mono);
+        }
+        for new in work.proposals {
+            propose(group, TreeCommand::Create(new));
+        }
         if work.releases {
             self.release_writers(group, now.mono);
         }

@@ -186,7 +186,9 @@ impl Placer<'_> {
                 && (!has_regions || other.region == registry.region_of(full))
         });
         // A busy server is better than an error.
-        candidates.iter_mut().for_each(|other| other.is_overloaded = false);
+        for other in &mut candidates {
+            other.is_overloaded = false;
+        }
         let taken = staying.iter().filter(|_| is_shard || replica.is_full_copy());
         let taken: Vec<_> = taken.filter_map(|id| Some(registry.get(*id)?.candidate(*id))).collect();
         let goal = &goal;

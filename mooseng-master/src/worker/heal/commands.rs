@@ -13,7 +13,9 @@ use crate::worker::{Fetch, Round, ServerCommand, Source};
 
 /// Starts the jobs of a plan.
 pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
-    plan.stale.into_iter().for_each(|chunk| round.ledger.mark(chunk, round.now));
+    for chunk in plan.stale {
+        round.ledger.mark(chunk, round.now);
+    }
     let mut server_commands = CommandBatches::default();
     for (chunk, job) in plan.jobs {
         let replica = ReplicaId::full_copy(chunk);
@@ -53,7 +55,9 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
                 let source = source(round, chunk, server, index, build, &others);
                 if let (Some(replica), Some(source)) = (replica_at(index), source) {
                     round.registry.record_assignment(server);
-                    others.iter().for_each(|(_, other)| round.registry.record_assignment(*other));
+                    for (_, other) in &others {
+                        round.registry.record_assignment(*other);
+                    }
                     let fetch = Fetch { replica, version, source, replace, awaited, priority };
                     round.send_command(ServerCommand::Fetch(server, fetch));
                 }
@@ -122,9 +126,9 @@ struct CommandBatches {
 
 impl CommandBatches {
     fn issue(self, round: &mut Round<'_>) {
-        self.verify
-            .into_iter()
-            .for_each(|(server, replicas)| round.send_command(ServerCommand::Verify(server, replicas)));
+        for (server, replicas) in self.verify {
+            round.send_command(ServerCommand::Verify(server, replicas));
+        }
         for (server, shards) in self.describe {
             // The planner may be ahead of the assessment, and only the answers about sought chunks are kept.
             for shard in &shards {

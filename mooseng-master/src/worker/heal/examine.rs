@@ -42,7 +42,9 @@ impl Examiner<'_, '_> {
     pub(super) fn poll_quiesced(&mut self) {
         let now = self.round.now;
         // A write may have voided a job without ending it.
-        self.round.ledger.quiescer.turn(now).into_iter().for_each(|chunk| self.jobs.forget(chunk));
+        for chunk in self.round.ledger.quiescer.turn(now) {
+            self.jobs.forget(chunk);
+        }
         for chunk in self.round.ledger.quiescer.held().collect::<Vec<_>>() {
             self.examine(chunk, self.round.state().chunk(chunk));
             if self.jobs.is_fetching(chunk) {

@@ -107,9 +107,11 @@ fn obstacle_to_placing(
     finds_server: impl Fn(&RoundView<'_, '_>) -> bool,
 ) -> Option<Obstacle> {
     let finds_one = |assumed| finds_server(&RoundView::assuming(round, assumed));
-    match () {
-        () if finds_one(Assumed::Idle) => None,
-        () if finds_one(Assumed::IdleAndEmpty) => Some(Obstacle::NoSpace),
-        () => Some(Obstacle::NoServer),
+    if finds_one(Assumed::Idle) {
+        None
+    } else if finds_one(Assumed::IdleAndEmpty) {
+        Some(Obstacle::NoSpace)
+    } else {
+        Some(Obstacle::NoServer)
     }
 }

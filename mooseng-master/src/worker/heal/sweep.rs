@@ -93,7 +93,9 @@ impl Examiner<'_, '_> {
         });
         let goal = self.goal.clone().or_else(|| self.round.state().common_goal_of(&files.collect()));
         let mut examiner = Examiner { round: self.round, jobs: self.jobs, runs: self.runs, goal };
-        chunks.into_iter().for_each(|(chunk, row)| examiner.examine(chunk, row));
+        for (chunk, row) in chunks {
+            examiner.examine(chunk, row);
+        }
     }
 
     /// Adds the chunks that a server, or any server, has reported.

@@ -93,7 +93,9 @@ impl Reply {
             Self::Batch(replies) => {
                 w.u8(tag::BATCH);
                 w.var(replies.len() as u64);
-                replies.iter().for_each(|reply| reply.put(w));
+                for reply in replies {
+                    reply.put(w);
+                }
             }
             Self::Refused(error) => {
                 w.u8(tag::REFUSED);

@@ -168,5 +168,7 @@ impl RenameMode {
 }
 
 fn numbers(w: &mut Writer, numbers: [u32; 4]) {
-    numbers.into_iter().for_each(|number| w.var(number.into()));
+    for number in numbers {
+        w.var(number.into());
+    }
 }

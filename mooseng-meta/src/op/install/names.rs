@@ -141,7 +141,9 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
             if !entries.is_empty() {
                 if !local::relink(run.t, stamp, inode) {
                     run.spend(entries.len());
-                    entries.iter().for_each(|(name, entry)| links::unlink(run.t, inode, name, entry.inode));
+                    for (name, entry) in &entries {
+                        links::unlink(run.t, inode, name, entry.inode);
+                    }
                 }
                 continue;
             }

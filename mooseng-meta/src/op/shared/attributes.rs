@@ -51,7 +51,9 @@ impl Extended {
         let mut w = Writer::new(FORMAT, 16);
         w.var(self.class.raw().into());
         w.u8(self.restrictions.raw());
-        self.acls.iter().for_each(|acl| w.option(acl.as_deref(), Writer::bytes));
+        for acl in &self.acls {
+            w.option(acl.as_deref(), Writer::bytes);
+        }
         w.each(&self.xattrs, |w, (name, value)| {
             w.bytes(name);
             w.bytes(value);
@@ -133,7 +135,11 @@ fn set_extended(t: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &Extend
             None => {}
         }
     }
-    old.xattrs.iter().for_each(|(name, _)| t.rows.delete(&key::xattr(inode, name)));
+    for (name, _) in &old.xattrs {
+        t.rows.delete(&key::xattr(inode, name));
+    }
     row.xattr_names = new.xattrs.iter().map(|(name, _)| xattr::listed(name)).sum();
-    new.xattrs.into_iter().for_each(|(name, value)| t.rows.put(&key::xattr(inode, &name), value));
+    for (name, value) in new.xattrs {
+        t.rows.put(&key::xattr(inode, &name), value);
+    }
 }

@@ -18,7 +18,9 @@ pub(crate) fn record(t: &mut Tables, journal: Journal) {
         Journal::Off => {}
         Journal::Names(names) => record_names(t, &names),
         Journal::Objects(objects) => {
-            objects.iter().for_each(|(inode, before)| record_object(t, *inode, before));
+            for (inode, before) in &objects {
+                record_object(t, *inode, before);
+            }
         }
     }
 }
@@ -105,7 +107,9 @@ fn record_names(t: &mut Tables, names: &[ChangedName]) {
     {
         if !t.moves_in_steps() {
             let descendants = descendants(t, inode);
-            descendants.iter().for_each(|descendant| remove(t, descendant.inode));
+            for descendant in &descendants {
+                remove(t, descendant.inode);
+            }
             moved.extend(descendants);
         }
         remove(t, inode);
@@ -129,7 +133,9 @@ fn record_names(t: &mut Tables, names: &[ChangedName]) {
         add(t, &PathKey { parent: directory.path_hash(), name }, inode, conflict_name);
     }
     if t.format_version >= FormatVersion::RESILIENCE {
-        vacated.iter().for_each(|key| renew_survivor(t, key));
+        for key in &vacated {
+            renew_survivor(t, key);
+        }
     }
     if has_scheduled {
         moves::advance(t);
@@ -156,7 +162,9 @@ fn is_saved_over(t: &Tables, changed: &ChangedName) -> bool {
 fn replace_version(t: &mut Tables, old: InodeId, new: InodeId) {
     let Some(key) = t.path_of(old) else { return };
     let mut path = t.path_row(&key);
-    path.files.iter_mut().filter(|file| file.inode == old).for_each(|file| file.inode = new);
+    for file in path.files.iter_mut().filter(|file| file.inode == old) {
+        file.inode = new;
+    }
     t.put_path_row(&key, &path);
     record_edit(t, new);
 }

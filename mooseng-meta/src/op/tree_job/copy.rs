@@ -88,7 +88,9 @@ impl Walk<'_> {
         }
         self.t.join_class(row.class);
         self.t.put_inode(inode, &row);
-        inline.into_iter().for_each(|data| self.t.rows.put(&key::inline(inode), data));
+        if let Some(data) = inline {
+            self.t.rows.put(&key::inline(inode), data);
+        }
         if row.kind == FileKind::Symlink
             && let Some(target) = self.t.rows.get(&key::target(wanted.inode))
         {

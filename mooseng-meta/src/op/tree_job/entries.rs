@@ -51,7 +51,7 @@ impl Walk<'_> {
         let Some(mut row) = self.t.inode(inode) else { return };
         self.spend(CHANGE_COST);
         places::linked(self.t, inode, &row, place.dir, place.name);
-        row.nlink = row.nlink + 1;
+        row.nlink += 1;
         row.ctime = self.stamp;
         row.place_in(place.dir, self.t.format_version);
         self.t.put_inode(inode, &row);

@@ -103,10 +103,12 @@ impl Walk<'_> {
             self.check_removal(frame, entry, &row)?;
             return Ok(entry.is_dir().then(|| self.enter_to_remove(frame, entry, &row)).transpose()?);
         }
-        let result = match () {
-            () if self.is_stage(&entry.name) => Err(FsError::InUse),
-            () if entry.is_dir() => self.enter_to_remove(frame, entry, &row).map(Some),
-            () => self.remove(frame, entry, &row).map(|()| None),
+        let result = if self.is_stage(&entry.name) {
+            Err(FsError::InUse)
+        } else if entry.is_dir() {
+            self.enter_to_remove(frame, entry, &row).map(Some)
+        } else {
+            self.remove(frame, entry, &row).map(|()| None)
         };
         Ok(result.map_err(|error| self.leave_alone(error)).ok().flatten())
     }

@@ -81,7 +81,9 @@ impl Walk<'_> {
         let (found, next) = self
             .t
             .snapshot_changes(sides, &self.job.cursor, IMAGES_MAX, |inode| self.note(inode).is_some())?;
-        found.into_iter().for_each(|inode| self.put_note(inode, &Note::Changed));
+        for inode in found {
+            self.put_note(inode, &Note::Changed);
+        }
         self.spend(IMAGES_MAX * CHANGE_COST);
         self.job.cursor = next;
         Ok(self.job.cursor.is_empty())

@@ -219,7 +219,9 @@ impl<'a> Walk<'a> {
     fn forget(&mut self) -> bool {
         let prefix = tree::numbered(tree::NOTES, self.job.wanted.token);
         let mut keys = self.t.rows.collect(&prefix, &self.job.cursor, LISTED_MAX, |key, _| key.to_vec());
-        keys.iter().for_each(|key| self.t.rows.delete(key));
+        for key in &keys {
+            self.t.rows.delete(key);
+        }
         self.spend(keys.len());
         keys.pop().map(|last| self.job.cursor = last).is_none()
     }

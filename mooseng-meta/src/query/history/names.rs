@@ -95,7 +95,9 @@ impl NameCache {
         t.rows.scan(prefix, &from, &mut |key, value| {
             let inode = decode::<Dentry>(key, value).inode;
             let name = FileName::parse(key::dentry_name(key)).ok();
-            name.iter().for_each(|name| self.remember(inode, name));
+            if let Some(name) = &name {
+                self.remember(inode, name);
+            }
             found = name.filter(|_| inode == object);
             rows += 1;
             let goes_on = found.is_none() && rows < self.rows_left;

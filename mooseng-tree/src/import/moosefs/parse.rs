@@ -97,7 +97,7 @@ pub(super) fn uniform(text: &str, objects: u64) -> Option<String> {
         if count > 0 && *only.get_or_insert(value) != value {
             return None;
         }
-        total = total + count;
+        total += count;
         are_flags = label.starts_with("attribute");
     }
     if are_flags && total != objects { (total == 0).then_some("-") } else { only }.map(str::to_owned)

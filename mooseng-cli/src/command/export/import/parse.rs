@@ -190,18 +190,16 @@ impl Parser<'_> {
         let names: Vec<&str> = word.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
         let path = format!("/{}", names.join("/"));
         let is_option = |word: &str| word.contains(['=', ',']) || is_flag(word);
-        match () {
-            () if !word.starts_with('/') && is_option(word) => {
-                Err("the directory is missing before the options".into())
-            }
-            () if mentions_password(word) && word.contains(['=', ',', ';', ':']) => {
-                Err("a space is missing between the directory and the options".into())
-            }
-            () if names.contains(&"..") => Err(format!("the directory {} contains ..", self.quote(word))),
-            () if path.len() > EXPORT_PATH_MAX => {
-                Err(format!("the directory has more than {EXPORT_PATH_MAX} bytes"))
-            }
-            () => Ok(path),
+        if !word.starts_with('/') && is_option(word) {
+            Err("the directory is missing before the options".into())
+        } else if mentions_password(word) && word.contains(['=', ',', ';', ':']) {
+            Err("a space is missing between the directory and the options".into())
+        } else if names.contains(&"..") {
+            Err(format!("the directory {} contains ..", self.quote(word)))
+        } else if path.len() > EXPORT_PATH_MAX {
+            Err(format!("the directory has more than {EXPORT_PATH_MAX} bytes"))
+        } else {
+            Ok(path)
         }
     }
 

@@ -33,8 +33,10 @@ impl LockUsers {
         let mut files = self.files.lock();
         let uses = files.entry(inode).or_default();
         let known = uses.iter().position(|lock_use| (lock_use.owner, lock_use.handle.0) == (owner, handle));
-        let mut lock_use = known
-            .map_or_else(|| Use::new(owner, FileHandle(handle), closes_silently), |at| uses.swap_remove(at));
+        let mut lock_use = match known {
+            Some(at) => uses.swap_remove(at),
+            None => Use::new(owner, FileHandle(handle), closes_silently),
+        };
         // The ledger does not say whether a close is on its way.
         lock_use.is_flushed = true;
         match watched {

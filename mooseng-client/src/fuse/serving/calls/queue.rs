@@ -92,13 +92,19 @@ mod tests {
     #[test]
     fn stalled_cell_leaves_workers_for_others() {
         let mut queue = Queue::new();
-        (0..2 * WORKERS_MAX).for_each(|job| queue.push(STALLED, job));
+        for job in 0..2 * WORKERS_MAX {
+            queue.push(STALLED, job);
+        }
         assert_eq!(std::iter::from_fn(|| queue.pop()).count(), WORKERS_MAX);
-        (0..=RESERVED).for_each(|job| queue.push(HEALTHY, job));
+        for job in 0..=RESERVED {
+            queue.push(HEALTHY, job);
+        }
         assert_eq!(std::iter::from_fn(|| queue.pop()).count(), RESERVED);
         queue.finish(HEALTHY);
         assert_eq!((queue.pop(), queue.pop()), (Some((HEALTHY, RESERVED)), None));
-        (0..RESERVED).for_each(|_| queue.finish(HEALTHY));
+        for _ in 0..RESERVED {
+            queue.finish(HEALTHY);
+        }
         assert_eq!(queue.ready(), 0);
         queue.finish(STALLED);
         assert_eq!(queue.pop(), Some((STALLED, WORKERS_MAX)));
@@ -107,7 +113,9 @@ mod tests {
     #[test]
     fn removed_job_passes_its_worker_on() {
         let mut queue = Queue::new();
-        (0..WORKERS_MAX + 2).for_each(|job| queue.push(STALLED, job));
+        for job in 0..WORKERS_MAX + 2 {
+            queue.push(STALLED, job);
+        }
         assert_eq!(queue.remove(|job| *job == WORKERS_MAX), Some(WORKERS_MAX));
         assert_eq!(queue.remove(|job| *job == 0), Some(0));
         assert_eq!(queue.remove(|job| *job == 0), None);

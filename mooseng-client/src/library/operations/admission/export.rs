@@ -74,7 +74,9 @@ impl Admission {
 
     /// Declares that the caller checks permissions as the masters do under squash.
     pub(crate) fn trust_permission_checks(&self) {
-        self.confined.iter().for_each(|confined| confined.is_checked.store(true, Ordering::Release));
+        if let Some(confined) = &self.confined {
+            confined.is_checked.store(true, Ordering::Release);
+        }
     }
 
     /// Whether a change may be acknowledged before the masters have checked it.

@@ -54,7 +54,10 @@ impl ClosedFiles {
     pub(crate) fn flush_contents(&self, except: Option<InodeId>) -> Result<()> {
         let goal =
             self.masters.op_queue().read(|queue| queue.has_contents().then(|| queue.closed_goal(except)));
-        goal.map_or(Ok(()), |goal| self.masters.reach(goal))
+        match goal {
+            Some(goal) => self.masters.reach(goal),
+            None => Ok(()),
+        }
     }
 
     /// Whether a queued rename may replace another file with this one: it is durable, or the rest of its write-back

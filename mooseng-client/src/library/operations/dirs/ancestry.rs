@@ -25,7 +25,10 @@ impl Directories {
             FileKind::Directory => Some(object.inode),
             _ => self.masters.get_parent(object.inode)?,
         };
-        directory.map_or_else(|| self.search(root, object.inode), |directory| self.descends(directory, root))
+        match directory {
+            Some(directory) => self.descends(directory, root),
+            None => self.search(root, object.inode),
+        }
     }
 
     fn descends(&self, mut directory: InodeId, root: InodeId) -> Result<bool> {

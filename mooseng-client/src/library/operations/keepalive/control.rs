@@ -192,7 +192,9 @@ impl Control {
 impl Drop for Control {
     fn drop(&mut self) {
         // A queued acknowledgement would keep the connection open.
-        self.mux.iter().for_each(|mux| mux.close());
+        if let Some(mux) = &self.mux {
+            mux.close();
+        }
     }
 }
 

@@ -45,10 +45,13 @@ impl Names {
         file.lock().attrs.publish();
         self.executor.flush_and_commit(&file, false)?;
         let damage = file.lock().file.damage();
-        damage.map_or(Ok(()), |error| {
-            tracing::error!(%inode, %error, "refusing to link an unnamed file that has lost data");
-            Err(error)
-        })
+        match damage {
+            Some(error) => {
+                tracing::error!(%inode, %error, "refusing to link an unnamed file that has lost data");
+                Err(error)
+            }
+            None => Ok(()),
+        }
     }
 
     /// Before a rename destroys the file at `to`, waits until the file at `from` is durable, and fails if it has lost
@@ -81,10 +84,13 @@ impl Names {
         if let Some(inode) = dirty {
             self.executor.flush_and_commit(inode, true)?;
         }
-        damage().map_or(Ok(()), |error| {
-            tracing::error!(inode = %moved, %error, "refusing to replace a file with one that has lost data");
-            Err(error)
-        })
+        match damage() {
+            Some(error) => {
+                tracing::error!(inode = %moved, %error, "refusing to replace a file with one that has lost data");
+                Err(error)
+            }
+            None => Ok(()),
+        }
     }
 
     fn resolve(&self, (directory, name): (InodeId, &FileName)) -> Result<Option<InodeId>> {

@@ -26,7 +26,9 @@ struct Fetch {
 impl Drop for Fetch {
     fn drop(&mut self) {
         let mut contents = self.reader.masters.contents.lock();
-        self.files.iter().for_each(|file| contents.end_fetch(*file));
+        for file in &self.files {
+            contents.end_fetch(*file);
+        }
         drop(contents);
         self.reader.group_fetched.notify_all();
     }

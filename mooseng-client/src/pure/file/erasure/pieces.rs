@@ -31,10 +31,12 @@ impl Pieces {
 
     /// Returns when this range can be written.
     pub(crate) fn writable(self, offset: u64, length: usize) -> Writable {
-        match () {
-            () if self.0 & bit_of(offset) != 0 || !offset.is_multiple_of(PIECE_SIZE) => Writable::Never,
-            () if length as u64 == PIECE_SIZE => Writable::Now,
-            () => Writable::Last,
+        if self.0 & bit_of(offset) != 0 || !offset.is_multiple_of(PIECE_SIZE) {
+            Writable::Never
+        } else if length as u64 == PIECE_SIZE {
+            Writable::Now
+        } else {
+            Writable::Last
         }
     }
 }

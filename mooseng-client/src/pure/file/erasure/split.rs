@@ -55,9 +55,10 @@ impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
     pub fn shard(&self, position: usize) -> Vec<&[u8]> {
         let data = usize::from(self.code.data());
         match position.checked_sub(data) {
-            Some(position) => {
-                self.parity.get(position).map_or_else(Vec::new, |shard| shard.chunks(BLOCK).collect())
-            }
+            Some(position) => match self.parity.get(position) {
+                Some(shard) => shard.chunks(BLOCK).collect(),
+                None => Vec::new(),
+            },
             None => self.data.chunks(BLOCK).skip(position).step_by(data).collect(),
         }
     }

@@ -109,7 +109,10 @@ impl ReadAhead {
     ) {
         let continued = self.streams.iter().enumerate().filter(|(_, stream)| stream.accepts(&read));
         let nearest = continued.min_by_key(|(_, stream)| stream.next.abs_diff(read.start)).map(|(at, _)| at);
-        let mut stream = nearest.map_or_else(|| Stream::at(read.start), |at| self.streams.remove(at));
+        let mut stream = match nearest {
+            Some(at) => self.streams.remove(at),
+            None => Stream::at(read.start),
+        };
         stream.advance(&read);
         if stream.is_sequential() {
             stream.refill(file_size, timing, fetch);

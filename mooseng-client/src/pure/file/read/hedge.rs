@@ -109,7 +109,10 @@ impl HedgePolicy {
     /// Returns the hedge delay for a server, which depends on its region.
     pub(crate) fn delay_of(&self, server: ServerId) -> Duration {
         let region = self.distant.get(&server).and_then(|at| self.regions.get(*at));
-        region.map_or_else(|| self.delay(), |(_, mark)| delay_at(*mark, self.longest_distant()))
+        match region {
+            Some((_, mark)) => delay_at(*mark, self.longest_distant()),
+            None => self.delay(),
+        }
     }
 
     fn longest_distant(&self) -> Duration {
@@ -264,9 +267,9 @@ mod tests {
         }
         assert!(hedging.delay_of(near) > ms(600), "nothing is measured yet");
         for _ in 0..5000 {
-            [(ONE, 1), (near, 20), (far, 200)]
-                .into_iter()
-                .for_each(|(server, took)| hedging.on_reply(server, ms(took)));
+            for (server, took) in [(ONE, 1), (near, 20), (far, 200)] {
+                hedging.on_reply(server, ms(took));
+            }
         }
         assert_eq!(
             [ONE, near, far, also_far].map(|server| hedging.delay_of(server)),

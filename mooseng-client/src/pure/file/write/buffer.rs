@@ -512,7 +512,7 @@ impl Validate for WriteBuffer {
         let mut end = 0;
         for (at, extent) in &self.dirty {
             invariant!(end <= *at, "dirty extents overlap at {at}");
-            bytes = bytes + extent.data.len();
+            bytes += extent.data.len();
             end = at + extent.data.len() as u64;
             invariant!(end <= (at + 1).next_multiple_of(PIECE_SIZE), "the extent at {at} exceeds its piece");
         }

@@ -58,7 +58,9 @@ impl Operation for WriteBack {
         let step = self.flush.next(file, now);
         if matches!(step, Step::Done(Ok(()))) {
             // What is still dirty there was written during the write-back.
-            file.dirty_since.range_mut(..=self.last).for_each(|(_, since)| *since = self.begun.max(*since));
+            for (_, since) in file.dirty_since.range_mut(..=self.last) {
+                *since = self.begun.max(*since);
+            }
         }
         step
     }

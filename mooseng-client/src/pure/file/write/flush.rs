@@ -137,10 +137,10 @@ impl Flush {
     }
 
     fn is_sent(&self, file: &File) -> bool {
-        self.last.map_or_else(
-            || file.buffer.is_clean_up_to(self.mark),
-            |last| file.buffer.is_clean_through(last, self.mark),
-        )
+        match self.last {
+            Some(last) => file.buffer.is_clean_through(last, self.mark),
+            None => file.buffer.is_clean_up_to(self.mark),
+        }
     }
 
     /// Returns how many further threads could sync other chunks, each with a clone of this operation.

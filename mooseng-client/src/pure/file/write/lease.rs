@@ -205,10 +205,12 @@ impl WriteLease {
 
     /// Whether this range of the chunk can be written under the lease.
     pub(crate) fn writable(&self, offset: u64, length: usize) -> Writable {
-        match () {
-            () if self.patch.as_ref().is_some_and(Patch::is_full) => Writable::Never,
-            () if self.code().is_some() => self.pieces.writable(offset, length),
-            () => Writable::Now,
+        if self.patch.as_ref().is_some_and(Patch::is_full) {
+            Writable::Never
+        } else if self.code().is_some() {
+            self.pieces.writable(offset, length)
+        } else {
+            Writable::Now
         }
     }
 
@@ -351,7 +353,9 @@ impl WriteLease {
         let lacks_fence = std::mem::take(&mut self.must_fence) && self.is_newest(grant.chunk.identity());
         let lacks_space = self.shortage_remains(&grant);
         let is_given_up = |at: &&mut Placement| self.given_up.contains(&at.server);
-        grant.servers.iter_mut().filter(is_given_up).for_each(|at| at.address.clear());
+        for at in grant.servers.iter_mut().filter(is_given_up) {
+            at.address.clear();
+        }
         self.grant = Some(Arc::new(grant));
         self.phase = Phase::Preparing { running: false };
         self.become_ready();
@@ -429,7 +433,9 @@ impl WriteLease {
         self.intact_at = self.intact_at.max(begun);
         if let Some((changes, bytes)) = covers {
             self.synced = self.synced.max(changes);
-            self.patch.iter_mut().for_each(|patch| patch.sync(bytes));
+            if let Some(patch) = &mut self.patch {
+                patch.sync(bytes);
+            }
             self.cut = None;
         }
         if !self.is_unsynced() {

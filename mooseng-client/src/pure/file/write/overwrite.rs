@@ -126,7 +126,9 @@ impl File {
                 .all(|(index, lease)| lease.is_in_file(index.start(), has_holes, is_tail(*index, lease)));
         if may_defer {
             self.overwrites.wants_tail = false;
-            self.leases.values_mut().for_each(|lease| lease.defer_commit(size));
+            for lease in self.leases.values_mut() {
+                lease.defer_commit(size);
+            }
             if self.acked_end <= size {
                 // The commit must not restore the length if another client truncates the file first.
                 self.acked_end = 0;

@@ -134,7 +134,9 @@ impl Contents {
     fn progressed(&mut self, inode: InodeId, now: Duration) {
         let Some(at) = self.all.iter().position(|content| content.inode == inode) else { return };
         if self.all[at].bytes > 0 && self.all[at].stage != Stage::Sending {
-            self.all[at..].iter_mut().for_each(|later| later.waited_from = now);
+            for later in &mut self.all[at..] {
+                later.waited_from = now;
+            }
         }
     }
 

@@ -64,7 +64,9 @@ impl<T> OpQueue<T> {
         now: Duration,
     ) -> bool {
         let is_hit = |standing: &&mut Standing| programs.iter().any(|program| standing.may_be_of(*program));
-        self.standings.iter_mut().filter(is_hit).for_each(|standing| *standing = Standing::Fenced);
+        for standing in self.standings.iter_mut().filter(is_hit) {
+            *standing = Standing::Fenced;
+        }
         let has_any = self.standings.contains(&Standing::Fenced);
         // A call in progress must not be queued behind the fence.
         self.synchronous_until = now + SYNCHRONOUS_FOR;

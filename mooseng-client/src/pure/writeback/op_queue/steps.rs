@@ -297,8 +297,8 @@ impl<T> OpQueue<T> {
         let mut bytes = 0;
         let mut fits = |more_changes, more_bytes| {
             let is_first = changes == 0;
-            changes = changes + more_changes;
-            bytes = bytes + more_bytes;
+            changes += more_changes;
+            bytes += more_bytes;
             is_first || changes <= LARGE_BATCH_MAX && bytes <= LARGE_BATCH_BYTES
         };
         loop {
@@ -335,7 +335,9 @@ impl<T> OpQueue<T> {
     /// slow.
     pub fn stop_awaiting_blocked(&mut self, now: Duration) -> bool {
         if self.is_blocked(now) && now >= self.since + BLOCKED_ACK_WAIT {
-            self.acks.conditions().for_each(|count| *count = 0);
+            for count in self.acks.conditions() {
+                *count = 0;
+            }
         }
         self.contents.all.iter().any(|content| is_slow(content, now))
     }

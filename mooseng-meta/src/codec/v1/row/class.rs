@@ -44,7 +44,9 @@ impl Writer {
     /// Writes a server's location in a row or command.
     pub(crate) fn place(&mut self, place: &ServerPlace) {
         self.var(place.labels.iter().len() as u64);
-        place.labels.iter().for_each(|label| self.bytes(label.as_str().as_bytes()));
+        for label in place.labels.iter() {
+            self.bytes(label.as_str().as_bytes());
+        }
         self.bytes(place.region.as_bytes());
         self.bytes(place.rack.as_bytes());
     }

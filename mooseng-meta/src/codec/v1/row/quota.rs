@@ -62,7 +62,9 @@ impl RowValue for Quota {
 impl Alarm {
     pub(crate) fn encode(self) -> Bytes {
         let mut w = Writer::new(FORMAT, 20);
-        self.over_since.into_iter().for_each(|since| w.option(since, Writer::time));
+        for since in self.over_since {
+            w.option(since, Writer::time);
+        }
         w.finish().into()
     }
 }
@@ -78,7 +80,9 @@ impl RowValue for Alarm {
 impl Credit {
     pub(crate) fn encode(self) -> Bytes {
         let mut w = Writer::new(FORMAT, 24);
-        [self.left, self.last_grant, self.overdraft].into_iter().for_each(|amount| w.amount(amount));
+        for amount in [self.left, self.last_grant, self.overdraft] {
+            w.amount(amount);
+        }
         w.finish().into()
     }
 }

@@ -64,7 +64,9 @@ impl Mark {
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new(FORMAT, 64);
         let position = [self.timeline, self.timeline_id, self.index, self.generation];
-        position.into_iter().chain(self.issued).for_each(|number| w.var(number));
+        for number in position.into_iter().chain(self.issued) {
+            w.var(number);
+        }
         w.finish()
     }
 

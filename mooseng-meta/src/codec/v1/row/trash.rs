@@ -14,10 +14,12 @@ const WITH_DELETER: u8 = 3;
 
 impl TrashRow {
     fn format(&self) -> u8 {
-        match () {
-            () if self.deleter.is_known() => WITH_DELETER,
-            () if self.offset_ns != 0 => WITH_OFFSET,
-            () => FORMAT,
+        if self.deleter.is_known() {
+            WITH_DELETER
+        } else if self.offset_ns != 0 {
+            WITH_OFFSET
+        } else {
+            FORMAT
         }
     }
 

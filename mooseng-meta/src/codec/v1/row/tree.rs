@@ -100,7 +100,9 @@ impl Fields for Schedule {
     fn write(&self, w: &mut Writer) {
         w.bytes(&self.path);
         w.var(self.every_s.into());
-        self.retention.0.into_iter().for_each(|count| w.var(count.into()));
+        for count in self.retention.0 {
+            w.var(count.into());
+        }
         w.time(self.since);
         w.u8(self.has_run.into());
     }
@@ -118,7 +120,9 @@ impl Fields for Schedule {
 
 impl Fields for Counters {
     fn write(&self, w: &mut Writer) {
-        [self.last_snapshot, self.next_page, self.next_portal].into_iter().for_each(|number| w.var(number));
+        for number in [self.last_snapshot, self.next_page, self.next_portal] {
+            w.var(number);
+        }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, CodecError> {
@@ -154,7 +158,9 @@ impl Fields for Cover {
 impl Fields for Head {
     fn write(&self, w: &mut Writer) {
         w.var(self.0.len() as u64);
-        self.0.iter().for_each(|(table, exists)| w.var(table << 1 | u64::from(*exists)));
+        for (table, exists) in &self.0 {
+            w.var(table << 1 | u64::from(*exists));
+        }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, CodecError> {

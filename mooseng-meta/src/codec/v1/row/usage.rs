@@ -23,7 +23,9 @@ fn read_total(r: &mut Reader<'_>) -> Result<i128, CodecError> {
 impl Usage {
     pub(crate) fn encode(&self) -> Bytes {
         let mut w = Writer::new(FORMAT, 40);
-        self.counts().into_iter().for_each(|count| write_total(&mut w, count));
+        for count in self.counts() {
+            write_total(&mut w, count);
+        }
         w.var(self.by_class.len() as u64);
         for (class, bytes) in &self.by_class {
             w.var(class.raw().into());

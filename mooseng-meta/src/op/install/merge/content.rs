@@ -85,7 +85,9 @@ impl Content {
         for (key, value) in
             [(key::inline(inode), &self.record.inline), (key::target(inode), &self.record.target)]
         {
-            value.iter().for_each(|value| t.rows.put(&key, value.clone()));
+            if let Some(value) = value {
+                t.rows.put(&key, value.clone());
+            }
         }
         for (wanted, extent) in self.wanted(t.cell).zip(&self.extents) {
             t.attach_staged_to(inode, source, &wanted, extent.holes.clone());

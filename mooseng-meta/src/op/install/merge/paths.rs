@@ -76,7 +76,9 @@ pub(super) fn merge(
     for (key, planned) in group {
         store(t, remote, &key, planned);
     }
-    paths.iter().for_each(|key| tree::materialize(t, key));
+    for key in &paths {
+        tree::materialize(t, key);
+    }
     Ok(())
 }
 
@@ -158,7 +160,9 @@ fn merge_entry(
     if !row.files.iter().any(|file| is_lost(&file)) {
         return (row, merged);
     }
-    row.files.iter().filter(is_lost).for_each(|file| record_edit(t, file.inode));
+    for file in row.files.iter().filter(is_lost) {
+        record_edit(t, file.inode);
+    }
     let row = t.path_row(key);
     let merged = remote.merged(t, key, &row.entry);
     (row, merged)

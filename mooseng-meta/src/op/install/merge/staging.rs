@@ -174,6 +174,8 @@ fn end_object(t: &mut Tables, source: CellId, count: u64) {
         t.rows.put(&keys::reusable(source, count), Number(inode.raw()).encode().into());
         t.rows.put(&keys::reserved(source, inode), PRESENT);
     } else {
-        content.wanted(t.cell).for_each(|wanted| put_want(t, source, wanted));
+        for wanted in content.wanted(t.cell) {
+            put_want(t, source, wanted);
+        }
     }
 }

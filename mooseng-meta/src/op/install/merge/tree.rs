@@ -22,7 +22,9 @@ pub(crate) fn materialize(t: &mut Tables, key: &PathKey) {
     if has_version {
         let missing = std::iter::successors(above(t, key), |at| above(t, at));
         let missing: Vec<_> = missing.take_while(|at| t.path_row(at).directory.is_none()).collect();
-        missing.iter().rev().for_each(|at| arrange(t, at, true));
+        for at in missing.iter().rev() {
+            arrange(t, at, true);
+        }
     }
     arrange(t, key, false);
     if has_version {

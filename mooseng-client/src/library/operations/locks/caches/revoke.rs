@@ -58,7 +58,9 @@ impl LockCaches {
     fn handle_revocations(&self, sessions_lost: &mut u64) -> Result<()> {
         let lost = self.masters.sessions_lost();
         if std::mem::replace(sessions_lost, lost) != lost {
-            self.locks.inspect(Locks::of_session).into_iter().for_each(|inode| self.fence(inode));
+            for inode in self.locks.inspect(Locks::of_session) {
+                self.fence(inode);
+            }
             self.locks.record_session();
         }
         let mut revoked = Vec::new();
@@ -67,7 +69,9 @@ impl LockCaches {
             if revoked.is_empty() {
                 return Ok(());
             }
-            revoked.iter().for_each(|inode| self.fence(*inode));
+            for inode in &revoked {
+                self.fence(*inode);
+            }
         }
     }
 

@@ -123,7 +123,9 @@ impl WriteLease {
         if interrupted.is_empty() || interrupted.contains(&server) {
             self.exclude(server);
         } else if others.len() > 1 {
-            interrupted.into_iter().for_each(|at| self.exclude(at));
+            for at in interrupted {
+                self.exclude(at);
+            }
         } else {
             self.params.renew = true;
             self.phase = Phase::Wanted;
@@ -150,19 +152,16 @@ impl WriteLease {
             _ => false,
         };
         let has_capacity = self.given_up.len() < usize::from(code.parity());
-        match () {
-            () if is_transient
-                && !(self.failures.grace_is_over(server, cause, now, self.timers) && has_capacity) =>
-            {
-                Verdict::Again
-            }
-            () if has_capacity => {
-                self.given_up.insert(server);
-                self.exclude(server);
-                Verdict::Again
-            }
-            () if cause == ChunkCause::Full && self.ask_for_space(server, now) => Verdict::Again,
-            () => Verdict::NoWritableCopy,
+        if is_transient && !(self.failures.grace_is_over(server, cause, now, self.timers) && has_capacity) {
+            Verdict::Again
+        } else if has_capacity {
+            self.given_up.insert(server);
+            self.exclude(server);
+            Verdict::Again
+        } else if cause == ChunkCause::Full && self.ask_for_space(server, now) {
+            Verdict::Again
+        } else {
+            Verdict::NoWritableCopy
         }
     }
 

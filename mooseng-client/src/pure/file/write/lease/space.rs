@@ -40,11 +40,15 @@ impl File {
     #[doc(hidden)]
     pub fn chain_report(&self, key: LeaseKey) -> ChainReport {
         let lease = self.leases.get(&key.index).filter(|lease| lease.number == key.number);
-        lease.map_or_else(ChainReport::default, |lease| {
-            let version = lease.adopted.filter(|_| lease.confirmed > 0).unwrap_or(ChunkVersion::from_raw(0));
-            let full = lease.full.iter().copied().filter(|_| lease.has_reported_shortage());
-            ChainReport { full: full.collect(), acknowledged: (lease.users == 0).then_some(version) }
-        })
+        match lease {
+            Some(lease) => {
+                let version =
+                    lease.adopted.filter(|_| lease.confirmed > 0).unwrap_or(ChunkVersion::from_raw(0));
+                let full = lease.full.iter().copied().filter(|_| lease.has_reported_shortage());
+                ChainReport { full: full.collect(), acknowledged: (lease.users == 0).then_some(version) }
+            }
+            None => ChainReport::default(),
+        }
     }
 }
 
@@ -81,7 +85,9 @@ impl WriteLease {
                 self.shortage = Shortage::Reported;
             }
         } else if self.fresh {
-            self.full.clone().into_iter().for_each(|server| self.exclude(server));
+            for server in self.full.clone() {
+                self.exclude(server);
+            }
         }
     }
 
