@@ -9,9 +9,11 @@ mod includes;
 mod layering;
 mod length;
 mod links;
+mod methods;
 mod names;
 mod orphans;
 mod paths;
+mod plain;
 mod runtime;
 mod schema;
 mod sockets;
@@ -56,10 +58,12 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [(&str, Rule); 14] = [
+const RULES: [(&str, Rule); 16] = [
     ("orphans", orphans::check),
     ("names", names::check),
     ("length", length::check),
+    ("methods", methods::check),
+    ("plain", plain::check),
     ("header", header::check),
     ("words", words::check),
     ("layering", layering::check),

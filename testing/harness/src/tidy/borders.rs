@@ -20,7 +20,7 @@ const LAYERS: [Layers; 2] = [
     Layers {
         directory: "mooseng-master/src/",
         beside: &["crate::"],
-        advice: "add it to testing/harness/src/tidy/borders.rs and to docs/design/masters.md",
+        advice: "add it to testing/harness/src/tidy/borders.rs",
         borders: MASTER,
     },
     Layers {

@@ -1,7 +1,7 @@
-//! Rejects import cycles between the top-level modules of a crate.
+//! Rejects import cycles between sibling modules, at every depth of a crate.
 //!
-//! Test code is exempt, and so is `compat`, which re-exports released names from every layer. An import through a
-//! re-export of the crate root counts for the module that defines the item.
+//! A module counts with all modules below it. Test code is exempt, and so is `compat`, which re-exports released names
+//! from every layer. An import through a re-export of the parent counts for the module that defines the item.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,7 +13,7 @@ const EXEMPT: [&str; 3] = ["compat", "testing", "tests"];
 
 /// A path as its segments.
 type Segments<'a> = Vec<&'a str>;
-/// The first import along each edge, by importing and imported module.
+/// The first import along each edge between the children of one module, by importing and imported child.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, Import>>;
 
 struct Import {
@@ -22,18 +22,38 @@ struct Import {
     path: String,
 }
 
+struct Module<'a> {
+    file: String,
+    /// The child behind each name of this module: the children themselves, and the items imported from them.
+    owners: BTreeMap<&'a str, &'a str>,
+    /// The line and the absolute form of each path that the file uses.
+    references: Vec<(usize, Segments<'a>)>,
+}
+
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
-    let roots = tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs"));
-    roots.flat_map(|(root, source)| findings(&graph(tree, directory(root), source))).collect()
+    let mut all = Vec::new();
+    for (root, _) in tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs")) {
+        let modules = modules(tree, root);
+        // In the test tools, only the top-level modules are checked.
+        let is_product = root.starts_with("mooseng-");
+        for (parent, graph) in graphs(&modules) {
+            if is_product || parent.is_empty() {
+                all.extend(findings(&graph));
+            }
+        }
+    }
+    all
 }
 
 /// Reports the shortest cycle through each module that no earlier finding names.
 fn findings(graph: &Graph<'_>) -> Vec<Finding> {
-    let (mut findings, mut reported) = (Vec::new(), BTreeSet::new());
+    let mut findings = Vec::new();
+    let mut reported = BTreeSet::new();
     for module in graph.keys() {
-        let Some(cycle) = shortest_cycle(graph, module).filter(|_| !reported.contains(module)) else {
+        if reported.contains(module) {
             continue;
-        };
+        }
+        let Some(cycle) = shortest_cycle(graph, module) else { continue };
         let mut text = format!("import cycle {}; move the shared item to a lower module", cycle.join(" -> "));
         let imports: Vec<&Import> = cycle.windows(2).map(|edge| &graph[edge[0]][edge[1]]).collect();
         for Import { file, line, path } in &imports {
@@ -62,25 +82,41 @@ fn shortest_cycle<'a>(graph: &Graph<'a>, start: &'a str) -> Option<Vec<&'a str>>
     None
 }
 
-/// Builds the graph of the crate whose root file, in the directory `src`, has the text `root`.
-fn graph<'a>(tree: &'a Tree, src: &str, root: &'a str) -> Graph<'a> {
-    let root = production_tokens(root);
-    let mut pending: Vec<Segments<'a>> = submodules(&root).map(|name| vec![name]).collect();
-    let owners = owners(&root);
-    let mut graph = Graph::new();
-    while let Some(module) = pending.pop() {
-        let file = format!("{src}/{}.rs", module.join("/"));
+/// Reads the modules of the crate with the root file `root`, by their paths.
+fn modules<'a>(tree: &'a Tree, root: &str) -> BTreeMap<Segments<'a>, Module<'a>> {
+    let mut modules = BTreeMap::new();
+    let mut pending = vec![(Segments::new(), root.to_owned())];
+    while let Some((path, file)) = pending.pop() {
         let tokens = production_tokens(tree.get(&file).unwrap_or_default());
-        pending.extend(submodules(&tokens).map(|name| [module.as_slice(), &[name]].concat()));
-        for (line, path) in references(&tokens, &module) {
-            let owner = path.first().and_then(|name| owners.get(name));
-            if let Some(owner) = owner.filter(|owner| **owner != module[0]) {
-                let import = || Import { file: file.clone(), line, path: path.join("::") };
-                graph.entry(module[0]).or_default().entry(owner).or_insert_with(import);
+        for name in submodules(&tokens) {
+            let child = [path.as_slice(), &[name]].concat();
+            let child_file = format!("{}/{}.rs", directory(root), child.join("/"));
+            pending.push((child, child_file));
+        }
+        let module = Module { file, owners: owners(&tokens, &path), references: references(&tokens, &path) };
+        modules.insert(path, module);
+    }
+    modules
+}
+
+/// Builds a graph of the children of each module.
+fn graphs<'a>(modules: &BTreeMap<Segments<'a>, Module<'a>>) -> BTreeMap<Segments<'a>, Graph<'a>> {
+    let mut graphs: BTreeMap<Segments<'a>, Graph<'a>> = BTreeMap::new();
+    for (importer, module) in modules {
+        for (line, path) in &module.references {
+            let depth = importer.iter().zip(path).take_while(|(a, b)| a == b).count();
+            let parent = &importer[..depth];
+            let (Some(from), Some(name)) = (importer.get(depth), path.get(depth)) else { continue };
+            if let Some(to) = modules[parent].owners.get(name)
+                && to != from
+            {
+                let import = Import { file: module.file.clone(), line: *line, path: path.join("::") };
+                let graph = graphs.entry(parent.to_vec()).or_default();
+                graph.entry(from).or_default().entry(to).or_insert(import);
             }
         }
     }
-    graph
+    graphs
 }
 
 /// Returns the modules that a file declares with `mod name;`, except the exempt ones.
@@ -89,18 +125,24 @@ fn submodules<'a>(tokens: &[Token<'a>]) -> impl Iterator<Item = &'a str> {
     declarations.map(|window| window[1].text).filter(|name| !EXEMPT.contains(name))
 }
 
-/// Maps each module and re-export of the crate root to its top-level module.
-fn owners<'a>(root: &[Token<'a>]) -> BTreeMap<&'a str, &'a str> {
-    let modules: BTreeSet<&str> = submodules(root).collect();
+/// Maps the children of the module at `module`, and the names that it imports from them, to those children.
+fn owners<'a>(tokens: &[Token<'a>], module: &[&'a str]) -> BTreeMap<&'a str, &'a str> {
+    let children: BTreeSet<&str> = submodules(tokens).collect();
     let mut imports = Vec::new();
-    for (index, _) in root.iter().enumerate().filter(|(_, token)| token.text == "use") {
-        parse_paths(&root[index + 1..], Vec::new(), &mut imports);
+    for (index, _) in tokens.iter().enumerate().filter(|(_, token)| token.text == "use") {
+        parse_paths(&tokens[index + 1..], Vec::new(), &mut imports);
     }
-    let reexports = imports.iter().filter_map(|(path, name)| {
-        let first = path.iter().find(|segment| !["crate", "self"].contains(segment))?;
-        Some((*name, *modules.get(first)?))
-    });
-    reexports.chain(modules.iter().map(|module| (*module, *module))).collect()
+    let mut owners = BTreeMap::new();
+    for (path, name) in imports {
+        let absolute = resolve(module, &path);
+        if let Some([child, ..]) = absolute.strip_prefix(module)
+            && children.contains(child)
+        {
+            owners.insert(name, *child);
+        }
+    }
+    owners.extend(children.iter().map(|child| (*child, *child)));
+    owners
 }
 
 /// Returns the line and the absolute form of each path that starts with `crate` or `super`.
@@ -214,6 +256,24 @@ mod tests {
             files.push(("x/src/a.rs", source));
             assert_eq!(findings_with(&files), [], "{source}");
         }
+    }
+
+    #[test]
+    fn cycle_between_nested_siblings_is_found_in_product_crates() {
+        let count = |root: &str, second: &str| {
+            let files = [
+                (format!("{root}/src/lib.rs"), "mod a;"),
+                (format!("{root}/src/a.rs"), "mod m; mod n; pub use self::m::M; pub struct Shared;"),
+                (format!("{root}/src/a/m.rs"), "use super::n::N;"),
+                (format!("{root}/src/a/n.rs"), second),
+            ];
+            check(&Tree::of(&files.each_ref().map(|(path, source)| (path.as_str(), *source)))).len()
+        };
+        for source in ["use super::m::M;", "use super::M;", "use crate::a::{M, Shared};"] {
+            assert_eq!(count("mooseng-x", source), 1, "{source}");
+            assert_eq!(count("testing/x", source), 0, "{source}");
+        }
+        assert_eq!(count("mooseng-x", "use super::Shared;"), 0);
     }
 
     #[test]

@@ -96,6 +96,12 @@ pub(crate) fn is_test_file(path: &str) -> bool {
     file_name(path) == "tests.rs" || path.split('/').any(|part| part == "tests" || part == "benches")
 }
 
+/// Whether the file is a source of a product crate, and not one of its test files.
+pub(crate) fn is_product_file(path: &str) -> bool {
+    let is_test_support = path.ends_with("_tests.rs") || path.contains("/testing");
+    path.starts_with("mooseng-") && !is_test_file(path) && !is_test_support
+}
+
 /// Whether `word` occurs in `text` as a whole word.
 pub(crate) fn has_word(text: &str, word: &str) -> bool {
     let part_of_word = |c: char| c.is_alphanumeric() || c == '_';

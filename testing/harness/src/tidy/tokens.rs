@@ -18,13 +18,34 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
+/// Whether the first tokens have these texts.
+pub(super) fn starts_with(tokens: &[Token<'_>], texts: &[&str]) -> bool {
+    tokens.iter().take(texts.len()).map(|token| token.text).eq(texts.iter().copied())
+}
+
+/// Returns what follows the first token or, if that token opens a bracket, what follows the closing one.
+pub(super) fn after_group<'t, 'a>(tokens: &'t [Token<'a>]) -> &'t [Token<'a>] {
+    let mut depth = 0_usize;
+    for (index, token) in tokens.iter().enumerate() {
+        match token.text {
+            "(" | "[" | "{" => depth += 1,
+            ")" | "]" | "}" => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        if depth == 0 {
+            return &tokens[index + 1..];
+        }
+    }
+    &[]
+}
+
 /// Returns the tokens of a source file, without the items marked `#[cfg(test)]`.
 pub(super) fn production_tokens(source: &str) -> Vec<Token<'_>> {
     const CFG_TEST: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
     let all = tokens(source);
     let (mut kept, mut rest) = (Vec::new(), all.as_slice());
     while let [first, ..] = rest {
-        let is_test = rest.iter().take(CFG_TEST.len()).map(|token| token.text).eq(CFG_TEST);
+        let is_test = starts_with(rest, &CFG_TEST);
         kept.extend((!is_test).then_some(*first));
         rest = &rest[if is_test { item_length(rest) } else { 1 }..];
     }
