@@ -131,6 +131,6 @@ pub(super) fn debit(t: &mut Tables, account: Account, growth: Amount) {
         let uncovered = (growth - credit.left).zip(SURPLUS_MAX, u64::min);
         credit.overdraft = (credit.overdraft + uncovered).zip(excess(t, account), u64::min);
     }
-    credit.left -= growth;
+    credit.left = credit.left - growth;
     put(t, account, session, credit);
 }
