@@ -140,10 +140,10 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     check_trash(&mut findings);
     check_objects(&mut findings);
     chunks::check(&mut findings);
-    if let Some(chunk) = state.spared_chunk() {
+    if let Some(chunk) = state.chunk_table().spared_chunk() {
         findings.require(false, || format!("a command has removed {chunk}, which was still needed"));
     }
-    for (inode, tail) in state.tails() {
+    for (inode, tail) in state.session_table().tails() {
         let is_placed = state.chunk(tail.chunk).is_some_and(|row| row.inode == *inode);
         findings.require(is_placed, || {
             format!("the open tail of {inode} is {}, which the file lacks", tail.chunk)
@@ -267,7 +267,7 @@ fn check_totals(findings: &mut Findings<'_>, used: u64) {
             .require(inode.cell() == cell, || format!("{inode} belongs to {}, not to {cell}", inode.cell()));
     }
     // Higher counts belong to the other cells of the junction.
-    let unissued = counters.next_inode..=findings.state.cell_state().last_inode_count();
+    let unissued = counters.next_inode..=findings.state.cells().cell_state().last_inode_count();
     let early =
         findings.inodes.iter().map(InodeId::from_raw).rfind(|inode| unissued.contains(&inode.count()));
     if let Some(inode) = early {

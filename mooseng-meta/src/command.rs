@@ -192,38 +192,38 @@ impl Command {
     }
 
     /// Executes a command that no confinement forbids. Nothing changes if it returns `Err`.
-    fn run_admitted(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if let Some(result) = self.result_in_snapshot(t) {
+    fn run_admitted(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if let Some(result) = self.result_in_snapshot(tables) {
             return result;
         }
-        if t.is_read_only()
-            && let Some(result) = self.read_only_result(t)
+        if tables.cells().is_read_only()
+            && let Some(result) = self.read_only_result(tables)
         {
             return result;
         }
-        if self.awaited_tail(t).is_some() {
+        if self.awaited_tail(tables).is_some() {
             Err(FsError::LeaseHeld)
-        } else if t.is_shared() {
+        } else if tables.is_shared() {
             // A shared cell has no quotas.
-            self.run_captured(t, stamp)
-        } else if t.quotas.limits.is_empty() {
-            self.dispatch(t, stamp)
+            self.run_captured(tables, stamp)
+        } else if tables.quotas.limits.is_empty() {
+            self.dispatch(tables, stamp)
         } else {
-            self.run_within_quotas(t, stamp)
+            self.run_within_quotas(tables, stamp)
         }
     }
 
-    pub(crate) fn is_refusable_growth(&self, t: &Tables) -> bool {
+    pub(crate) fn is_refusable_growth(&self, tables: &Tables) -> bool {
         match self {
-            Self::Name(command) => command.is_refusable_growth(t),
+            Self::Name(command) => command.is_refusable_growth(tables),
             Self::Attr(command) => command.is_refusable_growth(),
-            Self::Lock(command) => command.change().is_some_and(|change| change.is_refusable_growth(t)),
+            Self::Lock(command) => command.change().is_some_and(|change| change.is_refusable_growth(tables)),
             Self::Batch(batch) => {
                 let is_accepted = |command: &Self| {
                     command.is_delegated() || matches!(command, Self::Late(_) | Self::Content(_))
                 };
                 !batch.changes().iter().any(is_accepted)
-                    && batch.changes().iter().any(|change| change.is_refusable_growth(t))
+                    && batch.changes().iter().any(|change| change.is_refusable_growth(tables))
             }
             Self::Content(_)
             | Self::Repair(_)
@@ -235,28 +235,28 @@ impl Command {
         }
     }
 
-    fn dispatch(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    fn dispatch(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
-            Self::Name(command) => command.run(t, stamp),
-            Self::Attr(command) => command.run(t, stamp),
-            Self::Content(command) => command.run(t, stamp),
-            Self::Repair(command) => command.run(t, stamp),
-            Self::Cluster(command) => command.run(t, stamp),
-            Self::Class(command) => command.run(t, stamp),
-            Self::Trash(command) => command.run(t, stamp),
-            Self::Lock(command) => command.run(t, stamp),
-            Self::Batch(batch) => batch.run(t, stamp),
-            Self::Late(deferred) => deferred.run(t),
-            Self::Own(delegated) => delegated.run(t),
+            Self::Name(command) => command.run(tables, stamp),
+            Self::Attr(command) => command.run(tables, stamp),
+            Self::Content(command) => command.run(tables, stamp),
+            Self::Repair(command) => command.run(tables, stamp),
+            Self::Cluster(command) => command.run(tables, stamp),
+            Self::Class(command) => command.run(tables, stamp),
+            Self::Trash(command) => command.run(tables, stamp),
+            Self::Lock(command) => command.run(tables, stamp),
+            Self::Batch(batch) => batch.run(tables, stamp),
+            Self::Late(deferred) => deferred.run(tables),
+            Self::Own(delegated) => delegated.run(tables),
         }
     }
 
     /// Returns another session's lease that would block the command. There is none for a batch, whose changes are
     /// refused individually, or for a write-back, whose sender holds the leases.
-    pub(crate) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
+    pub(crate) fn lease_conflict(&self, tables: &Tables) -> Option<LeaseConflict> {
         match self {
-            Self::Content(command) => command.lease_conflict(t),
-            Self::Attr(command) => command.lease_conflict(t),
+            Self::Content(command) => command.lease_conflict(tables),
+            Self::Attr(command) => command.lease_conflict(tables),
             Self::Name(_)
             | Self::Repair(_)
             | Self::Cluster(_)

@@ -2,6 +2,9 @@
 
 #![expect(deprecated, reason = "defines the deprecated names")]
 
+mod queries;
+mod unreleased;
+
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use mooseng_types::{ChunkId, FormatVersion, InodeId, ReplicaId, ServerId, TimeNs};

@@ -82,11 +82,11 @@ use mooseng_types::{InodeId, TimeNs};
 use crate::tables::Tables;
 
 /// Stores what the commands of a log entry have only noted.
-pub(crate) fn end_entry(t: &mut Tables) {
-    deletion_guard::end_entry(t);
-    usage::settle(t);
-    snapshot::end_entry(t);
-    t.rows.trees.covers.clear();
+pub(crate) fn end_entry(tables: &mut Tables) {
+    deletion_guard::end_entry(tables);
+    usage::settle(tables);
+    snapshot::end_entry(tables);
+    tables.rows.trees.covers.clear();
 }
 
 /// A change to a directory's counts.
@@ -99,10 +99,10 @@ struct DirChange {
 }
 
 /// Updates a directory's counts and times after its entries have changed.
-fn change_dir(t: &mut Tables, stamp: TimeNs, dir: InodeId, change: DirChange) {
-    let Some(mut row) = t.inode(dir) else { return };
+fn change_dir(tables: &mut Tables, stamp: TimeNs, dir: InodeId, change: DirChange) {
+    let Some(mut row) = tables.inode(dir) else { return };
     row.size = row.size.saturating_add_signed(change.entries);
     row.nlink = row.nlink.saturating_add_signed(change.subdirs);
     row.touch(stamp);
-    t.put_inode(dir, &row);
+    tables.put_inode(dir, &row);
 }

@@ -41,3 +41,7 @@ pub use self::allocation::DataMap;
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]
 pub use crate::compat::LeaseInTheWay;
+pub use crate::tables::{
+    AccessPolicy, Accounts, Cells, ChunkTable, Cuts, EventLog, Goals, Imports, Namespace, PathTable,
+    SessionTable, SharedChunks, Timelines, Trees,
+};

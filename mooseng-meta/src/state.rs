@@ -13,6 +13,7 @@ mod security;
 pub(crate) mod step;
 mod trees;
 mod usage;
+mod views;
 
 use std::sync::Arc;
 
@@ -269,7 +270,7 @@ impl MetaState {
         if id.seq < window.acked_below || acked_below > id.seq || beyond {
             return Reply::Refused(FsError::Invalid);
         }
-        if let Some(response) = self.stored_reply(id) {
+        if let Some(response) = self.session_table().stored_reply(id) {
             self.tables.touched.again = true;
             return response;
         }

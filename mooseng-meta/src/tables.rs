@@ -1,6 +1,7 @@
 //! Typed access to the rows, for commands and queries.
 
 mod notes;
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +11,14 @@ use mooseng_types::{
     TimeNs,
 };
 
+pub use self::views::{
+    AccessPolicy, Accounts, Cells, ChunkTable, Cuts, EventLog, Goals, Imports, Namespace, PathTable,
+    SessionTable, SharedChunks, Timelines, Trees,
+};
+pub(crate) use self::views::{
+    AccessPolicyMut, AccountsMut, CellsMut, ChunkTableMut, CutsMut, GoalsMut, ImportsMut, PathTableMut,
+    SessionTableMut, SharedChunksMut, TimelinesMut,
+};
 use crate::cells::{CellMap, CellState};
 use crate::chunk::{ChunkRow, Tail};
 use crate::clock::LogClock;
@@ -124,7 +133,7 @@ impl Tables {
 
     pub(crate) fn put_inode(&mut self, inode: InodeId, row: &InodeRow) {
         self.touched.inodes.push(inode);
-        self.note_charge(inode);
+        self.accounts_mut().note_charge(inode);
         if matches!(self.journal, Journal::Objects(_))
             && let (Some(before), Journal::Objects(objects)) = (self.inode(inode), &mut self.journal)
         {
@@ -147,7 +156,7 @@ impl Tables {
     /// Returns a directory that accepts new entries. A removed directory that is still open gives `ENOENT`.
     pub(crate) fn need_live_dir(&self, inode: InodeId) -> Result<InodeRow, FsError> {
         let row = self.need_dir(inode)?;
-        self.check_accepts_objects(inode, &row)?;
+        self.cells().check_accepts_objects(inode, &row)?;
         if row.nlink > 0 { Ok(row) } else { Err(FsError::NotFound) }
     }
 
@@ -206,7 +215,7 @@ impl Tables {
                 [name.as_bytes(), b""].map(|name| confinement::rows::link(old.inode, directory, name))
             && let Some(key) = keys.iter().find(|key| self.rows.contains(key))
         {
-            self.note_charge(old.inode);
+            self.accounts_mut().note_charge(old.inode);
             self.rows.delete(key);
         }
     }
@@ -231,19 +240,25 @@ impl Tables {
     fn note_chunk_change(&mut self, chunk: ChunkId) {
         self.touched.chunks.push(chunk);
         if self.prior_chunks.as_ref().is_some_and(|noted| !noted.contains_key(&chunk)) {
-            let is_pinned = |row: &ChunkRow| !row.is_detached() && !self.pins_on(chunk, row).is_empty();
+            let is_pinned =
+                |row: &ChunkRow| !row.is_detached() && !self.cuts().pins_on(chunk, row).is_empty();
             let prior = self.chunk(chunk).map(|row| PriorChunk { is_pinned: is_pinned(&row), row });
             self.prior_chunks.get_or_insert_default().insert(chunk, prior);
         }
     }
 
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
-        if row.inode != NO_FILE && self.is_shared_chunk(chunk) {
-            self.mark_chunk_changed(chunk, row);
-            return self.set_reference(chunk, Holder::file(row.position()), Some(&self.reference_to(row)));
+        if row.inode != NO_FILE && self.shared_chunks().is_shared_chunk(chunk) {
+            self.cuts_mut().mark_chunk_changed(chunk, row);
+            let reference = self.shared_chunks().reference_to(row);
+            return self.shared_chunks_mut().set_reference(
+                chunk,
+                Holder::file(row.position()),
+                Some(&reference),
+            );
         }
         self.note_chunk_change(chunk);
-        self.note_extent_change(chunk, row);
+        self.cuts_mut().note_extent_change(chunk, row);
         self.store_chunk(chunk, row);
     }
 
@@ -291,7 +306,7 @@ impl Tables {
     /// Returns the chunk at this index of a file. Stops the process if the two tables disagree.
     pub(crate) fn chunk_at(&self, inode: InodeId, index: ChunkIndex) -> Option<(ChunkId, ChunkRow)> {
         let chunk = self.row::<Number>(&key::file_chunk(inode, index))?.chunk();
-        match self.chunk_in(chunk, (inode, index)) {
+        match self.shared_chunks().chunk_in(chunk, (inode, index)) {
             Some(row) => Some((chunk, row)),
             None => {
                 crate::damage::stop(&key::file_chunk(inode, index), None, format!("{chunk} does not exist"))
@@ -321,7 +336,7 @@ impl Tables {
         if let Some(old) = row.lease {
             self.rows.delete(&key::lease(old, chunk));
             if self.lapsed.contains_key(&old) {
-                self.drop_stand_in(row.position());
+                self.shared_chunks_mut().drop_stand_in(row.position());
             }
         }
         if let Some(new) = holder {
@@ -333,7 +348,7 @@ impl Tables {
     /// Assigns a chunk to an index of its file.
     pub(crate) fn place_chunk(&mut self, chunk: ChunkId, inode: InodeId, index: ChunkIndex) {
         if !self.rows.trees.snapshots.is_empty() && !self.rows.contains(&key::file_chunk(inode, index)) {
-            self.preserve_extent((inode, index));
+            self.shared_chunks_mut().preserve_extent((inode, index));
         }
         self.rows.put(&key::file_chunk(inode, index), Number(chunk.raw()).encode().into());
     }
@@ -347,14 +362,14 @@ impl Tables {
     /// Removes a chunk, and all chunks underneath it, from its file. The servers delete the data later, unless a
     /// snapshot pins it.
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
-        self.drop_tail(chunk, &row);
-        self.preserve_extent(row.position());
+        self.session_table_mut().drop_tail(chunk, &row);
+        self.shared_chunks_mut().preserve_extent(row.position());
         self.rows.delete(&key::file_chunk(row.inode, row.index));
-        if self.detach_if_pinned(chunk, &row) {
+        if self.cuts_mut().detach_if_pinned(chunk, &row) {
             return;
         }
         if let Some(below) = &row.below {
-            self.kill_base(below.chunk, row.position());
+            self.shared_chunks_mut().kill_base(below.chunk, row.position());
         }
         self.kill_row(chunk, row);
     }
@@ -364,27 +379,27 @@ impl Tables {
         self.place_chunk(below, row.inode, row.index);
         self.touched.chunks.push(below);
         self.kill_row(patch, row);
-        self.thaw(below);
+        self.shared_chunks_mut().thaw(below);
     }
 
     pub(crate) fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
-        self.drop_tail(chunk, &row);
-        if row.inode != NO_FILE && self.is_shared_chunk(chunk) {
-            return self.release(chunk, Holder::file(row.position()));
+        self.session_table_mut().drop_tail(chunk, &row);
+        if row.inode != NO_FILE && self.shared_chunks().is_shared_chunk(chunk) {
+            return self.shared_chunks_mut().release(chunk, Holder::file(row.position()));
         }
         self.set_lease(chunk, &mut row, None);
         self.note_chunk_change(chunk);
         self.update_replica_index(chunk, None);
-        self.drop_content_tag(chunk);
-        self.forget_import(chunk);
-        self.drop_successor(chunk);
+        self.cuts_mut().drop_content_tag(chunk);
+        self.imports_mut().forget_import(chunk);
+        self.shared_chunks_mut().drop_successor(chunk);
         self.rows.delete(&key::chunk(chunk));
         let dead = DeadChunk(
             row.layout.replicas(chunk).map(|(server, replica)| (server, replica.index())).collect(),
         );
         self.rows.put(&key::dead_chunk(chunk), dead.encode(self.format_version).into());
         self.counters.totals.chunks -= 1;
-        self.guard_deletion(chunk, row);
+        self.chunk_table_mut().guard_deletion(chunk, row);
     }
 
     pub(crate) fn inline(&self, inode: InodeId) -> Option<Bytes> {
@@ -393,7 +408,7 @@ impl Tables {
 
     /// Allocates an inode id. Returns `ENOSPC`, changing nothing, if the cell has none left.
     pub(crate) fn new_inode(&mut self) -> Result<InodeId, FsError> {
-        let inode = self.own_inode(self.counters.next_inode)?;
+        let inode = self.cells().own_inode(self.counters.next_inode)?;
         self.counters.next_inode += 1;
         self.counters.totals.inodes += 1;
         Ok(inode)

@@ -139,7 +139,7 @@ impl World {
     }
 
     pub(crate) fn lookup(&self, parent: InodeId, name: &str) -> Result<Attributes, FsError> {
-        self.state.attributes_at(parent, &Self::name(name))
+        self.state.namespace().attributes_at(parent, &Self::name(name))
     }
 
     pub(crate) fn unlink(parent: InodeId, name: &str) -> NameCommand {
@@ -216,8 +216,11 @@ impl World {
     pub(crate) fn rows(&self) -> (BTreeMap<Vec<u8>, Vec<u8>>, String) {
         let rows =
             self.state.tables.rows.collect(b"", &[], usize::MAX, |key, value| (key.to_vec(), value.to_vec()));
-        let t = &self.state.tables;
-        (rows.into_iter().collect(), format!("{:?} {:?} {:?}", t.counters, t.windows, t.settings))
+        let tables = &self.state.tables;
+        (
+            rows.into_iter().collect(),
+            format!("{:?} {:?} {:?}", tables.counters, tables.windows, tables.settings),
+        )
     }
 
     /// Freezes and writes everything.

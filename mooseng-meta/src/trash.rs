@@ -10,16 +10,17 @@ use crate::key;
 use crate::names::{directories_above, path};
 use crate::state::{FormatError, MetaState};
 use crate::store::StoreView;
+use crate::tables::Namespace;
 use crate::trash_row::TrashRow;
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]
 pub use crate::compat::Trashed;
 
-impl MetaState {
+impl Namespace<'_> {
     /// Returns up to `limit` deleted objects that expire by this steady time, earliest first.
     #[must_use]
-    pub fn trash_ending_by(&self, time: TimeNs, limit: usize) -> Vec<InodeId> {
+    pub fn trash_ending_by(self, time: TimeNs, limit: usize) -> Vec<InodeId> {
         let mut ending = Vec::new();
         self.tables.rows.scan(b"e", &[], &mut |key, _| {
             let is_due = key < &key::trash_end(time, InodeId::from_raw(u64::MAX))[..];
@@ -34,7 +35,7 @@ impl MetaState {
     /// Returns up to `limit` deleted objects in the order of their expiry, from the one at `first` on.
     #[must_use]
     #[doc(hidden)]
-    pub fn trash_from(&self, first: TrashPosition, limit: usize) -> Vec<TrashPosition> {
+    pub fn trash_from(self, first: TrashPosition, limit: usize) -> Vec<TrashPosition> {
         let from = key::trash_end(first.due, first.inode);
         self.tables.rows.collect(b"e", &from, limit, |key, _| TrashPosition {
             due: TimeNs::from_raw(key::number_at(key, 1).cast_signed()),

@@ -23,7 +23,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         check_junction(findings, junction);
     }
     // A member that leaves a shared directory is sealed with its files.
-    let is_sealed = findings.state.cell_state().is_sealed && findings.state.members().is_none();
+    let is_sealed = findings.state.cells().cell_state().is_sealed && findings.state.members().is_none();
     findings.require(!is_sealed || findings.inodes.count() <= 1, || {
         "the cell is sealed but not empty".to_owned()
     });
@@ -37,18 +37,18 @@ pub(super) fn check_object(findings: &mut Findings<'_>, inode: InodeId, flags: I
 }
 
 fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {
-    let t = &findings.state.tables;
+    let tables = &findings.state.tables;
     let id = junction.id.raw();
     let leads_there = junction.pinned().zip(&junction.components).all(|(parent, component)| {
-        t.dentry(parent, &component.name).is_some_and(|dentry| dentry.inode == component.inode)
+        tables.dentry(parent, &component.name).is_some_and(|dentry| dentry.inode == component.inode)
     });
     findings
         .require(leads_there, || format!("the path of junction {id} does not lead to {}", junction.inode));
-    let rdev = if t.cell_map.is_linked(junction.id) { id.into() } else { 0 };
+    let rdev = if tables.cell_map.is_linked(junction.id) { id.into() } else { 0 };
     let is_intact =
-        t.inode(junction.inode).is_some_and(|row| row.is_dir() && row.size == 0 && row.rdev == rdev);
+        tables.inode(junction.inode).is_some_and(|row| row.is_dir() && row.size == 0 && row.rdev == rdev);
     findings.require(is_intact, || format!("{} is not the empty directory of junction {id}", junction.inode));
-    let has_primary = t
+    let has_primary = tables
         .cell_map
         .cells_of(junction.id)
         .any(|cell| junction.primary.is_none_or(|primary| primary == cell.id));

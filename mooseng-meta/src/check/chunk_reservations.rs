@@ -14,7 +14,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let mut listed = BTreeSet::new();
     each(state, key::SESSION_RESERVATIONS, |key, value| {
         let session = SessionId::from_raw(key::number_at(key, key::SESSION_RESERVATIONS.len()));
-        findings.require(state.session_exists(session), || {
+        findings.require(state.session_table().session_exists(session), || {
             format!("{session} has chunk reservations and does not exist")
         });
         let SessionReservations(held) = decode(key, value);
@@ -31,8 +31,10 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             format!("the reservation at {first} is not listed with {}", row.session)
         });
         for (_, chunk) in row.open_ids(first) {
-            findings.require(state.has_issued(chunk), || format!("{chunk} would be allocated again"));
-            let is_unused = state.chunk(chunk).is_none() && !state.is_dead(chunk);
+            findings.require(state.chunk_table().has_issued(chunk), || {
+                format!("{chunk} would be allocated again")
+            });
+            let is_unused = state.chunk(chunk).is_none() && !state.chunk_table().is_dead(chunk);
             findings.require(is_unused, || format!("{chunk} is reserved, but is also live or dead"));
         }
     });

@@ -86,7 +86,7 @@ fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
 /// Checks that files and chunks refer to each other. `places` holds what the chunks state.
 fn check_places(findings: &mut Findings<'_>, mut places: Balance, shared: &IdSet) {
     let state = findings.state;
-    let t = &findings.state.tables;
+    let tables = &findings.state.tables;
     let parse = |key: &[u8], value: &[u8]| {
         (
             inode_of(key),
@@ -110,15 +110,15 @@ fn check_places(findings: &mut Findings<'_>, mut places: Balance, shared: &IdSet
     each(state, b"f", |key, value| {
         let (inode, index, chunk) = parse(key, value);
         let agrees = !places.is_suspect(chunk.raw())
-            || t.chunk(chunk).is_some_and(|row| row.is_shared() || row.position() == (inode, index));
+            || tables.chunk(chunk).is_some_and(|row| row.is_shared() || row.position() == (inode, index));
         findings.require(agrees, || format!("{inode} {index:?} maps to {chunk}, which belongs elsewhere"));
     });
     // A chunk below a patch is always suspect, because its file refers to the patch.
     each_suspect(state, &places, |chunk, row| {
         let place = key::file_chunk(row.inode, row.index);
-        let placed = t.rows.read(&place, |value| decode::<Number>(&place, value).chunk());
+        let placed = tables.rows.read(&place, |value| decode::<Number>(&place, value).chunk());
         let is_above =
-            |patch| t.chunk(patch).and_then(|row| row.below).is_some_and(|below| below.chunk == chunk);
+            |patch| tables.chunk(patch).and_then(|row| row.below).is_some_and(|below| below.chunk == chunk);
         let found =
             row.is_detached() || row.is_shared() || placed == Some(chunk) || placed.is_some_and(is_above);
         findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
@@ -137,15 +137,16 @@ fn each_suspect(state: &MetaState, balance: &Balance, mut visit: impl FnMut(Chun
 /// began as fully allocated.
 pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file: &InodeRow) {
     let Some(allocated) = file.allocated else { return };
-    let t = &findings.state.tables;
+    let tables = &findings.state.tables;
     let first = ChunkIndex::from_raw(0);
     let mut data = 0;
     each(findings.state, &key::file_chunks(inode), |key, value| {
-        let row = t.chunk_in(decode::<Number>(key, value).chunk(), key::pin::extent(key));
-        data += row.map_or(0, |row| bytes(&allocation::data_of(t, &row, file.size)));
+        let row =
+            tables.shared_chunks().chunk_in(decode::<Number>(key, value).chunk(), key::pin::extent(key));
+        data += row.map_or(0, |row| bytes(&allocation::data_of(tables, &row, file.size)));
     });
-    if !t.rows.contains(&key::file_chunk(inode, first)) {
-        data += bytes(&allocation::inline_data(t, inode, first));
+    if !tables.rows.contains(&key::file_chunk(inode, first)) {
+        data += bytes(&allocation::inline_data(tables, inode, first));
     }
     findings.require(file.is_file() && data <= allocated && allocated < file.size, || {
         format!("{inode} counts {allocated} of {} bytes as allocated, and has {data} of data", file.size)
@@ -166,7 +167,7 @@ fn replica_fact(server: ServerId, replica: ReplicaId) -> [u64; 2] {
 /// Checks that the server-to-chunk index, as far as it is built, matches the chunk rows. `index` holds what they state.
 fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
     let state = findings.state;
-    let t = &findings.state.tables;
+    let tables = &findings.state.tables;
     let stray = |entry| format!("the server index lists {entry:?}, but no chunk has it");
     each(state, b"h", |key, _| match key::parse_replica(key) {
         Some((server, replica)) => index.subtract(replica.chunk().raw(), replica_fact(server, replica), 1),
@@ -175,18 +176,19 @@ fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
     if !index.has_suspects() {
         return;
     }
-    let kept = t.format_version >= FormatVersion::IDENTITY;
+    let kept = tables.format_version >= FormatVersion::IDENTITY;
     let indexed = indexed(state);
     each(state, b"h", |key, _| {
         let Some(entry) = key::parse_replica(key) else { return };
         let chunk = entry.1.chunk();
-        let is_true =
-            || t.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|listed| listed == entry));
+        let is_true = || {
+            tables.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|listed| listed == entry))
+        };
         findings.require(!index.is_suspect(chunk.raw()) || kept && is_true(), || stray(Some(entry)));
     });
     each_suspect(state, &index, |chunk, row| {
         for (server, replica) in row.layout.replicas(chunk).filter(|_| indexed(chunk)) {
-            let listed = t.rows.contains(&key::server_replica(server, replica));
+            let listed = tables.rows.contains(&key::server_replica(server, replica));
             findings.require(listed, || format!("{replica} is missing from the index of {server}"));
         }
     });
@@ -212,22 +214,30 @@ fn check_row(
     let is_aligned = row.holes.iter().all(|hole| blocks_touching(hole.clone()) == *hole);
     findings.require(is_aligned, || format!("{chunk} has a hole that is not made of whole blocks"));
     if let Some(below) = &row.below {
-        let t = &findings.state.tables;
+        let tables = &findings.state.tables;
         let is_immutable = |base: &ChunkRow| {
-            t.is_shared_chunk(below.chunk) || base.layout.code().is_some() && !row.is_shared()
+            tables.shared_chunks().is_shared_chunk(below.chunk)
+                || base.layout.code().is_some() && !row.is_shared()
         };
-        findings.require(t.base_of(row).is_some_and(|(_, base)| is_immutable(&base)), || {
-            format!("{chunk} is a patch over {}, which is not erasure-coded or shared with it", below.chunk)
-        });
-        let patches_max = if t.supports_integrity() { crate::stack::PATCHES_MAX } else { 1 };
-        findings.require(t.stack_ids(below.chunk).len() <= patches_max, || {
+        findings.require(
+            tables.shared_chunks().base_of(row).is_some_and(|(_, base)| is_immutable(&base)),
+            || {
+                format!(
+                    "{chunk} is a patch over {}, which is not erasure-coded or shared with it",
+                    below.chunk
+                )
+            },
+        );
+        let patches_max =
+            if tables.shared_chunks().supports_integrity() { crate::stack::PATCHES_MAX } else { 1 };
+        findings.require(tables.shared_chunks().stack_ids(below.chunk).len() <= patches_max, || {
             format!("{chunk} lies over more than {patches_max} chunks")
         });
     }
     if let Some(session) = row.lease {
         let listed = leases.contains(&(session, chunk));
         findings.require(listed, || format!("the lease of {chunk} is not listed with {session}"));
-        let known = findings.state.session_exists(session);
+        let known = findings.state.session_table().session_exists(session);
         findings.require(known, || format!("{session} holds {chunk} and does not exist"));
     }
     let double =

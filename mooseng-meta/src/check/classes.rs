@@ -23,7 +23,7 @@ impl Classes {
         if tables.format_version < FormatVersion::CLASSES || tables.settings.is_none() {
             return None;
         }
-        let classes = tables.classes();
+        let classes = tables.goals().classes();
         let mut names = BTreeSet::new();
         for (id, class) in &classes {
             findings.require(names.insert(&class.name), || {

@@ -34,7 +34,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     let holders = locks.lock_counts.keys().chain(&locks.revoked).map(|(session, _)| session);
     for session in holders.chain(locks.fences.keys()) {
-        findings
-            .require(state.session_exists(*session), || format!("{session} has lock rows, but has ended"));
+        findings.require(state.session_table().session_exists(*session), || {
+            format!("{session} has lock rows, but has ended")
+        });
     }
 }

@@ -9,7 +9,7 @@ use crate::key;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    let sources = state.sources();
+    let sources = state.imports().sources();
     let is_installing = sources.iter().any(|(_, source)| source.is_installing());
     for inode in std::mem::take(&mut findings.unnamed).iter().map(InodeId::from_raw) {
         findings.require(is_installing && findings.exists(inode), || {

@@ -160,11 +160,11 @@ impl Names {
 
     /// Checks that the parent chain of a linked directory reaches the root.
     fn check_path(&mut self, findings: &mut Findings<'_>, dir: InodeId, parent: InodeId) {
-        let t = &findings.state.tables;
+        let tables = &findings.state.tables;
         let mut way = IdSet::default();
         let mut at = dir;
         while !self.reached.contains(at.raw()) && way.insert(at.raw()) {
-            at = if at == dir { parent } else { t.inode(at).map_or(at, |row| row.parent) };
+            at = if at == dir { parent } else { tables.inode(at).map_or(at, |row| row.parent) };
         }
         findings
             .require(self.reached.contains(at.raw()), || format!("{dir} cannot be reached from the root"));

@@ -22,7 +22,7 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
         let at = key::extent(key);
         let total = bytes.entry(snapshot).or_default();
         let (extent, is_in_place) = match decode(key, value) {
-            Pin::Preserved(extent) if state.tables.is_shared_chunk(extent.chunk) => {
+            Pin::Preserved(extent) if state.tables.shared_chunks().is_shared_chunk(extent.chunk) => {
                 *total += u64::from(extent.valid_length);
                 super::trees::check_holder(
                     findings,
@@ -41,8 +41,9 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
                 let is_detached = state.tables.chunk(extent.chunk).is_some_and(|row| row.is_detached());
                 (extent, is_detached)
             }
-            Pin::Shared(extent) if state.snapshots().is_open(SnapshotId::from_raw(snapshot)) => {
-                let row = state.tables.chunk_in(extent.chunk, at).filter(|row| row.lease.is_none());
+            Pin::Shared(extent) if state.cuts().snapshots().is_open(SnapshotId::from_raw(snapshot)) => {
+                let row =
+                    state.tables.shared_chunks().chunk_in(extent.chunk, at).filter(|row| row.lease.is_none());
                 (extent, row.is_some_and(|row| (row.inode, row.index) == at))
             }
             Pin::Shared(_) | Pin::Released => return,
@@ -66,7 +67,7 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
         stored.retain(|id, count| *count > 0 || counted.contains_key(id));
         findings.require(stored == counted, || format!("the stored numbers of {what} do not match the pins"));
     }
-    for (_, clone) in state.pending_clones(usize::MAX) {
+    for (_, clone) in state.cuts().pending_clones(usize::MAX) {
         let is_new =
             state.tables.chunk(clone.chunk).is_some_and(|row| row.is_detached() && row.is_uncommitted());
         findings.require(is_new, || format!("{} is being cloned into, but is not a new chunk", clone.chunk));

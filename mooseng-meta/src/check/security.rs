@@ -9,8 +9,8 @@ use crate::security::{NodeCertificate, Security};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    let security = state.security();
-    let is_unused = *security == Security::default() && state.node_certificates().is_empty();
+    let security = state.access().security();
+    let is_unused = *security == Security::default() && state.access().node_certificates().is_empty();
     let may_have = state.cell() == CellId::ROOT && state.format_version() >= FormatVersion::SECURITY;
     findings.require(is_unused || may_have, || "this cell must not have a security policy".into());
     let since = || security.authorities.iter().map(|authority| authority.since);

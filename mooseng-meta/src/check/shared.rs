@@ -39,8 +39,8 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_inodes(findings, &path, &row);
         }
     });
-    findings.require(counts == state.shared_counts(), || {
-        format!("the map has {counts:?}, but the counters are {:?}", state.shared_counts())
+    findings.require(counts == state.path_table().shared_counts(), || {
+        format!("the map has {counts:?}, but the counters are {:?}", state.path_table().shared_counts())
     });
     for (table, wanted) in [
         (keys::CONFLICTS, counts.conflicts),
@@ -73,21 +73,19 @@ fn describe(path: &PathKey) -> String {
 }
 
 fn check_indexes(findings: &mut Findings<'_>, path: &PathKey, row: &PathRow) {
-    let t = &findings.state.tables;
-    let is_listed = |table| t.rows.contains(&keys::path(table, path));
+    let tables = &findings.state.tables;
+    let is_listed = |table| tables.rows.contains(&keys::path(table, path));
     let is_indexed = is_listed(keys::CONFLICTS) == row.has_conflict()
         && is_listed(keys::TOMBSTONES) == row.entry.is_tombstone()
         && is_listed(keys::PENDING) != row.is_materialized(path)
-        && (!has_hash(row) || t.path_by_hash(shared::hash_of(path)).as_ref() == Some(path));
+        && (!has_hash(row) || tables.path_table().path_by_hash(shared::hash_of(path)).as_ref() == Some(path));
     findings.require(is_indexed, || format!("the indexes disagree with {}", describe(path)));
     findings.require(!is_conflict_name(path.name.as_bytes()), || format!("{} is reserved", describe(path)));
-    let known = t.known_vector();
-    let mut own = row
-        .entry
-        .seen()
-        .dots()
-        .iter()
-        .filter(|dot| (dot.actor.cell, dot.actor.epoch) == (t.cell, findings.state.membership().epoch));
+    let known = tables.path_table().known_vector();
+    let mut own =
+        row.entry.seen().dots().iter().filter(|dot| {
+            (dot.actor.cell, dot.actor.epoch) == (tables.cell, findings.state.membership().epoch)
+        });
     let is_issued = own.all(|dot| known.covers(*dot));
     findings.require(is_issued, || format!("{} has a dot that would be issued again", describe(path)));
 }
@@ -112,29 +110,37 @@ fn check_inodes(findings: &mut Findings<'_>, path: &PathKey, row: &PathRow) {
 }
 
 fn is_named(state: &MetaState, path: &PathKey, name: &FileName, wanted: Dentry) -> bool {
-    let t = &state.tables;
+    let tables = &state.tables;
     // While paths move, `check_names` compares those that must be current.
-    (t.is_moving_paths()
-        || t.directory_at(path.parent).and_then(|parent| t.dentry(parent, name)) == Some(wanted))
-        && t.path_of(wanted.inode).as_ref() == Some(path)
+    (tables.path_table().is_moving_paths()
+        || tables.path_table().directory_at(path.parent).and_then(|parent| tables.dentry(parent, name))
+            == Some(wanted))
+        && tables.path_table().path_of(wanted.inode).as_ref() == Some(path)
 }
 
 /// Checks that each directory entry is the only name of an inode of the map, unless it awaits its path.
 fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
     let state = findings.state;
-    let t = &state.tables;
-    let is_moving = state.is_moving_paths();
+    let tables = &state.tables;
+    let is_moving = state.path_table().is_moving_paths();
     each(state, b"d", |key, value| {
         let parent = InodeId::from_raw(key::number_at(key, 1));
         let name = key::dentry_name(key);
         let inode = decode::<Dentry>(key, value).inode;
         let is_current = |path: PathKey| {
-            t.directory_at(path.parent) == Some(parent)
-                && t.path_row(&path).held_by(inode).map_or(&path.name, |file| file.name(&path)).as_bytes()
+            tables.path_table().directory_at(path.parent) == Some(parent)
+                && tables
+                    .path_table()
+                    .path_row(&path)
+                    .held_by(inode)
+                    .map_or(&path.name, |file| file.name(&path))
+                    .as_bytes()
                     == name
         };
-        let is_mapped = bound.remove(inode.raw()) && (!is_moving || t.path_of(inode).is_some_and(is_current));
-        let waits = is_moving && FileName::parse(name).is_ok_and(|name| t.awaits_move(parent, &name));
+        let is_mapped = bound.remove(inode.raw())
+            && (!is_moving || tables.path_table().path_of(inode).is_some_and(is_current));
+        let waits = is_moving
+            && FileName::parse(name).is_ok_and(|name| tables.path_table().awaits_move(parent, &name));
         findings.require(is_mapped || waits, || {
             format!("entry {} of {parent} is not in the map", name.escape_ascii())
         });
@@ -145,7 +151,7 @@ fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
 /// Checks that the stack links all renamed directories, and ends.
 fn check_moves(findings: &mut Findings<'_>) {
     let mut moves = BTreeMap::new();
-    let mut next = findings.state.tables.next_move();
+    let mut next = findings.state.tables.path_table().next_move();
     each(findings.state, keys::MOVES, |key, value| {
         moves.insert(keys::inode_at(key), decode::<Move>(key, value).below);
     });

@@ -9,7 +9,7 @@ use crate::snapshot::{Image, SnapshotId};
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    let all = state.snapshots();
+    let all = state.cuts().snapshots();
     for (cell, subscriber) in &all.subscribers {
         for id in subscriber.base.into_iter().chain(subscriber.open) {
             findings.require(all.is_kept(id), || format!("subscriber {cell} needs {id}, which is not kept"));

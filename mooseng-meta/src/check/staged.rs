@@ -33,10 +33,12 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
     let mut staged = IdSet::default();
     let mut from = None;
     loop {
-        let mut page = state.staged_chunks(from.as_ref(), PAGE + 1);
+        let mut page = state.imports().staged_chunks(from.as_ref(), PAGE + 1);
         from = if page.len() > PAGE { page.pop() } else { None };
-        for chunk in
-            page.into_iter().map(|staged| staged.chunk).filter(|chunk| !state.tables.is_shared_chunk(*chunk))
+        for chunk in page
+            .into_iter()
+            .map(|staged| staged.chunk)
+            .filter(|chunk| !state.tables.shared_chunks().is_shared_chunk(*chunk))
         {
             let is_detached = || state.tables.chunk(chunk).is_some_and(|row| row.is_detached());
             findings.require(imported.contains(chunk.raw()) && is_detached(), || {

@@ -176,7 +176,7 @@ fn detects_missing_class_and_wrong_count() {
     });
     found("objects per class are {}", |world, _| {
         raise(world);
-        world.state.tables.join_class(ClassId::from_raw(1));
+        world.state.tables.goals_mut().join_class(ClassId::from_raw(1));
     });
     found("there is no default class", |world, _| {
         raise(world);

@@ -19,8 +19,8 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
         let chunk = ChunkId::from_raw(tree::number(key));
         let holder = Holder::in_key(key);
         referenced.insert(chunk.raw());
-        let has =
-            top_of(&state.tables, holder).is_some_and(|top| state.tables.stack_ids(top).contains(&chunk));
+        let has = top_of(&state.tables, holder)
+            .is_some_and(|top| state.tables.shared_chunks().stack_ids(top).contains(&chunk));
         findings.require(has && shared.contains(chunk.raw()), || {
             format!("{chunk} has a stray reference from {holder:?}")
         });
@@ -47,39 +47,41 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
 }
 
 fn check_stand_in(findings: &mut Findings<'_>, at: ExtentId, chunk: ChunkId) {
-    let t = &findings.state.tables;
-    let holder = t.chunk_at(at.0, at.1).and_then(|(_, row)| row.lease);
-    findings.require(holder.is_some_and(|holder| t.lapsed.contains_key(&holder)), || {
+    let tables = &findings.state.tables;
+    let holder = tables.chunk_at(at.0, at.1).and_then(|(_, row)| row.lease);
+    findings.require(holder.is_some_and(|holder| tables.lapsed.contains_key(&holder)), || {
         format!("{chunk} stands in for {} {:?}, which no lapsed session has leased", at.0, at.1)
     });
-    if t.is_shared_chunk(chunk) {
+    if tables.shared_chunks().is_shared_chunk(chunk) {
         check_holder(findings, chunk, Holder { table: Holder::STAND_IN, at });
     }
 }
 
 /// Returns the chunk that a holder's own row names.
-fn top_of(t: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
+fn top_of(tables: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
     let key = key::file_chunk(at.0, at.1);
     match table {
-        Holder::LIVE_FILE => t.row(&key).map(Number::chunk),
+        Holder::LIVE_FILE => tables.row(&key).map(Number::chunk),
         Holder::STAGED.. => {
-            let (chunk, row) = t.staged_at(CellId::from_raw(table as u16), at)?;
+            let (chunk, row) = tables.imports().staged_at(CellId::from_raw(table as u16), at)?;
             crate::op::staged_patch::first_shared(chunk, &row)
         }
-        Holder::STAND_IN => t.stand_in(at),
-        Holder::PIN.. => match t.row(&key::pin::pin(table - Holder::PIN, at))? {
+        Holder::STAND_IN => tables.shared_chunks().stand_in(at),
+        Holder::PIN.. => match tables.row(&key::pin::pin(table - Holder::PIN, at))? {
             Pin::Preserved(extent) => Some(extent.chunk),
             Pin::Shared(_) | Pin::Released => None,
         },
-        _ => Some(decode::<Number>(&key, &t.row::<TreeImage>(&tree::image(table, &key))?.value?).chunk()),
+        _ => {
+            Some(decode::<Number>(&key, &tables.row::<TreeImage>(&tree::image(table, &key))?.value?).chunk())
+        }
     }
 }
 
 /// Checks that a holder has references to a chunk, and to all chunks underneath it.
 pub(super) fn check_holder(findings: &mut Findings<'_>, top: ChunkId, holder: Holder) {
-    let t = &findings.state.tables;
-    for chunk in t.stack_ids(top) {
-        findings.require(t.rows.contains(&holder.key(chunk)), || {
+    let tables = &findings.state.tables;
+    for chunk in tables.shared_chunks().stack_ids(top) {
+        findings.require(tables.rows.contains(&holder.key(chunk)), || {
             format!("{holder:?} has {chunk} without a reference")
         });
     }

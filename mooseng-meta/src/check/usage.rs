@@ -44,9 +44,9 @@ pub(super) fn check(findings: &mut Findings<'_>) {
 
 /// Visits the terms that add up to zero for each account, with their signs.
 fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
-    let t = &state.tables;
+    let tables = &state.tables;
     each(state, b"i", |key, value| {
-        if let Some(charge) = t.charge(inode_of(key), &decode(key, value)) {
+        if let Some(charge) = tables.accounts().charge(inode_of(key), &decode(key, value)) {
             let accounts = charge.owners.into_iter().chain([Account::Directory(charge.directory)]);
             for account in accounts {
                 visit(account, &charge.usage, -1);
@@ -59,7 +59,7 @@ fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
         let usage = decode(key, value);
         visit(account, &usage, 1);
         if let Account::Directory(directory) = account
-            && let Some(parent) = t.ancestors(directory).nth(1)
+            && let Some(parent) = tables.accounts().ancestors(directory).nth(1)
         {
             visit(Account::Directory(parent), &usage, -1);
         }
@@ -82,12 +82,14 @@ fn check_back_references(findings: &mut Findings<'_>) {
 
 fn check_quotas(findings: &mut Findings<'_>) {
     let state = findings.state;
-    for account in state.quotas_after(None) {
+    for account in state.accounts().quotas_after(None) {
         let exists = !matches!(account, Account::Directory(directory) if !findings.exists(directory));
         findings.require(exists, || format!("{account} has a quota, but does not exist"));
     }
     each(state, CREDITS, |key, _| {
         let session = session_in_credit(key);
-        findings.require(state.session_exists(session), || format!("{session} has ended, but has credit"));
+        findings.require(state.session_table().session_exists(session), || {
+            format!("{session} has ended, but has credit")
+        });
     });
 }

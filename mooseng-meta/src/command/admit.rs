@@ -69,7 +69,7 @@ impl View<'_> {
 
     fn admit_delegated(&self, delegated: &DelegatedOp) -> Result<Admission, FsError> {
         let target = |parent, name| {
-            self.t.dentry(lost_found::resolve(self.t, parent), name).map(|dentry| dentry.inode)
+            self.tables.dentry(lost_found::resolve(self.tables, parent), name).map(|dentry| dentry.inode)
         };
         match delegated.change() {
             // A create that is sent again only reads, and its directory may have lost the write permission since.
@@ -111,10 +111,10 @@ impl View<'_> {
     ) -> Result<(), FsError> {
         self.check_directory(parent)?;
         let Some(actor) = self.confinement.actor() else { return Ok(()) };
-        let directory = lost_found::resolve(self.t, parent);
-        let Some(dentry) = self.t.dentry(directory, name) else { return Ok(()) };
-        let row = self.t.need(dentry.inode)?;
-        actor.check_sticky(&self.t.need(directory)?.attr(directory), &row.attr(dentry.inode))?;
+        let directory = lost_found::resolve(self.tables, parent);
+        let Some(dentry) = self.tables.dentry(directory, name) else { return Ok(()) };
+        let row = self.tables.need(dentry.inode)?;
+        actor.check_sticky(&self.tables.need(directory)?.attr(directory), &row.attr(dentry.inode))?;
         let is_writable =
             || self.apply_rule(dentry.inode, &row, |actor, attr, acl| actor.permits(attr, acl, WRITE));
         let is_denied = changes_parent && row.is_dir() && is_writable() == Some(false);
@@ -129,18 +129,20 @@ impl View<'_> {
 
     /// Returns the commands that keep a file, whose content is about to change, from running with privileges.
     pub(super) fn dropping_privileges(&self, inode: InodeId) -> Vec<Command> {
-        let Some(row) = self.t.inode(inode).filter(|row| row.is_file() && self.confinement.actor().is_some())
+        let Some(row) =
+            self.tables.inode(inode).filter(|row| row.is_file() && self.confinement.actor().is_some())
         else {
             return Vec::new();
         };
-        let has_capabilities = row.xattr_names > 0 && self.t.rows.contains(&key::xattr(inode, CAPABILITIES));
+        let has_capabilities =
+            row.xattr_names > 0 && self.tables.rows.contains(&key::xattr(inode, CAPABILITIES));
         let removal = || AttrCommand::RemoveXattr { inode, name: Bytes::from_static(CAPABILITIES) }.into();
         self.dropping_set_id(inode).into_iter().chain(has_capabilities.then(removal)).collect()
     }
 
     fn dropping_set_id(&self, inode: InodeId) -> Option<Command> {
         let actor = self.confinement.actor()?;
-        let row = self.t.inode(inode)?;
+        let row = self.tables.inode(inode)?;
         let bits = Some(actor.foreign_set_id_bits(&row.attr(inode))).filter(|bits| *bits != 0)?;
         let change = SetAttr { mode: Some(row.mode & !bits), ..SetAttr::default() };
         Some(AttrCommand::SetAttr { inode, change, session: None }.into())

@@ -112,12 +112,12 @@ impl AttrCommand {
     }
 
     /// Returns another session's lease that would block the command.
-    pub(super) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
+    pub(super) fn lease_conflict(&self, tables: &Tables) -> Option<LeaseConflict> {
         match self {
             Self::SetAttr { inode, change, session } => {
-                attr::lease_conflict(t, *inode, change.size?, *session)
+                attr::lease_conflict(tables, *inode, change.size?, *session)
             }
-            Self::SetFlags { inode, flags } => restriction::lease_conflict(t, *inode, *flags),
+            Self::SetFlags { inode, flags } => restriction::lease_conflict(tables, *inode, *flags),
             Self::SetXattr { .. }
             | Self::RemoveXattr { .. }
             | Self::SetAcl { .. }
@@ -149,13 +149,13 @@ impl AttrCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        let before = self.sets_permissions().then(|| t.inode(self.inode())).flatten();
-        let reply = self.change(t, stamp)?;
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        let before = self.sets_permissions().then(|| tables.inode(self.inode())).flatten();
+        let reply = self.change(tables, stamp)?;
         if let Some(before) = before
-            && let Some(action) = t.inode(self.inode()).and_then(|after| self.action(&before, &after))
+            && let Some(action) = tables.inode(self.inode()).and_then(|after| self.action(&before, &after))
         {
-            t.note_permissions(self.inode(), before.kind, action);
+            tables.note_permissions(self.inode(), before.kind, action);
         }
         Ok(reply)
     }
@@ -179,20 +179,20 @@ impl AttrCommand {
         }
     }
 
-    fn change(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    fn change(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
-            Self::SetAttr { inode, change, session } => attr::set(t, stamp, *inode, change, *session),
+            Self::SetAttr { inode, change, session } => attr::set(tables, stamp, *inode, change, *session),
             Self::SetXattr { inode, name, value, mode } => {
-                xattr::set(t, stamp, *inode, xattr::Value { name, value, mode: *mode })
+                xattr::set(tables, stamp, *inode, xattr::Value { name, value, mode: *mode })
             }
-            Self::RemoveXattr { inode, name } => xattr::remove(t, stamp, *inode, name),
+            Self::RemoveXattr { inode, name } => xattr::remove(tables, stamp, *inode, name),
             Self::SetAcl { inode, kind, value, clears_set_gid } => {
-                acl::set(t, stamp, *inode, *kind, value, *clears_set_gid).map(Reply::Attr)
+                acl::set(tables, stamp, *inode, *kind, value, *clears_set_gid).map(Reply::Attr)
             }
             Self::SetAccessTime { inode, previous, atime } => {
-                Ok(attr::set_access_time(t, *inode, *previous, *atime))
+                Ok(attr::set_access_time(tables, *inode, *previous, *atime))
             }
-            Self::SetFlags { inode, flags } => restriction::set(t, stamp, *inode, *flags),
+            Self::SetFlags { inode, flags } => restriction::set(tables, stamp, *inode, *flags),
         }
     }
 

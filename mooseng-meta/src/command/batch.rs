@@ -70,14 +70,14 @@ impl CommandBatch {
 
     /// Executes the changes individually. A refused change has no effect, and earlier ones remain applied. Nothing runs
     /// at a format version without batches.
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if t.format_version < FormatVersion::IDENTITY {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if tables.format_version < FormatVersion::IDENTITY {
             return Err(FsError::NotSupported);
         }
         let mut replies = Vec::with_capacity(self.0.len());
         for (position, change) in self.0.iter().enumerate() {
-            t.note_batch_position(position);
-            let reply = change.run(t, stamp).unwrap_or_else(Reply::Refused);
+            tables.note_batch_position(position);
+            let reply = change.run(tables, stamp).unwrap_or_else(Reply::Refused);
             let refused = matches!(reply, Reply::Refused(_));
             replies.push(reply);
             if refused {

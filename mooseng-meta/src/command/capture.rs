@@ -12,23 +12,23 @@ use crate::tables::Tables;
 
 impl Command {
     /// Executes the command in a shared cell.
-    pub(super) fn run_captured(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run_captured(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let journal = self.new_journal();
-        if matches!(journal, Journal::Off) || !matches!(t.journal, Journal::Off) {
-            return self.dispatch(t, stamp);
+        if matches!(journal, Journal::Off) || !matches!(tables.journal, Journal::Off) {
+            return self.dispatch(tables, stamp);
         }
-        self.check_shared(t)?;
-        t.journal = journal;
-        let mut result = self.dispatch(t, stamp);
+        self.check_shared(tables)?;
+        tables.journal = journal;
+        let mut result = self.dispatch(tables, stamp);
         // Even a refused command may have created `lost+found`.
-        let journal = std::mem::take(&mut t.journal);
-        shared::record(t, journal);
+        let journal = std::mem::take(&mut tables.journal);
+        shared::record(tables, journal);
 
         let attr = match &mut result {
             Ok(Reply::Grant(grant)) => {
                 // The holder overwrites committed bytes in place, and may never commit.
-                if t.chunk(grant.chunk).is_some_and(|row| !row.is_uncommitted()) {
-                    shared::record_edit(t, grant.attr.inode);
+                if tables.chunk(grant.chunk).is_some_and(|row| !row.is_uncommitted()) {
+                    shared::record_edit(tables, grant.attr.inode);
                 }
                 &mut grant.attr
             }
@@ -37,7 +37,7 @@ impl Command {
         };
         if attr.nlink == 0 {
             // The file may have been linked back.
-            attr.nlink = t.inode(attr.inode).map_or(0, |row| row.nlink);
+            attr.nlink = tables.inode(attr.inode).map_or(0, |row| row.nlink);
         }
         result
     }
@@ -57,33 +57,35 @@ impl Command {
         }
     }
 
-    fn check_shared(&self, t: &Tables) -> Result<(), FsError> {
+    fn check_shared(&self, tables: &Tables) -> Result<(), FsError> {
         match self {
-            Self::Own(delegated) => delegated.change().check_shared(t),
-            Self::Name(NameCommand::RemoveAs { change, .. }) => Self::Name(*change.clone()).check_shared(t),
+            Self::Own(delegated) => delegated.change().check_shared(tables),
+            Self::Name(NameCommand::RemoveAs { change, .. }) => {
+                Self::Name(*change.clone()).check_shared(tables)
+            }
             Self::Name(NameCommand::Replace(replacement)) => {
-                replacement.steps().try_for_each(|step| step.check_shared(t))
+                replacement.steps().try_for_each(|step| step.check_shared(tables))
             }
             Self::Name(NameCommand::Create { name, .. })
             | Self::Trash(TrashCommand::Restore { name, .. }) => limits::check_name(name),
             Self::Name(NameCommand::Link { inode, new_name, .. }) => {
-                limits::check_link(t, *inode).and(limits::check_name(new_name))
+                limits::check_link(tables, *inode).and(limits::check_name(new_name))
             }
             Self::Name(NameCommand::Rename { parent, name, new_parent, new_name, mode }) => {
                 let old = (*parent, name);
                 let new = (*new_parent, new_name);
-                if *mode == RenameMode::Replace && limits::replaces_file(t, old, new) {
+                if *mode == RenameMode::Replace && limits::replaces_file(tables, old, new) {
                     return Ok(());
                 }
-                limits::check_move(t, old, new)?;
-                if *mode == RenameMode::Exchange { limits::check_move(t, new, old) } else { Ok(()) }
+                limits::check_move(tables, old, new)?;
+                if *mode == RenameMode::Exchange { limits::check_move(tables, new, old) } else { Ok(()) }
             }
             Self::Name(NameCommand::Whiteout { parent, name, new_parent, new_name, .. }) => {
                 limits::check_name(name)?;
-                limits::check_move(t, (*parent, name), (*new_parent, new_name))
+                limits::check_move(tables, (*parent, name), (*new_parent, new_name))
             }
             Self::Attr(AttrCommand::SetXattr { inode, name, value, .. }) => {
-                limits::check_xattr(t, *inode, name, value)
+                limits::check_xattr(tables, *inode, name, value)
             }
             Self::Attr(AttrCommand::SetAcl { value, .. }) => limits::check_acl(value),
             // The changes inside these are checked when they run.

@@ -145,25 +145,25 @@ impl CellCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::Create { path, region, voters, after } => {
-                cell::create(t, stamp, path, region, voters, *after)
+                cell::create(tables, stamp, path, region, voters, *after)
             }
             Self::AddMirror { junction, region, voters, settings, after } => {
-                mirror_map::add(t, *junction, region, voters, *settings, *after)
+                mirror_map::add(tables, *junction, region, voters, *settings, *after)
             }
             Self::CreateShared { path, sites, settings, after } => {
-                shared_map::create(t, stamp, path, sites, *settings, *after)
+                shared_map::create(tables, stamp, path, sites, *settings, *after)
             }
-            Self::SetMirror { cell, settings } => mirror_map::set(t, *cell, *settings),
-            Self::SetPrimary { role } => mirror_map::set_primary(t, *role),
-            Self::Activate { cell } => cell::activate(t, stamp, *cell),
-            Self::SetVoters { cell, voters } => cell::set_voters(t, *cell, voters),
-            Self::BeginRemoval { cell } => cell::begin_removal(t, *cell),
-            Self::CancelRemoval { cell, attempt } => cell::cancel_removal(t, *cell, *attempt),
-            Self::Remove { cell, only_if_creating } => cell::remove(t, stamp, *cell, *only_if_creating),
-            Self::Seal { cell, attempt } => cell::seal(t, *cell, *attempt),
+            Self::SetMirror { cell, settings } => mirror_map::set(tables, *cell, *settings),
+            Self::SetPrimary { role } => mirror_map::set_primary(tables, *role),
+            Self::Activate { cell } => cell::activate(tables, stamp, *cell),
+            Self::SetVoters { cell, voters } => cell::set_voters(tables, *cell, voters),
+            Self::BeginRemoval { cell } => cell::begin_removal(tables, *cell),
+            Self::CancelRemoval { cell, attempt } => cell::cancel_removal(tables, *cell, *attempt),
+            Self::Remove { cell, only_if_creating } => cell::remove(tables, stamp, *cell, *only_if_creating),
+            Self::Seal { cell, attempt } => cell::seal(tables, *cell, *attempt),
         }
     }
 

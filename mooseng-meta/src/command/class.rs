@@ -87,14 +87,14 @@ impl ClassCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
         match self {
-            Self::Create { class } => class::create(t, class),
-            Self::Change { id, class } => class::change(t, *id, class),
-            Self::Import { classes, replace } => class::import(t, classes, *replace),
-            Self::Remove { id } => class::remove(t, *id),
-            Self::Set { id, inodes } => class::set(t, stamp, *id, inodes),
+            Self::Create { class } => class::create(tables, class),
+            Self::Change { id, class } => class::change(tables, *id, class),
+            Self::Import { classes, replace } => class::import(tables, classes, *replace),
+            Self::Remove { id } => class::remove(tables, *id),
+            Self::Set { id, inodes } => class::set(tables, stamp, *id, inodes),
         }
     }
 

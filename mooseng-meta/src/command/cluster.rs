@@ -270,49 +270,49 @@ impl ClusterCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
-            Self::Bootstrap { cluster, copies } => member::bootstrap(t, stamp, *cluster, *copies),
-            Self::OpenSession { client, name } => member::open_session(t, client, name),
-            Self::CloseSession { session } => Ok(member::close_session(t, *session)),
-            Self::RestartSession { session } => Ok(member::restart_session(t, *session)),
-            Self::LapseSession { session } => Ok(lapse::begin(t, stamp, *session)),
-            Self::RevokeLease { inode, index } => Ok(lapse::revoke(t, *inode, *index)),
+            Self::Bootstrap { cluster, copies } => member::bootstrap(tables, stamp, *cluster, *copies),
+            Self::OpenSession { client, name } => member::open_session(tables, client, name),
+            Self::CloseSession { session } => Ok(member::close_session(tables, *session)),
+            Self::RestartSession { session } => Ok(member::restart_session(tables, *session)),
+            Self::LapseSession { session } => Ok(lapse::begin(tables, stamp, *session)),
+            Self::RevokeLease { inode, index } => Ok(lapse::revoke(tables, *inode, *index)),
             Self::RegisterServer { uuid, name, address, place } => {
                 let place = place.clone().unwrap_or_default();
-                Ok(member::register_server(t, *uuid, name, address, place))
+                Ok(member::register_server(tables, *uuid, name, address, place))
             }
             Self::RaiseLevel { level: format_version } => {
-                Ok(member::raise_format_version(t, *format_version))
+                Ok(member::raise_format_version(tables, *format_version))
             }
-            Self::IndexChunks { from, count } => index::chunks(t, *from, *count),
-            Self::ReserveInodes => reserve::reserve(t, stamp),
-            Self::AdvanceUsage => Ok(usage::advance(t)),
-            Self::Quota(command) => command.run(t),
-            Self::Tree(command) => command.run(t, stamp),
+            Self::IndexChunks { from, count } => index::chunks(tables, *from, *count),
+            Self::ReserveInodes => reserve::reserve(tables, stamp),
+            Self::AdvanceUsage => Ok(usage::advance(tables)),
+            Self::Quota(command) => command.run(tables),
+            Self::Tree(command) => command.run(tables, stamp),
             Self::RefuseGrowth => Err(FsError::NoSpace),
-            Self::ReserveChunks(command) => command.run(t),
-            Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
-            Self::ForgetServer { server } => member::forget_server(t, *server),
-            Self::SetValue { name, value } => setting::set(t, name, value.as_deref()),
-            Self::SetTopology { topology } => Ok(member::set_topology(t, topology)),
-            Self::RecordEvents { records } => event::record(t, stamp, records),
-            Self::Region(command) => command.run(t),
-            Self::Cell(command) => command.run(t, stamp),
-            Self::Pin(command) => command.run(t),
-            Self::Snapshot(command) => command.run(t, stamp),
-            Self::Role(command) => command.run(t, stamp),
-            Self::Member(command) => command.run(t),
-            Self::JoinToken(command) => command.run(t),
-            Self::Confine(command) => Ok(command.run(t)),
-            Self::Security(command) => command.run(t, stamp),
-            Self::Export(command) => command.run(t),
-            Self::Stage(command) => command.run(t),
-            Self::Inherit(command) => command.run(t, stamp),
-            Self::Install(command) => command.run(t, stamp),
-            Self::Merge(command) => command.run(t),
-            Self::Timeline(command) => command.run(t),
-            Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
+            Self::ReserveChunks(command) => command.run(tables),
+            Self::SetServerMode { server, mode } => member::set_server_mode(tables, *server, *mode),
+            Self::ForgetServer { server } => member::forget_server(tables, *server),
+            Self::SetValue { name, value } => setting::set(tables, name, value.as_deref()),
+            Self::SetTopology { topology } => Ok(member::set_topology(tables, topology)),
+            Self::RecordEvents { records } => event::record(tables, stamp, records),
+            Self::Region(command) => command.run(tables),
+            Self::Cell(command) => command.run(tables, stamp),
+            Self::Pin(command) => command.run(tables),
+            Self::Snapshot(command) => command.run(tables, stamp),
+            Self::Role(command) => command.run(tables, stamp),
+            Self::Member(command) => command.run(tables),
+            Self::JoinToken(command) => command.run(tables),
+            Self::Confine(command) => Ok(command.run(tables)),
+            Self::Security(command) => command.run(tables, stamp),
+            Self::Export(command) => command.run(tables),
+            Self::Stage(command) => command.run(tables),
+            Self::Inherit(command) => command.run(tables, stamp),
+            Self::Install(command) => command.run(tables, stamp),
+            Self::Merge(command) => command.run(tables),
+            Self::Timeline(command) => command.run(tables),
+            Self::AdjustClock { steady } => member::adjust_clock(tables, stamp, *steady),
         }
     }
 

@@ -38,10 +38,10 @@ impl From<ConfineCommand> for Command {
 }
 
 impl ConfineCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Reply {
+    pub(super) fn run(&self, tables: &mut Tables) -> Reply {
         match self {
-            Self::Session { session, confinement } => confine::confine(t, *session, *confinement),
-            Self::RecordLinks { directory, names } => places::record(t, *directory, names),
+            Self::Session { session, confinement } => confine::confine(tables, *session, *confinement),
+            Self::RecordLinks { directory, names } => places::record(tables, *directory, names),
         }
         Reply::Done
     }
@@ -78,21 +78,23 @@ impl ConfineCommand {
 impl Command {
     /// Executes the command, within the confinement of the requesting session if it has one. Nothing changes if it returns
     /// `Err`, except that a squashed writer's file may have lost its privileges.
-    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        t.note_command(match self {
+    pub(crate) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        tables.note_command(match self {
             Self::Name(NameCommand::Link { .. }) => Some(Action::Link),
             Self::Trash(TrashCommand::Restore { .. }) => Some(Action::Restore),
             _ => None,
         });
-        let Some((session, confinement)) = t.context.confined else { return self.run_admitted(t, stamp) };
+        let Some((session, confinement)) = tables.context.confined else {
+            return self.run_admitted(tables, stamp);
+        };
         let Admission { before, replacement, is_skipped } =
-            View::new(t, confinement, Some(session)).admit(self)?;
+            View::new(tables, confinement, Some(session)).admit(self)?;
         if is_skipped {
             return Ok(Reply::Done);
         }
         for command in before {
-            command.run_admitted(t, stamp)?;
+            command.run_admitted(tables, stamp)?;
         }
-        replacement.as_ref().unwrap_or(self).run_admitted(t, stamp)
+        replacement.as_ref().unwrap_or(self).run_admitted(tables, stamp)
     }
 }

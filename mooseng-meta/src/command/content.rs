@@ -183,16 +183,16 @@ impl ContentCommand {
     }
 
     /// Returns another session's lease that would block the command.
-    pub(super) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
+    pub(super) fn lease_conflict(&self, tables: &Tables) -> Option<LeaseConflict> {
         match self {
             Self::GrantWrite { session, inode, index, .. }
             | Self::GrantParts { session, inode, index, .. } => {
-                grant::lease_conflict(t, *session, grant::Place { inode: *inode, index: *index })
+                grant::lease_conflict(tables, *session, grant::Place { inode: *inode, index: *index })
             }
             Self::WriteInline { inode, offset, append, data } => {
-                inline::lease_conflict(t, *inode, place_of(*offset, *append), data)
+                inline::lease_conflict(tables, *inode, place_of(*offset, *append), data)
             }
-            Self::Fallocate(fallocate) => fallocate.lease_conflict(t),
+            Self::Fallocate(fallocate) => fallocate.lease_conflict(tables),
             Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
             | Self::Share(_)
@@ -216,34 +216,36 @@ impl ContentCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::GrantWrite { session, inode, index, candidates, failed, up, nothing_written, renew } => {
                 let nothing_written = *nothing_written;
                 let renew = *renew;
                 let servers = grant::Servers { candidates, failed, up, nothing_written, renew };
-                grant::grant(t, *session, grant::Place { inode: *inode, index: *index }, servers)
+                grant::grant(tables, *session, grant::Place { inode: *inode, index: *index }, servers)
             }
             Self::GrantParts { session, inode, index, layout } => {
-                grant::grant_shards(t, *session, grant::Place { inode: *inode, index: *index }, layout)
+                grant::grant_shards(tables, *session, grant::Place { inode: *inode, index: *index }, layout)
             }
             Self::CommitWrite { session, inode, size_at_least, mtime, chunks } => {
                 let mtime = mtime.unwrap_or(stamp);
                 let update = commit::FileUpdate { size_at_least: *size_at_least, mtime, stamp };
-                commit::commit(t, *session, *inode, update, chunks)
+                commit::commit(tables, *session, *inode, update, chunks)
             }
             Self::CommitPacked { session, inode, chunk, length } => {
-                chunk_reservation::commit(t, stamp, *session, *inode, *chunk, *length)
+                chunk_reservation::commit(tables, stamp, *session, *inode, *chunk, *length)
             }
             Self::WriteInline { inode, offset, append, data } => {
-                inline::write(t, stamp, *inode, place_of(*offset, *append), data)
+                inline::write(tables, stamp, *inode, place_of(*offset, *append), data)
             }
-            Self::ReleaseLease { session, inode, indexes } => lease::release(t, *session, *inode, indexes),
+            Self::ReleaseLease { session, inode, indexes } => {
+                lease::release(tables, *session, *inode, indexes)
+            }
             Self::JoinChain { session, inode, chunk, granted, server, shard } => {
-                grant::join_chain(t, *session, *inode, *chunk, *granted, *server, *shard)
+                grant::join_chain(tables, *session, *inode, *chunk, *granted, *server, *shard)
             }
-            Self::Fallocate(fallocate) => fallocate.run(t, stamp),
-            Self::Share(share) => share.run(t, stamp),
+            Self::Fallocate(fallocate) => fallocate.run(tables, stamp),
+            Self::Share(share) => share.run(tables, stamp),
         }
     }
 

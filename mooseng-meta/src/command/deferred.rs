@@ -61,19 +61,19 @@ impl DeferredChange {
     }
 
     /// Applies the change. Returns `ESTALE` if another client has changed the content since.
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         let file = file_of(&self.change).ok_or(FsError::Invalid)?;
-        let InodeRow { content, ctime, .. } = t.need_file(file)?;
+        let InodeRow { content, ctime, .. } = tables.need_file(file)?;
         if self.content.is_some_and(|expected| expected != content) {
             return Err(FsError::Stale);
         }
-        let reply = self.change.run(t, self.timestamp)?;
-        if ctime <= self.timestamp || t.format_version < FormatVersion::INTEGRITY {
+        let reply = self.change.run(tables, self.timestamp)?;
+        if ctime <= self.timestamp || tables.format_version < FormatVersion::INTEGRITY {
             return Ok(reply);
         }
         // A later change, such as a rename, has overtaken this one.
-        let row = InodeRow { ctime, ..t.need(file)? };
-        t.put_inode(file, &row);
+        let row = InodeRow { ctime, ..tables.need(file)? };
+        tables.put_inode(file, &row);
         Ok(if matches!(reply, Reply::Attr(_)) { Reply::Attr(row.attr(file)) } else { reply })
     }
 

@@ -76,15 +76,15 @@ impl DelegatedOp {
         self.change.payload()
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         let target_of =
-            |dir, name| t.dentry(lost_found::resolve(t, dir), name).map(|existing| existing.inode);
+            |dir, name| tables.dentry(lost_found::resolve(tables, dir), name).map(|existing| existing.inode);
         match &*self.change {
             Command::Name(change) => match change {
                 NameCommand::Create { parent, name, .. } if target_of(*parent, name) == Some(self.inode) => {
-                    Ok(Reply::Attr(t.need(self.inode)?.attr(self.inode)))
+                    Ok(Reply::Attr(tables.need(self.inode)?.attr(self.inode)))
                 }
-                NameCommand::Create { .. } => change.run_with(t, self.timestamp, Some(self.inode)),
+                NameCommand::Create { .. } => change.run_with(tables, self.timestamp, Some(self.inode)),
                 // The entry was already removed.
                 NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }
                     if target_of(*parent, name) != Some(self.inode) =>
@@ -102,19 +102,19 @@ impl DelegatedOp {
                 {
                     Err(FsError::Stale)
                 }
-                _ => change.run(t, self.timestamp),
+                _ => change.run(tables, self.timestamp),
             },
             change => {
-                let row = t.need(self.inode)?;
+                let row = tables.need(self.inode)?;
                 if row.ctime <= self.timestamp {
-                    return change.run(t, self.timestamp);
+                    return change.run(tables, self.timestamp);
                 }
                 // Another client has changed the inode since. Its times supersede ours; a mode or owner that is dropped must be reported.
                 let attr = row.attr(self.inode);
                 let access = |attr: Attributes| (attr.mode, attr.uid, attr.gid);
                 let is_dropped = matches!(change, Command::Attr(AttrCommand::SetAttr { change, .. })
                     if access(attr.with_change(change, self.timestamp)) != access(attr));
-                if is_dropped && t.format_version >= FormatVersion::RECLAIM {
+                if is_dropped && tables.format_version >= FormatVersion::RECLAIM {
                     Err(FsError::Stale)
                 } else {
                     Ok(Reply::Attr(attr))

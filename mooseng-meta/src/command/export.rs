@@ -36,12 +36,12 @@ impl From<ExportCommand> for Command {
 }
 
 impl ExportCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Put(export) => export_table::put(t, export),
-            Self::Remove(id) => export_table::remove(t, *id),
-            Self::SetS3Key { key, is_valid } => s3_key::set(t, key, *is_valid),
-            Self::SetRateLimit(change) => rate_limit::set(t, change),
+            Self::Put(export) => export_table::put(tables, export),
+            Self::Remove(id) => export_table::remove(tables, *id),
+            Self::SetS3Key { key, is_valid } => s3_key::set(tables, key, *is_valid),
+            Self::SetRateLimit(change) => rate_limit::set(tables, change),
         }
     }
 

@@ -16,15 +16,15 @@ const SET_GID: u16 = 0o2000;
 
 impl Command {
     /// Executes the command in a cell that has quotas.
-    pub(super) fn run_within_quotas(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        let outer = t.context.is_write_back;
-        t.context.is_write_back |= self.is_write_back();
-        if !t.context.is_write_back {
+    pub(super) fn run_within_quotas(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        let outer = tables.context.is_write_back;
+        tables.context.is_write_back |= self.is_write_back();
+        if !tables.context.is_write_back {
             // The earlier changes of a batch count.
-            usage::settle(t);
+            usage::settle(tables);
         }
-        let result = self.check_quotas(t).and_then(|()| self.dispatch(t, stamp));
-        t.context.is_write_back = outer;
+        let result = self.check_quotas(tables).and_then(|()| self.dispatch(tables, stamp));
+        tables.context.is_write_back = outer;
         result
     }
 
@@ -44,13 +44,17 @@ impl Command {
         }
     }
 
-    fn check_quotas(&self, t: &Tables) -> Result<(), FsError> {
+    fn check_quotas(&self, tables: &Tables) -> Result<(), FsError> {
         match self {
-            Self::Own(delegated) => delegated.change().check_quotas(t),
-            Self::Name(command) => check_name(t, command),
-            Self::Attr(AttrCommand::SetAttr { inode, change, .. }) => check_attributes(t, *inode, change),
-            Self::Content(command) => check_content(t, command),
-            Self::Trash(TrashCommand::Restore { inode, parent, .. }) => check_first_name(t, *inode, *parent),
+            Self::Own(delegated) => delegated.change().check_quotas(tables),
+            Self::Name(command) => check_name(tables, command),
+            Self::Attr(AttrCommand::SetAttr { inode, change, .. }) => {
+                check_attributes(tables, *inode, change)
+            }
+            Self::Content(command) => check_content(tables, command),
+            Self::Trash(TrashCommand::Restore { inode, parent, .. }) => {
+                check_first_name(tables, *inode, *parent)
+            }
             // The changes inside these are checked when they run.
             Self::Batch(_) | Self::Late(_) | Self::Lock(_) => Ok(()),
             // Quotas count only inodes and bytes.
@@ -68,27 +72,27 @@ impl Command {
 }
 
 /// Returns the accounts of an object that is at or in `place`.
-fn accounts(t: &Tables, place: InodeId, uid: u32, gid: u32) -> Vec<Account> {
-    [t.quotas_around(place), vec![Account::User(uid), Account::Group(gid)]].concat()
+fn accounts(tables: &Tables, place: InodeId, uid: u32, gid: u32) -> Vec<Account> {
+    [tables.accounts().quotas_around(place), vec![Account::User(uid), Account::Group(gid)]].concat()
 }
 
-fn check_name(t: &Tables, command: &NameCommand) -> Result<(), FsError> {
+fn check_name(tables: &Tables, command: &NameCommand) -> Result<(), FsError> {
     match *command {
-        NameCommand::Create { parent, ref name, uid, gid, .. } if t.dentry(parent, name).is_none() => {
-            check_create(t, parent, uid, gid)
+        NameCommand::Create { parent, ref name, uid, gid, .. } if tables.dentry(parent, name).is_none() => {
+            check_create(tables, parent, uid, gid)
         }
-        NameCommand::Link { inode, new_parent, .. } => match t.inode(inode) {
-            Some(row) if row.nlink == 0 => check_first_name(t, inode, new_parent),
-            _ => check_move(t, inode, new_parent),
+        NameCommand::Link { inode, new_parent, .. } => match tables.inode(inode) {
+            Some(row) if row.nlink == 0 => check_first_name(tables, inode, new_parent),
+            _ => check_move(tables, inode, new_parent),
         },
-        NameCommand::Rename { parent, new_parent, .. } => check_move(t, parent, new_parent),
+        NameCommand::Rename { parent, new_parent, .. } => check_move(tables, parent, new_parent),
         NameCommand::Whiteout { parent, new_parent, uid, gid, .. } => {
-            check_move(t, parent, new_parent).and(check_create(t, parent, uid, gid))
+            check_move(tables, parent, new_parent).and(check_create(tables, parent, uid, gid))
         }
         NameCommand::Replace(ref replacement) => {
-            replacement.steps().try_for_each(|step| step.check_quotas(t))
+            replacement.steps().try_for_each(|step| step.check_quotas(tables))
         }
-        NameCommand::RemoveAs { ref change, .. } => check_name(t, change),
+        NameCommand::RemoveAs { ref change, .. } => check_name(tables, change),
         // The name exists, so the command creates nothing.
         NameCommand::Create { .. } => Ok(()),
         // The file counts from its first name on.
@@ -100,49 +104,67 @@ fn check_name(t: &Tables, command: &NameCommand) -> Result<(), FsError> {
 }
 
 /// The alias of `lost+found` has no inode, so a rescue always passes.
-fn check_create(t: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<(), FsError> {
-    let Some(directory) = t.inode(parent) else { return Ok(()) };
+fn check_create(tables: &Tables, parent: InodeId, uid: u32, gid: u32) -> Result<(), FsError> {
+    let Some(directory) = tables.inode(parent) else { return Ok(()) };
     let gid = if directory.mode & SET_GID == 0 { gid } else { directory.gid };
-    t.check_growth(&accounts(t, parent, uid, gid), |_| Amount::object(0), t.context.is_write_back)
+    tables.accounts().check_growth(
+        &accounts(tables, parent, uid, gid),
+        |_| Amount::object(0),
+        tables.context.is_write_back,
+    )
 }
 
-fn check_first_name(t: &Tables, inode: InodeId, parent: InodeId) -> Result<(), FsError> {
-    let Some(row) = t.inode(inode).filter(|row| row.nlink == 0 && !row.is_prepaid()) else { return Ok(()) };
-    t.check_growth(&accounts(t, parent, row.uid, row.gid), |counts| Usage::of(&row).amount(counts), false)
+fn check_first_name(tables: &Tables, inode: InodeId, parent: InodeId) -> Result<(), FsError> {
+    let Some(row) = tables.inode(inode).filter(|row| row.nlink == 0 && !row.is_prepaid()) else {
+        return Ok(());
+    };
+    tables.accounts().check_growth(
+        &accounts(tables, parent, row.uid, row.gid),
+        |counts| Usage::of(&row).amount(counts),
+        false,
+    )
 }
 
 /// Clients have spent the credit of an object's present quotas on its dirty data, so it must stay under those.
-fn check_move(t: &Tables, from: InodeId, to: InodeId) -> Result<(), FsError> {
+fn check_move(tables: &Tables, from: InodeId, to: InodeId) -> Result<(), FsError> {
     let stays = from == to
-        || t.context.is_write_back
-        || t.inode(from).and(t.inode(to)).is_none()
-        || t.quotas_around(from) == t.quotas_around(to);
+        || tables.context.is_write_back
+        || tables.inode(from).and(tables.inode(to)).is_none()
+        || tables.accounts().quotas_around(from) == tables.accounts().quotas_around(to);
     if stays { Ok(()) } else { Err(FsError::CrossDevice) }
 }
 
-fn check_attributes(t: &Tables, inode: InodeId, change: &SetAttr) -> Result<(), FsError> {
-    let Some(row) = t.inode(inode) else { return Ok(()) };
+fn check_attributes(tables: &Tables, inode: InodeId, change: &SetAttr) -> Result<(), FsError> {
+    let Some(row) = tables.inode(inode) else { return Ok(()) };
     let user = change.uid.filter(|uid| *uid != row.uid).map(Account::User);
     let group = change.gid.filter(|gid| *gid != row.gid).map(Account::Group);
     let whole = |counts| {
         let resized = change.size.filter(|_| counts == ByteCount::Length);
         resized.map_or_else(|| Usage::of(&row).amount(counts), Amount::object)
     };
-    t.check_growth(&user.into_iter().chain(group).collect::<Vec<_>>(), whole, t.context.is_write_back)?;
-    check_length(t, inode, change.size.unwrap_or(0), false)
+    tables.accounts().check_growth(
+        &user.into_iter().chain(group).collect::<Vec<_>>(),
+        whole,
+        tables.context.is_write_back,
+    )?;
+    check_length(tables, inode, change.size.unwrap_or(0), false)
 }
 
-fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
+fn check_content(tables: &Tables, command: &ContentCommand) -> Result<(), FsError> {
     let inode = command.inode();
-    if t.inode(inode).is_some_and(|row| row.is_prepaid()) {
+    if tables.inode(inode).is_some_and(|row| row.is_prepaid()) {
         return Ok(());
     }
     let end = match command {
         ContentCommand::Fallocate(fallocate) if !fallocate.keep_size => {
-            return check_length(t, inode, fallocate.offset.saturating_add(fallocate.length), false);
+            return check_length(tables, inode, fallocate.offset.saturating_add(fallocate.length), false);
         }
         ContentCommand::Share(share) => {
-            return check_length(t, inode, share.end(), false).and(check_data(t, inode, share.end()));
+            return check_length(tables, inode, share.end(), false).and(check_data(
+                tables,
+                inode,
+                share.end(),
+            ));
         }
         ContentCommand::GrantWrite { index, .. } | ContentCommand::GrantParts { index, .. } => {
             index.start() + 1
@@ -154,23 +176,25 @@ fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
         | ContentCommand::JoinChain { .. }
         | ContentCommand::ReleaseLease { .. } => 0,
     };
-    check_length(t, inode, end, true).and(check_data(t, inode, end))
+    check_length(tables, inode, end, true).and(check_data(tables, inode, end))
 }
 
 /// Checks a change that may give a file more data, up to `end`. Only the client knows how much, so this merely stops a
 /// session that has exhausted its overdraft.
-fn check_data(t: &Tables, inode: InodeId, end: u64) -> Result<(), FsError> {
+fn check_data(tables: &Tables, inode: InodeId, end: u64) -> Result<(), FsError> {
     let may_grow = |row: &InodeRow| row.is_file() && end > 0 && (end > row.size || row.allocated.is_some());
-    let Some(row) = t.inode(inode).filter(may_grow) else { return Ok(()) };
-    t.check_growth(
-        &accounts(t, inode, row.uid, row.gid),
+    let Some(row) = tables.inode(inode).filter(may_grow) else { return Ok(()) };
+    tables.accounts().check_growth(
+        &accounts(tables, inode, row.uid, row.gid),
         |counts| Amount::of_bytes(counts.choose(0, 1)),
         true,
     )
 }
 
-fn check_length(t: &Tables, inode: InodeId, length: u64, is_write_back: bool) -> Result<(), FsError> {
-    let Some(row) = t.inode(inode).filter(|row| row.is_file() && length > row.size) else { return Ok(()) };
+fn check_length(tables: &Tables, inode: InodeId, length: u64, is_write_back: bool) -> Result<(), FsError> {
+    let Some(row) = tables.inode(inode).filter(|row| row.is_file() && length > row.size) else {
+        return Ok(());
+    };
     let growth = |counts: ByteCount| Amount::of_bytes(counts.choose(length - row.size, 0));
-    t.check_growth(&accounts(t, inode, row.uid, row.gid), growth, is_write_back)
+    tables.accounts().check_growth(&accounts(tables, inode, row.uid, row.gid), growth, is_write_back)
 }

@@ -46,13 +46,14 @@ impl From<InheritCommand> for Command {
 }
 
 impl InheritCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
-            Self::Rows { from, rows } => inherit::rows(t, *from, rows),
+            Self::Rows { from, rows } => inherit::rows(tables, *from, rows),
             Self::Bootstrap { settings, region, slot, directory, mirror_of, member } => {
-                let response = inherit::bootstrap(t, stamp, *settings, region, *slot, directory, *mirror_of)?;
+                let response =
+                    inherit::bootstrap(tables, stamp, *settings, region, *slot, directory, *mirror_of)?;
                 if let Some(new) = member {
-                    members::join(t, new);
+                    members::join(tables, new);
                 }
                 Ok(response)
             }

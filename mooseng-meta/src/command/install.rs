@@ -74,21 +74,23 @@ impl From<InstallCommand> for Command {
 }
 
 impl InstallCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if t.format_version < FormatVersion::CELLS {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if tables.format_version < FormatVersion::CELLS {
             return Err(FsError::NotSupported);
         }
         let source = self.source;
         match &self.step {
-            InstallStep::Begin { cut, base } => install::begin(t, source, *cut, *base),
+            InstallStep::Begin { cut, base } => install::begin(tables, source, *cut, *base),
             InstallStep::Stage { snapshot, records_before, records, position, is_last } => {
-                install::stage(t, source, *snapshot, *records_before, records, position, *is_last)
+                install::stage(tables, source, *snapshot, *records_before, records, position, *is_last)
             }
-            InstallStep::Publish { snapshot } => install::publish(t, source, *snapshot, INSTALL_ROWS_MAX),
-            InstallStep::Install => install::install(t, stamp, source, INSTALL_ROWS_MAX),
-            InstallStep::Discard => install::discard(t, source, INSTALL_ROWS_MAX),
-            InstallStep::Forget => install::forget(t, source, INSTALL_ROWS_MAX),
-            InstallStep::SetInstalled { cut } => install::set_installed(t, source, *cut),
+            InstallStep::Publish { snapshot } => {
+                install::publish(tables, source, *snapshot, INSTALL_ROWS_MAX)
+            }
+            InstallStep::Install => install::install(tables, stamp, source, INSTALL_ROWS_MAX),
+            InstallStep::Discard => install::discard(tables, source, INSTALL_ROWS_MAX),
+            InstallStep::Forget => install::forget(tables, source, INSTALL_ROWS_MAX),
+            InstallStep::SetInstalled { cut } => install::set_installed(tables, source, *cut),
         }
         .map(|()| Reply::Done)
     }

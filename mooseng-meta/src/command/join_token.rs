@@ -35,11 +35,11 @@ impl From<TokenCommand> for Command {
 }
 
 impl TokenCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Create(token) => join_token::create(t, token),
-            Self::Redeem { id, by } => join_token::redeem(t, *id, by),
-            Self::Revoke { id } => join_token::revoke(t, *id),
+            Self::Create(token) => join_token::create(tables, token),
+            Self::Redeem { id, by } => join_token::redeem(tables, *id, by),
+            Self::Revoke { id } => join_token::revoke(tables, *id),
         }
     }
 

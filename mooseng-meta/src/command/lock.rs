@@ -11,9 +11,9 @@ use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Whether the requesting session may lock a file exclusively. A resent create succeeds without that permission.
-fn may_lock(t: &Tables, inode: InodeId) -> bool {
-    t.context.confined.is_none_or(|(session, confinement)| {
-        View::new(t, confinement, Some(session)).check_lock_mode(inode, LockMode::Exclusive).is_ok()
+fn may_lock(tables: &Tables, inode: InodeId) -> bool {
+    tables.context.confined.is_none_or(|(session, confinement)| {
+        View::new(tables, confinement, Some(session)).check_lock_mode(inode, LockMode::Exclusive).is_ok()
     })
 }
 
@@ -111,19 +111,21 @@ impl LockCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if t.format_version < FormatVersion::POSIX {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if tables.format_version < FormatVersion::POSIX {
             return Err(FsError::NotSupported);
         }
         match self {
-            Self::Set { inode, lock, unlock } => lock::set(t, *inode, *lock, *unlock),
+            Self::Set { inode, lock, unlock } => lock::set(tables, *inode, *lock, *unlock),
             Self::Deny => Err(FsError::WouldBlock),
-            Self::Delegate { inode, session } => lock::delegate(t, *inode, *session),
-            Self::Return { session, files } => Ok(lock::take_back(t, *session, files)),
-            Self::Revoke { inode, session, force } => Ok(lock::revoke(t, *inode, *session, *force)),
-            Self::Acknowledge { session, seq, inodes } => Ok(lock::acknowledge(t, *session, *seq, inodes)),
+            Self::Delegate { inode, session } => lock::delegate(tables, *inode, *session),
+            Self::Return { session, files } => Ok(lock::take_back(tables, *session, files)),
+            Self::Revoke { inode, session, force } => Ok(lock::revoke(tables, *inode, *session, *force)),
+            Self::Acknowledge { session, seq, inodes } => {
+                Ok(lock::acknowledge(tables, *session, *seq, inodes))
+            }
             Self::Create { session, positions, change } => {
-                let response = change.run(t, stamp)?;
+                let response = change.run(tables, stamp)?;
                 let responses = match &response {
                     Reply::Batch(responses) => responses.as_slice(),
                     only => std::slice::from_ref(only),
@@ -132,10 +134,10 @@ impl LockCommand {
                     // A delegated create that is resent may find the file locked. A later lock request then says so.
                     if let Reply::Attr(attr) = created
                         && attr.kind == FileKind::File
-                        && t.locks.file(attr.inode).is_none()
-                        && may_lock(t, attr.inode)
+                        && tables.locks.file(attr.inode).is_none()
+                        && may_lock(tables, attr.inode)
                     {
-                        drop(lock::delegate(t, attr.inode, *session));
+                        drop(lock::delegate(tables, attr.inode, *session));
                     }
                 }
                 Ok(response)

@@ -31,13 +31,13 @@ impl From<MemberCommand> for Command {
 }
 
 impl MemberCommand {
-    pub(super) fn run(self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Admit(cell) => members::admit(t, cell),
-            Self::Evict(cell) => members::evict(t, cell),
-            Self::Leave(attempt) => members::leave(t, attempt),
-            Self::Answer(attempt) => members::answer(t, attempt),
-            Self::Stay => members::stay(t),
+            Self::Admit(cell) => members::admit(tables, cell),
+            Self::Evict(cell) => members::evict(tables, cell),
+            Self::Leave(attempt) => members::leave(tables, attempt),
+            Self::Answer(attempt) => members::answer(tables, attempt),
+            Self::Stay => members::stay(tables),
         }
         .map(|()| Reply::Done)
     }

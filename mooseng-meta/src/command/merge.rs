@@ -52,18 +52,20 @@ impl MergeCommand {
         if matches!(self, Self::MovePaths) { FormatVersion::RESILIENCE } else { FormatVersion::CELLS }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
-        if !t.is_shared() {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
+        if !tables.is_shared() {
             return Err(FsError::NotSupported);
         }
         if self.paths().len() > MERGE_PATHS_MAX {
             return Err(FsError::Invalid);
         }
         match self {
-            Self::Materialize { .. } if t.is_moving_paths() => {}
-            Self::Materialize { paths } => paths.iter().for_each(|key| tree::materialize(t, key)),
-            Self::Collect { stable, paths } => paths.iter().for_each(|key| tree::collect(t, stable, key)),
-            Self::MovePaths => moves::advance(t),
+            Self::Materialize { .. } if tables.path_table().is_moving_paths() => {}
+            Self::Materialize { paths } => paths.iter().for_each(|key| tree::materialize(tables, key)),
+            Self::Collect { stable, paths } => {
+                paths.iter().for_each(|key| tree::collect(tables, stable, key))
+            }
+            Self::MovePaths => moves::advance(tables),
         }
         Ok(Reply::Done)
     }

@@ -239,14 +239,14 @@ impl NameCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        self.run_with(t, stamp, None)
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        self.run_with(tables, stamp, None)
     }
 
     /// Like `run`, but a created object gets the `reserved` inode number, if any.
     pub(super) fn run_with(
         &self,
-        t: &mut Tables,
+        tables: &mut Tables,
         stamp: TimeNs,
         reserved: Option<InodeId>,
     ) -> Result<Reply, FsError> {
@@ -262,53 +262,62 @@ impl NameCommand {
                 };
                 if let Some(inode) = reserved.filter(|_| *parent == InodeId::LOST_AND_FOUND) {
                     // A refused command must not create the directory.
-                    reserve::reservation_of(t, inode)?;
+                    reserve::reservation_of(tables, inode)?;
                 }
-                let parent = lost_found::resolve_or_create(t, stamp, *parent)?;
+                let parent = lost_found::resolve_or_create(tables, stamp, *parent)?;
                 let options = create::Options { target: target.clone(), umasked: *umasked, reserved };
-                create::create(t, stamp, parent, name, &object, options)
+                create::create(tables, stamp, parent, name, &object, options)
             }
             Self::Link { inode, new_parent, new_name } => {
-                create::link(t, stamp, *inode, *new_parent, new_name)
+                create::link(tables, stamp, *inode, *new_parent, new_name)
             }
-            Self::Unlink { parent, name } => unlink::unlink(t, stamp, lost_found::resolve(t, *parent), name),
-            Self::Rmdir { parent, name } => unlink::rmdir(t, stamp, lost_found::resolve(t, *parent), name),
+            Self::Unlink { parent, name } => {
+                unlink::unlink(tables, stamp, lost_found::resolve(tables, *parent), name)
+            }
+            Self::Rmdir { parent, name } => {
+                unlink::rmdir(tables, stamp, lost_found::resolve(tables, *parent), name)
+            }
             Self::Rename { parent, name, new_parent, new_name, mode } => {
-                let old = rename::Place { dir: lost_found::resolve(t, *parent), name };
+                let old = rename::Place { dir: lost_found::resolve(tables, *parent), name };
                 if *new_parent == InodeId::LOST_AND_FOUND {
-                    let moved = t.dentry(old.dir, name).ok_or(FsError::NotFound)?;
-                    (t.need(old.dir)?.flags | t.need(moved.inode)?.flags).check_unrestricted()?;
+                    let moved = tables.dentry(old.dir, name).ok_or(FsError::NotFound)?;
+                    (tables.need(old.dir)?.flags | tables.need(moved.inode)?.flags).check_unrestricted()?;
                 }
-                let dir = lost_found::resolve_or_create(t, stamp, *new_parent)?;
+                let dir = lost_found::resolve_or_create(tables, stamp, *new_parent)?;
                 let new = rename::Place { dir, name: new_name };
-                rename::rename(t, stamp, old, new, *mode)
+                rename::rename(tables, stamp, old, new, *mode)
             }
-            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
-                unnamed::create(t, stamp, *parent, &regular_file(*mode, *uid, *gid), *umasked, *is_linkable)
-            }
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => unnamed::create(
+                tables,
+                stamp,
+                *parent,
+                &regular_file(*mode, *uid, *gid),
+                *umasked,
+                *is_linkable,
+            ),
             Self::CreatePrepaid { parent, mode, umasked, uid, gid } => {
                 let file = NewObject { rdev: PREPAID, ..regular_file(*mode, *uid, *gid) };
-                unnamed::create(t, stamp, *parent, &file, *umasked, true)
+                unnamed::create(tables, stamp, *parent, &file, *umasked, true)
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
                 let old = rename::Place { dir: *parent, name };
                 let new = rename::Place { dir: *new_parent, name: new_name };
                 let mode = if *no_replace { RenameMode::NoReplace } else { RenameMode::Replace };
-                rename::leaving_whiteout(t, stamp, old, new, mode, *uid, *gid)
+                rename::leaving_whiteout(tables, stamp, old, new, mode, *uid, *gid)
             }
-            Self::Resolve(resolution) => conflict::resolve(t, stamp, resolution),
-            Self::Replace(replace) => replace.run(t, stamp),
+            Self::Resolve(resolution) => conflict::resolve(tables, stamp, resolution),
+            Self::Replace(replace) => replace.run(tables, stamp),
             Self::RemoveAs { uid, change } => {
-                change.check_sticky(t, *uid).and_then(|()| change.run(t, stamp))
+                change.check_sticky(tables, *uid).and_then(|()| change.run(tables, stamp))
             }
         }
     }
 
-    fn check_sticky(&self, t: &Tables, uid: u32) -> Result<(), FsError> {
-        let attr = |inode| t.inode(inode).map(|row| row.attr(inode));
+    fn check_sticky(&self, tables: &Tables, uid: u32) -> Result<(), FsError> {
+        let attr = |inode| tables.inode(inode).map(|row| row.attr(inode));
         let check = |parent: InodeId, name: &FileName| {
-            let parent = lost_found::resolve(t, parent);
-            let both = attr(parent).zip(t.dentry(parent, name).and_then(|dentry| attr(dentry.inode)));
+            let parent = lost_found::resolve(tables, parent);
+            let both = attr(parent).zip(tables.dentry(parent, name).and_then(|dentry| attr(dentry.inode)));
             let actor = Actor::One(Accessor { uid, groups: &[] });
             match both {
                 Some((directory, object)) => actor.check_sticky(&directory, &object),
@@ -341,7 +350,7 @@ impl NameCommand {
             Self::Link { inode, new_parent, .. } => {
                 // A file whose remaining names are outside does not come back.
                 if view.need(*inode)?.nlink > 0 {
-                    View::new(view.t, view.confinement, None).need(*inode)?;
+                    View::new(view.tables, view.confinement, None).need(*inode)?;
                 }
                 view.check_entries(*new_parent)?;
                 view.check_rule(*inode, |actor, attr, acl| actor.check_link(attr, acl))?;
@@ -390,18 +399,18 @@ impl NameCommand {
         *gid = if actor.has_gid(*gid) { *gid } else { view.confinement.anon_gid };
         // A directory may pass on a foreign group, and so may `lost+found`, which has no row under its alias.
         let has_own_group =
-            view.t.inode(parent).is_some_and(|dir| dir.mode & SET_GID == 0 || actor.has_gid(dir.gid));
+            view.tables.inode(parent).is_some_and(|dir| dir.mode & SET_GID == 0 || actor.has_gid(dir.gid));
         if let Some(mode) = mode.filter(|_| !has_own_group) {
             *mode &= !SET_GID;
         }
         Some(command)
     }
 
-    pub(super) fn is_refusable_growth(&self, t: &Tables) -> bool {
+    pub(super) fn is_refusable_growth(&self, tables: &Tables) -> bool {
         match self {
             // An existing name gives `EEXIST`, on which `mkdir -p` and `O_CREAT` rely.
             Self::Create { parent, name, .. } | Self::Link { new_parent: parent, new_name: name, .. } => {
-                *parent != InodeId::LOST_AND_FOUND && t.dentry(*parent, name).is_none()
+                *parent != InodeId::LOST_AND_FOUND && tables.dentry(*parent, name).is_none()
             }
             Self::CreateUnnamed { .. } | Self::CreatePrepaid { .. } => true,
             Self::Unlink { .. }

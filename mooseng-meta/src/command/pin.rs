@@ -75,13 +75,13 @@ impl PinCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::BeginClone { extent, server, goal } => pin::begin_clone(t, *extent, *server, *goal),
-            Self::EndClone { extent, chunk, server } => pin::end_clone(t, *extent, *chunk, *server),
+            Self::BeginClone { extent, server, goal } => pin::begin_clone(tables, *extent, *server, *goal),
+            Self::EndClone { extent, chunk, server } => pin::end_clone(tables, *extent, *chunk, *server),
             Self::Unpin { extents, .. } if extents.len() > UNPIN_MAX => Err(FsError::Invalid),
-            Self::Unpin { snapshot, extents } => pin::unpin(t, *snapshot, extents),
-            Self::Sweep => Ok(pin::sweep(t)),
+            Self::Unpin { snapshot, extents } => pin::unpin(tables, *snapshot, extents),
+            Self::Sweep => Ok(pin::sweep(tables)),
         }
     }
 

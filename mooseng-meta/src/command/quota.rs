@@ -38,11 +38,11 @@ impl QuotaCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Set(account, new) => quota::set(t, *account, new.as_ref()),
-            Self::Grant(request) => credit::grant(t, request),
-            Self::Return(session, account) => Ok(credit::take_back(t, *session, *account)),
+            Self::Set(account, new) => quota::set(tables, *account, new.as_ref()),
+            Self::Grant(request) => credit::grant(tables, request),
+            Self::Return(session, account) => Ok(credit::take_back(tables, *session, *account)),
         }
     }
 
@@ -56,7 +56,9 @@ impl QuotaCommand {
                 let row = view.need(inode)?;
                 let actor = view.confinement.actor();
                 match account {
-                    Account::Directory(_) if !view.t.quotas_around(inode).contains(&account) => {
+                    Account::Directory(_)
+                        if !view.tables.accounts().quotas_around(inode).contains(&account) =>
+                    {
                         return Err(FsError::Stale);
                     }
                     Account::Directory(_) => true,

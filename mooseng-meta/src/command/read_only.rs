@@ -13,8 +13,8 @@ use crate::tables::Tables;
 
 impl Command {
     /// Returns the result of a command that would change an object of a snapshot.
-    pub(super) fn result_in_snapshot(&self, t: &Tables) -> Option<Result<Reply, FsError>> {
-        let trees = &t.rows.trees;
+    pub(super) fn result_in_snapshot(&self, tables: &Tables) -> Option<Result<Reply, FsError>> {
+        let trees = &tables.rows.trees;
         if trees.snapshots.is_empty() {
             return None;
         }
@@ -40,18 +40,19 @@ impl Command {
     }
 
     /// Returns the result in a read-only cell, or `None` if the command runs there as usual.
-    pub(super) fn read_only_result(&self, t: &Tables) -> Option<Result<Reply, FsError>> {
+    pub(super) fn read_only_result(&self, tables: &Tables) -> Option<Result<Reply, FsError>> {
         let is_accepted = match self {
             Self::Attr(AttrCommand::SetAccessTime { .. }) => return Some(Ok(Reply::Done)),
             Self::Name(NameCommand::RemoveAs { change, .. }) => {
-                return Self::Name(*change.clone()).read_only_result(t);
+                return Self::Name(*change.clone()).read_only_result(tables);
             }
             Self::Name(NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }) => {
-                is_local_entry(t, *parent, name)
+                is_local_entry(tables, *parent, name)
             }
             // The switch may be aborted. Otherwise the mount fences the holder.
             Self::Lock(_)
-                if t.role.stage == RoleStage::Frozen && t.format_version >= FormatVersion::RESILIENCE =>
+                if tables.role.stage == RoleStage::Frozen
+                    && tables.format_version >= FormatVersion::RESILIENCE =>
             {
                 true
             }
@@ -80,8 +81,8 @@ impl Command {
     }
 }
 
-fn is_local_entry(t: &Tables, parent: InodeId, name: &FileName) -> bool {
-    let parent = lost_found::resolve(t, parent);
-    local::is_local(t, parent)
-        || t.dentry(parent, name).is_some_and(|dentry| local::is_local(t, dentry.inode))
+fn is_local_entry(tables: &Tables, parent: InodeId, name: &FileName) -> bool {
+    let parent = lost_found::resolve(tables, parent);
+    local::is_local(tables, parent)
+        || tables.dentry(parent, name).is_some_and(|dentry| local::is_local(tables, dentry.inode))
 }

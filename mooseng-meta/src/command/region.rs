@@ -41,11 +41,11 @@ impl From<RegionCommand> for Command {
 }
 
 impl RegionCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Configure { generation, layout } => region::configure(t, *generation, layout),
-            Self::SetState { generation, state } => region::set_state(t, *generation, state),
-            Self::PlaceMaster { number, region } => region::place_master(t, *number, region),
+            Self::Configure { generation, layout } => region::configure(tables, *generation, layout),
+            Self::SetState { generation, state } => region::set_state(tables, *generation, state),
+            Self::PlaceMaster { number, region } => region::place_master(tables, *number, region),
         }
     }
 

@@ -130,31 +130,36 @@ impl RepairCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
-            Self::RecoverTail { inode, opened, length } => tail::recover(t, stamp, *inode, *opened, *length),
+            Self::RecoverTail { inode, opened, length } => {
+                tail::recover(tables, stamp, *inode, *opened, *length)
+            }
             Self::AddReplica { chunk, .. }
             | Self::RemoveReplica { chunk, .. }
             | Self::BeginSettle { chunk, .. }
-                if !t.tails.is_empty() && t.chunk(*chunk).is_some_and(|row| t.is_tail(*chunk, &row)) =>
+                if !tables.tails.is_empty()
+                    && tables
+                        .chunk(*chunk)
+                        .is_some_and(|row| tables.session_table().is_tail(*chunk, &row)) =>
             {
                 Err(FsError::Stale)
             }
-            Self::AddReplica { chunk, version, server } => replica::add(t, *chunk, *version, *server),
-            Self::RemoveReplica { chunk, server } => replica::remove(t, *chunk, *server),
-            Self::BeginSettle { chunk, granted } => replica::begin_reconcile(t, *chunk, *granted),
+            Self::AddReplica { chunk, version, server } => replica::add(tables, *chunk, *version, *server),
+            Self::RemoveReplica { chunk, server } => replica::remove(tables, *chunk, *server),
+            Self::BeginSettle { chunk, granted } => replica::begin_reconcile(tables, *chunk, *granted),
             Self::EndSettle { chunk, version } => {
-                replica::end_reconcile(t, *chunk, *version, &ByteRanges::new())
+                replica::end_reconcile(tables, *chunk, *version, &ByteRanges::new())
             }
             Self::EndSettleSparse { chunk, version, zeros } => {
-                replica::end_reconcile(t, *chunk, *version, zeros)
+                replica::end_reconcile(tables, *chunk, *version, zeros)
             }
-            Self::Reshape { chunk, version, layout } => replica::reshape(t, *chunk, *version, layout),
+            Self::Reshape { chunk, version, layout } => replica::reshape(tables, *chunk, *version, layout),
             Self::MovePart { chunk, version, index, server } => {
-                replica::move_shard(t, *chunk, *version, *index, *server)
+                replica::move_shard(tables, *chunk, *version, *index, *server)
             }
-            Self::ReapOrphans { inodes } => Ok(reap::orphans(t, inodes)),
-            Self::ForgetDead { chunks } => Ok(reap::drop_dead(t, chunks)),
+            Self::ReapOrphans { inodes } => Ok(reap::orphans(tables, inodes)),
+            Self::ForgetDead { chunks } => Ok(reap::drop_dead(tables, chunks)),
         }
     }
 

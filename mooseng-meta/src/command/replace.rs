@@ -46,25 +46,26 @@ impl Replacement {
         self.steps().try_for_each(|step| view.check_command(&step))
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
-        t.need_live_dir(self.parent)?.flags.check_mutable()?;
-        let old = t.dentry(self.parent, &self.name).map(|dentry| dentry.inode);
-        let present = old.and_then(|inode| Some((inode, t.inode(inode)?.attr(inode).content_version)));
+        tables.need_live_dir(self.parent)?.flags.check_mutable()?;
+        let old = tables.dentry(self.parent, &self.name).map(|dentry| dentry.inode);
+        let present = old.and_then(|inode| Some((inode, tables.inode(inode)?.attr(inode).content_version)));
         if self.expected.is_some_and(|expected| expected != present.unwrap_or((InodeId::from_raw(0), 0))) {
             return Err(FsError::Exists);
         }
         let Some((inode, name, value)) = &self.new else {
-            return unlink::unlink(t, stamp, self.parent, &self.name);
+            return unlink::unlink(tables, stamp, self.parent, &self.name);
         };
-        let row = t.inode(*inode).filter(|row| row.flags.has(InodeFlags::LINKABLE) && row.xattr_names == 0);
+        let row =
+            tables.inode(*inode).filter(|row| row.flags.has(InodeFlags::LINKABLE) && row.xattr_names == 0);
         row.ok_or(FsError::Invalid)?.flags.check_unrestricted()?;
         if old.is_some() {
-            unlink::unlink(t, stamp, self.parent, &self.name)?;
+            unlink::unlink(tables, stamp, self.parent, &self.name)?;
         }
         // The checks above leave these no reason to fail.
-        xattr::set(t, stamp, *inode, xattr::Value { name, value, mode: XattrMode::Any })?;
-        create::link(t, stamp, *inode, self.parent, &self.name).map(|_| Reply::Done)
+        xattr::set(tables, stamp, *inode, xattr::Value { name, value, mode: XattrMode::Any })?;
+        create::link(tables, stamp, *inode, self.parent, &self.name).map(|_| Reply::Done)
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

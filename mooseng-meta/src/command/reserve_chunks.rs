@@ -34,18 +34,18 @@ impl From<ReserveChunks> for Command {
 }
 
 impl ReserveChunks {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
-        if t.format_version < FormatVersion::PACKED {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
+        if tables.format_version < FormatVersion::PACKED {
             return Err(FsError::NotSupported);
         }
-        t.need_session(self.session)?;
+        tables.need_session(self.session)?;
         let is_distinct = self.servers.iter().collect::<BTreeSet<_>>().len() == self.servers.len();
         if !is_distinct || self.count > RESERVED_CHUNKS_MAX || self.returned.len() > CHUNK_RESERVATIONS_MAX {
             return Err(FsError::Invalid);
         }
 
-        chunk_reservation::end(t, self.session, &self.returned);
-        let first = chunk_reservation::reserve(t, self.session, self.class, self.count, &self.servers);
+        chunk_reservation::end(tables, self.session, &self.returned);
+        let first = chunk_reservation::reserve(tables, self.session, self.class, self.count, &self.servers);
         Ok(first.map_or(Reply::Done, Reply::Chunks))
     }
 

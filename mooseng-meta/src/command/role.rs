@@ -50,21 +50,21 @@ impl From<RoleCommand> for Command {
 }
 
 impl RoleCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if t.cell == CellId::ROOT {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if tables.cell == CellId::ROOT {
             return Err(FsError::NotSupported);
         }
         match self {
-            Self::Follow(role) => role::follow(t, *role),
-            Self::Force { generation } => role::force(t, *generation),
-            Self::Begin { successor } => role::begin(t, *successor),
-            Self::Freeze(attempt) => role::freeze(t, *attempt),
-            Self::Abort(attempt) => role::abort(t, *attempt),
-            Self::HandOver(attempt) => role::hand_over(t, stamp, *attempt),
-            Self::Settle(role) => role::settle(t, *role),
-            Self::TakeOver { subscribers } => role::take_over(t, stamp, subscribers),
-            Self::Preserve => role::preserve(t, stamp),
-            Self::EndFailback => role::end_failback(t),
+            Self::Follow(role) => role::follow(tables, *role),
+            Self::Force { generation } => role::force(tables, *generation),
+            Self::Begin { successor } => role::begin(tables, *successor),
+            Self::Freeze(attempt) => role::freeze(tables, *attempt),
+            Self::Abort(attempt) => role::abort(tables, *attempt),
+            Self::HandOver(attempt) => role::hand_over(tables, stamp, *attempt),
+            Self::Settle(role) => role::settle(tables, *role),
+            Self::TakeOver { subscribers } => role::take_over(tables, stamp, subscribers),
+            Self::Preserve => role::preserve(tables, stamp),
+            Self::EndFailback => role::end_failback(tables),
         }
         .map(|()| Reply::Done)
     }

@@ -58,19 +58,21 @@ impl From<SecurityCommand> for Command {
 }
 
 impl SecurityCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if t.format_version < FormatVersion::SECURITY || t.cell != CellId::ROOT {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if tables.format_version < FormatVersion::SECURITY || tables.cell != CellId::ROOT {
             return Err(FsError::NotSupported);
         }
         match self {
-            Self::SetMode(mode) => security::set_mode(t, *mode),
-            Self::SetPlaintext { region, is_plaintext } => security::set_plaintext(t, region, *is_plaintext)?,
-            Self::SetKey { key, is_revoked } => security::set_key(t, *key, *is_revoked),
-            Self::AddAuthority { authority, after } => security::add_authority(t, authority, *after)?,
-            Self::RetireAuthorities { keep } => security::retire_authorities(t, *keep)?,
-            Self::RecordNodes(nodes) => security::record_nodes(t, stamp, nodes)?,
-            Self::RevokeNode(node) => security::revoke_node(t, *node)?,
-            Self::ExpireNodes { expired_before } => security::expire_nodes(t, *expired_before),
+            Self::SetMode(mode) => security::set_mode(tables, *mode),
+            Self::SetPlaintext { region, is_plaintext } => {
+                security::set_plaintext(tables, region, *is_plaintext)?
+            }
+            Self::SetKey { key, is_revoked } => security::set_key(tables, *key, *is_revoked),
+            Self::AddAuthority { authority, after } => security::add_authority(tables, authority, *after)?,
+            Self::RetireAuthorities { keep } => security::retire_authorities(tables, *keep)?,
+            Self::RecordNodes(nodes) => security::record_nodes(tables, stamp, nodes)?,
+            Self::RevokeNode(node) => security::revoke_node(tables, *node)?,
+            Self::ExpireNodes { expired_before } => security::expire_nodes(tables, *expired_before),
         }
         Ok(Reply::Done)
     }

@@ -81,25 +81,29 @@ fn read_subscriber(r: &mut Reader<'_>) -> Result<(CellId, Option<SnapshotId>), C
 }
 
 impl SnapshotCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        if t.format_version < FormatVersion::CELLS {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if tables.format_version < FormatVersion::CELLS {
             return Err(FsError::NotSupported);
         }
         match *self {
-            Self::Cut { ref subscribers, key_limit } => snapshot::cut(t, stamp, subscribers, key_limit, &[])?,
+            Self::Cut { ref subscribers, key_limit } => {
+                snapshot::cut(tables, stamp, subscribers, key_limit, &[])?
+            }
             Self::CutDespite { ref subscribers, key_limit, ref stalled } => {
-                snapshot::cut(t, stamp, subscribers, key_limit, stalled)?;
+                snapshot::cut(tables, stamp, subscribers, key_limit, stalled)?;
             }
-            Self::Acknowledge { subscriber, snapshot } => snapshot::acknowledge(t, subscriber, snapshot)?,
-            Self::Abandon { subscriber, snapshot } => snapshot::abandon(t, subscriber, snapshot),
-            Self::Unsubscribe { subscriber } => snapshot::unsubscribe(t, subscriber),
+            Self::Acknowledge { subscriber, snapshot } => {
+                snapshot::acknowledge(tables, subscriber, snapshot)?
+            }
+            Self::Abandon { subscriber, snapshot } => snapshot::abandon(tables, subscriber, snapshot),
+            Self::Unsubscribe { subscriber } => snapshot::unsubscribe(tables, subscriber),
             Self::SetBase { subscriber } => {
-                snapshot::set_base(t, stamp, &[subscriber])?;
+                snapshot::set_base(tables, stamp, &[subscriber])?;
             }
-            Self::DropBase { subscriber, snapshot } => snapshot::drop_base(t, subscriber, snapshot),
+            Self::DropBase { subscriber, snapshot } => snapshot::drop_base(tables, subscriber, snapshot),
             Self::Merge => {}
         }
-        snapshot::merge(t);
+        snapshot::merge(tables);
         Ok(Reply::Done)
     }
 

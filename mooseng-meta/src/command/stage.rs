@@ -66,22 +66,26 @@ fn write_content(w: &mut Writer, wanted: &WantedExtent) {
 }
 
 impl StageCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
-        if self.steps.len() > STAGE_STEPS_MAX || t.cell == CellId::ROOT {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
+        if self.steps.len() > STAGE_STEPS_MAX || tables.cell == CellId::ROOT {
             return Err(FsError::Invalid);
         }
         for step in &self.steps {
             match step {
-                StageStep::Allocate(wanted, servers) => _ = stage::allocate(t, self.source, wanted, servers),
-                StageStep::AllocatePatch(wanted, servers, changes) => {
-                    _ = staged_patch::allocate(t, self.source, wanted, servers, changes);
+                StageStep::Allocate(wanted, servers) => {
+                    _ = stage::allocate(tables, self.source, wanted, servers)
                 }
-                StageStep::Share(wanted) => staged_patch::share(t, self.source, wanted),
-                StageStep::Commit(at, chunk, servers) => stage::commit(t, self.source, *at, *chunk, servers),
-                StageStep::Drop(at, chunk) => stage::drop_chunk(t, self.source, *at, *chunk),
-                _ if t.format_version < FormatVersion::RESILIENCE => {}
-                StageStep::Replace(at) => stage::replace(t, self.source, *at),
-                StageStep::Omit(at, cause) => install::omit(t, self.source, *at, *cause),
+                StageStep::AllocatePatch(wanted, servers, changes) => {
+                    _ = staged_patch::allocate(tables, self.source, wanted, servers, changes);
+                }
+                StageStep::Share(wanted) => staged_patch::share(tables, self.source, wanted),
+                StageStep::Commit(at, chunk, servers) => {
+                    stage::commit(tables, self.source, *at, *chunk, servers)
+                }
+                StageStep::Drop(at, chunk) => stage::drop_chunk(tables, self.source, *at, *chunk),
+                _ if tables.format_version < FormatVersion::RESILIENCE => {}
+                StageStep::Replace(at) => stage::replace(tables, self.source, *at),
+                StageStep::Omit(at, cause) => install::omit(tables, self.source, *at, *cause),
             }
         }
         Ok(Reply::Done)

@@ -9,17 +9,17 @@ use crate::tables::Tables;
 
 impl Command {
     /// Returns a file with an open tail on whose length the command depends. Wrapped changes are checked when they run.
-    pub(crate) fn awaited_tail(&self, t: &Tables) -> Option<InodeId> {
-        let is_open = |inode: &InodeId| t.tails.contains_key(inode);
+    pub(crate) fn awaited_tail(&self, tables: &Tables) -> Option<InodeId> {
+        let is_open = |inode: &InodeId| tables.tails.contains_key(inode);
         let file = match self {
             Self::Attr(AttrCommand::SetAttr { inode, change, .. }) => change.size.map(|_| *inode),
             Self::Content(command) => match command {
                 ContentCommand::GrantWrite { inode, index, .. }
                 | ContentCommand::GrantParts { inode, index, .. } => {
-                    (t.chunk(t.tails.get(inode)?.chunk)?.index == *index).then_some(*inode)
+                    (tables.chunk(tables.tails.get(inode)?.chunk)?.index == *index).then_some(*inode)
                 }
                 ContentCommand::JoinChain { inode, chunk, .. } => {
-                    (t.tails.get(inode)?.chunk == *chunk).then_some(*inode)
+                    (tables.tails.get(inode)?.chunk == *chunk).then_some(*inode)
                 }
                 ContentCommand::Fallocate(fallocate) => Some(fallocate.inode),
                 ContentCommand::Share(share) => [share.from.0, share.to.0].into_iter().find(is_open),

@@ -40,12 +40,12 @@ impl From<TimelineCommand> for Command {
 }
 
 impl TimelineCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Begin { number, id, start, ended } => timeline::begin(t, *number, *id, *start, ended),
-            Self::Confirm => Ok(timeline::confirm(t)),
-            Self::Adopt(chunk, found) => adopt::adopt(t, *chunk, found),
-            Self::ReinstatePolicy(lost) => reinstate::reinstate(t, lost),
+            Self::Begin { number, id, start, ended } => timeline::begin(tables, *number, *id, *start, ended),
+            Self::Confirm => Ok(timeline::confirm(tables)),
+            Self::Adopt(chunk, found) => adopt::adopt(tables, *chunk, found),
+            Self::ReinstatePolicy(lost) => reinstate::reinstate(tables, lost),
         }
     }
 

@@ -45,13 +45,13 @@ impl TrashCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
         match self {
             Self::Restore { inode, parent, name } => {
-                trash::restore(t, stamp, *inode, Place { dir: *parent, name })
+                trash::restore(tables, stamp, *inode, Place { dir: *parent, name })
             }
-            Self::Purge { inodes } => Ok(trash::purge(t, inodes)),
+            Self::Purge { inodes } => Ok(trash::purge(tables, inodes)),
         }
     }
 

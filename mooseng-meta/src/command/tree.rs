@@ -73,24 +73,24 @@ impl TreeCommand {
         if let Self::EndCopy(at, ..) = self { LeaseChanges::Of(at.0) } else { LeaseChanges::None }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
-            Self::Create(new) => tree_snapshot::create(t, stamp, new),
-            Self::Renew(number) => tree_snapshot::renew(t, *number),
-            Self::Remove(number) if t.rows.trees.is_in_use(*number) => Err(FsError::InUse),
-            Self::Remove(number) => Ok(tree_snapshot::remove(t, *number)),
-            Self::Sweep(number) => Ok(tree_sweep::sweep(t, *number)),
-            Self::Schedule(root, schedule) => tree_snapshot::set_schedule(t, *root, schedule.as_ref()),
-            Self::BeginCopy(at, servers) => private_copy::begin(t, *at, servers),
-            Self::EndCopy(at, chunk, is_complete) => private_copy::end(t, *at, *chunk, *is_complete),
-            Self::BeginMerge(at, servers) => successor::begin_merge(t, *at, servers),
-            Self::FollowMerge(patch, servers) => successor::follow_merge(t, *patch, servers),
-            Self::KeepPatch(base) => adopt::keep_patch(t, *base),
-            Self::BeginStandIn(at, servers) => stand_in::begin(t, *at, servers),
-            Self::EndStandIn(at, chunk, is_complete) => stand_in::end(t, *at, *chunk, *is_complete),
-            Self::StartJob(new) => tree_job::start(t, stamp, new),
-            Self::AdvanceJob(token) => tree_job::advance(t, stamp, *token),
-            Self::StopJob(token, error) => tree_job::stop(t, stamp, *token, *error),
+            Self::Create(new) => tree_snapshot::create(tables, stamp, new),
+            Self::Renew(number) => tree_snapshot::renew(tables, *number),
+            Self::Remove(number) if tables.rows.trees.is_in_use(*number) => Err(FsError::InUse),
+            Self::Remove(number) => Ok(tree_snapshot::remove(tables, *number)),
+            Self::Sweep(number) => Ok(tree_sweep::sweep(tables, *number)),
+            Self::Schedule(root, schedule) => tree_snapshot::set_schedule(tables, *root, schedule.as_ref()),
+            Self::BeginCopy(at, servers) => private_copy::begin(tables, *at, servers),
+            Self::EndCopy(at, chunk, is_complete) => private_copy::end(tables, *at, *chunk, *is_complete),
+            Self::BeginMerge(at, servers) => successor::begin_merge(tables, *at, servers),
+            Self::FollowMerge(patch, servers) => successor::follow_merge(tables, *patch, servers),
+            Self::KeepPatch(base) => adopt::keep_patch(tables, *base),
+            Self::BeginStandIn(at, servers) => stand_in::begin(tables, *at, servers),
+            Self::EndStandIn(at, chunk, is_complete) => stand_in::end(tables, *at, *chunk, *is_complete),
+            Self::StartJob(new) => tree_job::start(tables, stamp, new),
+            Self::AdvanceJob(token) => tree_job::advance(tables, stamp, *token),
+            Self::StopJob(token, error) => tree_job::stop(tables, stamp, *token, *error),
         }
     }
 

@@ -54,7 +54,7 @@ impl MetaState {
         if id.seq < window.acked_below || acked_below > id.seq {
             return Reply::Refused(FsError::Invalid);
         }
-        if let Some(reply) = self.stored_reply(id) {
+        if let Some(reply) = self.session_table().stored_reply(id) {
             return reply;
         }
         let response = run(&mut self.tables, entry);
@@ -66,92 +66,94 @@ impl MetaState {
 }
 
 /// Records that a request has run, and drops the replies that its client has acknowledged.
-fn store_reply(t: &mut Tables, Request { id, acked_below }: Request) {
+fn store_reply(tables: &mut Tables, Request { id, acked_below }: Request) {
     // The command may have closed the session.
-    let Some(window) = t.windows.get_mut(&id.session) else { return };
+    let Some(window) = tables.windows.get_mut(&id.session) else { return };
     let first = key::response(id.session, window.acked_below);
     window.acked_below = window.acked_below.max(acked_below);
     window.highest = window.highest.max(id.seq);
     window.dirty = true;
     let mut acknowledged = Vec::new();
-    t.rows.scan(&key::responses(id.session), &first, &mut |key, _| {
+    tables.rows.scan(&key::responses(id.session), &first, &mut |key, _| {
         let is_acknowledged = key::number_at(key, 9) < acked_below;
         acknowledged.extend(is_acknowledged.then(|| key.to_vec()));
         is_acknowledged
     });
     for key in &acknowledged {
-        t.rows.delete_written_once(key);
+        tables.rows.delete_written_once(key);
     }
-    t.rows.put(&key::response(id.session, id.seq), STORED_REPLY.encode().into());
+    tables.rows.put(&key::response(id.session, id.seq), STORED_REPLY.encode().into());
 }
 
 /// Runs a command, and leaves the rows that it changed as the converter would write them.
-fn run(t: &mut Tables, entry: &Entry) -> Reply {
-    let inodes = t.touched.inodes.len();
-    let chunks = t.touched.chunks.len();
-    let result = run_command(t, &entry.command, entry.stamp);
+fn run(tables: &mut Tables, entry: &Entry) -> Reply {
+    let inodes = tables.touched.inodes.len();
+    let chunks = tables.touched.chunks.len();
+    let result = run_command(tables, &entry.command, entry.stamp);
     let is_commit = matches!(entry.command, Command::Content(ContentCommand::CommitWrite { .. }));
-    for inode in t.touched.inodes.split_off(inodes) {
-        if let Some(mut row) = t.inode(inode) {
+    for inode in tables.touched.inodes.split_off(inodes) {
+        if let Some(mut row) = tables.inode(inode) {
             row.content = 0;
-            t.put_inode(inode, &row);
+            tables.put_inode(inode, &row);
         }
     }
-    for chunk in t.touched.chunks.split_off(chunks) {
-        let Some(mut row) = t.chunk(chunk) else {
-            t.touched.chunks.push(chunk);
+    for chunk in tables.touched.chunks.split_off(chunks) {
+        let Some(mut row) = tables.chunk(chunk) else {
+            tables.touched.chunks.push(chunk);
             continue;
         };
         if is_commit {
             row.valid_length = FULL_LENGTH;
         }
         normalize_chunk(&mut row);
-        t.put_chunk(chunk, &row);
+        tables.put_chunk(chunk, &row);
     }
     result.unwrap_or_else(Reply::Refused)
 }
 
-fn run_command(t: &mut Tables, command: &Command, stamp: TimeNs) -> Result<Reply, FsError> {
+fn run_command(tables: &mut Tables, command: &Command, stamp: TimeNs) -> Result<Reply, FsError> {
     match command {
         Command::Content(ContentCommand::GrantWrite {
             session, inode, index, candidates, failed, ..
-        }) => grant_write(t, *session, grant::Place { inode: *inode, index: *index }, candidates, failed),
+        }) => {
+            grant_write(tables, *session, grant::Place { inode: *inode, index: *index }, candidates, failed)
+        }
         Command::Attr(AttrCommand::SetXattr { inode, name, value, mode }) => {
-            set_xattr(t, stamp, *inode, name, value, *mode)
+            set_xattr(tables, stamp, *inode, name, value, *mode)
         }
         Command::Attr(AttrCommand::SetAttr { inode, change, session }) => {
             if let Some(size) = change.size {
-                extend(t, *inode, size, *session)?;
+                extend(tables, *inode, size, *session)?;
             }
-            command.run(t, stamp)
+            command.run(tables, stamp)
         }
-        _ => command.run(t, stamp),
+        _ => command.run(tables, stamp),
     }
 }
 
 /// A file may grow while another session holds a lease on it.
-fn extend(t: &mut Tables, inode: InodeId, size: u64, session: Option<SessionId>) -> Result<(), FsError> {
-    session.map_or(Ok(()), |session| t.need_session(session))?;
-    let mut row = t.need_file(inode)?;
+fn extend(tables: &mut Tables, inode: InodeId, size: u64, session: Option<SessionId>) -> Result<(), FsError> {
+    session.map_or(Ok(()), |session| tables.need_session(session))?;
+    let mut row = tables.need_file(inode)?;
     if row.size < size && size <= FILE_SIZE_MAX {
-        t.set_size(&mut row, size);
-        t.put_inode(inode, &row);
+        tables.set_size(&mut row, size);
+        tables.put_inode(inode, &row);
     }
     Ok(())
 }
 
 /// Failed servers are dropped whether or not the others are up. The grant is refused if no server would be left.
 fn grant_write(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     place: grant::Place,
     candidates: &[ServerId],
     failed: &[ServerId],
 ) -> Result<Reply, FsError> {
-    t.need_session(session)?;
+    tables.need_session(session)?;
     let have_failed = |servers: &[ServerId]| servers.iter().all(|server| failed.contains(server));
     let mut up = Vec::new();
-    if let Some((_, row)) = t.chunk_at(place.inode, place.index) {
+    if let Some((_, row)) = tables.chunk_at(place.inode, place.index) {
         up = row.layout.copies()?.to_vec();
         if row.held_by_another(Some(session)).is_none() && have_failed(&up) {
             if !row.is_uncommitted() {
@@ -163,19 +165,19 @@ fn grant_write(
         }
     }
     let servers = grant::Servers { candidates, failed, up: &up, nothing_written: false, renew: false };
-    grant::grant(t, session, place, servers)
+    grant::grant(tables, session, place, servers)
 }
 
 /// The name list of an inode has no length limit.
 fn set_xattr(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     name: &Bytes,
     value: &Bytes,
     mode: XattrMode,
 ) -> Result<Reply, FsError> {
-    let mut row = t.need(inode)?;
+    let mut row = tables.need(inode)?;
     if name.is_empty() || name.len() > NAME_MAX {
         return Err(FsError::Invalid);
     }
@@ -183,14 +185,14 @@ fn set_xattr(
         return Err(FsError::AttributeTooBig);
     }
     let key = key::xattr(inode, name);
-    match (mode, t.rows.contains(&key)) {
+    match (mode, tables.rows.contains(&key)) {
         (XattrMode::Create, true) => return Err(FsError::Exists),
         (XattrMode::Replace, false) => return Err(FsError::NoAttribute),
         (_, true) => {}
         (_, false) => row.xattr_names = row.xattr_names.saturating_add(name.len() as u32 + 1),
     }
-    t.rows.put(&key, value.clone());
+    tables.rows.put(&key, value.clone());
     row.ctime = stamp;
-    t.put_inode(inode, &row);
+    tables.put_inode(inode, &row);
     Ok(Reply::Done)
 }

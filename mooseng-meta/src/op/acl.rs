@@ -12,30 +12,30 @@ const SET_GID: u16 = 0o2000;
 const PERMISSION_BITS: u16 = 0o777;
 
 /// Returns the ACL that an extended attribute stands for. Below its format version it is an ordinary attribute.
-pub(crate) fn kind_of(t: &Tables, name: &[u8]) -> Option<AclKind> {
-    AclKind::of_attribute(name).filter(|_| t.format_version >= FormatVersion::POSIX)
+pub(crate) fn kind_of(tables: &Tables, name: &[u8]) -> Option<AclKind> {
+    AclKind::of_attribute(name).filter(|_| tables.format_version >= FormatVersion::POSIX)
 }
 
 /// Returns an object's ACL.
-pub(crate) fn get(t: &Tables, (inode, row): (InodeId, &InodeRow), kind: AclKind) -> Option<Acl> {
-    let value = row.flags.has(kind.flag()).then(|| t.rows.get(&key::acl(inode, kind)))??;
+pub(crate) fn get(tables: &Tables, (inode, row): (InodeId, &InodeRow), kind: AclKind) -> Option<Acl> {
+    let value = row.flags.has(kind.flag()).then(|| tables.rows.get(&key::acl(inode, kind)))??;
     let acl = Acl::parse(&value).ok()??;
     Some(if kind == AclKind::Access { acl.with_mode(row.mode) } else { acl })
 }
 
 /// Sets an ACL, or removes it if `value` has no entries. An access ACL also sets the mode.
 pub(crate) fn set(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     kind: AclKind,
     value: &[u8],
     clears_set_gid: bool,
 ) -> Result<Attributes, FsError> {
-    let mut row = t.need(inode)?;
+    let mut row = tables.need(inode)?;
     let acl = Acl::parse(value)?;
     row.flags.check_unrestricted()?;
-    if t.format_version < FormatVersion::POSIX || row.kind == FileKind::Symlink {
+    if tables.format_version < FormatVersion::POSIX || row.kind == FileKind::Symlink {
         return Err(FsError::NotSupported);
     }
     match (&acl, kind) {
@@ -49,35 +49,35 @@ pub(crate) fn set(
 
     let stored = acl.filter(|acl| kind == AclKind::Default || !acl.is_minimal());
     match &stored {
-        Some(acl) => t.rows.put(&key::acl(inode, kind), acl.encode().into()),
-        None if row.flags.has(kind.flag()) => t.rows.delete(&key::acl(inode, kind)),
+        Some(acl) => tables.rows.put(&key::acl(inode, kind), acl.encode().into()),
+        None if row.flags.has(kind.flag()) => tables.rows.delete(&key::acl(inode, kind)),
         None => {}
     }
     row.flags = row.flags.with(kind.flag(), stored.is_some());
     row.ctime = stamp;
-    t.put_inode(inode, &row);
+    tables.put_inode(inode, &row);
     Ok(row.attr(inode))
 }
 
 /// Gives a new object the default ACL of its directory, if there is one, and returns its resulting attributes. The ACL
 /// takes the place of the umask, which has removed the bits `umasked` from the mode.
 pub(crate) fn inherit(
-    t: &mut Tables,
+    tables: &mut Tables,
     dir: (InodeId, &InodeRow),
     new: Attributes,
     umasked: u16,
 ) -> Attributes {
-    let Some(acl) = get(t, dir, AclKind::Default) else { return new };
+    let Some(acl) = get(tables, dir, AclKind::Default) else { return new };
     let attr = acl.passed_to(new.with(|attr| attr.mode |= umasked & PERMISSION_BITS));
     for kind in AclKind::ALL.into_iter().filter(|kind| attr.flags().has(kind.flag())) {
-        t.rows.put(&key::acl(attr.inode, kind), acl.encode().into());
+        tables.rows.put(&key::acl(attr.inode, kind), acl.encode().into());
     }
     attr
 }
 
 /// Deletes the ACLs of an object that is being reaped.
-pub(super) fn delete(t: &mut Tables, inode: InodeId, row: &InodeRow) {
+pub(super) fn delete(tables: &mut Tables, inode: InodeId, row: &InodeRow) {
     for kind in AclKind::ALL.into_iter().filter(|kind| row.flags.has(kind.flag())) {
-        t.rows.delete(&key::acl(inode, kind));
+        tables.rows.delete(&key::acl(inode, kind));
     }
 }

@@ -17,27 +17,27 @@ pub(super) fn outside_holes(row: &ChunkRow, length: u32) -> ByteRanges {
 
 /// Returns the committed data at a chunk's position in a file of `size` bytes. Until its first commit, a chunk stands
 /// for the one underneath it, or for the inline data.
-pub(crate) fn data_of(t: &Tables, row: &ChunkRow, size: u64) -> ByteRanges {
+pub(crate) fn data_of(tables: &Tables, row: &ChunkRow, size: u64) -> ByteRanges {
     if !row.is_uncommitted() {
         return outside_holes(row, row.valid_length.min(row.inside(size)));
     }
-    match t.base_of(row) {
+    match tables.shared_chunks().base_of(row) {
         Some((_, base)) => outside_holes(&base, base.valid_length.min(base.inside(size))),
-        None => inline_data(t, row.inode, row.index),
+        None => inline_data(tables, row.inode, row.index),
     }
 }
 
 /// Returns the range that inline data occupies at this index.
-pub(crate) fn inline_data(t: &Tables, inode: InodeId, index: ChunkIndex) -> ByteRanges {
-    let inline = (index.raw() == 0).then(|| t.inline(inode)).flatten();
+pub(crate) fn inline_data(tables: &Tables, inode: InodeId, index: ChunkIndex) -> ByteRanges {
+    let inline = (index.raw() == 0).then(|| tables.inline(inode)).flatten();
     inline.filter(|data| !data.is_empty()).map(|data| 0..data.len() as u32).into_iter().collect()
 }
 
 /// Returns the bytes of data at these distinct indexes of a file of `size` bytes.
-pub(crate) fn measure(t: &Tables, inode: InodeId, indexes: &[ChunkIndex], size: u64) -> u64 {
-    let at = |index: &ChunkIndex| match t.chunk_at(inode, *index) {
-        Some((_, row)) => bytes(&data_of(t, &row, size)),
-        None => bytes(&inline_data(t, inode, *index)),
+pub(crate) fn measure(tables: &Tables, inode: InodeId, indexes: &[ChunkIndex], size: u64) -> u64 {
+    let at = |index: &ChunkIndex| match tables.chunk_at(inode, *index) {
+        Some((_, row)) => bytes(&data_of(tables, &row, size)),
+        None => bytes(&inline_data(tables, inode, *index)),
     };
     indexes.iter().map(at).sum()
 }
@@ -54,12 +54,12 @@ impl Recount {
     /// Measures the chunks at `indexes` before they change. The file will have `size` bytes. Returns `None` if no
     /// count is needed.
     pub(crate) fn begin(
-        t: &Tables,
+        tables: &Tables,
         (inode, file): (InodeId, &InodeRow),
         size: u64,
         indexes: impl IntoIterator<Item = ChunkIndex>,
     ) -> Option<Self> {
-        if t.format_version < FormatVersion::POSIX || size == 0 {
+        if tables.format_version < FormatVersion::POSIX || size == 0 {
             return None;
         }
         let mut indexes: Vec<_> = indexes.into_iter().collect();
@@ -70,14 +70,14 @@ impl Recount {
         }
         indexes.sort_unstable();
         indexes.dedup();
-        let here = measure(t, inode, &indexes, file.size);
+        let here = measure(tables, inode, &indexes, file.size);
         Some(Self { inode, indexes, elsewhere: file.allocated.unwrap_or(file.size).saturating_sub(here) })
     }
 
     /// Measures the same chunks again, and updates the file, which has its new size.
-    pub(crate) fn finish(this: Option<Self>, t: &Tables, file: &mut InodeRow) {
+    pub(crate) fn finish(this: Option<Self>, tables: &Tables, file: &mut InodeRow) {
         let total = this.map(|allocation| {
-            allocation.elsewhere + measure(t, allocation.inode, &allocation.indexes, file.size)
+            allocation.elsewhere + measure(tables, allocation.inode, &allocation.indexes, file.size)
         });
         set_allocated(file, total.unwrap_or(file.size));
     }
@@ -88,51 +88,51 @@ fn set_allocated(file: &mut InodeRow, bytes: u64) {
 }
 
 /// Updates the count after the inline data has grown by `growth` bytes, in a file that had `old_size` bytes.
-pub(crate) fn inline_grew(t: &Tables, file: &mut InodeRow, old_size: u64, growth: u64) {
-    if t.format_version >= FormatVersion::POSIX {
+pub(crate) fn inline_grew(tables: &Tables, file: &mut InodeRow, old_size: u64, growth: u64) {
+    if tables.format_version >= FormatVersion::POSIX {
         set_allocated(file, file.allocated.unwrap_or(old_size) + growth);
     }
 }
 
 /// Raises the count of a file that another cell has shipped to the data in its chunks. The source counts its holes in doubt
 /// as holes, but does not ship them.
-pub(crate) fn count_shipped_data(t: &Tables, inode: InodeId, file: &mut InodeRow) {
+pub(crate) fn count_shipped_data(tables: &Tables, inode: InodeId, file: &mut InodeRow) {
     let Some(counted) = file.allocated else { return };
-    if !t.keeps_doubtful_holes() {
+    if !tables.chunk_table().keeps_doubtful_holes() {
         return;
     }
     let mut indexes = vec![ChunkIndex::from_raw(0)];
-    for (index, _) in t.chunks_from(inode, ChunkIndex::from_raw(1), usize::MAX) {
+    for (index, _) in tables.chunks_from(inode, ChunkIndex::from_raw(1), usize::MAX) {
         indexes.push(index);
     }
-    let measured = measure(t, inode, &indexes, file.size);
+    let measured = measure(tables, inode, &indexes, file.size);
     set_allocated(file, counted.max(measured));
 }
 
 /// Returns the holes of a chunk after a commit that leaves the file with `size` bytes. A writer that
 /// reports no changes may have written anywhere.
 pub(crate) fn holes_after(
-    t: &Tables,
+    tables: &Tables,
     row: &ChunkRow,
     changes: Option<&BlockChanges>,
     size: u64,
 ) -> ByteRanges {
     match changes {
-        Some(changes) => changes.holes_after(&data_of(t, row, size), row.inside(size)),
+        Some(changes) => changes.holes_after(&data_of(tables, row, size), row.inside(size)),
         None => ByteRanges::new(),
     }
 }
 
 /// Counts a chunk's holes as data, because its copies may hold bytes that no commit has reported. The caller stores
 /// the row.
-pub(crate) fn forget_holes(t: &mut Tables, row: &mut ChunkRow) {
+pub(crate) fn forget_holes(tables: &mut Tables, row: &mut ChunkRow) {
     if row.holes.is_empty() {
         return;
     }
-    let Some(mut file) = t.inode(row.inode) else { return };
-    let before = bytes(&data_of(t, row, file.size));
+    let Some(mut file) = tables.inode(row.inode) else { return };
+    let before = bytes(&data_of(tables, row, file.size));
     row.holes.clear();
-    let total = file.allocated.unwrap_or(file.size) + bytes(&data_of(t, row, file.size)) - before;
+    let total = file.allocated.unwrap_or(file.size) + bytes(&data_of(tables, row, file.size)) - before;
     set_allocated(&mut file, total);
-    t.put_inode(row.inode, &file);
+    tables.put_inode(row.inode, &file);
 }

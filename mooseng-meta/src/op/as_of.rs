@@ -11,32 +11,35 @@ use crate::shared::PathRow;
 use crate::sharing::{Holder, Reference};
 use crate::snapshot::{ContentTag, ObjectId, SnapshotId, Subscriber, TrashRecord};
 use crate::stack::PATCHES_MAX;
-use crate::tables::Tables;
+use crate::tables::Cuts;
 use crate::trash_row::TrashRow;
 
-impl Tables {
+impl Cuts<'_> {
     /// Returns a row as of a snapshot, or `None` if the snapshot is not open.
-    pub(crate) fn row_as_of<T: RowValue>(&self, snapshot: SnapshotId, key: &[u8]) -> Option<T> {
-        if !self.rows.snapshots().is_open(snapshot) {
+    pub(crate) fn row_as_of<T: RowValue>(self, snapshot: SnapshotId, key: &[u8]) -> Option<T> {
+        if !self.tables.rows.snapshots().is_open(snapshot) {
             return None;
         }
-        self.rows.get_as_of(snapshot, key).map(|value| decode(key, &value))
+        self.tables.rows.get_as_of(snapshot, key).map(|value| decode(key, &value))
     }
 
     /// Returns an object that rounds ship: it had a name at the snapshot, or was in a mirrored trash.
-    pub(crate) fn inode_as_of(&self, snapshot: SnapshotId, inode: InodeId) -> Option<InodeRow> {
+    pub(crate) fn inode_as_of(self, snapshot: SnapshotId, inode: InodeId) -> Option<InodeRow> {
         self.row_as_of::<InodeRow>(snapshot, &key::inode(inode))
             .filter(|row| row.nlink > 0 || self.trashed_as_of(snapshot, inode).is_some())
     }
 
     /// Returns an object's place in a mirrored trash at the snapshot.
-    pub(crate) fn trashed_as_of(&self, snapshot: SnapshotId, inode: InodeId) -> Option<TrashRecord> {
-        if !self.is_trash_mirrored() {
+    pub(crate) fn trashed_as_of(self, snapshot: SnapshotId, inode: InodeId) -> Option<TrashRecord> {
+        if !self.tables.namespace().is_trash_mirrored() {
             return None;
         }
         let row: TrashRow = self.row_as_of(snapshot, &key::trashed(inode))?;
         // The clock may have been set back since the cut.
-        let cut = self.clock.steady(self.rows.snapshots().cut_at(snapshot)?.min(self.clock.last));
+        let cut = self
+            .tables
+            .clock
+            .steady(self.tables.rows.snapshots().cut_at(snapshot)?.min(self.tables.clock.last));
         let left_s = u32::try_from(row.due().seconds_since(cut).min(row.retention_s())).unwrap_or(u32::MAX);
         let object = ObjectId::of(inode);
         let parent = ObjectId::of(row.parent);
@@ -44,13 +47,14 @@ impl Tables {
     }
 
     /// Returns a chunk's row at the snapshot. Its layout and versions may be outdated.
-    pub(crate) fn chunk_as_of(&self, snapshot: SnapshotId, chunk: ChunkId) -> Option<ChunkRow> {
+    pub(crate) fn chunk_as_of(self, snapshot: SnapshotId, chunk: ChunkId) -> Option<ChunkRow> {
         self.row_as_of(snapshot, &key::chunk(chunk))
     }
 
-    /// Returns the committed chunk or patch at an index of a file at the snapshot.
-    pub(crate) fn extent_as_of(
-        &self,
+    /// Returns the committed chunk or patch at an index of a file, with its row at the cut of an open snapshot.
+    #[must_use]
+    pub fn extent_as_of(
+        self,
         snapshot: SnapshotId,
         inode: InodeId,
         index: ChunkIndex,
@@ -61,7 +65,7 @@ impl Tables {
 
     /// Returns what readers saw of a placed chunk: until its first commit, the chunk underneath it or nothing.
     pub(crate) fn committed_as_of(
-        &self,
+        self,
         snapshot: SnapshotId,
         placed: ChunkId,
         at: (InodeId, ChunkIndex),
@@ -81,8 +85,8 @@ impl Tables {
     }
 
     /// Like [`Self::has_doubtful_holes`], for a chunk that had this row and tag at the snapshot.
-    pub(crate) fn had_doubtful_holes(&self, snapshot: SnapshotId, row: &ChunkRow, tag: ContentTag) -> bool {
-        if !self.keeps_doubtful_holes() || row.holes.is_empty() {
+    pub(crate) fn had_doubtful_holes(self, snapshot: SnapshotId, row: &ChunkRow, tag: ContentTag) -> bool {
+        if !self.tables.chunk_table().keeps_doubtful_holes() || row.holes.is_empty() {
             return false;
         }
         let is_suspended = row.lease.is_some() && tag.change & SUSPENDED != 0;
@@ -93,23 +97,27 @@ impl Tables {
 
     /// Whether the open round to another member of a shared directory has this object: its entry has changed, and that
     /// member did not make its version. The member may lack even the chunks that have not changed.
-    pub(crate) fn ships_to_member(&self, member: CellId, inode: InodeId) -> bool {
-        let Some(Subscriber { base, open: Some(open), .. }) = self.rows.snapshots().subscriber(member) else {
+    pub(crate) fn ships_to_member(self, member: CellId, inode: InodeId) -> bool {
+        let Some(Subscriber { base, open: Some(open), .. }) = self.tables.rows.snapshots().subscriber(member)
+        else {
             return false;
         };
         let Some(path) = self.row_as_of(open, &key::shared::binding(inode)) else { return false };
         let key = key::shared::path(key::shared::PATHS, &path);
-        let is_changed = |base| self.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
+        let is_changed =
+            |base| self.tables.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let row: PathRow = self.row_as_of(open, &key).unwrap_or_default();
         row.held_by(inode)
             .is_some_and(|file| base.is_none_or(|base| file.dot.actor.cell != member && is_changed(base)))
     }
 
     /// Returns the open snapshots, oldest first, for which some round exports this object with its extents.
-    pub(crate) fn snapshots_shipping(&self, inode: InodeId) -> Vec<SnapshotId> {
-        let all = self.rows.snapshots();
+    #[must_use]
+    pub fn snapshots_shipping(self, inode: InodeId) -> Vec<SnapshotId> {
+        let all = self.tables.rows.snapshots();
         let key = key::inode(inode);
-        let differs = |base, open| self.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
+        let differs =
+            |base, open| self.tables.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
         let is_exported = |open: SnapshotId| {
             let mut rounds = all.subscribers.values().filter(|subscriber| subscriber.open == Some(open));
             rounds.any(|round| round.base.is_none_or(|base| differs(base, open)))

@@ -22,37 +22,37 @@ fn time(set: SetTime, stamp: TimeNs) -> TimeNs {
 
 /// Applies `change`. The kernel clears set-uid bits after a `chown` and sends that as a mode change.
 pub(crate) fn set(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     change: &SetAttr,
     session: Option<SessionId>,
 ) -> Result<Reply, FsError> {
     if let Some(session) = session {
-        t.need_session(session)?;
+        tables.need_session(session)?;
     }
-    let mut row = t.need(inode)?;
+    let mut row = tables.need(inode)?;
     row.flags.check_set_attr(change, row.size)?;
     let mut cut = Vec::new();
     if let Some(size) = change.size
-        && let Some(end) = resized_at(t, inode, size)?
+        && let Some(end) = resized_at(tables, inode, size)?
     {
-        cut = affected(t, inode, end, session)?;
+        cut = affected(tables, inode, end, session)?;
     }
     if *change == SetAttr::default() {
         return Ok(Reply::Attr(row.attr(inode)));
     }
 
     if let Some(size) = change.size {
-        let recount = Recount::begin(t, (inode, &row), size, cut.iter().map(|(_, chunk)| chunk.index));
+        let recount = Recount::begin(tables, (inode, &row), size, cut.iter().map(|(_, chunk)| chunk.index));
         if size < row.size {
-            shorten(t, inode, (row.size, size), cut);
+            shorten(tables, inode, (row.size, size), cut);
         }
         if size != row.size {
             row.count_change();
         }
-        t.set_size(&mut row, size);
-        Recount::finish(recount, t, &mut row);
+        tables.set_size(&mut row, size);
+        Recount::finish(recount, tables, &mut row);
         row.mtime = stamp;
     }
     row.mode = change.mode.map_or(row.mode, |mode| mode & MODE_BITS);
@@ -61,25 +61,25 @@ pub(crate) fn set(
     row.atime = change.atime.map_or(row.atime, |set| time(set, stamp));
     row.mtime = change.mtime.map_or(row.mtime, |set| time(set, stamp));
     row.ctime = stamp;
-    t.put_inode(inode, &row);
+    tables.put_inode(inode, &row);
     Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Records a read. It changes no other time, and yields to any change of the access time since the reader saw `previous`.
-pub(crate) fn set_access_time(t: &mut Tables, inode: InodeId, previous: TimeNs, atime: TimeNs) -> Reply {
-    if let Some(mut row) = t.inode(inode)
+pub(crate) fn set_access_time(tables: &mut Tables, inode: InodeId, previous: TimeNs, atime: TimeNs) -> Reply {
+    if let Some(mut row) = tables.inode(inode)
         && row.atime == previous
         && row.flags.check_mutable().is_ok()
     {
         row.atime = atime;
-        t.put_inode(inode, &row);
+        tables.put_inode(inode, &row);
     }
     Reply::Done
 }
 
 /// Returns the lower of the old and new size, or `None` if the size is unchanged.
-fn resized_at(t: &Tables, inode: InodeId, size: u64) -> Result<Option<u64>, FsError> {
-    let old = t.need_file(inode)?.size;
+fn resized_at(tables: &Tables, inode: InodeId, size: u64) -> Result<Option<u64>, FsError> {
+    let old = tables.need_file(inode)?.size;
     if size > FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }
@@ -89,15 +89,15 @@ fn resized_at(t: &Tables, inode: InodeId, size: u64) -> Result<Option<u64>, FsEr
 /// Returns the chunks beyond `end` that a resize affects: truncation shortens or removes them, and extension may expose
 /// uncommitted bytes. Fails while another session holds a lease on one.
 fn affected(
-    t: &Tables,
+    tables: &Tables,
     inode: InodeId,
     end: u64,
     session: Option<SessionId>,
 ) -> Result<Vec<(ChunkId, ChunkRow)>, FsError> {
     let Some(first) = ChunkIndex::of_offset(end) else { return Ok(Vec::new()) };
     let mut cut = Vec::new();
-    for (index, chunk) in t.chunks_from(inode, first, usize::MAX) {
-        let row = t.chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
+    for (index, chunk) in tables.chunks_from(inode, first, usize::MAX) {
+        let row = tables.shared_chunks().chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
         if row.held_by_another(session).is_some() {
             return Err(FsError::LeaseHeld);
         }
@@ -108,56 +108,59 @@ fn affected(
 
 /// Returns the lease that blocks a change of the file's size.
 pub(crate) fn lease_conflict(
-    t: &Tables,
+    tables: &Tables,
     inode: InodeId,
     size: u64,
     session: Option<SessionId>,
 ) -> Option<LeaseConflict> {
-    let first = ChunkIndex::of_offset(resized_at(t, inode, size).ok()??)?;
-    t.chunks_from(inode, first, usize::MAX)
+    let first = ChunkIndex::of_offset(resized_at(tables, inode, size).ok()??)?;
+    tables
+        .chunks_from(inode, first, usize::MAX)
         .into_iter()
-        .find_map(|(_, chunk)| LeaseConflict::of(&t.chunk(chunk)?, session))
+        .find_map(|(_, chunk)| LeaseConflict::of(&tables.chunk(chunk)?, session))
 }
 
 /// Ends the lease of a patch that lies over another, and returns the chunk that is then in its place. The pins of a
 /// suspended lease record only two lengths, so they must become holders of an idle stack before it is truncated.
 fn end_lease_of_stack(
-    t: &mut Tables,
+    tables: &mut Tables,
     chunk: ChunkId,
     row: ChunkRow,
     file_size: u64,
 ) -> Option<(ChunkId, ChunkRow)> {
-    if row.lease.is_none() || t.base_of(&row).is_none_or(|(_, base)| base.below.is_none()) {
+    if row.lease.is_none()
+        || tables.shared_chunks().base_of(&row).is_none_or(|(_, base)| base.below.is_none())
+    {
         return Some((chunk, row));
     }
     let (inode, index) = row.position();
-    super::lease::end(t, chunk, row, file_size);
-    t.chunk_at(inode, index)
+    super::lease::end(tables, chunk, row, file_size);
+    tables.chunk_at(inode, index)
 }
 
-fn shorten(t: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), cut: Vec<(ChunkId, ChunkRow)>) {
+fn shorten(tables: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), cut: Vec<(ChunkId, ChunkRow)>) {
     for (chunk, row) in cut {
         if row.index.start() >= size {
-            t.kill_chunk(chunk, row);
-        } else if let Some((chunk, mut row)) = end_lease_of_stack(t, chunk, row, old_size) {
-            t.preserve_extent(row.position());
-            t.record_pins(chunk, &row);
-            t.shorten_bases(&row, size);
+            tables.kill_chunk(chunk, row);
+        } else if let Some((chunk, mut row)) = end_lease_of_stack(tables, chunk, row, old_size) {
+            tables.shared_chunks_mut().preserve_extent(row.position());
+            tables.cuts_mut().record_pins(chunk, &row);
+            tables.shared_chunks_mut().shorten_bases(&row, size);
             match row.below.as_ref().map(|below| below.chunk) {
-                Some(base) if row.is_uncommitted() => t.kill_patch(chunk, row, base),
+                Some(base) if row.is_uncommitted() => tables.kill_patch(chunk, row, base),
                 _ => {
-                    super::lapse::end_suspension(t, chunk);
-                    t.set_lease(chunk, &mut row, None);
+                    super::lapse::end_suspension(tables, chunk);
+                    tables.set_lease(chunk, &mut row, None);
                     row.invalidate_beyond(size);
-                    t.put_chunk(chunk, &row);
+                    tables.put_chunk(chunk, &row);
                 }
             }
         }
     }
     let Ok(length) = usize::try_from(size) else { return };
-    match t.inline(inode) {
-        Some(_) if length == 0 => t.rows.delete(&key::inline(inode)),
-        Some(inline) if length < inline.len() => t.rows.put(&key::inline(inode), inline.slice(..length)),
+    match tables.inline(inode) {
+        Some(_) if length == 0 => tables.rows.delete(&key::inline(inode)),
+        Some(inline) if length < inline.len() => tables.rows.put(&key::inline(inode), inline.slice(..length)),
         _ => {}
     }
 }

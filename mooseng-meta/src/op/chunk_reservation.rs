@@ -20,66 +20,66 @@ use crate::key;
 use crate::layout::Layout;
 use crate::reply::Reply;
 use crate::server::{ServerMode, ServerRow};
-use crate::tables::Tables;
+use crate::tables::{ChunkTable, Tables};
 
 /// Reserves `count` ids and returns the first, unless their commits would be refused.
 pub(crate) fn reserve(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     class: ClassId,
     count: u32,
     servers: &[ServerId],
 ) -> Option<ChunkId> {
-    if count == 0 || servers.is_empty() || t.is_read_only() || !may_store_on(t, servers) {
+    if count == 0 || servers.is_empty() || tables.cells().is_read_only() || !may_store_on(tables, servers) {
         return None;
     }
-    let class_hash = class_hash(t, class)?;
-    let start = t.counters.next_chunk.next_multiple_of(RESERVED_CHUNKS_MAX.into());
+    let class_hash = class_hash(tables, class)?;
+    let start = tables.counters.next_chunk.next_multiple_of(RESERVED_CHUNKS_MAX.into());
     // The highest id ends an aligned range, so the other ids exist too.
-    let first = ChunkId::of_cell(t.cell, start)?;
+    let first = ChunkId::of_cell(tables.cell, start)?;
 
-    t.counters.next_chunk = start + u64::from(count);
-    let mut held = t.reservations_of(session);
+    tables.counters.next_chunk = start + u64::from(count);
+    let mut held = tables.chunk_table().reservations_of(session);
     // A client that loses track of reservations must not be left without any.
     if held.len() >= CHUNK_RESERVATIONS_MAX {
-        discard(t, whole(held.remove(0)));
+        discard(tables, whole(held.remove(0)));
     }
     held.push(first);
-    put_held(t, session, held);
+    put_held(tables, session, held);
     let servers = servers.to_vec();
     let committed = [0; BITMAP_BYTES];
     let row = ChunkReservation { session, class, class_hash, servers, count, committed };
-    t.rows.put(&key::chunk_reservation(first), row.encode().into());
+    tables.rows.put(&key::chunk_reservation(first), row.encode().into());
     Some(first)
 }
 
 /// Ends those of the reservations that the session holds.
-pub(crate) fn end(t: &mut Tables, session: SessionId, returned: &[ReturnedChunks]) {
-    let mut held = t.reservations_of(session);
+pub(crate) fn end(tables: &mut Tables, session: SessionId, returned: &[ReturnedChunks]) {
+    let mut held = tables.chunk_table().reservations_of(session);
     let before = held.len();
     for &returned in returned {
         if let Some(at) = held.iter().position(|first| *first == returned.first) {
             held.remove(at);
-            discard(t, returned);
+            discard(tables, returned);
         }
     }
     if held.len() < before {
-        put_held(t, session, held);
+        put_held(tables, session, held);
     }
 }
 
 /// Ends all reservations of a session. Any of their ids may have copies.
-pub(crate) fn end_session(t: &mut Tables, session: SessionId) {
-    let all: Vec<_> = t.reservations_of(session).into_iter().map(whole).collect();
-    end(t, session, &all);
+pub(crate) fn end_session(tables: &mut Tables, session: SessionId) {
+    let all: Vec<_> = tables.chunk_table().reservations_of(session).into_iter().map(whole).collect();
+    end(tables, session, &all);
 }
 
 /// Drops all reservations after a forced recovery. The lost entries may have committed their chunks, so the copies are
 /// not deleted: like all others that no row refers to, they are quarantined.
-pub(crate) fn forget_all(t: &mut Tables) {
+pub(crate) fn forget_all(tables: &mut Tables) {
     for prefix in [key::CHUNK_RESERVATIONS, key::SESSION_RESERVATIONS] {
-        for key in t.rows.collect(prefix, &[], usize::MAX, |key, _| key.to_vec()) {
-            t.rows.delete(&key);
+        for key in tables.rows.collect(prefix, &[], usize::MAX, |key, _| key.to_vec()) {
+            tables.rows.delete(&key);
         }
     }
 }
@@ -89,61 +89,61 @@ fn whole(first: ChunkId) -> ReturnedChunks {
 }
 
 /// Deletes a reservation's row. The ids that were used and not committed become dead chunks.
-fn discard(t: &mut Tables, ReturnedChunks { first, used }: ReturnedChunks) {
-    let Some(row) = t.chunk_reservation(first) else { return };
-    t.rows.delete(&key::chunk_reservation(first));
+fn discard(tables: &mut Tables, ReturnedChunks { first, used }: ReturnedChunks) {
+    let Some(row) = tables.chunk_table().chunk_reservation(first) else { return };
+    tables.rows.delete(&key::chunk_reservation(first));
     let dead = DeadChunk(row.servers.iter().map(|server| (*server, 0)).collect());
-    let dead = bytes::Bytes::from(dead.encode(t.format_version));
+    let dead = bytes::Bytes::from(dead.encode(tables.format_version));
     for (position, chunk) in row.open_ids(first) {
         // The leader looks at every id again, in case a copy exists that the client did not admit to.
-        t.touched.chunks.push(chunk);
+        tables.touched.chunks.push(chunk);
         if position < used {
-            t.rows.put(&key::dead_chunk(chunk), dead.clone());
+            tables.rows.put(&key::dead_chunk(chunk), dead.clone());
         }
     }
 }
 
-fn put_held(t: &mut Tables, session: SessionId, held: Vec<ChunkId>) {
+fn put_held(tables: &mut Tables, session: SessionId, held: Vec<ChunkId>) {
     let key = key::session_reservations(session);
     if held.is_empty() {
-        t.rows.delete(&key);
+        tables.rows.delete(&key);
     } else {
-        t.rows.put(&key, SessionReservations(held).encode().into());
+        tables.rows.put(&key, SessionReservations(held).encode().into());
     }
 }
 
 /// Makes a reserved chunk the whole content of an empty file. Returns `EINVAL` if the file has content, and
 /// [`FsError::LeaseLost`] if the chunk cannot be used for it.
 pub(crate) fn commit(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     session: SessionId,
     inode: InodeId,
     chunk: ChunkId,
     length: u32,
 ) -> Result<Reply, FsError> {
-    if t.format_version < FormatVersion::PACKED {
+    if tables.format_version < FormatVersion::PACKED {
         return Err(FsError::NotSupported);
     }
-    t.need_session(session)?;
-    let mut file = t.need_file(inode)?;
+    tables.need_session(session)?;
+    let mut file = tables.need_file(inode)?;
     let index = ChunkIndex::from_raw(0);
     file.flags.check_write(0, file.size)?;
-    if !(1..=PACKED_BYTES_MAX).contains(&length) || file.size > 0 || t.chunk_at(inode, index).is_some() {
+    if !(1..=PACKED_BYTES_MAX).contains(&length) || file.size > 0 || tables.chunk_at(inode, index).is_some() {
         return Err(FsError::Invalid);
     }
     let (first, position) = position_of(chunk);
-    let reservation = t.chunk_reservation(first).filter(|reservation| {
+    let reservation = tables.chunk_table().chunk_reservation(first).filter(|reservation| {
         reservation.session == session
             && reservation.is_open(position)
             && reservation.class == file.class
-            && Some(reservation.class_hash) == class_hash(t, reservation.class)
-            && may_store_on(t, &reservation.servers)
+            && Some(reservation.class_hash) == class_hash(tables, reservation.class)
+            && may_store_on(tables, &reservation.servers)
     });
     let mut reservation = reservation.ok_or(FsError::LeaseLost)?;
 
     reservation.mark_committed(position);
-    t.rows.put(&key::chunk_reservation(first), reservation.encode().into());
+    tables.rows.put(&key::chunk_reservation(first), reservation.encode().into());
     let row = ChunkRow {
         inode,
         index,
@@ -156,51 +156,52 @@ pub(crate) fn commit(
         below: None,
         holes: ByteRanges::new(),
     };
-    t.counters.totals.chunks += 1;
-    t.note_layout(None, &row.layout);
-    t.place_chunk(chunk, inode, index);
-    t.put_chunk(chunk, &row);
-    t.mark_chunk_changed(chunk, &row);
-    if t.rows.contains(&key::inline(inode)) {
-        t.rows.delete(&key::inline(inode));
+    tables.counters.totals.chunks += 1;
+    tables.goals_mut().note_layout(None, &row.layout);
+    tables.place_chunk(chunk, inode, index);
+    tables.put_chunk(chunk, &row);
+    tables.cuts_mut().mark_chunk_changed(chunk, &row);
+    if tables.rows.contains(&key::inline(inode)) {
+        tables.rows.delete(&key::inline(inode));
     }
-    t.set_size(&mut file, length.into());
+    tables.set_size(&mut file, length.into());
     file.allocated = None;
     file.touch(stamp);
     file.count_change();
-    t.put_inode(inode, &file);
+    tables.put_inode(inode, &file);
     Ok(Reply::Attr(file.attr(inode)))
 }
 
 /// Identifies the definition of a class. Its id alone does not: a class can be changed, or removed and its id reused.
-fn class_hash(t: &Tables, class: ClassId) -> Option<u64> {
-    t.rows.read(&key::class(class), xxh3_64)
+fn class_hash(tables: &Tables, class: ClassId) -> Option<u64> {
+    tables.rows.read(&key::class(class), xxh3_64)
 }
 
 /// Whether a new chunk may have its copies on these servers.
-fn may_store_on(t: &Tables, servers: &[ServerId]) -> bool {
+fn may_store_on(tables: &Tables, servers: &[ServerId]) -> bool {
     // A group of the setting `cells` has no rows of servers.
-    let knows_servers = t.cell == CellId::ROOT || t.home.inherited != RootPosition::default();
+    let knows_servers = tables.cell == CellId::ROOT || tables.home.inherited != RootPosition::default();
     let is_admitted = |server: &ServerId| {
-        t.row::<ServerRow>(&key::server(*server)).is_some_and(|row| row.mode != ServerMode::Draining)
+        tables.row::<ServerRow>(&key::server(*server)).is_some_and(|row| row.mode != ServerMode::Draining)
     };
     // A chunk in one region would prolong a recovery.
-    let keeps_rule = match t.regions.state.degraded() {
-        Some(_) => t.may_write_to(servers),
-        None => t.survive(servers, 1),
+    let keeps_rule = match tables.regions.state.degraded() {
+        Some(_) => tables.goals().may_write_to(servers),
+        None => tables.goals().survive(servers, 1),
     };
     keeps_rule && (!knows_servers || servers.iter().all(is_admitted))
 }
 
-impl Tables {
+impl ChunkTable<'_> {
     /// Returns the reservation that begins with this id.
-    pub(crate) fn chunk_reservation(&self, first: ChunkId) -> Option<ChunkReservation> {
-        self.row(&key::chunk_reservation(first))
+    #[must_use]
+    pub fn chunk_reservation(self, first: ChunkId) -> Option<ChunkReservation> {
+        self.tables.row(&key::chunk_reservation(first))
     }
 
     /// Returns the first ids of a session's reservations, oldest first.
-    pub(crate) fn reservations_of(&self, session: SessionId) -> Vec<ChunkId> {
-        match self.row(&key::session_reservations(session)) {
+    pub(crate) fn reservations_of(self, session: SessionId) -> Vec<ChunkId> {
+        match self.tables.row(&key::session_reservations(session)) {
             Some(SessionReservations(held)) => held,
             None => Vec::new(),
         }

@@ -8,7 +8,7 @@ use mooseng_types::{
 use crate::codec::v1::row::{self, Number, decode};
 use crate::key;
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{Goals, GoalsMut, Tables};
 
 /// The class of a new cluster's root, and of all objects that predate classes.
 pub(crate) const DEFAULT: ClassId = ClassId::from_raw(0);
@@ -20,35 +20,37 @@ const CODED: [(&str, &str); 4] =
     [("EC4+2", "@4+2"), ("EC8+3", "@8+3"), ("EC8+4", "@8+4"), ("EC16+4", "@16+4")];
 
 /// Creates the predefined classes once the format version supports classes and the default copy count is known.
-pub(crate) fn create_predefined(t: &mut Tables) {
-    let Some(settings) = t.settings.filter(|_| t.format_version >= FormatVersion::CLASSES) else { return };
-    if t.rows.contains(&key::class(DEFAULT)) {
+pub(crate) fn create_predefined(tables: &mut Tables) {
+    let Some(settings) = tables.settings.filter(|_| tables.format_version >= FormatVersion::CLASSES) else {
+        return;
+    };
+    if tables.rows.contains(&key::class(DEFAULT)) {
         return;
     }
     let named = [("default", settings.copies)].into_iter().chain(PREDEFINED);
     for (id, (name, copies)) in (0..).map(ClassId::from_raw).zip(named) {
         if let Ok(name) = ClassName::parse(name) {
-            put(t, id, &StorageClass::new(name, Goal::any(copies)));
+            put(tables, id, &StorageClass::new(name, Goal::any(copies)));
         }
     }
-    create_predefined_coded(t);
+    create_predefined_coded(tables);
 }
 
 /// Creates the predefined erasure-coded classes, except those whose name is taken.
-pub(crate) fn create_predefined_coded(t: &mut Tables) {
-    if t.format_version < FormatVersion::CODES || !t.rows.contains(&key::class(DEFAULT)) {
+pub(crate) fn create_predefined_coded(tables: &mut Tables) {
+    if tables.format_version < FormatVersion::CODES || !tables.rows.contains(&key::class(DEFAULT)) {
         return;
     }
     for (name, goal) in CODED {
         if let (Ok(name), Ok(goal)) = (ClassName::parse(name), goal.parse()) {
-            drop(create(t, &StorageClass::new(name, goal)));
+            drop(create(tables, &StorageClass::new(name, goal)));
         }
     }
 }
 
 /// Returns the ids that a new class may take if they are free.
-fn new_ids(t: &Tables) -> impl Iterator<Item = ClassId> + use<> {
-    let floor = t.row(&key::CLASS_FLOOR).map_or(0, |Number(floor)| floor);
+fn new_ids(tables: &Tables) -> impl Iterator<Item = ClassId> + use<> {
+    let floor = tables.row(&key::CLASS_FLOOR).map_or(0, |Number(floor)| floor);
     (floor..).map_while(|id| u16::try_from(id).ok()).map(ClassId::from_raw)
 }
 
@@ -58,28 +60,28 @@ pub(crate) fn is_removed(root: &Tables, id: ClassId) -> bool {
 }
 
 /// Creates a class with the lowest free id.
-pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Reply, FsError> {
-    if t.format_version < FormatVersion::CLASSES || !is_supported(t, class) {
+pub(crate) fn create(tables: &mut Tables, class: &StorageClass) -> Result<Reply, FsError> {
+    if tables.format_version < FormatVersion::CLASSES || !is_supported(tables, class) {
         return Err(FsError::NotSupported);
     }
-    let known = t.classes();
+    let known = tables.goals().classes();
     if known.iter().any(|(_, known)| known.name == class.name) {
         return Err(FsError::Exists);
     }
     if known.len() >= CLASSES_MAX {
         return Err(FsError::NoSpace);
     }
-    let free = new_ids(t).find(|id| known.iter().all(|(known, _)| known != id));
+    let free = new_ids(tables).find(|id| known.iter().all(|(known, _)| known != id));
     let id = free.ok_or(FsError::NoSpace)?;
-    put(t, id, class);
+    put(tables, id, class);
     Ok(Reply::Class(id))
 }
 
 /// Redefines a class.
-pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Reply, FsError> {
-    let known = t.classes();
+pub(crate) fn change(tables: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Reply, FsError> {
+    let known = tables.goals().classes();
     let now = known.iter().find(|(known, _)| *known == id).map(|(_, now)| now).ok_or(FsError::NotFound)?;
-    if !is_supported(t, class) {
+    if !is_supported(tables, class) {
         return Err(FsError::NotSupported);
     }
     if id == DEFAULT && now.name != class.name {
@@ -88,18 +90,18 @@ pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Resul
     if known.iter().any(|(known, other)| *known != id && other.name == class.name) {
         return Err(FsError::Exists);
     }
-    put(t, id, class);
-    update_derived(t, &known, class);
+    put(tables, id, class);
+    update_derived(tables, &known, class);
     Ok(Reply::Class(id))
 }
 
 /// Creates or redefines classes by name, all or none. Returns how many changed.
-pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) -> Result<Reply, FsError> {
-    if t.format_version < FormatVersion::OPERATIONS {
+pub(crate) fn import(tables: &mut Tables, classes: &[StorageClass], replace: bool) -> Result<Reply, FsError> {
+    if tables.format_version < FormatVersion::OPERATIONS {
         return Err(FsError::NotSupported);
     }
-    let known = t.classes();
-    let mut free = new_ids(t)
+    let known = tables.goals().classes();
+    let mut free = new_ids(tables)
         .filter(|id| known.iter().all(|(known, _)| known != id))
         .take(CLASSES_MAX.saturating_sub(known.len()));
     let mut changes = Vec::new();
@@ -115,22 +117,22 @@ pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) ->
         }
     }
     for (_, class) in &changes {
-        update_derived(t, &known, class);
+        update_derived(tables, &known, class);
     }
     for &(id, class) in &changes {
-        put(t, id, class);
+        put(tables, id, class);
     }
     Ok(Reply::Changed(u32::try_from(changes.len()).unwrap_or(u32::MAX)))
 }
 
 /// Gives the classes that are derived from `base` its new definition.
-fn update_derived(t: &mut Tables, known: &[(ClassId, StorageClass)], base: &StorageClass) {
+fn update_derived(tables: &mut Tables, known: &[(ClassId, StorageClass)], base: &StorageClass) {
     for (id, class) in known {
-        if t.format_version >= FormatVersion::RESILIENCE
+        if tables.format_version >= FormatVersion::RESILIENCE
             && derived::split(class.name.as_str()) == (base.name.as_str(), Some(class.trash_retention_s))
         {
             put(
-                t,
+                tables,
                 *id,
                 &StorageClass {
                     name: class.name.clone(),
@@ -143,70 +145,78 @@ fn update_derived(t: &mut Tables, known: &[(ClassId, StorageClass)], base: &Stor
 }
 
 /// Removes an unused class.
-pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Reply, FsError> {
-    if !t.rows.contains(&key::class(id)) {
+pub(crate) fn remove(tables: &mut Tables, id: ClassId) -> Result<Reply, FsError> {
+    if !tables.rows.contains(&key::class(id)) {
         return Err(FsError::NotFound);
     }
     if id == DEFAULT {
         return Err(FsError::NotPermitted);
     }
-    if t.objects_of(id) > 0 {
+    if tables.goals().object_count(id) > 0 {
         return Err(FsError::InUse);
     }
-    t.rows.delete(&key::class(id));
+    tables.rows.delete(&key::class(id));
     // Another cell may have assigned the class meanwhile. A new class with this id would change its objects' goals.
-    if !t.cell_map.is_empty() && new_ids(t).next().is_some_and(|floor| floor <= id) {
-        t.rows.put(&key::CLASS_FLOOR, Number(u64::from(id.raw()) + 1).encode().into());
+    if !tables.cell_map.is_empty() && new_ids(tables).next().is_some_and(|floor| floor <= id) {
+        tables.rows.put(&key::CLASS_FLOOR, Number(u64::from(id.raw()) + 1).encode().into());
     }
     Ok(Reply::Class(id))
 }
 
 /// Assigns a class to objects and returns how many changed.
-pub(crate) fn set(t: &mut Tables, stamp: TimeNs, id: ClassId, inodes: &[InodeId]) -> Result<Reply, FsError> {
-    if !t.rows.contains(&key::class(id)) {
+pub(crate) fn set(
+    tables: &mut Tables,
+    stamp: TimeNs,
+    id: ClassId,
+    inodes: &[InodeId],
+) -> Result<Reply, FsError> {
+    if !tables.rows.contains(&key::class(id)) {
         return Err(FsError::NotFound);
     }
     let mut changed = 0;
     for &inode in inodes {
-        let Some(mut row) = t.inode(inode).filter(|row| row.class != id) else { continue };
-        t.leave_class(row.class);
-        t.join_class(id);
+        let Some(mut row) = tables.inode(inode).filter(|row| row.class != id) else { continue };
+        tables.goals_mut().leave_class(row.class);
+        tables.goals_mut().join_class(id);
         row.class = id;
         row.ctime = stamp;
-        t.put_inode(inode, &row);
+        tables.put_inode(inode, &row);
         changed += 1;
     }
     Ok(Reply::Changed(changed))
 }
 
 /// Whether the format version supports the trash, erasure coding and regions, if the class uses them.
-fn is_supported(t: &Tables, class: &StorageClass) -> bool {
-    (class.trash_retention_s == 0 || t.format_version >= FormatVersion::ADMINISTRATION)
-        && (!class.is_coded() || t.format_version >= FormatVersion::CODES)
-        && (!class.names_regions() || t.format_version >= FormatVersion::REGIONS)
+fn is_supported(tables: &Tables, class: &StorageClass) -> bool {
+    (class.trash_retention_s == 0 || tables.format_version >= FormatVersion::ADMINISTRATION)
+        && (!class.is_coded() || tables.format_version >= FormatVersion::CODES)
+        && (!class.names_regions() || tables.format_version >= FormatVersion::REGIONS)
 }
 
-fn put(t: &mut Tables, id: ClassId, class: &StorageClass) {
-    t.rows.put(&key::class(id), row::class::encode(class));
+fn put(tables: &mut Tables, id: ClassId, class: &StorageClass) {
+    tables.rows.put(&key::class(id), row::class::encode(class));
 }
 
-impl Tables {
-    /// All classes, by number.
-    pub(crate) fn classes(&self) -> Vec<(ClassId, StorageClass)> {
-        self.rows.collect(b"y", &[], usize::MAX, |key, value| (key::class_at(key), decode(key, value)))
+impl Goals<'_> {
+    /// Returns all classes in id order; empty at format versions without classes.
+    #[must_use]
+    pub fn classes(self) -> Vec<(ClassId, StorageClass)> {
+        self.tables.rows.collect(b"y", &[], usize::MAX, |key, value| (key::class_at(key), decode(key, value)))
     }
 
     /// Returns the number of objects in a class, including old versions in snapshots.
     /// The default class is not counted, because it cannot be removed.
-    pub(crate) fn objects_of(&self, class: ClassId) -> u64 {
+    pub(crate) fn object_count(self, class: ClassId) -> u64 {
         self.count_at(&key::class_objects(class))
             + self.count_at(&key::tree::numbered(key::tree::CLASSES, class.raw().into()))
     }
 
-    fn count_at(&self, key: &[u8]) -> u64 {
-        self.row(key).map_or(0, |Number(count)| count)
+    fn count_at(self, key: &[u8]) -> u64 {
+        self.tables.row(key).map_or(0, |Number(count)| count)
     }
+}
 
+impl GoalsMut<'_> {
     /// Increments the class's object count.
     pub(crate) fn join_class(&mut self, class: ClassId) {
         self.count_objects(class, |count| count + 1);
@@ -218,15 +228,15 @@ impl Tables {
     }
 
     fn count_objects(&mut self, class: ClassId, change: impl FnOnce(u64) -> u64) {
-        if class == DEFAULT || self.format_version < FormatVersion::CLASSES {
+        if class == DEFAULT || self.tables.format_version < FormatVersion::CLASSES {
             return;
         }
         let key = key::class_objects(class);
-        let before = self.count_at(&key);
+        let before = self.tables.goals().count_at(&key);
         match change(before) {
-            0 if before > 0 => self.rows.delete(&key),
+            0 if before > 0 => self.tables.rows.delete(&key),
             0 => {}
-            count => self.rows.put(&key, Number(count).encode().into()),
+            count => self.tables.rows.put(&key, Number(count).encode().into()),
         }
     }
 }

@@ -40,38 +40,42 @@ pub(crate) struct FileUpdate {
 
 /// Drops the patches that a patch hides, and the lowest chunk once the patch covers every byte. Outside its ranges, a
 /// patch's copies may hold data left by a dead writer.
-fn drop_covered(t: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
+fn drop_covered(tables: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
     let length = patch.valid_length;
     let at = patch.position();
     let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
     if let Some(below) = patch.below.take_if(is_covered) {
-        t.kill_base(below.chunk, at);
-        t.drop_successor(chunk);
+        tables.shared_chunks_mut().kill_base(below.chunk, at);
+        tables.shared_chunks_mut().drop_successor(chunk);
     } else if let Some(below) = &mut patch.below {
-        let visible = t.first_visible(below.chunk, at, &below.patched);
-        t.kill_bases_above(std::mem::replace(&mut below.chunk, visible), Some(visible), at);
+        let visible = tables.shared_chunks().first_visible(below.chunk, at, &below.patched);
+        tables.shared_chunks_mut().kill_bases_above(
+            std::mem::replace(&mut below.chunk, visible),
+            Some(visible),
+            at,
+        );
     }
 }
 
 /// Commits the chunks atomically: one lost lease fails them all.
 pub(crate) fn commit(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     inode: InodeId,
     update: FileUpdate,
     chunks: &[CommittedChunk],
 ) -> Result<Reply, FsError> {
-    t.need_session(session)?;
-    let mut file = t.need_file(inode)?;
+    tables.need_session(session)?;
+    let mut file = tables.need_file(inode)?;
     // A merge sets the flag without waiting for leases. Their holders' writes are concurrent with it.
-    if chunks.is_empty() || !t.is_shared() {
+    if chunks.is_empty() || !tables.is_shared() {
         file.flags.check_mutable()?;
     }
     if update.size_at_least > FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }
     for committed in chunks {
-        let held = t.chunk(committed.chunk).is_some_and(|row| {
+        let held = tables.chunk(committed.chunk).is_some_and(|row| {
             row.inode == inode
                 && row.index == committed.index
                 && row.lease == Some(session)
@@ -83,40 +87,42 @@ pub(crate) fn commit(
             return Err(FsError::LeaseLost);
         }
     }
-    if chunks.iter().any(|committed| t.longest_pin((inode, committed.index)).is_some()) {
+    if chunks.iter().any(|committed| tables.cuts().extent_to_clone((inode, committed.index)).is_some()) {
         return Err(FsError::LeaseHeld);
     }
 
     for committed in chunks {
-        lapse::end_suspension(t, committed.chunk);
+        lapse::end_suspension(tables, committed.chunk);
     }
     for committed in chunks {
-        t.preserve_extent((inode, committed.index));
+        tables.shared_chunks_mut().preserve_extent((inode, committed.index));
     }
     let size = file.size.max(update.size_at_least);
-    let recount = Recount::begin(t, (inode, &file), size, chunks.iter().map(|committed| committed.index));
+    let recount =
+        Recount::begin(tables, (inode, &file), size, chunks.iter().map(|committed| committed.index));
     for committed in chunks {
-        let Some(mut row) = t.chunk(committed.chunk) else { continue };
-        row.holes = allocation::holes_after(t, &row, committed.blocks.as_ref(), size);
+        let Some(mut row) = tables.chunk(committed.chunk) else { continue };
+        row.holes = allocation::holes_after(tables, &row, committed.blocks.as_ref(), size);
         row.commit(committed.version, size, &committed.written);
-        drop_covered(t, committed.chunk, &mut row);
+        drop_covered(tables, committed.chunk, &mut row);
         if committed.release {
-            t.set_lease(committed.chunk, &mut row, None);
+            tables.set_lease(committed.chunk, &mut row, None);
         }
-        t.put_chunk(committed.chunk, &row);
-        super::tail::committed(t, committed.chunk, &row, committed.opens_tail);
+        tables.put_chunk(committed.chunk, &row);
+        super::tail::committed(tables, committed.chunk, &row, committed.opens_tail);
     }
     // The grant required the session to write the inline data into the chunk.
-    if chunks.iter().any(|committed| committed.index.raw() == 0) && t.rows.contains(&key::inline(inode)) {
-        t.rows.delete(&key::inline(inode));
+    if chunks.iter().any(|committed| committed.index.raw() == 0) && tables.rows.contains(&key::inline(inode))
+    {
+        tables.rows.delete(&key::inline(inode));
     }
     if !chunks.is_empty() || size != file.size {
         file.count_change();
     }
-    t.set_size(&mut file, size);
-    Recount::finish(recount, t, &mut file);
+    tables.set_size(&mut file, size);
+    Recount::finish(recount, tables, &mut file);
     file.mtime = update.mtime;
     file.ctime = update.stamp;
-    t.put_inode(inode, &file);
+    tables.put_inode(inode, &file);
     Ok(Reply::Attr(file.attr(inode)))
 }

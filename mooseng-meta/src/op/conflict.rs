@@ -11,13 +11,14 @@ use crate::shared::{PathRow, hash_of};
 use crate::tables::Tables;
 
 /// Returns the path and its row if the whole resolution can be applied.
-pub(crate) fn check(t: &Tables, resolution: &Resolution) -> Result<(PathKey, PathRow), FsError> {
-    let directory = t
+pub(crate) fn check(tables: &Tables, resolution: &Resolution) -> Result<(PathKey, PathRow), FsError> {
+    let directory = tables
+        .path_table()
         .path_of(resolution.parent)
-        .filter(|_| t.is_shared() && !t.is_moving_paths())
+        .filter(|_| tables.is_shared() && !tables.path_table().is_moving_paths())
         .ok_or(FsError::Stale)?;
     let key = PathKey { parent: hash_of(&directory), name: resolution.name.clone() };
-    let row = t.path_row(&key);
+    let row = tables.path_table().path_row(&key);
     let mut inodes: Vec<InodeId> = Vec::new();
     for &(dot, inode) in resolution.versions() {
         row.placed(dot).filter(|placed| placed.inode == inode).ok_or(FsError::Stale)?;
@@ -25,29 +26,29 @@ pub(crate) fn check(t: &Tables, resolution: &Resolution) -> Result<(PathKey, Pat
             return Err(FsError::Invalid);
         }
         inodes.push(inode);
-        t.need(inode)?.check_movable()?;
+        tables.need(inode)?.check_movable()?;
     }
     match (resolution.keep, row.directory) {
         (Some(_), Some(_)) => return Err(FsError::IsDirectory),
         (None, None) => return Err(FsError::Stale),
         _ => {}
     }
-    t.need_live_dir(resolution.parent)?.flags.check_unrestricted()?;
+    tables.need_live_dir(resolution.parent)?.flags.check_unrestricted()?;
     Ok((key, row))
 }
 
 /// The kept version becomes a new one. Otherwise two regions that keep different versions would each delete the other's.
-pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, resolution: &Resolution) -> Result<Reply, FsError> {
-    let (key, row) = check(t, resolution)?;
+pub(crate) fn resolve(tables: &mut Tables, stamp: TimeNs, resolution: &Resolution) -> Result<Reply, FsError> {
+    let (key, row) = check(tables, resolution)?;
     for placed in resolution.discard.iter().filter_map(|(dot, _)| row.placed(*dot)) {
-        unlink::unlink(t, stamp, resolution.parent, placed.name(&key))?;
+        unlink::unlink(tables, stamp, resolution.parent, placed.name(&key))?;
     }
     if let Some(kept) = resolution.keep.and_then(|(dot, _)| row.placed(dot)) {
-        if t.dentry(resolution.parent, &key.name).is_none() {
+        if tables.dentry(resolution.parent, &key.name).is_none() {
             let [old, new] = [kept.name(&key), &key.name].map(|name| Place { dir: resolution.parent, name });
-            rename::rename(t, stamp, old, new, RenameMode::NoReplace)?;
+            rename::rename(tables, stamp, old, new, RenameMode::NoReplace)?;
         } else {
-            shared::record_edit(t, kept.inode);
+            shared::record_edit(tables, kept.inode);
         }
     }
     Ok(Reply::Done)

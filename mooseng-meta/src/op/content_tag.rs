@@ -11,7 +11,7 @@ use crate::codec::v1::row::Number;
 use crate::codec::v1::row::pin::TagRow;
 use crate::key::pin as key;
 use crate::snapshot::{ContentTag, SnapshotId};
-use crate::tables::Tables;
+use crate::tables::{Cuts, CutsMut};
 
 /// The position of the number of forced recoveries in a tag's version, above the chunk version and one flag.
 const RECOVERIES_SHIFT: u32 = 33;
@@ -31,24 +31,25 @@ fn tag(chunk: ChunkId, change: u64, stored: Option<TagRow>) -> ContentTag {
         .map_or(ContentTag { chunk, change }, |stored| stored.tag)
 }
 
-impl Tables {
+impl Cuts<'_> {
     /// Returns the tag of a committed chunk. It identifies the bytes only while no session holds the lease.
-    pub(crate) fn content_tag(&self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
-        tag(chunk, self.content_version(row), self.row(&key::content_tag(chunk)))
+    #[must_use]
+    pub fn content_tag(self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
+        tag(chunk, self.content_version(row), self.tables.row(&key::content_tag(chunk)))
     }
 
     /// Returns the tag under which other cells have a chunk's committed bytes. A recovery of this cell voids a stored
     /// tag only because the local copies may have changed.
-    pub(crate) fn original_tag(&self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
+    pub(crate) fn original_tag(self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
         let change = self.content_version(row);
         let is_same_version = |row: &TagRow| (row.valid_at ^ change).trailing_zeros() >= RECOVERIES_SHIFT;
-        let stored = self.row::<TagRow>(&key::content_tag(chunk)).filter(is_same_version);
+        let stored = self.tables.row::<TagRow>(&key::content_tag(chunk)).filter(is_same_version);
         stored.map_or(ContentTag { chunk, change }, |stored| stored.tag)
     }
 
     /// Returns the tag that a chunk had at an open snapshot, given its row at that time.
     pub(crate) fn content_tag_as_of(
-        &self,
+        self,
         snapshot: SnapshotId,
         chunk: ChunkId,
         row: &ChunkRow,
@@ -56,49 +57,61 @@ impl Tables {
         tag(chunk, self.content_version(row), self.row_as_of(snapshot, &key::content_tag(chunk)))
     }
 
+    /// Returns the newest snapshot at the chunk's last change. Changes without any snapshot are not recorded, so
+    /// the result may be too old, but only if it precedes every snapshot that is still kept.
+    pub(crate) fn birth(self, chunk: ChunkId) -> Option<SnapshotId> {
+        self.tables.row(&key::birth(chunk)).map(|Number(id)| SnapshotId::from_raw(id))
+    }
+
+    /// Returns the tag that a repair step must give back to the chunk, or `None` if no other cell can know it.
+    pub(crate) fn tag_to_keep(self, chunk: ChunkId, row: &ChunkRow) -> Option<ContentTag> {
+        let is_known = self.tables.format_version >= FormatVersion::CELLS
+            && (!self.tables.rows.snapshots().subscribers.is_empty()
+                || self.tables.rows.contains(&key::content_tag(chunk)));
+        is_known.then(|| self.content_tag(chunk, row))
+    }
+
+    fn recoveries(self) -> u64 {
+        self.tables.row(key::RECOVERIES).map_or(0, |Number(count)| count)
+    }
+
+    /// Reconciliation may change the bytes that readers get, and ends under the version that it began with.
+    fn content_version(self, row: &ChunkRow) -> u64 {
+        let is_settled = row.committed == row.granted && !row.differs;
+        (self.recoveries() << RECOVERIES_SHIFT) | (u64::from(row.granted.raw()) << 1) | u64::from(is_settled)
+    }
+}
+
+impl CutsMut<'_> {
     /// Records that a file's chunk changes after the newest snapshot, which is called its birth.
     pub(crate) fn mark_chunk_changed(&mut self, chunk: ChunkId, row: &ChunkRow) {
-        let Some(&newest) = self.rows.snapshots().snapshots.keys().next_back() else { return };
+        let Some(&newest) = self.tables.rows.snapshots().snapshots.keys().next_back() else { return };
         if row.inode != crate::detached::NO_FILE {
-            self.rows.mark_changed(&crate::key::inode(row.inode));
+            self.tables.rows.mark_changed(&crate::key::inode(row.inode));
             self.set_birth(chunk, newest);
         }
     }
 
-    /// Returns the newest snapshot at the chunk's last change. Changes without any snapshot are not recorded, so
-    /// the result may be too old, but only if it precedes every snapshot that is still kept.
-    pub(crate) fn birth(&self, chunk: ChunkId) -> Option<SnapshotId> {
-        self.row(&key::birth(chunk)).map(|Number(id)| SnapshotId::from_raw(id))
-    }
-
     pub(crate) fn set_birth(&mut self, chunk: ChunkId, birth: SnapshotId) {
-        if self.birth(chunk) != Some(birth) {
-            self.rows.put(&key::birth(chunk), Number(birth.raw()).encode().into());
+        if self.tables.cuts().birth(chunk) != Some(birth) {
+            self.tables.rows.put(&key::birth(chunk), Number(birth.raw()).encode().into());
         }
     }
 
     /// Gives a chunk this tag until its version changes.
     pub(crate) fn set_content_tag(&mut self, chunk: ChunkId, row: &ChunkRow, tag: ContentTag) {
-        let row = TagRow { valid_at: self.content_version(row), tag };
-        self.rows.put(&key::content_tag(chunk), row.encode().into());
-    }
-
-    /// Returns the tag that a repair step must give back to the chunk, or `None` if no other cell can know it.
-    pub(crate) fn tag_to_keep(&self, chunk: ChunkId, row: &ChunkRow) -> Option<ContentTag> {
-        let is_known = self.format_version >= FormatVersion::CELLS
-            && (!self.rows.snapshots().subscribers.is_empty()
-                || self.rows.contains(&key::content_tag(chunk)));
-        is_known.then(|| self.content_tag(chunk, row))
+        let row = TagRow { valid_at: self.tables.cuts().content_version(row), tag };
+        self.tables.rows.put(&key::content_tag(chunk), row.encode().into());
     }
 
     /// Removes a chunk's stored tag and birth, if any.
     pub(crate) fn drop_content_tag(&mut self, chunk: ChunkId) {
-        if self.format_version < FormatVersion::CELLS {
+        if self.tables.format_version < FormatVersion::CELLS {
             return;
         }
         for key in [key::content_tag(chunk), key::birth(chunk)] {
-            if self.rows.contains(&key) {
-                self.rows.delete(&key);
+            if self.tables.rows.contains(&key) {
+                self.tables.rows.delete(&key);
             }
         }
     }
@@ -106,21 +119,13 @@ impl Tables {
     /// Changes every tag after a forced recovery: the lost entries may have issued versions that will be issued again.
     /// Open rounds end, because their records hold the old tags.
     pub(crate) fn void_content_tags(&mut self) {
-        if self.format_version >= FormatVersion::CELLS {
-            for snapshot in self.rows.snapshots().open().collect::<Vec<_>>() {
-                super::snapshot::abandon(self, None, snapshot);
+        if self.tables.format_version >= FormatVersion::CELLS {
+            for snapshot in self.tables.rows.snapshots().open().collect::<Vec<_>>() {
+                super::snapshot::abandon(self.tables, None, snapshot);
             }
-            self.rows.put(key::RECOVERIES, Number(self.recoveries() + 1).encode().into());
+            self.tables
+                .rows
+                .put(key::RECOVERIES, Number(self.tables.cuts().recoveries() + 1).encode().into());
         }
-    }
-
-    fn recoveries(&self) -> u64 {
-        self.row(key::RECOVERIES).map_or(0, |Number(count)| count)
-    }
-
-    /// Reconciliation may change the bytes that readers get, and ends under the version that it began with.
-    fn content_version(&self, row: &ChunkRow) -> u64 {
-        let is_settled = row.committed == row.granted && !row.differs;
-        (self.recoveries() << RECOVERIES_SHIFT) | (u64::from(row.granted.raw()) << 1) | u64::from(is_settled)
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct Options {
 
 /// Creates an object.
 pub(crate) fn create(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     parent: InodeId,
     name: &FileName,
@@ -72,8 +72,8 @@ pub(crate) fn create(
     options: Options,
 ) -> Result<Reply, FsError> {
     let Options { target, umasked, reserved } = options;
-    let mut dir = t.need_live_dir(parent)?;
-    if t.rows.contains(&key::dentry(parent, name)) {
+    let mut dir = tables.need_live_dir(parent)?;
+    if tables.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
     dir.flags.check_mutable()?;
@@ -84,36 +84,36 @@ pub(crate) fn create(
     }
 
     let inode = match reserved {
-        Some(inode) => reserve::take(t, inode)?,
-        None => t.new_inode()?,
+        Some(inode) => reserve::take(tables, inode)?,
+        None => tables.new_inode()?,
     };
-    let attr = acl::inherit(t, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
+    let attr = acl::inherit(tables, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
     let mut row = row_of(&attr, parent, dir.class);
-    row.place_in(parent, t.format_version);
-    t.join_class(row.class);
-    t.put_inode(inode, &row);
+    row.place_in(parent, tables.format_version);
+    tables.goals_mut().join_class(row.class);
+    tables.put_inode(inode, &row);
     if !target.is_empty() {
-        t.rows.put(&key::target(inode), target);
+        tables.rows.put(&key::target(inode), target);
     }
-    t.put_dentry(parent, name, Dentry { inode, kind: new.kind });
+    tables.put_dentry(parent, name, Dentry { inode, kind: new.kind });
     dir.size += 1;
     dir.nlink += u32::from(is_dir);
     dir.touch(stamp);
-    t.put_inode(parent, &dir);
+    tables.put_inode(parent, &dir);
     Ok(Reply::Attr(attr.with_class(row.class)))
 }
 
 /// Adds a hard link (`link(2)`).
 pub(crate) fn link(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     parent: InodeId,
     name: &FileName,
 ) -> Result<Reply, FsError> {
-    let mut row = t.need(inode)?;
-    let mut dir = t.need_live_dir(parent)?;
-    if t.rows.contains(&key::dentry(parent, name)) {
+    let mut row = tables.need(inode)?;
+    let mut dir = tables.need_live_dir(parent)?;
+    if tables.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
     dir.flags.check_mutable()?;
@@ -125,15 +125,15 @@ pub(crate) fn link(
         _ => {}
     }
 
-    unnamed::end(t, inode, &mut row);
-    places::linked(t, inode, &row, parent, name);
+    unnamed::end(tables, inode, &mut row);
+    places::linked(tables, inode, &row, parent, name);
     row.nlink += 1;
-    row.place_in(parent, t.format_version);
+    row.place_in(parent, tables.format_version);
     row.ctime = stamp;
-    t.put_inode(inode, &row);
-    t.put_dentry(parent, name, Dentry { inode, kind: row.kind });
+    tables.put_inode(inode, &row);
+    tables.put_dentry(parent, name, Dentry { inode, kind: row.kind });
     dir.size += 1;
     dir.touch(stamp);
-    t.put_inode(parent, &dir);
+    tables.put_inode(parent, &dir);
     Ok(Reply::Attr(row.attr(inode)))
 }

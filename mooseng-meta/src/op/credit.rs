@@ -6,7 +6,7 @@ use mooseng_types::{FsError, SessionId, TimeNs};
 use crate::key::usage as key;
 use crate::quota::{Credit, CreditRequest, Shortage};
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{Accounts, Tables};
 use crate::usage::Usage;
 
 /// The most credit that a session gets beyond its need.
@@ -16,17 +16,19 @@ const OVERDRAFT_MAX: Amount = Amount { inodes: 1 << 16, bytes: 4 << 30 };
 /// The carries that are taken into account. Each is a tree that is being written more than 64 levels deep.
 const CARRIES_MAX: usize = 256;
 
-impl Tables {
+impl Accounts<'_> {
     /// Returns the sessions that have credit. That of a lapsed one blocks no other.
-    pub(crate) fn credit_holders(&self, account: Account) -> impl Iterator<Item = (SessionId, Amount)> {
-        self.quotas
+    #[doc(hidden)]
+    pub fn credit_holders(self, account: Account) -> impl Iterator<Item = (SessionId, Amount)> {
+        self.tables
+            .quotas
             .holders(account)
-            .filter(|(session, left)| *left != Amount::ZERO && !self.lapsed.contains_key(session))
+            .filter(|(session, left)| *left != Amount::ZERO && !self.tables.lapsed.contains_key(session))
     }
 
     /// Returns what an account's limits leave, and the part of that which is not promised.
-    pub(crate) fn room(&self, account: Account, now: TimeNs) -> (Amount, Amount) {
-        let Some(status) = self.quota_status(account, now) else {
+    pub(crate) fn room(self, account: Account, now: TimeNs) -> (Amount, Amount) {
+        let Some(status) = self.quota(account, now) else {
             return (Amount::UNLIMITED, Amount::UNLIMITED);
         };
         // Any carry may be on its way to this directory.
@@ -39,12 +41,13 @@ impl Tables {
         (room, promised.fold(room, |free, promised| free - promised))
     }
 
-    /// Returns the credit that a request gets.
-    pub(crate) fn assess_credit(&self, request: &CreditRequest, now: TimeNs) -> Result<Amount, Shortage> {
+    /// Returns the credit that a request would get.
+    #[doc(hidden)]
+    pub fn assess_credit(self, request: &CreditRequest, now: TimeNs) -> Result<Amount, Shortage> {
         let CreditRequest { session, account, inode, need, unlinked_bytes } = *request;
         // A file without a name is in no total, but must not outgrow the quota.
-        let own = self.inode(inode).filter(|row| row.nlink == 0);
-        let own_bytes = own.map_or(0, |row| Usage::of(&row).amount(self.quotas.counts(account)).bytes);
+        let own = self.tables.inode(inode).filter(|row| row.nlink == 0);
+        let own_bytes = own.map_or(0, |row| Usage::of(&row).amount(self.tables.quotas.counts(account)).bytes);
         let nameless = Amount::of_bytes(own_bytes.saturating_add(unlinked_bytes));
         let (room, free) = self.room(account, now);
         if !need.fits(free - nameless) {
@@ -53,7 +56,7 @@ impl Tables {
         // The shares shrink near the limit, and leave enough for further sessions.
         let shares = 8 + 4 * self.credit_holders(account).count() as u64;
         let share = (free - nameless - need).zip(SURPLUS_MAX, |spare, most| most.min(spare / shares));
-        let held = self.quotas.credit(account, session).left;
+        let held = self.tables.quotas.credit(account, session).left;
         // A resource that has run out gets a whole share. The other is only topped up to one.
         let surplus =
             |need: u64, share: u64, held: u64| if need > 0 { share } else { share.saturating_sub(held) };
@@ -64,15 +67,19 @@ impl Tables {
 
     /// Checks that the requesting session may add to these accounts.
     pub(crate) fn check_growth(
-        &self,
+        self,
         accounts: &[Account],
         need: impl Fn(ByteCount) -> Amount,
         is_write_back: bool,
     ) -> Result<(), FsError> {
         let is_allowed = |account: &Account| {
-            let need = need(self.quotas.counts(*account));
-            let credit =
-                self.context.session.map(|session| self.quotas.credit(*account, session)).unwrap_or_default();
+            let need = need(self.tables.quotas.counts(*account));
+            let credit = self
+                .tables
+                .context
+                .session
+                .map(|session| self.tables.quotas.credit(*account, session))
+                .unwrap_or_default();
             let may_overdraw = is_write_back && credit.overdraft.fits(OVERDRAFT_MAX);
             if may_overdraw || need.fits(credit.left) {
                 return true;
@@ -84,53 +91,59 @@ impl Tables {
     }
 }
 
-fn put(t: &mut Tables, account: Account, session: SessionId, credit: Credit) {
-    if t.quotas.credit(account, session) != credit {
+fn put(tables: &mut Tables, account: Account, session: SessionId, credit: Credit) {
+    if tables.quotas.credit(account, session) != credit {
         let key = key::credit(account, session);
         if credit == Credit::default() {
-            t.rows.delete(&key)
+            tables.rows.delete(&key)
         } else {
-            t.rows.put(&key, credit.encode())
+            tables.rows.put(&key, credit.encode())
         }
-        t.quotas.set_credit(account, session, credit);
+        tables.quotas.set_credit(account, session, credit);
     }
 }
 
 /// Grants credit; none if another request has taken it since the leader's check.
-pub(crate) fn grant(t: &mut Tables, request: &CreditRequest) -> Result<Reply, FsError> {
-    t.need_session(request.session)?;
-    let last_grant = t.assess_credit(request, t.steady_now()).unwrap_or_default();
-    let old = t.quotas.credit(request.account, request.session);
-    put(t, request.account, request.session, Credit { left: old.left + last_grant, last_grant, ..old });
+pub(crate) fn grant(tables: &mut Tables, request: &CreditRequest) -> Result<Reply, FsError> {
+    tables.need_session(request.session)?;
+    let last_grant =
+        tables.accounts().assess_credit(request, tables.accounts().steady_now()).unwrap_or_default();
+    let old = tables.quotas.credit(request.account, request.session);
+    put(tables, request.account, request.session, Credit { left: old.left + last_grant, last_grant, ..old });
     Ok(Reply::Done)
 }
 
 /// Takes a session's credit back. Its overdraft lasts as long as the limit is exceeded.
-pub(crate) fn take_back(t: &mut Tables, session: SessionId, account: Account) -> Reply {
-    let overdraft = t.quotas.credit(account, session).overdraft.zip(excess(t, account), u64::min);
-    put(t, account, session, Credit { overdraft, ..Credit::default() });
+pub(crate) fn take_back(tables: &mut Tables, session: SessionId, account: Account) -> Reply {
+    let overdraft = tables.quotas.credit(account, session).overdraft.zip(excess(tables, account), u64::min);
+    put(tables, account, session, Credit { overdraft, ..Credit::default() });
     Reply::Done
 }
 
-pub(super) fn end_session(t: &mut Tables, session: SessionId) {
-    for account in t.quotas.accounts_of(session).collect::<Vec<_>>() {
-        put(t, account, session, Credit::default());
+pub(super) fn end_session(tables: &mut Tables, session: SessionId) {
+    for account in tables.quotas.accounts_of(session).collect::<Vec<_>>() {
+        put(tables, account, session, Credit::default());
     }
 }
 
-fn excess(t: &Tables, account: Account) -> Amount {
-    t.quota_status(account, t.steady_now()).map_or(Amount::ZERO, |status| status.used - status.limit)
+fn excess(tables: &Tables, account: Account) -> Amount {
+    tables
+        .accounts()
+        .quota(account, tables.accounts().steady_now())
+        .map_or(Amount::ZERO, |status| status.used - status.limit)
 }
 
 /// Debits the growth that the totals have just received to the requesting session.
-pub(super) fn debit(t: &mut Tables, account: Account, growth: Amount) {
-    let Some(session) = t.context.session.filter(|session| t.windows.contains_key(session)) else { return };
-    let mut credit = t.quotas.credit(account, session);
+pub(super) fn debit(tables: &mut Tables, account: Account, growth: Amount) {
+    let Some(session) = tables.context.session.filter(|session| tables.windows.contains_key(session)) else {
+        return;
+    };
+    let mut credit = tables.quotas.credit(account, session);
     if !growth.fits(credit.left) {
         // One small write can make a sparse file arbitrarily long.
         let uncovered = (growth - credit.left).zip(SURPLUS_MAX, u64::min);
-        credit.overdraft = (credit.overdraft + uncovered).zip(excess(t, account), u64::min);
+        credit.overdraft = (credit.overdraft + uncovered).zip(excess(tables, account), u64::min);
     }
     credit.left = credit.left - growth;
-    put(t, account, session, credit);
+    put(tables, account, session, credit);
 }

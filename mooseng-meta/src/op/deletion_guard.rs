@@ -7,34 +7,37 @@ use mooseng_types::ChunkId;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key;
-use crate::tables::Tables;
+use crate::tables::{ChunkTable, ChunkTableMut, Tables};
 
-impl Tables {
+impl ChunkTableMut<'_> {
     /// Records the removal of a chunk's row.
     pub(crate) fn guard_deletion(&mut self, chunk: ChunkId, row: ChunkRow) {
-        if self.format_version >= mooseng_types::FormatVersion::INTEGRITY {
-            self.removed_chunks.push((chunk, row));
+        if self.tables.format_version >= mooseng_types::FormatVersion::INTEGRITY {
+            self.tables.removed_chunks.push((chunk, row));
         }
     }
+}
 
+impl ChunkTable<'_> {
     /// Whether a holder refers to a chunk, or its file still has it, also underneath a patch.
-    fn is_needed(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
-        let placed = self.row::<Number>(&key::file_chunk(row.inode, row.index)).map(|row| row.chunk());
-        let is_base =
-            |patch| self.chunk(patch).and_then(|row| row.below).is_some_and(|below| below.chunk == chunk);
+    fn is_needed(self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        let placed = self.tables.row::<Number>(&key::file_chunk(row.inode, row.index)).map(|row| row.chunk());
+        let is_base = |patch| {
+            self.tables.chunk(patch).and_then(|row| row.below).is_some_and(|below| below.chunk == chunk)
+        };
         placed.is_some_and(|placed| placed == chunk || is_base(placed))
-            || !self.references(chunk, 1).is_empty()
+            || !self.tables.shared_chunks().references(chunk, 1).is_empty()
     }
 }
 
 /// Puts back the removed chunks that are still needed.
-pub(super) fn end_entry(t: &mut Tables) {
-    for (chunk, row) in std::mem::take(&mut t.removed_chunks) {
-        if t.is_needed(chunk, &row) && t.chunk(chunk).is_none() {
-            t.rows.delete(&key::dead_chunk(chunk));
-            t.store_chunk(chunk, &row);
-            t.counters.totals.chunks += 1;
-            t.spared_chunk = Some(chunk);
+pub(super) fn end_entry(tables: &mut Tables) {
+    for (chunk, row) in std::mem::take(&mut tables.removed_chunks) {
+        if tables.chunk_table().is_needed(chunk, &row) && tables.chunk(chunk).is_none() {
+            tables.rows.delete(&key::dead_chunk(chunk));
+            tables.store_chunk(chunk, &row);
+            tables.counters.totals.chunks += 1;
+            tables.spared_chunk = Some(chunk);
         }
     }
 }

@@ -7,11 +7,11 @@ use crate::codec::v1::row::event::{StoredEvent, StoredState};
 use crate::event::{EVENTS_MAX, Event, EventRecord, RECORDS_MAX, SubjectState, TEXT_MAX};
 use crate::key;
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{EventLog, Tables};
 
 /// Stores the records in order.
-pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> Result<Reply, FsError> {
-    if t.format_version < FormatVersion::OPERATIONS {
+pub(crate) fn record(tables: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> Result<Reply, FsError> {
+    if tables.format_version < FormatVersion::OPERATIONS {
         return Err(FsError::NotSupported);
     }
     if records.len() > RECORDS_MAX
@@ -20,40 +20,41 @@ pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> 
         return Err(FsError::Invalid);
     }
     for EventRecord { event, subject } in records {
-        let is_new = subject.as_ref().is_none_or(|subject| set_state(t, subject));
+        let is_new = subject.as_ref().is_none_or(|subject| set_state(tables, subject));
         if let Some(event) = event.as_ref().filter(|_| is_new) {
-            append(t, stamp, event);
+            append(tables, stamp, event);
         }
     }
     Ok(Reply::Done)
 }
 
 /// Stores a subject's state. Returns whether it has changed.
-fn set_state(t: &mut Tables, SubjectState { key, state }: &SubjectState) -> bool {
+fn set_state(tables: &mut Tables, SubjectState { key, state }: &SubjectState) -> bool {
     let key = key::event_subject(key);
-    if t.row::<StoredState>(&key).map(|row| row.0).unwrap_or_default() == *state {
+    if tables.row::<StoredState>(&key).map(|row| row.0).unwrap_or_default() == *state {
         return false;
     }
     if state.is_empty() {
-        t.rows.delete(&key);
+        tables.rows.delete(&key);
     } else {
-        t.rows.put(&key, StoredState(state.clone()).encode().into());
+        tables.rows.put(&key, StoredState(state.clone()).encode().into());
     }
     true
 }
 
-fn append(t: &mut Tables, stamp: TimeNs, event: &Event) {
-    let number = t.last_event() + 1;
-    t.rows.put(key::LAST_EVENT, Number(number).encode().into());
-    t.rows.put(&key::event(number), StoredEvent(stamp, event.clone()).encode().into());
+fn append(tables: &mut Tables, stamp: TimeNs, event: &Event) {
+    let number = tables.event_log().last_event() + 1;
+    tables.rows.put(key::LAST_EVENT, Number(number).encode().into());
+    tables.rows.put(&key::event(number), StoredEvent(stamp, event.clone()).encode().into());
     if number > EVENTS_MAX {
-        t.rows.delete(&key::event(number - EVENTS_MAX));
+        tables.rows.delete(&key::event(number - EVENTS_MAX));
     }
 }
 
-impl Tables {
+impl EventLog<'_> {
     /// Returns the number of the latest event; 0 if there is none.
-    pub(crate) fn last_event(&self) -> u64 {
-        self.row(key::LAST_EVENT).map_or(0, |Number(number)| number)
+    #[must_use]
+    pub fn last_event(self) -> u64 {
+        self.tables.row(key::LAST_EVENT).map_or(0, |Number(number)| number)
     }
 }

@@ -8,44 +8,46 @@ use mooseng_types::{CellId, Export, ExportId, FormatVersion, FsError};
 use crate::codec::v1::row::{Number, export};
 use crate::key;
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{AccessPolicy, AccessPolicyMut, Tables};
 
 /// Export ids skipped on forced recovery; more than lost entries can have issued.
 const IDS_SKIPPED: u64 = 1 << 16;
 
 /// Stores an export. Repeating the command changes nothing.
-pub(crate) fn put(t: &mut Tables, wanted: &Export) -> Result<Reply, FsError> {
-    let export = t.plan_export(wanted)?;
-    if t.exports.get(&export.id).is_some_and(|old| **old == export) {
+pub(crate) fn put(tables: &mut Tables, wanted: &Export) -> Result<Reply, FsError> {
+    let export = tables.access().plan_export(wanted)?;
+    if tables.exports.get(&export.id).is_some_and(|old| **old == export) {
         return Ok(Reply::Done);
     }
-    if !t.exports.contains_key(&export.id) {
-        t.set_next_export(u64::from(export.id.raw()) + 1);
+    if !tables.exports.contains_key(&export.id) {
+        tables.access_mut().set_next_export(u64::from(export.id.raw()) + 1);
     }
-    t.rows.put(&key::export(export.id), export::encode(&export));
-    t.exports.insert(export.id, Arc::new(export));
-    t.raise_policy_version();
+    tables.rows.put(&key::export(export.id), export::encode(&export));
+    tables.exports.insert(export.id, Arc::new(export));
+    tables.access_mut().raise_policy_version();
     Ok(Reply::Done)
 }
 
-pub(crate) fn remove(t: &mut Tables, id: ExportId) -> Result<Reply, FsError> {
-    t.exports.remove(&id).ok_or(FsError::NotFound)?;
-    t.rows.delete(&key::export(id));
-    t.raise_policy_version();
+pub(crate) fn remove(tables: &mut Tables, id: ExportId) -> Result<Reply, FsError> {
+    tables.exports.remove(&id).ok_or(FsError::NotFound)?;
+    tables.rows.delete(&key::export(id));
+    tables.access_mut().raise_policy_version();
     Ok(Reply::Done)
 }
 
-impl Tables {
-    /// See [`crate::MetaState::plan_export`].
-    pub(crate) fn plan_export(&self, wanted: &Export) -> Result<Export, FsError> {
+impl AccessPolicy<'_> {
+    /// Returns the export as [`crate::ExportCommand::Put`] would store it. The errors are `Exists` for a name in use,
+    /// `NotFound` for an unknown id, `Stale` for another generation, `NoSpace` at a limit, and `Invalid` for a bad field
+    /// or a change of name or directory.
+    pub fn plan_export(self, wanted: &Export) -> Result<Export, FsError> {
         if !self.has_export_table() {
             return Err(FsError::NotSupported);
         }
         wanted.check().map_err(|_| FsError::Invalid)?;
         let is_new = wanted.id == ExportId::NEW;
         let old = match is_new {
-            true => self.exports.values().find(|old| old.name.eq_ignore_ascii_case(&wanted.name)),
-            false => Some(self.exports.get(&wanted.id).ok_or(FsError::NotFound)?),
+            true => self.tables.exports.values().find(|old| old.name.eq_ignore_ascii_case(&wanted.name)),
+            false => Some(self.tables.exports.get(&wanted.id).ok_or(FsError::NotFound)?),
         };
         let (id, generation) = match old {
             Some(old) if **old == Export { id: old.id, generation: old.generation, ..wanted.clone() } => {
@@ -58,33 +60,40 @@ impl Tables {
                 return Err(FsError::Invalid);
             }
             Some(old) => (old.id, old.generation + 1),
-            None if self.exports.len() >= EXPORTS_MAX => return Err(FsError::NoSpace),
+            None if self.tables.exports.len() >= EXPORTS_MAX => return Err(FsError::NoSpace),
             None => (ExportId::from_raw(self.next_export().try_into().map_err(|_| FsError::NoSpace)?), 1),
         };
-        let others: usize =
-            self.exports.values().filter(|export| export.id != id).map(|export| export.networks.len()).sum();
+        let others: usize = self
+            .tables
+            .exports
+            .values()
+            .filter(|export| export.id != id)
+            .map(|export| export.networks.len())
+            .sum();
         if others + wanted.networks.len() > EXPORT_NETWORKS_TOTAL_MAX {
             return Err(FsError::NoSpace);
         }
         Ok(Export { id, generation, ..wanted.clone() })
     }
 
+    fn has_export_table(self) -> bool {
+        self.tables.cell == CellId::ROOT && self.tables.format_version >= FormatVersion::SECURITY
+    }
+
+    pub(super) fn next_export(self) -> u64 {
+        self.tables.row(key::NEXT_EXPORT).map_or(1, |Number(next)| next)
+    }
+}
+
+impl AccessPolicyMut<'_> {
     /// Skips the ids that lost entries may have issued, so that no certificate comes to name another export.
     pub(crate) fn skip_export_ids(&mut self) {
-        if self.has_export_table() {
-            self.set_next_export(self.next_export() + IDS_SKIPPED);
+        if self.tables.access().has_export_table() {
+            self.set_next_export(self.tables.access().next_export() + IDS_SKIPPED);
         }
     }
 
-    fn has_export_table(&self) -> bool {
-        self.cell == CellId::ROOT && self.format_version >= FormatVersion::SECURITY
-    }
-
-    pub(super) fn next_export(&self) -> u64 {
-        self.row(key::NEXT_EXPORT).map_or(1, |Number(next)| next)
-    }
-
     pub(super) fn set_next_export(&mut self, next: u64) {
-        self.rows.put(key::NEXT_EXPORT, Number(next).encode().into());
+        self.tables.rows.put(key::NEXT_EXPORT, Number(next).encode().into());
     }
 }

@@ -40,83 +40,88 @@ impl Fallocate {
     }
 
     /// Returns the chunks that the hole overlaps.
-    fn punched_chunks(&self, t: &Tables, range: &Range<u64>) -> Vec<(ChunkId, ChunkRow)> {
+    fn punched_chunks(&self, tables: &Tables, range: &Range<u64>) -> Vec<(ChunkId, ChunkRow)> {
         let Some(first) = ChunkIndex::of_offset(range.start).filter(|_| self.punch) else {
             return Vec::new();
         };
         let count = (range.end - first.start()).div_ceil(CHUNK_SIZE);
-        let places = t.chunks_from(self.inode, first, usize::try_from(count).unwrap_or(usize::MAX));
+        let places = tables.chunks_from(self.inode, first, usize::try_from(count).unwrap_or(usize::MAX));
         let places = places.into_iter().take_while(|(index, _)| index.start() < range.end);
-        places.filter_map(|(index, chunk)| Some((chunk, t.chunk_in(chunk, (self.inode, index))?))).collect()
+        places
+            .filter_map(|(index, chunk)| {
+                Some((chunk, tables.shared_chunks().chunk_in(chunk, (self.inode, index))?))
+            })
+            .collect()
     }
 
     /// Returns another session's lease in the hole, or beyond the end of a file that grows.
-    pub(crate) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
+    pub(crate) fn lease_conflict(&self, tables: &Tables) -> Option<LeaseConflict> {
         let range = self.range().ok()?;
-        let file = t.need_file(self.inode).ok()?;
+        let file = tables.need_file(self.inode).ok()?;
         let session = Some(self.session);
         let in_hole =
-            self.punched_chunks(t, &range).iter().find_map(|(_, row)| LeaseConflict::of(row, session));
+            self.punched_chunks(tables, &range).iter().find_map(|(_, row)| LeaseConflict::of(row, session));
         let grows = !self.keep_size && range.end > file.size;
-        in_hole.or_else(|| grows.then(|| attr::lease_conflict(t, self.inode, range.end, session)).flatten())
+        in_hole
+            .or_else(|| grows.then(|| attr::lease_conflict(tables, self.inode, range.end, session)).flatten())
     }
 
-    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-        t.need_session(self.session)?;
+    pub(crate) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        tables.need_session(self.session)?;
         let inode = self.inode;
         let range = self.range()?;
-        let mut file = t.need_file(inode)?;
+        let mut file = tables.need_file(inode)?;
         if self.punch { file.flags.check_unrestricted() } else { file.flags.check_mutable() }?;
-        if self.lease_conflict(t).is_some() {
+        if self.lease_conflict(tables).is_some() {
             return Err(FsError::LeaseHeld);
         }
 
         let size = if self.keep_size { file.size } else { file.size.max(range.end) };
-        let mut dropped = self.punched_chunks(t, &range);
-        dropped.retain(|(_, row)| is_covered(t, row, &range, file.size));
+        let mut dropped = self.punched_chunks(tables, &range);
+        dropped.retain(|(_, row)| is_covered(tables, row, &range, file.size));
         let indexes = dropped.iter().map(|(_, row)| row.index).chain([ChunkIndex::from_raw(0)]);
-        let recount = Recount::begin(t, (inode, &file), size, indexes);
+        let recount = Recount::begin(tables, (inode, &file), size, indexes);
         for (chunk, row) in dropped {
-            t.kill_chunk(chunk, row);
+            tables.kill_chunk(chunk, row);
         }
         if self.punch {
-            punch_inline(t, inode, &range);
+            punch_inline(tables, inode, &range);
         }
         if self.punch || size != file.size {
             file.count_change();
         }
-        t.set_size(&mut file, size);
-        Recount::finish(recount, t, &mut file);
+        tables.set_size(&mut file, size);
+        Recount::finish(recount, tables, &mut file);
         file.touch(stamp);
-        t.put_inode(inode, &file);
+        tables.put_inode(inode, &file);
         Ok(Reply::Attr(file.attr(inode)))
     }
 }
 
 /// Whether a hole covers all data of a chunk. Under a lease, any of its bytes may be data.
-fn is_covered(t: &Tables, row: &ChunkRow, hole: &Range<u64>, size: u64) -> bool {
+fn is_covered(tables: &Tables, row: &ChunkRow, hole: &Range<u64>, size: u64) -> bool {
     let start = row.index.start();
     let covers = |from: u64, to: u64| hole.start <= start + from && start + to <= hole.end;
     match row.lease {
         Some(_) => covers(0, CHUNK_SIZE),
         None => {
-            let data = doubtful_holes::possible_data(t, row, size);
+            let data = doubtful_holes::possible_data(tables, row, size);
             data.iter().all(|range| covers(range.start.into(), range.end.into()))
         }
     }
 }
 
-fn punch_inline(t: &mut Tables, inode: InodeId, hole: &Range<u64>) {
-    let Some(old) = t.inline(inode).filter(|old| hole.start < old.len() as u64) else { return };
+fn punch_inline(tables: &mut Tables, inode: InodeId, hole: &Range<u64>) {
+    let Some(old) = tables.inline(inode).filter(|old| hole.start < old.len() as u64) else { return };
     let key = key::inline(inode);
     let from = hole.start as usize;
     if hole.end < old.len() as u64 {
         let mut new = BytesMut::from(&old[..]);
         new[from..hole.end as usize].fill(0);
-        t.rows.put(&key, new.freeze());
+        tables.rows.put(&key, new.freeze());
     } else if from > 0 {
-        t.rows.put(&key, old.slice(..from));
+        tables.rows.put(&key, old.slice(..from));
     } else {
-        t.rows.delete(&key);
+        tables.rows.delete(&key);
     }
 }

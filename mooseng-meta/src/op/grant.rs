@@ -51,36 +51,36 @@ enum Placement {
 /// Grants the lease to the session. A repeated request by the holder returns the same lease, unless servers failed or a
 /// renewal is requested.
 pub(crate) fn grant(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     place: Place,
     servers: Servers<'_>,
 ) -> Result<Reply, FsError> {
-    let attr = admit(t, session, place)?;
-    let Some((chunk, mut row)) = t.chunk_at(place.inode, place.index) else {
-        let chosen = new_chain(t, servers)?;
-        let chunk = t.new_chunk()?;
-        return Ok(begin(t, session, place, chunk, Layout::Copies(chosen), None, attr));
+    let attr = admit(tables, session, place)?;
+    let Some((chunk, mut row)) = tables.chunk_at(place.inode, place.index) else {
+        let chosen = new_chain(tables, servers)?;
+        let chunk = tables.new_chunk()?;
+        return Ok(begin(tables, session, place, chunk, Layout::Copies(chosen), None, attr));
     };
-    if row.held_by_another(Some(session)).is_some() || t.needs_copy(chunk, &row) {
+    if row.held_by_another(Some(session)).is_some() || tables.shared_chunks().chunk_needs_copy(chunk, &row) {
         return Err(FsError::LeaseHeld);
     }
-    if t.awaits_clone(row.position(), !servers.candidates.is_empty()) {
+    if tables.cuts().awaits_clone(row.position(), !servers.candidates.is_empty()) {
         return Err(FsError::LeaseHeld);
     }
-    if t.is_immutable(chunk, &row) {
-        return patch(t, session, place, chunk, row, servers, attr);
+    if tables.shared_chunks().is_immutable(chunk, &row) {
+        return patch(tables, session, place, chunk, row, servers, attr);
     }
     if row.layout.code().is_some() {
         return match row.lease {
-            None if t.format_version >= FormatVersion::PATCHES => {
-                patch(t, session, place, chunk, row, servers, attr)
+            None if tables.format_version >= FormatVersion::PATCHES => {
+                patch(tables, session, place, chunk, row, servers, attr)
             }
-            _ => renew_shards(t, session, chunk, row, servers, attr),
+            _ => renew_shards(tables, session, chunk, row, servers, attr),
         };
     }
     // Such a chunk exists only until the leader notices that a server has changed its region.
-    if t.is_protected() && !t.survives(&row.layout) {
+    if tables.goals().is_protected() && !tables.goals().survives(&row.layout) {
         return Err(FsError::LeaseHeld);
     }
     if row.lease.is_none() {
@@ -88,67 +88,72 @@ pub(crate) fn grant(
             return Err(FsError::LeaseHeld);
         }
         if let Some(below) = &row.below {
-            invalidate_merge(t, below.chunk)?;
+            invalidate_merge(tables, below.chunk)?;
         }
     }
     let current = row.layout.copies()?.to_vec();
     let named = current.iter().any(|server| servers.failed.contains(server));
     if row.lease == Some(session) && !named && !servers.renew {
-        lapse::end_suspension(t, chunk);
-        return Ok(grant_reply(t, chunk, &row, false, attr));
+        lapse::end_suspension(tables, chunk);
+        return Ok(grant_reply(tables, chunk, &row, false, attr));
     }
-    let kept = match if named { keep(t, &row, &current, servers) } else { Placement::Keep(current) } {
+    let kept = match if named { keep(tables, &row, &current, servers) } else { Placement::Keep(current) } {
         Placement::Replace(chosen) => {
-            let fresh = t.new_chunk()?;
+            let fresh = tables.new_chunk()?;
             let below = row.below.take();
-            t.kill_chunk(chunk, row);
-            return Ok(begin(t, session, place, fresh, Layout::Copies(chosen), below, attr));
+            tables.kill_chunk(chunk, row);
+            return Ok(begin(tables, session, place, fresh, Layout::Copies(chosen), below, attr));
         }
         Placement::Keep(_) if row.granted.raw() == u32::MAX => return Err(FsError::Io),
         Placement::Keep(kept) => kept,
     };
 
-    lapse::end_suspension(t, chunk);
+    lapse::end_suspension(tables, chunk);
     let before = std::mem::replace(&mut row.layout, Layout::Copies(kept));
-    t.note_layout(Some(&before), &row.layout);
+    tables.goals_mut().note_layout(Some(&before), &row.layout);
     // A holder would take a gap for the loss of its lease.
-    row.granted = if row.lease.is_some() { row.granted.next() } else { t.next_version(chunk, row.granted) };
-    t.set_lease(chunk, &mut row, Some(session));
-    t.put_chunk(chunk, &row);
-    Ok(grant_reply(t, chunk, &row, false, attr))
+    row.granted = if row.lease.is_some() {
+        row.granted.next()
+    } else {
+        tables.timelines().next_version(chunk, row.granted)
+    };
+    tables.set_lease(chunk, &mut row, Some(session));
+    tables.put_chunk(chunk, &row);
+    Ok(grant_reply(tables, chunk, &row, false, attr))
 }
 
 /// Grants the lease of a new erasure-coded chunk. The chunk is invisible to other clients until its single commit,
 /// which ends the lease.
 pub(crate) fn grant_shards(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     place: Place,
     layout: &Layout,
 ) -> Result<Reply, FsError> {
-    let attr = admit(t, session, place)?;
+    let attr = admit(tables, session, place)?;
     let Layout::Striped(stripe) = layout else { return Err(FsError::Invalid) };
-    if t.format_version < FormatVersion::DIRECT {
+    if tables.format_version < FormatVersion::DIRECT {
         return Err(FsError::NotSupported);
     }
-    let is_small = place.index.raw() == 0 && t.inline(place.inode).is_some_and(|content| !content.is_empty());
+    let is_small =
+        place.index.raw() == 0 && tables.inline(place.inode).is_some_and(|content| !content.is_empty());
     // A writer may commit without some of its shards, and the rest could depend on one region.
-    let has_regions = t.regions.protection().is_some();
-    if is_small || has_regions || t.chunk_at(place.inode, place.index).is_some() {
+    let has_regions = tables.regions.protection().is_some();
+    if is_small || has_regions || tables.chunk_at(place.inode, place.index).is_some() {
         // Using m + 1 copies tolerates the same number of failures.
         let copies = &stripe.servers()[..usize::from(stripe.m()) + 1];
         let servers =
             Servers { candidates: copies, failed: &[], up: &[], nothing_written: false, renew: false };
-        return grant(t, session, place, servers);
+        return grant(tables, session, place, servers);
     }
-    let chunk = t.new_chunk()?;
-    Ok(begin(t, session, place, chunk, layout.clone(), None, attr))
+    let chunk = tables.new_chunk()?;
+    Ok(begin(tables, session, place, chunk, layout.clone(), None, attr))
 }
 
 /// Renews the session's lease with a further copy, or with another server for a shard. If the lease has changed since
 /// the leader chose the server, its replica may lack data, and the holder must ask again.
 pub(crate) fn join_chain(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     inode: InodeId,
     chunk: ChunkId,
@@ -156,14 +161,14 @@ pub(crate) fn join_chain(
     server: ServerId,
     shard: u8,
 ) -> Result<Reply, FsError> {
-    t.need_session(session)?;
+    tables.need_session(session)?;
     let is_unchanged = |row: &ChunkRow| {
         (row.inode, row.lease, row.granted) == (inode, Some(session), granted)
             && row.layout.replicas(chunk).all(|(listed, _)| listed != server)
-            && t.pins_on(chunk, row).is_empty()
+            && tables.cuts().pins_on(chunk, row).is_empty()
     };
-    let mut row = t.chunk(chunk).filter(is_unchanged).ok_or(FsError::LeaseHeld)?;
-    let attr = admit(t, session, Place { inode, index: row.index })?;
+    let mut row = tables.chunk(chunk).filter(is_unchanged).ok_or(FsError::LeaseHeld)?;
+    let attr = admit(tables, session, Place { inode, index: row.index })?;
     if granted.raw() == u32::MAX {
         return Err(FsError::Io);
     }
@@ -172,17 +177,17 @@ pub(crate) fn join_chain(
         Layout::Striped(stripe) => Layout::Striped(stripe.with(shard, server).ok_or(FsError::Invalid)?),
     };
 
-    lapse::end_suspension(t, chunk);
-    t.note_layout(Some(&row.layout), &layout);
+    lapse::end_suspension(tables, chunk);
+    tables.goals_mut().note_layout(Some(&row.layout), &layout);
     row.layout = layout;
     row.granted = granted.next();
-    t.put_chunk(chunk, &row);
-    Ok(grant_reply(t, chunk, &row, false, attr))
+    tables.put_chunk(chunk, &row);
+    Ok(grant_reply(tables, chunk, &row, false, attr))
 }
 
 /// Grants the lease of a new patch over an erasure-coded or shared chunk. Its commits record which bytes it holds.
 fn patch(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     place: Place,
     base: ChunkId,
@@ -190,17 +195,17 @@ fn patch(
     servers: Servers<'_>,
     attr: Attributes,
 ) -> Result<Reply, FsError> {
-    let chosen = new_chain(t, servers)?;
-    invalidate_merge(t, base)?;
+    let chosen = new_chain(tables, servers)?;
+    invalidate_merge(tables, base)?;
     let below = PatchBase { chunk: base, patched: ByteRanges::new() };
-    let patch = t.new_chunk()?;
-    t.preserve_extent(row.position());
-    Ok(begin(t, session, place, patch, Layout::Copies(chosen), Some(below), attr))
+    let patch = tables.new_chunk()?;
+    tables.shared_chunks_mut().preserve_extent(row.position());
+    Ok(begin(tables, session, place, patch, Layout::Copies(chosen), Some(below), attr))
 }
 
 /// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
-fn invalidate_merge(t: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
-    let Some(mut row) = t
+fn invalidate_merge(tables: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
+    let Some(mut row) = tables
         .chunk(encoded)
         .filter(|row| row.committed < row.granted && row.layout.code().is_some() && !row.is_shared())
     else {
@@ -209,14 +214,14 @@ fn invalidate_merge(t: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
     if row.granted.raw() == u32::MAX {
         return Err(FsError::Io);
     }
-    t.reserve_version(encoded, &mut row);
+    tables.chunk_table_mut().reserve_version(encoded, &mut row);
     Ok(())
 }
 
 /// Renews the lease of an erasure-coded chunk that the session is writing. Committed shards are immutable: the chunk is
 /// decoded into full copies before a retry succeeds.
 fn renew_shards(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     chunk: ChunkId,
     mut row: ChunkRow,
@@ -227,39 +232,41 @@ fn renew_shards(
         return Err(FsError::LeaseHeld);
     }
     let chosen = without(servers.candidates, servers.failed);
-    if servers.nothing_written && !chosen.is_empty() && t.may_write_to(&chosen) {
-        let fresh = t.new_chunk()?;
+    if servers.nothing_written && !chosen.is_empty() && tables.goals().may_write_to(&chosen) {
+        let fresh = tables.new_chunk()?;
         let place = Place { inode: row.inode, index: row.index };
-        t.kill_chunk(chunk, row);
-        return Ok(begin(t, session, place, fresh, Layout::Copies(chosen), None, attr));
+        tables.kill_chunk(chunk, row);
+        return Ok(begin(tables, session, place, fresh, Layout::Copies(chosen), None, attr));
     }
     if !servers.failed.is_empty() || servers.renew {
         if row.granted.raw() == u32::MAX {
             return Err(FsError::Io);
         }
         row.granted = row.granted.next();
-        t.put_chunk(chunk, &row);
+        tables.put_chunk(chunk, &row);
     }
-    Ok(grant_reply(t, chunk, &row, false, attr))
+    Ok(grant_reply(tables, chunk, &row, false, attr))
 }
 
 /// Returns the lease that blocks a grant.
-pub(crate) fn lease_conflict(t: &Tables, session: SessionId, place: Place) -> Option<LeaseConflict> {
-    admit(t, session, place).ok()?;
-    LeaseConflict::of(&t.chunk_at(place.inode, place.index)?.1, Some(session))
+pub(crate) fn lease_conflict(tables: &Tables, session: SessionId, place: Place) -> Option<LeaseConflict> {
+    admit(tables, session, place).ok()?;
+    LeaseConflict::of(&tables.chunk_at(place.inode, place.index)?.1, Some(session))
 }
 
 /// Rejects writes that are invalid regardless of leases.
-fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attributes, FsError> {
-    t.need_session(session)?;
-    let attr = t.need_file(place.inode)?.attr(place.inode);
+fn admit(tables: &Tables, session: SessionId, place: Place) -> Result<Attributes, FsError> {
+    tables.need_session(session)?;
+    let attr = tables.need_file(place.inode)?.attr(place.inode);
     if place.index.start() >= FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }
     // An appender needs the chunk that holds the end of the file, and keeps it after the end has moved on.
     match attr.flags().check_write(place.index.start() + (CHUNK_SIZE - 1), attr.size) {
         Err(error)
-            if t.chunk_at(place.inode, place.index).is_none_or(|(_, row)| row.lease != Some(session)) =>
+            if tables
+                .chunk_at(place.inode, place.index)
+                .is_none_or(|(_, row)| row.lease != Some(session)) =>
         {
             Err(error)
         }
@@ -269,18 +276,21 @@ fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attributes, FsE
 
 /// Decides a chunk's servers after some failed to write. The last live copy is never dropped: if no server that is up
 /// would remain, all are kept, since they may return. The same holds if the rest would break the rule of regions.
-fn keep(t: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) -> Placement {
+fn keep(tables: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) -> Placement {
     let remaining = without(current, servers.failed);
     let chosen = without(servers.candidates, servers.failed);
     let is_up = |server: &ServerId| servers.up.contains(server);
     // A chunk with no commit and no acknowledged write holds no data, and a replacement can have all its copies. A
     // chunk with no copy left can only be abandoned.
-    let is_better = || chosen.len() > remaining.len() || (t.survive(&chosen, 1) && !t.survive(&remaining, 1));
+    let is_better = || {
+        chosen.len() > remaining.len()
+            || (tables.goals().survive(&chosen, 1) && !tables.goals().survive(&remaining, 1))
+    };
     let replacement = row.is_uncommitted()
         && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
-    if replacement && is_better() && t.may_write_to(&chosen) {
+    if replacement && is_better() && tables.goals().may_write_to(&chosen) {
         Placement::Replace(chosen)
-    } else if remaining.iter().any(is_up) && t.may_write_to(&remaining) {
+    } else if remaining.iter().any(is_up) && tables.goals().may_write_to(&remaining) {
         Placement::Keep(remaining)
     } else {
         Placement::Keep(current.to_vec())
@@ -288,11 +298,11 @@ fn keep(t: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) 
 }
 
 /// Returns the servers of a new chunk. The writer waits if they would break the rule of regions.
-fn new_chain(t: &Tables, servers: Servers<'_>) -> Result<Vec<ServerId>, FsError> {
+fn new_chain(tables: &Tables, servers: Servers<'_>) -> Result<Vec<ServerId>, FsError> {
     let chosen = without(servers.candidates, servers.failed);
     if chosen.is_empty() {
         Err(FsError::NoSpace)
-    } else if !t.may_write_to(&chosen) {
+    } else if !tables.goals().may_write_to(&chosen) {
         Err(FsError::LeaseHeld)
     } else {
         Ok(chosen)
@@ -305,7 +315,7 @@ fn without(servers: &[ServerId], failed: &[ServerId]) -> Vec<ServerId> {
 
 /// Creates a chunk at its position in the file.
 fn begin(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     place: Place,
     chunk: ChunkId,
@@ -325,27 +335,27 @@ fn begin(
         below,
         holes: ByteRanges::new(),
     };
-    t.note_layout(None, &row.layout);
-    t.place_chunk(chunk, place.inode, place.index);
-    t.set_lease(chunk, &mut row, Some(session));
-    t.put_chunk(chunk, &row);
-    if let Some(base) =
-        row.below.as_ref().filter(|below| t.supports_integrity() && t.is_shared_chunk(below.chunk))
-    {
-        t.reserve_successor(chunk);
-        t.thaw(base.chunk);
+    tables.goals_mut().note_layout(None, &row.layout);
+    tables.place_chunk(chunk, place.inode, place.index);
+    tables.set_lease(chunk, &mut row, Some(session));
+    tables.put_chunk(chunk, &row);
+    if let Some(base) = row.below.as_ref().filter(|below| {
+        tables.shared_chunks().supports_integrity() && tables.shared_chunks().is_shared_chunk(below.chunk)
+    }) {
+        tables.shared_chunks_mut().reserve_successor(chunk);
+        tables.shared_chunks_mut().thaw(base.chunk);
     }
-    grant_reply(t, chunk, &row, true, attr)
+    grant_reply(tables, chunk, &row, true, attr)
 }
 
-fn grant_reply(t: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attributes) -> Reply {
+fn grant_reply(tables: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attributes) -> Reply {
     Reply::Grant(WriteGrant {
         chunk,
         base_version: row.committed,
         version: row.granted,
         servers: row.layout.replicas(chunk).map(|(server, _)| server).collect(),
         valid_length: row.valid_length,
-        inline: if row.index.raw() == 0 { t.inline(row.inode) } else { None },
+        inline: if row.index.raw() == 0 { tables.inline(row.inode) } else { None },
         fresh,
         attr,
     })

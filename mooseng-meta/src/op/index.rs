@@ -13,25 +13,25 @@ pub const INDEX_MAX: u32 = 1024;
 
 /// Indexes `count` chunks starting at `from`. Returns `EINVAL` at a format version without the index, and `ESTALE` if
 /// indexing does not resume at `from`, since an earlier leader may have proposed the same range.
-pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Reply, FsError> {
-    if t.format_version < FormatVersion::IDENTITY || !(1..=INDEX_MAX).contains(&count) {
+pub(crate) fn chunks(tables: &mut Tables, from: ChunkId, count: u32) -> Result<Reply, FsError> {
+    if tables.format_version < FormatVersion::IDENTITY || !(1..=INDEX_MAX).contains(&count) {
         return Err(FsError::Invalid);
     }
-    if t.indexed_to() != Some(from) {
+    if tables.indexed_to() != Some(from) {
         return Err(FsError::Stale);
     }
 
-    let found = t.rows.collect(b"c", &key::chunk(from), count as usize, |key, value| {
+    let found = tables.rows.collect(b"c", &key::chunk(from), count as usize, |key, value| {
         let ChunkRow { layout, .. } = decode(key, value);
         (ChunkId::from_raw(key::number_at(key, 1)), layout)
     });
     for (chunk, layout) in &found {
         for (server, replica) in layout.replicas(*chunk) {
-            t.index_replica(server, replica);
+            tables.index_replica(server, replica);
         }
     }
     let full = found.len() == count as usize;
     let next = found.last().filter(|_| full).and_then(|(last, _)| last.raw().checked_add(1));
-    t.rows.put(&key::INDEXED, Indexed(next.map(ChunkId::from_raw)).encode().into());
+    tables.rows.put(&key::INDEXED, Indexed(next.map(ChunkId::from_raw)).encode().into());
     Ok(Reply::Done)
 }

@@ -14,27 +14,27 @@ use crate::key;
 use crate::reply::Reply;
 use crate::role::{Role, RoleState};
 use crate::settings::Settings;
-use crate::tables::Tables;
+use crate::tables::{Cells, Tables};
 
 /// Copies rows of the root cell. Returns `ESTALE` if the cell has already inherited from a later position.
-pub(crate) fn rows(t: &mut Tables, from: RootPosition, rows: &[InheritedRow]) -> Result<Reply, FsError> {
-    must_be_heir(t)?;
-    if from < t.home.inherited {
+pub(crate) fn rows(tables: &mut Tables, from: RootPosition, rows: &[InheritedRow]) -> Result<Reply, FsError> {
+    must_be_heir(tables)?;
+    if from < tables.home.inherited {
         return Err(FsError::Stale);
     }
     for InheritedRow { key, value } in rows {
-        match value.clone().or_else(|| t.retained(key)) {
-            Some(value) => t.rows.put(key, value),
-            None => t.rows.delete(key),
+        match value.clone().or_else(|| tables.cells().retained(key)) {
+            Some(value) => tables.rows.put(key, value),
+            None => tables.rows.delete(key),
         }
     }
-    put_home(t, Home { inherited: from, ..t.home.clone() });
+    put_home(tables, Home { inherited: from, ..tables.home.clone() });
     Ok(Reply::Done)
 }
 
 /// Creates the root directory of a cell that has inherited its classes.
 pub(crate) fn bootstrap(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     settings: Settings,
     region: &str,
@@ -42,68 +42,70 @@ pub(crate) fn bootstrap(
     directory: &RootDirectory,
     mirror_of: Option<Role>,
 ) -> Result<Reply, FsError> {
-    must_be_heir(t)?;
+    must_be_heir(tables)?;
     let acls = [(AclKind::Access, &directory.access_acl), (AclKind::Default, &directory.default_acl)];
     let acls = acls.into_iter().filter(|(_, value)| !value.is_empty());
     for (_, value) in acls.clone() {
         Acl::parse(value).map(drop)?;
     }
-    if !t.rows.contains(&key::class(class::DEFAULT)) || !t.rows.contains(&key::class(directory.class)) {
+    if !tables.rows.contains(&key::class(class::DEFAULT))
+        || !tables.rows.contains(&key::class(directory.class))
+    {
         return Err(FsError::NotFound);
     }
-    member::bootstrap(t, stamp, settings.cluster, settings.copies)?;
+    member::bootstrap(tables, stamp, settings.cluster, settings.copies)?;
 
-    let root = t.cell.root();
-    if let Some(mut row) = t.inode(root) {
+    let root = tables.cell.root();
+    if let Some(mut row) = tables.inode(root) {
         row.mode = directory.mode & 0o7777;
         row.uid = directory.uid;
         row.gid = directory.gid;
         row.class = directory.class;
-        t.join_class(row.class);
-        t.put_inode(root, &row);
+        tables.goals_mut().join_class(row.class);
+        tables.put_inode(root, &row);
     }
     for (kind, value) in acls {
         // The value is valid, and the directory is new.
-        acl::set(t, stamp, root, kind, value, false).ok();
+        acl::set(tables, stamp, root, kind, value, false).ok();
     }
-    t.take_slot(slot);
+    tables.cells_mut().take_slot(slot);
     if let Some(role) = mirror_of {
-        t.put_role(RoleState { role, is_complete: false, ..RoleState::default() });
+        tables.cells_mut().put_role(RoleState { role, is_complete: false, ..RoleState::default() });
     }
-    put_home(t, Home { region: region.to_owned(), ..t.home.clone() });
+    put_home(tables, Home { region: region.to_owned(), ..tables.home.clone() });
     Ok(Reply::Done)
 }
 
-fn must_be_heir(t: &Tables) -> Result<(), FsError> {
-    if t.format_version < FormatVersion::CELLS {
+fn must_be_heir(tables: &Tables) -> Result<(), FsError> {
+    if tables.format_version < FormatVersion::CELLS {
         Err(FsError::NotSupported)
-    } else if t.cell == CellId::ROOT {
+    } else if tables.cell == CellId::ROOT {
         Err(FsError::Invalid)
     } else {
         Ok(())
     }
 }
 
-fn put_home(t: &mut Tables, home: Home) {
+fn put_home(tables: &mut Tables, home: Home) {
     let mut w = Writer::new(FORMAT, 32);
     w.bytes(home.region.as_bytes());
     w.var(home.inherited.epoch);
     w.var(home.inherited.index);
-    t.rows.put(&key::HOME, w.finish().into());
-    t.home = home;
+    tables.rows.put(&key::HOME, w.finish().into());
+    tables.home = home;
 }
 
-impl Tables {
+impl Cells<'_> {
     /// Returns what must remain of an inherited row that the root cell has deleted, because this cell began to use it
     /// before it learned of that. A class gives up its name, which the root cell may use again.
-    pub(crate) fn retained(&self, key: &[u8]) -> Option<Bytes> {
-        let value = self.rows.get(key)?;
+    pub(crate) fn retained(self, key: &[u8]) -> Option<Bytes> {
+        let value = self.tables.rows.get(key)?;
         match key.first()? {
             b'v' => {
                 let held = key::replicas_on(ServerId::from_raw(key::short_number_at(key, 1)));
-                self.rows.collect(&held, &[], 1, |_, _| ()).pop().map(|()| value)
+                self.tables.rows.collect(&held, &[], 1, |_, _| ()).pop().map(|()| value)
             }
-            b'y' if self.objects_of(key::class_at(key)) > 0 => {
+            b'y' if self.tables.goals().object_count(key::class_at(key)) > 0 => {
                 let class: StorageClass = decode(key, &value);
                 let name = ClassName::parse(&format!("removed-{}", key::class_at(key).raw()));
                 Some(row::class::encode(&StorageClass { name: name.unwrap_or(class.name), ..class }))

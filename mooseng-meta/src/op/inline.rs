@@ -22,39 +22,39 @@ pub(crate) enum At {
 /// Writes inline data. Returns `EBUSY` while a session writes the file's first chunk. Returns `EINVAL` if that chunk
 /// exists or the data does not fit; the caller must then write a chunk.
 pub(crate) fn write(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     at: At,
     data: &Bytes,
 ) -> Result<Reply, FsError> {
-    let (mut file, end) = admit(t, inode, at, data)?;
-    match t.chunk_at(inode, ChunkIndex::from_raw(0)) {
+    let (mut file, end) = admit(tables, inode, at, data)?;
+    match tables.chunk_at(inode, ChunkIndex::from_raw(0)) {
         Some((_, row)) if row.held_by_another(None).is_some() => return Err(FsError::LeaseHeld),
         Some(_) => return Err(FsError::Invalid),
         None => {}
     }
 
-    let old = t.inline(inode).unwrap_or_default();
-    t.rows.put(&key::inline(inode), patched(&old, (end as usize) - data.len(), data));
+    let old = tables.inline(inode).unwrap_or_default();
+    tables.rows.put(&key::inline(inode), patched(&old, (end as usize) - data.len(), data));
     let old_size = file.size;
-    t.set_size(&mut file, old_size.max(end));
-    allocation::inline_grew(t, &mut file, old_size, end.saturating_sub(old.len() as u64));
+    tables.set_size(&mut file, old_size.max(end));
+    allocation::inline_grew(tables, &mut file, old_size, end.saturating_sub(old.len() as u64));
     file.touch(stamp);
     file.count_change();
-    t.put_inode(inode, &file);
+    tables.put_inode(inode, &file);
     Ok(Reply::Attr(file.attr(inode)))
 }
 
 /// Returns the lease that blocks the write.
-pub(crate) fn lease_conflict(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Option<LeaseConflict> {
-    admit(t, inode, at, data).ok()?;
-    LeaseConflict::of(&t.chunk_at(inode, ChunkIndex::from_raw(0))?.1, None)
+pub(crate) fn lease_conflict(tables: &Tables, inode: InodeId, at: At, data: &Bytes) -> Option<LeaseConflict> {
+    admit(tables, inode, at, data).ok()?;
+    LeaseConflict::of(&tables.chunk_at(inode, ChunkIndex::from_raw(0))?.1, None)
 }
 
 /// Returns the file and the end offset of the write. Rejects writes that cannot be inline, regardless of leases.
-fn admit(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Result<(InodeRow, u64), FsError> {
-    let file = t.need_file(inode)?;
+fn admit(tables: &Tables, inode: InodeId, at: At, data: &Bytes) -> Result<(InodeRow, u64), FsError> {
+    let file = tables.need_file(inode)?;
     let offset = match at {
         At::Offset(offset) => offset.into(),
         At::End => file.size,

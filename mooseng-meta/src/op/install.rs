@@ -22,41 +22,52 @@ use crate::key;
 use crate::mirror::{InboundPhase, InboundRound, Omitted, Pass, Source, SourceCut, StagePosition};
 use crate::role::RoleStage;
 use crate::snapshot::Record;
-use crate::tables::Tables;
+use crate::tables::{Imports, ImportsMut, Tables};
 
-impl Tables {
-    pub(crate) fn source(&self, source: CellId) -> Option<Source> {
-        self.row(&key::install::source(source))
+impl Imports<'_> {
+    /// Returns the state of replication from a cell; `None` if nothing of it is installed or staged.
+    #[must_use]
+    pub fn source(self, source: CellId) -> Option<Source> {
+        self.tables.row(&key::install::source(source))
     }
 
-    pub(crate) fn sources(&self) -> Vec<(CellId, Source)> {
+    /// Returns all sources, by id.
+    #[must_use]
+    pub fn sources(self) -> Vec<(CellId, Source)> {
         let source = |key: &[u8], value: &[u8]| (key::install::source_at(key), decode(key, value));
-        self.rows.collect(key::install::SOURCES, &[], usize::MAX, source)
+        self.tables.rows.collect(key::install::SOURCES, &[], usize::MAX, source)
     }
+}
 
+impl ImportsMut<'_> {
     fn put_source(&mut self, source: CellId, installed: Option<SourceCut>, round: Option<InboundRound>) {
         // Only a new cut ends what earlier rounds have skipped or omitted.
-        let old = self.source(source).filter(|old| installed.is_none() || installed == old.installed);
+        let old = self
+            .tables
+            .imports()
+            .source(source)
+            .filter(|old| installed.is_none() || installed == old.installed);
         self.put_source_row(source, &Source { installed, round, ..old.unwrap_or_default() });
     }
 
     fn put_source_row(&mut self, source: CellId, row: &Source) {
-        self.rows.put(&key::install::source(source), row.encode().into());
+        self.tables.rows.put(&key::install::source(source), row.encode().into());
     }
 }
 
 /// Refuses rounds in a cell that may hold the only copy of a change, unless it merges them and the source is its peer.
-fn check_role(t: &Tables, source: CellId) -> Result<(), FsError> {
-    if let Some(members) = &t.members {
+fn check_role(tables: &Tables, source: CellId) -> Result<(), FsError> {
+    if let Some(members) = &tables.members {
         return if members.peers.contains(&source) { Ok(()) } else { Err(FsError::NotPermitted) };
     }
-    let is_mirror = t.is_read_only() && !matches!(t.role.stage, RoleStage::Frozen | RoleStage::Preserving);
+    let is_mirror = tables.cells().is_read_only()
+        && !matches!(tables.role.stage, RoleStage::Frozen | RoleStage::Preserving);
     if is_mirror { Ok(()) } else { Err(FsError::NotPermitted) }
 }
 
 /// Returns the installed cut and the round in progress.
-fn need_round(t: &Tables, source: CellId) -> Result<(Option<SourceCut>, InboundRound), FsError> {
-    let Source { installed, round, .. } = t.source(source).unwrap_or_default();
+fn need_round(tables: &Tables, source: CellId) -> Result<(Option<SourceCut>, InboundRound), FsError> {
+    let Source { installed, round, .. } = tables.imports().source(source).unwrap_or_default();
     Ok((installed, round.ok_or(FsError::Stale)?))
 }
 
@@ -65,16 +76,16 @@ fn enter(round: InboundRound, phase: InboundPhase, pass: Pass) -> InboundRound {
 }
 
 pub(crate) fn begin(
-    t: &mut Tables,
+    tables: &mut Tables,
     source: CellId,
     cut: SourceCut,
     base: Option<u64>,
 ) -> Result<(), FsError> {
-    check_role(t, source)?;
-    let Source { installed, round, .. } = t.source(source).unwrap_or_default();
+    check_role(tables, source)?;
+    let Source { installed, round, .. } = tables.imports().source(source).unwrap_or_default();
     let has =
         |base| installed.is_some_and(|installed| (installed.epoch, installed.snapshot) == (cut.epoch, base));
-    if source == t.cell {
+    if source == tables.cell {
         return Err(FsError::Invalid);
     } else if round.is_some() {
         return Err(FsError::Exists);
@@ -91,12 +102,12 @@ pub(crate) fn begin(
         has_conflict: false,
         omitted: Omitted::default(),
     };
-    t.put_source(source, installed, Some(round));
+    tables.imports_mut().put_source(source, installed, Some(round));
     Ok(())
 }
 
 pub(crate) fn stage(
-    t: &mut Tables,
+    tables: &mut Tables,
     source: CellId,
     snapshot: u64,
     records_before: u64,
@@ -104,8 +115,8 @@ pub(crate) fn stage(
     position: &StagePosition,
     is_last: bool,
 ) -> Result<(), FsError> {
-    check_role(t, source)?;
-    let (installed, mut round) = need_round(t, source)?;
+    check_role(tables, source)?;
+    let (installed, mut round) = need_round(tables, source)?;
     let expected = (InboundPhase::Staging, snapshot, records_before);
     if (round.phase, round.cut.snapshot, round.position.records) != expected {
         return Err(FsError::Stale);
@@ -113,31 +124,41 @@ pub(crate) fn stage(
     if records_before.checked_add(records.len() as u64) != Some(position.records) {
         return Err(FsError::Invalid);
     }
-    if t.is_shared() {
-        merge::store(t, source, &mut round, records, is_last)?;
+    if tables.is_shared() {
+        merge::store(tables, source, &mut round, records, is_last)?;
     } else {
-        staging::store(t, source, records_before, records)?;
+        staging::store(tables, source, records_before, records)?;
     }
     let phase = if is_last { InboundPhase::Staged } else { InboundPhase::Staging };
-    t.put_source(source, installed, Some(InboundRound { phase, position: position.clone(), ..round }));
+    tables.imports_mut().put_source(
+        source,
+        installed,
+        Some(InboundRound { phase, position: position.clone(), ..round }),
+    );
     Ok(())
 }
 
-pub(crate) fn publish(t: &mut Tables, source: CellId, snapshot: u64, budget: usize) -> Result<(), FsError> {
-    check_role(t, source)?;
-    let (installed, round) = need_round(t, source)?;
+pub(crate) fn publish(
+    tables: &mut Tables,
+    source: CellId,
+    snapshot: u64,
+    budget: usize,
+) -> Result<(), FsError> {
+    check_role(tables, source)?;
+    let (installed, round) = need_round(tables, source)?;
     if (round.phase, round.cut.snapshot) != (InboundPhase::Staged, snapshot) {
         return Err(FsError::Stale);
     }
-    if t.is_shared() {
-        return merge::publish(Run { t, source, round, budget }, installed);
+    if tables.is_shared() {
+        return merge::publish(Run { tables, source, round, budget }, installed);
     }
-    let others: Vec<_> = t.sources().into_iter().filter(|(other, _)| *other != source).collect();
+    let others: Vec<_> =
+        tables.imports().sources().into_iter().filter(|(other, _)| *other != source).collect();
     if others.iter().any(|(_, other)| other.is_installing()) {
         return Err(FsError::InUse);
     }
     // The checks change no row, so they may fail.
-    let mut run = Run { t, source, round, budget };
+    let mut run = Run { tables, source, round, budget };
     run.advance(Pass::Objects, |run| match run.round.pass {
         Pass::CheckExtents => staging::check_extents(run),
         _ => staging::check_names(run),
@@ -149,24 +170,33 @@ pub(crate) fn publish(t: &mut Tables, source: CellId, snapshot: u64, budget: usi
         for (other, Source { round, .. }) in
             others.into_iter().filter(|(_, state)| *state != Source::default())
         {
-            t.put_source(other, None, round.map(|round| enter(round, InboundPhase::Discarding, Pass::Clear)));
+            tables.imports_mut().put_source(
+                other,
+                None,
+                round.map(|round| enter(round, InboundPhase::Discarding, Pass::Clear)),
+            );
         }
     }
-    t.put_source(source, installed, Some(round));
+    tables.imports_mut().put_source(source, installed, Some(round));
     Ok(())
 }
 
-pub(crate) fn install(t: &mut Tables, stamp: TimeNs, source: CellId, budget: usize) -> Result<(), FsError> {
-    let (mut installed, round) = need_round(t, source)?;
+pub(crate) fn install(
+    tables: &mut Tables,
+    stamp: TimeNs,
+    source: CellId,
+    budget: usize,
+) -> Result<(), FsError> {
+    let (mut installed, round) = need_round(tables, source)?;
     match round.phase {
-        InboundPhase::Installing if t.is_shared() => {
-            return merge::install(Run { t, source, round, budget }, installed);
+        InboundPhase::Installing if tables.is_shared() => {
+            return merge::install(Run { tables, source, round, budget }, installed);
         }
-        InboundPhase::Installing => check_role(t, source)?,
-        InboundPhase::Discarding => return discard(t, source, budget),
+        InboundPhase::Installing => check_role(tables, source)?,
+        InboundPhase::Discarding => return discard(tables, source, budget),
         InboundPhase::Staging | InboundPhase::Staged => return Err(FsError::Stale),
     }
-    let mut run = Run { t, source, round, budget };
+    let mut run = Run { tables, source, round, budget };
     // None of these passes fails.
     run.advance(Pass::Clear, |run| match run.round.pass {
         Pass::Objects => trash::purge_after(run, |run| object::install_all(run, stamp)),
@@ -183,26 +213,28 @@ pub(crate) fn install(t: &mut Tables, stamp: TimeNs, source: CellId, budget: usi
             omission::finish(&mut run, installed);
         } else if !run.round.has_conflict {
             installed = Some(run.round.cut);
-            run.t.round_installed();
+            run.tables.cells_mut().round_installed();
         } else {
             installed = None;
-            run.t.put_source_row(source, &Source { has_skipped: true, ..Source::default() });
+            run.tables
+                .imports_mut()
+                .put_source_row(source, &Source { has_skipped: true, ..Source::default() });
         }
         return clear(run, installed);
     }
     let round = run.round;
-    t.put_source(source, installed, Some(round));
+    tables.imports_mut().put_source(source, installed, Some(round));
     Ok(())
 }
 
-pub(crate) fn discard(t: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
-    let Ok((installed, round)) = need_round(t, source) else { return Ok(()) };
+pub(crate) fn discard(tables: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
+    let Ok((installed, round)) = need_round(tables, source) else { return Ok(()) };
     let round = match round.phase {
         InboundPhase::Installing => return Err(FsError::InUse),
         InboundPhase::Discarding => round,
         InboundPhase::Staging | InboundPhase::Staged => enter(round, InboundPhase::Discarding, Pass::Clear),
     };
-    clear(Run { t, source, round, budget }, installed)
+    clear(Run { tables, source, round, budget }, installed)
 }
 
 /// Deletes staged rows, and after an installation the chunks that it did not need. Ends the round when none is left.
@@ -212,22 +244,23 @@ fn clear(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> 
     }
     let is_empty = run.round.pass != Pass::Prune
         && run.each(&key::install::staged(run.source), |run, key, _| {
-            run.t.rows.delete(key);
+            run.tables.rows.delete(key);
             Ok(())
         })?;
-    let Run { t, source, round, budget } = run;
-    let is_over = is_empty && (installed != Some(round.cut) || t.discard_staged(source, budget.max(1)));
-    t.put_source(source, installed, (!is_over).then_some(round));
+    let Run { tables, source, round, budget } = run;
+    let is_over = is_empty
+        && (installed != Some(round.cut) || tables.imports_mut().discard_staged(source, budget.max(1)));
+    tables.imports_mut().put_source(source, installed, (!is_over).then_some(round));
     Ok(())
 }
 
-pub(crate) fn forget(t: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
-    match t.source(source) {
-        Some(Source { round: Some(_), .. }) => return discard(t, source, budget),
-        Some(_) if t.discard_staged(source, budget) => {
-            t.rows.delete(&key::install::source(source));
-            if t.acknowledged(source).is_some() {
-                t.rows.delete(&key::install::acknowledged(source));
+pub(crate) fn forget(tables: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
+    match tables.imports().source(source) {
+        Some(Source { round: Some(_), .. }) => return discard(tables, source, budget),
+        Some(_) if tables.imports_mut().discard_staged(source, budget) => {
+            tables.rows.delete(&key::install::source(source));
+            if tables.imports().acknowledged(source).is_some() {
+                tables.rows.delete(&key::install::acknowledged(source));
             }
         }
         _ => {}
@@ -235,10 +268,14 @@ pub(crate) fn forget(t: &mut Tables, source: CellId, budget: usize) -> Result<()
     Ok(())
 }
 
-pub(crate) fn set_installed(t: &mut Tables, source: CellId, cut: Option<SourceCut>) -> Result<(), FsError> {
-    if need_round(t, source).is_ok() {
+pub(crate) fn set_installed(
+    tables: &mut Tables,
+    source: CellId,
+    cut: Option<SourceCut>,
+) -> Result<(), FsError> {
+    if need_round(tables, source).is_ok() {
         return Err(FsError::Exists);
     }
-    t.put_source(source, cut, None);
+    tables.imports_mut().put_source(source, cut, None);
     Ok(())
 }

@@ -6,25 +6,25 @@ use crate::codec::v1::row::decode;
 use crate::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX, JoinToken, TokenUse};
 use crate::key;
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{AccessPolicy, Tables};
 
 /// How long an expired token stays listed, unless the table is full.
 const EXPIRED_KEPT_S: u64 = 24 * 3600;
 
 /// Adds a token. If the table is full, expired and revoked tokens make way.
-pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Reply, FsError> {
+pub(crate) fn create(tables: &mut Tables, token: &JoinToken) -> Result<Reply, FsError> {
     let needed = if token.export == 0 { FormatVersion::OPERATIONS } else { FormatVersion::SECURITY };
-    if t.format_version < needed {
+    if tables.format_version < needed {
         return Err(FsError::NotSupported);
     }
     if !(1..=JOIN_USES_MAX).contains(&token.uses_max) || !token.uses.is_empty() {
         return Err(FsError::Invalid);
     }
-    if let Some(existing) = t.join_token(token.id) {
+    if let Some(existing) = tables.access().join_token(token.id) {
         let is_same = (existing.roles, existing.export) == (token.roles, token.export);
         return if is_same { Ok(Reply::Done) } else { Err(FsError::Exists) };
     }
-    let all = t.join_tokens();
+    let all = tables.access().join_tokens();
     let is_full = all.len() >= JOIN_TOKENS_MAX;
     let is_obsolete = |old: &&JoinToken| {
         token.created.seconds_since(old.expires) >= EXPIRED_KEPT_S
@@ -35,14 +35,14 @@ pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Reply, FsError
         return Err(FsError::NoSpace);
     }
     for id in obsolete {
-        t.rows.delete(&key::join_token(id));
+        tables.rows.delete(&key::join_token(id));
     }
-    Ok(put(t, token))
+    Ok(put(tables, token))
 }
 
 /// Records a use, and reserves a master number that no other use has.
-pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, FsError> {
-    let mut token = t.join_token(id).ok_or(FsError::NotFound)?;
+pub(crate) fn redeem(tables: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, FsError> {
+    let mut token = tables.access().join_token(id).ok_or(FsError::NotFound)?;
     let earlier = token.uses.iter().position(|used| used.node_key == by.node_key);
     if by.host.len() > JOIN_HOST_MAX {
         return Err(FsError::Invalid);
@@ -53,7 +53,13 @@ pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, Fs
     }
     let master = match earlier.map_or(0, |at| token.uses[at].master) {
         0 if by.master > 0 => {
-            let reserved = t.join_tokens().iter().flat_map(|token| &token.uses).map(|used| used.master).max();
+            let reserved = tables
+                .access()
+                .join_tokens()
+                .iter()
+                .flat_map(|token| &token.uses)
+                .map(|used| used.master)
+                .max();
             reserved.unwrap_or(0).checked_add(1).ok_or(FsError::NoSpace)?.max(by.master)
         }
         kept => kept,
@@ -62,33 +68,37 @@ pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, Fs
         Some(at) => token.uses[at].master = master,
         None => token.uses.push(TokenUse { master, ..by.clone() }),
     }
-    Ok(put(t, &token))
+    Ok(put(tables, &token))
 }
 
 /// Revokes a token. Its row stays, so that a machine that presents it learns why it is refused.
-pub(crate) fn revoke(t: &mut Tables, id: u64) -> Result<Reply, FsError> {
-    let token = t.join_token(id).ok_or(FsError::NotFound)?;
-    Ok(put(t, &JoinToken { revoked: true, ..token }))
+pub(crate) fn revoke(tables: &mut Tables, id: u64) -> Result<Reply, FsError> {
+    let token = tables.access().join_token(id).ok_or(FsError::NotFound)?;
+    Ok(put(tables, &JoinToken { revoked: true, ..token }))
 }
 
 /// Revokes every token, because a lost history may have spent or revoked it.
-pub(super) fn revoke_all(t: &mut Tables) {
-    for token in t.join_tokens().into_iter().filter(|token| !token.revoked) {
-        put(t, &JoinToken { revoked: true, ..token });
+pub(super) fn revoke_all(tables: &mut Tables) {
+    for token in tables.access().join_tokens().into_iter().filter(|token| !token.revoked) {
+        put(tables, &JoinToken { revoked: true, ..token });
     }
 }
 
-fn put(t: &mut Tables, token: &JoinToken) -> Reply {
-    t.rows.put(&key::join_token(token.id), token.encode());
+fn put(tables: &mut Tables, token: &JoinToken) -> Reply {
+    tables.rows.put(&key::join_token(token.id), token.encode());
     Reply::Done
 }
 
-impl Tables {
-    pub(crate) fn join_token(&self, id: u64) -> Option<JoinToken> {
-        self.row(&key::join_token(id))
+impl AccessPolicy<'_> {
+    /// Returns the join token with this id.
+    #[must_use]
+    pub fn join_token(self, id: u64) -> Option<JoinToken> {
+        self.tables.row(&key::join_token(id))
     }
 
-    pub(crate) fn join_tokens(&self) -> Vec<JoinToken> {
-        self.rows.collect(key::JOIN_TOKENS, &[], usize::MAX, decode)
+    /// Returns all join tokens, including those that can no longer be used.
+    #[must_use]
+    pub fn join_tokens(self) -> Vec<JoinToken> {
+        self.tables.rows.collect(key::JOIN_TOKENS, &[], usize::MAX, decode)
     }
 }

@@ -13,96 +13,104 @@ use crate::codec::v1::row::Number;
 use crate::key;
 use crate::reply::Reply;
 use crate::snapshot::{ContentTag, SnapshotId};
-use crate::tables::Tables;
+use crate::tables::{SessionTable, Tables};
 
 /// Marks the content tag of a suspended lease. The other bits are the number of the snapshot that suspended it.
 pub(super) const SUSPENDED: u64 = 1 << 63;
 
 /// Marks an open session as lapsed.
-pub(crate) fn begin(t: &mut Tables, stamp: TimeNs, session: SessionId) -> Reply {
-    if t.windows.contains_key(&session) && !t.lapsed.contains_key(&session) {
-        let steady = t.clock.steady(stamp);
-        t.lapsed.insert(session, steady);
-        t.rows.put(&key::lapse(session), Number(steady.raw().cast_unsigned()).encode().into());
+pub(crate) fn begin(tables: &mut Tables, stamp: TimeNs, session: SessionId) -> Reply {
+    if tables.windows.contains_key(&session) && !tables.lapsed.contains_key(&session) {
+        let steady = tables.clock.steady(stamp);
+        tables.lapsed.insert(session, steady);
+        tables.rows.put(&key::lapse(session), Number(steady.raw().cast_unsigned()).encode().into());
     }
     Reply::Done
 }
 
 /// Removes the mark, because the session was reclaimed or closed.
-pub(crate) fn end(t: &mut Tables, session: SessionId) {
-    if t.lapsed.remove(&session).is_some() {
-        t.rows.delete(&key::lapse(session));
-        t.drop_stand_ins_of(session);
+pub(crate) fn end(tables: &mut Tables, session: SessionId) {
+    if tables.lapsed.remove(&session).is_some() {
+        tables.rows.delete(&key::lapse(session));
+        tables.shared_chunks_mut().drop_stand_ins_of(session);
     }
 }
 
 /// Ends the write lease of a chunk if its holder has lapsed. A holder that reclaimed its session in the meantime keeps the lease.
-pub(crate) fn revoke(t: &mut Tables, inode: InodeId, index: ChunkIndex) -> Reply {
-    let Some((chunk, mut row)) = t.chunk_at(inode, index) else { return Reply::Done };
-    if row.lease.is_some_and(|holder| t.lapsed.contains_key(&holder)) {
-        if !row.is_uncommitted() && row.lease.is_some_and(|holder| t.locks.holds(holder, inode)) {
-            lock::note_unfenced(t, inode, chunk, row.granted);
+pub(crate) fn revoke(tables: &mut Tables, inode: InodeId, index: ChunkIndex) -> Reply {
+    let Some((chunk, mut row)) = tables.chunk_at(inode, index) else { return Reply::Done };
+    if row.lease.is_some_and(|holder| tables.lapsed.contains_key(&holder)) {
+        if !row.is_uncommitted() && row.lease.is_some_and(|holder| tables.locks.holds(holder, inode)) {
+            lock::note_unfenced(tables, inode, chunk, row.granted);
         }
         lease::skip_version(&mut row);
-        let file_size = t.inode(inode).map_or(0, |file| file.size);
-        lease::end_with_session(t, chunk, row, file_size);
+        let file_size = tables.inode(inode).map_or(0, |file| file.size);
+        lease::end_with_session(tables, chunk, row, file_size);
     }
     Reply::Done
 }
 
 /// Suspends the leases of lapsed sessions and the `stalled` ones, just before this snapshot begins. A holder continues
 /// under the same version, so the version cannot identify the bytes.
-pub(super) fn suspend_leases(t: &mut Tables, snapshot: SnapshotId, stalled: Vec<(ChunkId, ChunkRow)>) {
+pub(super) fn suspend_leases(tables: &mut Tables, snapshot: SnapshotId, stalled: Vec<(ChunkId, ChunkRow)>) {
     // An active holder may have synced an overwrite since the last cut, without a grant or a commit.
     for (chunk, row) in &stalled {
-        if t.pins_on(*chunk, row).is_empty() {
-            end_suspension(t, *chunk);
+        if tables.cuts().pins_on(*chunk, row).is_empty() {
+            end_suspension(tables, *chunk);
         }
     }
-    let leased: Vec<_> = t.leased_chunks(|holder| t.lapsed.contains_key(&holder)).chain(stalled).collect();
+    let leased: Vec<_> = tables
+        .session_table()
+        .leased_chunks(|holder| tables.lapsed.contains_key(&holder))
+        .chain(stalled)
+        .collect();
     for (chunk, mut row) in leased {
-        if !row.is_uncommitted() && !is_suspended(t, chunk, &row) {
-            doubtful_holes::begin(t, &mut row);
-            t.put_chunk(chunk, &row);
-            t.set_content_tag(chunk, &row, ContentTag { chunk, change: SUSPENDED | snapshot.raw() });
-            t.mark_chunk_changed(chunk, &row);
+        if !row.is_uncommitted() && !is_suspended(tables, chunk, &row) {
+            doubtful_holes::begin(tables, &mut row);
+            tables.put_chunk(chunk, &row);
+            tables.cuts_mut().set_content_tag(
+                chunk,
+                &row,
+                ContentTag { chunk, change: SUSPENDED | snapshot.raw() },
+            );
+            tables.cuts_mut().mark_chunk_changed(chunk, &row);
         }
     }
 }
 
 /// Must precede any use or end of a chunk's lease. If that is suspended, the next round ships the chunk again, because
 /// the holder may have written to it after a subscriber read it.
-pub(super) fn end_suspension(t: &mut Tables, chunk: ChunkId) {
-    let Some(row) = t.chunk(chunk).filter(|row| is_suspended(t, chunk, row)) else { return };
-    t.record_pins(chunk, &row);
-    t.drop_content_tag(chunk);
-    t.mark_chunk_changed(chunk, &row);
+pub(super) fn end_suspension(tables: &mut Tables, chunk: ChunkId) {
+    let Some(row) = tables.chunk(chunk).filter(|row| is_suspended(tables, chunk, row)) else { return };
+    tables.cuts_mut().record_pins(chunk, &row);
+    tables.cuts_mut().drop_content_tag(chunk);
+    tables.cuts_mut().mark_chunk_changed(chunk, &row);
     // Only a write links a displaced file back.
-    if t.is_shared() && !t.is_displaced(row.inode) {
-        shared::record_edit(t, row.inode);
+    if tables.is_shared() && !tables.path_table().is_displaced(row.inode) {
+        shared::record_edit(tables, row.inode);
     }
 }
 
-pub(super) fn is_suspended(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> bool {
-    let has_been_cut = t.rows.snapshots().last != 0;
-    has_been_cut && row.lease.is_some() && t.content_tag(chunk, row).change & SUSPENDED != 0
+pub(super) fn is_suspended(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> bool {
+    let has_been_cut = tables.rows.snapshots().last != 0;
+    has_been_cut && row.lease.is_some() && tables.cuts().content_tag(chunk, row).change & SUSPENDED != 0
 }
 
-impl Tables {
+impl SessionTable<'_> {
     /// Returns the chunks whose write leases hold up cuts and merges.
-    pub(crate) fn active_leases(&self) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
-        let can_suspend = self.format_version >= FormatVersion::RESILIENCE;
-        self.leased_chunks(move |holder| !(can_suspend && self.lapsed.contains_key(&holder)))
+    pub(crate) fn active_leases(self) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
+        let can_suspend = self.tables.format_version >= FormatVersion::RESILIENCE;
+        self.leased_chunks(move |holder| !(can_suspend && self.tables.lapsed.contains_key(&holder)))
     }
 
     pub(super) fn leased_chunks(
-        &self,
+        self,
         is_wanted: impl Fn(SessionId) -> bool,
     ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
-        let leases = self.rows.collect(b"l", &[], usize::MAX, |key, _| {
+        let leases = self.tables.rows.collect(b"l", &[], usize::MAX, |key, _| {
             (SessionId::from_raw(key::number_at(key, 1)), ChunkId::from_raw(key::number_at(key, 9)))
         });
         let wanted = leases.into_iter().filter(move |(holder, _)| is_wanted(*holder));
-        wanted.filter_map(|(_, chunk)| Some((chunk, self.chunk(chunk)?)))
+        wanted.filter_map(|(_, chunk)| Some((chunk, self.tables.chunk(chunk)?)))
     }
 }

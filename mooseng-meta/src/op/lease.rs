@@ -10,17 +10,17 @@ use crate::tables::Tables;
 /// Ends a chunk's lease. Copies may hold uncommitted bytes beyond the file's end, even after an earlier commit under
 /// the same lease; these must not appear when the file grows. A chunk without a commit has no valid bytes and is
 /// dropped. Below `FormatVersion::DIRECT` it is kept, and its copies stay on their servers until the next write to it.
-pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
-    if row.is_uncommitted() && t.format_version >= FormatVersion::DIRECT {
+pub(crate) fn end(tables: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
+    if row.is_uncommitted() && tables.format_version >= FormatVersion::DIRECT {
         return match row.below.take() {
-            Some(below) => t.kill_patch(chunk, row, below.chunk),
-            None => t.kill_chunk(chunk, row),
+            Some(below) => tables.kill_patch(chunk, row, below.chunk),
+            None => tables.kill_chunk(chunk, row),
         };
     }
-    lapse::end_suspension(t, chunk);
-    t.set_lease(chunk, &mut row, None);
+    lapse::end_suspension(tables, chunk);
+    tables.set_lease(chunk, &mut row, None);
     row.invalidate_beyond(file_size);
-    t.put_chunk(chunk, &row);
+    tables.put_chunk(chunk, &row);
 }
 
 /// Prepares the revocation of a lease. A client treats the next version as a renewal of its own lease; skipping one shows
@@ -33,32 +33,32 @@ pub(crate) fn skip_version(row: &mut ChunkRow) {
 
 /// Ends the lease of a terminated session. It may have died during a write, so the copies may differ in their valid
 /// bytes.
-pub(crate) fn end_with_session(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
+pub(crate) fn end_with_session(tables: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     row.differs |= !row.is_uncommitted();
-    doubtful_holes::begin(t, &mut row);
-    end(t, chunk, row, file_size);
+    doubtful_holes::begin(tables, &mut row);
+    end(tables, chunk, row, file_size);
 }
 
 /// Releases the session's leases on these chunks, skipping those it does not hold. A writer that failed to write all
 /// copies identically releases its lease at an uncommitted version.
 pub(crate) fn release(
-    t: &mut Tables,
+    tables: &mut Tables,
     session: SessionId,
     inode: InodeId,
     indexes: &[ChunkIndex],
 ) -> Result<Reply, FsError> {
-    t.need_session(session)?;
-    let file_size = t.need_file(inode)?.size;
+    tables.need_session(session)?;
+    let file_size = tables.need_file(inode)?.size;
 
     for &index in indexes {
-        let held = t.chunk_at(inode, index).filter(|(_, row)| row.lease == Some(session));
+        let held = tables.chunk_at(inode, index).filter(|(_, row)| row.lease == Some(session));
         if let Some((chunk, mut row)) = held {
             let is_uneven = !row.is_uncommitted() && row.committed < row.granted;
-            row.differs |= is_uneven && t.format_version >= FormatVersion::ADMINISTRATION;
+            row.differs |= is_uneven && tables.format_version >= FormatVersion::ADMINISTRATION;
             if is_uneven {
-                doubtful_holes::begin(t, &mut row);
+                doubtful_holes::begin(tables, &mut row);
             }
-            end(t, chunk, row, file_size);
+            end(tables, chunk, row, file_size);
         }
     }
     Ok(Reply::Done)

@@ -11,64 +11,64 @@ use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::tables::Tables;
 
-pub(crate) fn is_unnamed(t: &Tables, inode: InodeId) -> bool {
-    t.rows.contains(&key::install::unnamed(inode))
+pub(crate) fn is_unnamed(tables: &Tables, inode: InodeId) -> bool {
+    tables.rows.contains(&key::install::unnamed(inode))
 }
 
 /// Marks an object that has no name. The caller stores the row.
-pub(super) fn mark_unnamed(t: &mut Tables, inode: InodeId, row: &mut InodeRow) {
+pub(super) fn mark_unnamed(tables: &mut Tables, inode: InodeId, row: &mut InodeRow) {
     if row.is_dir() {
         // The former parent may become a descendant, and every chain of parents must end at the root.
-        row.parent = t.cell.root();
+        row.parent = tables.cell.root();
         row.nlink = row.nlink.max(2);
     }
-    t.rows.put(&key::install::unnamed(inode), Bytes::from_static(&[1]));
+    tables.rows.put(&key::install::unnamed(inode), Bytes::from_static(&[1]));
 }
 
 /// Takes an object without links out of the trash or the orphans. The caller stores the row.
-pub(super) fn revive(t: &mut Tables, inode: InodeId, row: &mut InodeRow) {
+pub(super) fn revive(tables: &mut Tables, inode: InodeId, row: &mut InodeRow) {
     if row.flags.has(InodeFlags::LINKABLE) {
-        super::unnamed::end(t, inode, row);
-    } else if let Some(trashed) = t.trashed(inode) {
-        super::trash::leave(t, inode, &trashed);
-    } else if t.rows.contains(&key::orphan(inode)) {
-        t.rows.delete(&key::orphan(inode));
+        super::unnamed::end(tables, inode, row);
+    } else if let Some(trashed) = tables.trashed(inode) {
+        super::trash::leave(tables, inode, &trashed);
+    } else if tables.rows.contains(&key::orphan(inode)) {
+        tables.rows.delete(&key::orphan(inode));
     }
-    mark_unnamed(t, inode, row);
+    mark_unnamed(tables, inode, row);
 }
 
 /// Adds a name, which must be free, to a live directory. A directory must be unnamed.
-pub(super) fn link(t: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
-    let Some(mut row) = t.inode(inode) else { return };
-    if is_unnamed(t, inode) {
-        t.rows.delete(&key::install::unnamed(inode));
+pub(super) fn link(tables: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
+    let Some(mut row) = tables.inode(inode) else { return };
+    if is_unnamed(tables, inode) {
+        tables.rows.delete(&key::install::unnamed(inode));
     }
-    places::linked(t, inode, &row, parent, name);
+    places::linked(tables, inode, &row, parent, name);
     row.nlink += u32::from(!row.is_dir());
-    row.place_in(parent, t.format_version);
-    t.put_inode(inode, &row);
-    t.put_dentry(parent, name, Dentry { inode, kind: row.kind });
-    count_entry(t, parent, &row, 1);
+    row.place_in(parent, tables.format_version);
+    tables.put_inode(inode, &row);
+    tables.put_dentry(parent, name, Dentry { inode, kind: row.kind });
+    count_entry(tables, parent, &row, 1);
 }
 
 /// Removes a name, which leads to `inode`.
-pub(super) fn unlink(t: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
-    t.delete_dentry(parent, name);
-    let Some(mut row) = t.inode(inode) else { return };
+pub(super) fn unlink(tables: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
+    tables.delete_dentry(parent, name);
+    let Some(mut row) = tables.inode(inode) else { return };
     row.nlink = row.nlink.saturating_sub((!row.is_dir()).into());
     if row.is_dir() || row.nlink == 0 {
-        places::deleted(t, inode, parent);
-        mark_unnamed(t, inode, &mut row);
+        places::deleted(tables, inode, parent);
+        mark_unnamed(tables, inode, &mut row);
     }
-    t.put_inode(inode, &row);
-    count_entry(t, parent, &row, -1);
+    tables.put_inode(inode, &row);
+    count_entry(tables, parent, &row, -1);
 }
 
-fn count_entry(t: &mut Tables, parent: InodeId, target: &InodeRow, change: i32) {
-    let Some(mut dir) = t.inode(parent) else { return };
+fn count_entry(tables: &mut Tables, parent: InodeId, target: &InodeRow, change: i32) {
+    let Some(mut dir) = tables.inode(parent) else { return };
     dir.size = dir.size.saturating_add_signed(change.into());
     dir.nlink = dir.nlink.saturating_add_signed(if target.is_dir() { change } else { 0 });
-    t.put_inode(parent, &dir);
+    tables.put_inode(parent, &dir);
 }
 
 /// Parses a row of the table of directory entries.
@@ -78,7 +78,7 @@ pub(super) fn parse_entry(key: &[u8], value: &[u8]) -> Option<(InodeId, FileName
 }
 
 /// Returns up to `limit` entries of a directory.
-pub(super) fn entries(t: &Tables, directory: InodeId, limit: usize) -> Vec<(FileName, Dentry)> {
-    let entries = t.rows.collect(&key::dentries(directory), &[], limit, parse_entry);
+pub(super) fn entries(tables: &Tables, directory: InodeId, limit: usize) -> Vec<(FileName, Dentry)> {
+    let entries = tables.rows.collect(&key::dentries(directory), &[], limit, parse_entry);
     entries.into_iter().flatten().map(|(_, name, dentry)| (name, dentry)).collect()
 }

@@ -11,14 +11,14 @@ use crate::tables::Tables;
 
 /// Adds a cell to a junction, in a region in which it has none.
 pub(crate) fn add(
-    t: &mut Tables,
+    tables: &mut Tables,
     junction: CellId,
     region: &str,
     voters: &[u64],
     settings: MirrorSettings,
     after: CellId,
 ) -> Result<Reply, FsError> {
-    let map = &t.cell_map;
+    let map = &tables.cell_map;
     let junction = map.junctions.get(&junction).cloned().ok_or(FsError::NotFound)?;
     check_voters(voters)?;
     if check_name(region).is_err() || !settings.is_valid() {
@@ -35,16 +35,16 @@ pub(crate) fn add(
     let id = map.next_id(after).filter(|_| map.cells.len() < CELLS_MAX).ok_or(FsError::NoSpace)?;
     let slot = u8::try_from(junction.next_slot).map_err(|_| FsError::NoSpace)?;
     // The last slots hold the inode numbers of snapshots.
-    if t.shares_chunks()
+    if tables.shared_chunks().shares_chunks()
         && u64::from(slot) << crate::cells::SLOT_SHIFT >= mooseng_types::snapshot::FIRST_COUNT
     {
         return Err(FsError::NoSpace);
     }
 
-    t.cell_map.last_id = id.raw();
+    tables.cell_map.last_id = id.raw();
     let region = region.to_owned();
     let voters = voters.to_vec();
-    t.put_cell(Cell {
+    tables.cells_mut().put_cell(Cell {
         id,
         junction: junction.id,
         slot,
@@ -53,26 +53,30 @@ pub(crate) fn add(
         phase: CellPhase::Creating,
         settings,
     });
-    t.put_junction(Junction { next_slot: junction.next_slot + 1, ..junction });
+    tables.cells_mut().put_junction(Junction { next_slot: junction.next_slot + 1, ..junction });
     Ok(Reply::Done)
 }
 
 /// Replaces the settings with which a cell pulls rounds.
-pub(crate) fn set(t: &mut Tables, cell: CellId, settings: MirrorSettings) -> Result<Reply, FsError> {
-    let cell = need_cell(t, cell)?;
+pub(crate) fn set(tables: &mut Tables, cell: CellId, settings: MirrorSettings) -> Result<Reply, FsError> {
+    let cell = need_cell(tables, cell)?;
     if !settings.is_valid() {
         return Err(FsError::Invalid);
     }
-    t.put_cell(Cell { settings, ..cell });
+    tables.cells_mut().put_cell(Cell { settings, ..cell });
     Ok(Reply::Done)
 }
 
 /// Records a role that a cell has reported, unless the map has a greater one.
-pub(crate) fn set_primary(t: &mut Tables, role: Role) -> Result<Reply, FsError> {
-    let junction = t.cell_map.junction_of(role.primary).cloned().ok_or(FsError::NotFound)?;
+pub(crate) fn set_primary(tables: &mut Tables, role: Role) -> Result<Reply, FsError> {
+    let junction = tables.cell_map.junction_of(role.primary).cloned().ok_or(FsError::NotFound)?;
     if junction.role().is_none_or(|known| known >= role) {
         return Err(FsError::Stale);
     }
-    t.put_junction(Junction { primary: Some(role.primary), generation: role.generation, ..junction });
+    tables.cells_mut().put_junction(Junction {
+        primary: Some(role.primary),
+        generation: role.generation,
+        ..junction
+    });
     Ok(Reply::Done)
 }

@@ -16,126 +16,146 @@ use crate::confinement::{Confinement, DEPTH_MAX};
 use crate::inode::InodeRow;
 use crate::tables::Tables;
 
-fn put(t: &mut Tables, key: &[u8], value: Bytes) {
-    t.confined.has_places = true;
-    t.rows.put(key, value);
+fn put(tables: &mut Tables, key: &[u8], value: Bytes) {
+    tables.confined.has_places = true;
+    tables.rows.put(key, value);
 }
 
-fn has_rows(t: &Tables, prefix: &[u8]) -> bool {
-    !t.rows.collect(prefix, &[], 1, |_, _| ()).is_empty()
+fn has_rows(tables: &Tables, prefix: &[u8]) -> bool {
+    !tables.rows.collect(prefix, &[], 1, |_, _| ()).is_empty()
 }
 
-fn put_link(t: &mut Tables, inode: InodeId, directory: InodeId, name: &[u8]) {
-    t.note_charge(inode);
-    put(t, &rows::link(inode, directory, name), Bytes::from_static(&[1]));
+fn put_link(tables: &mut Tables, inode: InodeId, directory: InodeId, name: &[u8]) {
+    tables.accounts_mut().note_charge(inode);
+    put(tables, &rows::link(inode, directory, name), Bytes::from_static(&[1]));
 }
 
 /// Returns the exports whose sessions have their root at or above a directory.
-fn exports_around(t: &Tables, directory: InodeId) -> BTreeMap<ExportId, Confinement> {
-    if t.confined.is_empty() {
+fn exports_around(tables: &Tables, directory: InodeId) -> BTreeMap<ExportId, Confinement> {
+    if tables.confined.is_empty() {
         return BTreeMap::new();
     }
-    let parent = |at: &InodeId| Some(t.inode(*at)?.parent).filter(|parent| parent != at);
+    let parent = |at: &InodeId| Some(tables.inode(*at)?.parent).filter(|parent| parent != at);
     let ancestors = std::iter::successors(Some(directory), parent).take(DEPTH_MAX);
     ancestors
-        .flat_map(|at| t.confined.rooted_at(at))
+        .flat_map(|at| tables.confined.rooted_at(at))
         .map(|confinement| (confinement.export, confinement))
         .collect()
 }
 
 /// Whether a name is of an object that can be located by it.
-pub(crate) fn is_recorded(t: &Tables, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
-    t.inode(inode).is_none_or(|row| row.parent.raw() != 0)
-        || t.rows.trees.shows(inode)
-        || t.rows.contains(&rows::link(inode, directory, name))
-        || t.rows.contains(&rows::link(inode, directory, b""))
+pub(crate) fn is_recorded(tables: &Tables, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
+    tables.inode(inode).is_none_or(|row| row.parent.raw() != 0)
+        || tables.rows.trees.shows(inode)
+        || tables.rows.contains(&rows::link(inode, directory, name))
+        || tables.rows.contains(&rows::link(inode, directory, b""))
 }
 
 /// Records back-references for the existing entries of a directory that need them.
-pub(crate) fn record(t: &mut Tables, directory: InodeId, names: &[FileName]) {
+pub(crate) fn record(tables: &mut Tables, directory: InodeId, names: &[FileName]) {
     for name in names {
-        if let Some(dentry) = t.dentry(directory, name) {
-            record_link(t, dentry.inode, directory, name);
+        if let Some(dentry) = tables.dentry(directory, name) {
+            record_link(tables, dentry.inode, directory, name);
         }
     }
 }
 
 /// Records the back-reference of an existing entry, if it needs one.
-pub(super) fn record_link(t: &mut Tables, inode: InodeId, directory: InodeId, name: &FileName) {
-    if !is_recorded(t, inode, directory, name.as_bytes()) {
-        put_link(t, inode, directory, name.as_bytes());
+pub(super) fn record_link(tables: &mut Tables, inode: InodeId, directory: InodeId, name: &FileName) {
+    if !is_recorded(tables, inode, directory, name.as_bytes()) {
+        put_link(tables, inode, directory, name.as_bytes());
     }
 }
 
 /// Handles a further name of an object, or its first one after it had none. `before` is its row without that name.
-pub(crate) fn linked(t: &mut Tables, inode: InodeId, before: &InodeRow, directory: InodeId, name: &FileName) {
+pub(crate) fn linked(
+    tables: &mut Tables,
+    inode: InodeId,
+    before: &InodeRow,
+    directory: InodeId,
+    name: &FileName,
+) {
     if before.is_dir() || before.nlink == 0 {
-        return end_deletion(t, inode);
+        return end_deletion(tables, inode);
     }
     // The inode is about to lose the record of its only directory.
     let first = Some(before.parent).filter(|parent| parent.raw() != 0);
-    if needs_links(t, inode, directory) || first.is_some_and(|first| !exports_around(t, first).is_empty()) {
+    if needs_links(tables, inode, directory)
+        || first.is_some_and(|first| !exports_around(tables, first).is_empty())
+    {
         // In a mirror the only name may have a row already. A second one would outlive it.
-        if let Some(first) = first.filter(|first| !has_rows(t, &rows::link(inode, *first, b""))) {
-            put_link(t, inode, first, b"");
+        if let Some(first) = first.filter(|first| !has_rows(tables, &rows::link(inode, *first, b""))) {
+            put_link(tables, inode, first, b"");
         }
-        put_link(t, inode, directory, name.as_bytes());
+        put_link(tables, inode, directory, name.as_bytes());
     }
 }
 
 /// Handles the new name of a renamed object, whose row is up to date.
-pub(crate) fn moved(t: &mut Tables, inode: InodeId, row: &InodeRow, directory: InodeId, name: &FileName) {
-    if row.parent.raw() == 0 && needs_links(t, inode, directory) {
-        put_link(t, inode, directory, name.as_bytes());
+pub(crate) fn moved(
+    tables: &mut Tables,
+    inode: InodeId,
+    row: &InodeRow,
+    directory: InodeId,
+    name: &FileName,
+) {
+    if row.parent.raw() == 0 && needs_links(tables, inode, directory) {
+        put_link(tables, inode, directory, name.as_bytes());
     }
 }
 
-fn needs_links(t: &Tables, inode: InodeId, directory: InodeId) -> bool {
-    t.format_version >= FormatVersion::RESILIENCE
-        || t.context.confined.is_some()
-        || (t.confined.has_places && has_rows(t, &rows::links(inode)))
-        || !exports_around(t, directory).is_empty()
+fn needs_links(tables: &Tables, inode: InodeId, directory: InodeId) -> bool {
+    tables.format_version >= FormatVersion::RESILIENCE
+        || tables.context.confined.is_some()
+        || (tables.confined.has_places && has_rows(tables, &rows::links(inode)))
+        || !exports_around(tables, directory).is_empty()
 }
 
 /// Handles an object that has lost its last name in this directory, or was created there without one. The sessions that
 /// could see it keep it, because they may have it open.
-pub(crate) fn deleted(t: &mut Tables, inode: InodeId, directory: InodeId) {
-    let around = exports_around(t, directory).into_values();
-    let could_see = around.filter(|confinement| View::new(t, *confinement, None).enters(directory));
+pub(crate) fn deleted(tables: &mut Tables, inode: InodeId, directory: InodeId) {
+    let around = exports_around(tables, directory).into_values();
+    let could_see = around.filter(|confinement| View::new(tables, *confinement, None).enters(directory));
     let mut exports: Vec<ExportId> = could_see.map(|confinement| confinement.export).collect();
     // The session itself may have acted in its part of `lost+found`.
     exports.extend(
-        t.context
+        tables
+            .context
             .confined
             .map(|(_, confinement)| confinement.export)
             .filter(|export| !exports.contains(export)),
     );
     if !exports.is_empty() {
-        put(t, &rows::deleted(inode), Deleted { next_session: t.counters.next_session, exports }.encode());
+        put(
+            tables,
+            &rows::deleted(inode),
+            Deleted { next_session: tables.counters.next_session, exports }.encode(),
+        );
     }
 }
 
 /// Handles an object that has lost a name and may have others. If a confined session has removed the last one that it
 /// sees, the export's sessions keep the object as they would a deleted one. That session could as well have kept the name.
-pub(crate) fn unlinked(t: &mut Tables, inode: InodeId) {
-    if let Some((_, confinement)) = t.context.confined
-        && t.inode(inode).is_some_and(|row| row.nlink > 0)
-        && !View::new(t, confinement, None).sees(inode)
+pub(crate) fn unlinked(tables: &mut Tables, inode: InodeId) {
+    if let Some((_, confinement)) = tables.context.confined
+        && tables.inode(inode).is_some_and(|row| row.nlink > 0)
+        && !View::new(tables, confinement, None).sees(inode)
     {
-        let row = Deleted { next_session: t.counters.next_session, exports: vec![confinement.export] };
-        put(t, &rows::deleted(inode), row.encode());
+        let row = Deleted { next_session: tables.counters.next_session, exports: vec![confinement.export] };
+        put(tables, &rows::deleted(inode), row.encode());
     }
 }
 
 /// Whether a session of an export may have had an object open when it lost its names there.
-pub(crate) fn is_kept_for(t: &Tables, inode: InodeId, export: ExportId, session: SessionId) -> bool {
-    t.row::<Deleted>(&rows::deleted(inode))
+pub(crate) fn is_kept_for(tables: &Tables, inode: InodeId, export: ExportId, session: SessionId) -> bool {
+    tables
+        .row::<Deleted>(&rows::deleted(inode))
         .is_some_and(|row| session.count() < row.next_session && row.exports.contains(&export))
 }
 
 /// Handles a deleted object that is reaped or gets a name again.
-pub(crate) fn end_deletion(t: &mut Tables, inode: InodeId) {
-    if t.confined.has_places && t.rows.contains(&rows::deleted(inode)) {
-        t.rows.delete(&rows::deleted(inode));
+pub(crate) fn end_deletion(tables: &mut Tables, inode: InodeId) {
+    if tables.confined.has_places && tables.rows.contains(&rows::deleted(inode)) {
+        tables.rows.delete(&rows::deleted(inode));
     }
 }

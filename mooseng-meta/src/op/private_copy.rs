@@ -11,11 +11,11 @@ use crate::layout::Layout;
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::sharing::PendingCopy;
-use crate::tables::Tables;
+use crate::tables::{SharedChunks, Tables};
 
-impl Tables {
+impl SharedChunks<'_> {
     /// Whether a file's chunk must be copied before it is leased. Below format version 21, no patch lies over another.
-    pub(crate) fn needs_copy(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+    pub(crate) fn chunk_needs_copy(self, chunk: ChunkId, row: &ChunkRow) -> bool {
         let Some(below) = &row.below else { return false };
         if self.is_immutable(chunk, row) {
             return !self.supports_integrity() || self.stack_of(row).is_full();
@@ -24,16 +24,18 @@ impl Tables {
     }
 
     /// Returns the patch at a position, if its copies and those underneath it are identical and stay so.
-    pub(crate) fn idle_patch(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
+    #[must_use]
+    #[doc(hidden)]
+    pub fn idle_patch(self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
         let is_settled = |row: &ChunkRow| {
             row.below.is_some() && row.is_quiet() && self.bases_of(row).iter().all(|(_, base)| !base.differs)
         };
-        self.chunk_at(at.0, at.1).filter(|(_, row)| is_settled(row))
+        self.tables.chunk_at(at.0, at.1).filter(|(_, row)| is_settled(row))
     }
 
     /// Whether the copy of a patch should be a whole chunk. A large patch would save little, and leave the writer with
     /// the slower kind of chunk.
-    fn merges_all(&self, patch: ChunkId, row: &ChunkRow) -> bool {
+    fn merges_all(self, patch: ChunkId, row: &ChunkRow) -> bool {
         if self.supports_integrity() {
             let stack = self.stack_of(row);
             return !stack.prefers(&stack.merge());
@@ -44,78 +46,98 @@ impl Tables {
     }
 
     /// Returns the patch that a pending copy will replace, unless it has changed.
-    pub(crate) fn source_of(&self, at: ExtentId, copy: &PendingCopy) -> Option<(ChunkId, ChunkRow)> {
+    pub(crate) fn source_of(self, at: ExtentId, copy: &PendingCopy) -> Option<(ChunkId, ChunkRow)> {
         let (chunk, row) = self.idle_patch(at)?;
         // A patch loses its successor when it is shared, because a backup could not tell which holder has got that.
-        let has_lost_successor = copy.is_successor(self) && self.last_merge(chunk).is_none();
+        let has_lost_successor = copy.is_successor(self.tables) && self.last_merge(chunk).is_none();
         (copy.source == (chunk, row.granted, row.valid_length) && !has_lost_successor).then_some((chunk, row))
     }
 }
 
 /// Allocates the chunk that these servers are to fill. It replaces any earlier attempt.
-pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
-    let (source, row) = t.idle_patch(at).ok_or(FsError::Stale)?;
+pub(crate) fn begin(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
+    let (source, row) = tables.shared_chunks().idle_patch(at).ok_or(FsError::Stale)?;
     let layout = Layout::Copies(servers.to_vec());
-    t.must_allow(&layout)?;
-    let chunk =
-        t.new_detached(DetachedGoal::Class(t.need(at.0)?.class), *servers.first().ok_or(FsError::Invalid)?)?;
+    tables.goals().must_allow(&layout)?;
+    let goal = DetachedGoal::Class(tables.need(at.0)?.class);
+    let chunk = tables.chunk_table_mut().new_detached(goal, *servers.first().ok_or(FsError::Invalid)?)?;
 
-    if let Some(new) = t.chunk(chunk) {
-        t.put_chunk(chunk, &ChunkRow { layout, ..new });
+    if let Some(new) = tables.chunk(chunk) {
+        tables.put_chunk(chunk, &ChunkRow { layout, ..new });
     }
-    if let Some(earlier) = t.row::<PendingCopy>(&key::of_extent(key::COPIES, at)) {
-        successor::discard(t, &earlier);
+    if let Some(earlier) = tables.row::<PendingCopy>(&key::of_extent(key::COPIES, at)) {
+        successor::discard(tables, &earlier);
     }
     // A patch over a file's own shards is merged by decoding them.
-    let has_shared_base = row.below.as_ref().is_some_and(|below| t.is_shared_chunk(below.chunk));
-    let merges = t.merges_all(source, &row) || !(has_shared_base || t.is_immutable(source, &row));
+    let has_shared_base =
+        row.below.as_ref().is_some_and(|below| tables.shared_chunks().is_shared_chunk(below.chunk));
+    let merges = tables.shared_chunks().merges_all(source, &row)
+        || !(has_shared_base || tables.shared_chunks().is_immutable(source, &row));
     if !merges {
-        t.reserve_successor(chunk);
+        tables.shared_chunks_mut().reserve_successor(chunk);
     }
     let copy = PendingCopy { chunk, source: (source, row.granted, row.valid_length), merges };
-    t.rows.put(&key::of_extent(key::COPIES, at), copy.to_row());
+    tables.rows.put(&key::of_extent(key::COPIES, at), copy.to_row());
     Ok(Reply::Done)
 }
 
 /// Puts a complete copy in the place of its source, or discards it.
-pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: bool) -> Result<Reply, FsError> {
+pub(crate) fn end(
+    tables: &mut Tables,
+    at: ExtentId,
+    chunk: ChunkId,
+    is_complete: bool,
+) -> Result<Reply, FsError> {
     let key = key::of_extent(key::COPIES, at);
-    let copy = t.row::<PendingCopy>(&key).filter(|pending| pending.chunk == chunk).ok_or(FsError::Stale)?;
-    let ChunkRow { layout, granted, .. } = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let copy =
+        tables.row::<PendingCopy>(&key).filter(|pending| pending.chunk == chunk).ok_or(FsError::Stale)?;
+    let ChunkRow { layout, granted, .. } = tables.chunk(chunk).ok_or(FsError::Stale)?;
 
-    t.rows.delete(&key);
-    let Some((source, row)) = t.source_of(at, &copy).filter(|_| is_complete && t.must_allow(&layout).is_ok())
+    tables.rows.delete(&key);
+    let Some((source, row)) = tables
+        .shared_chunks()
+        .source_of(at, &copy)
+        .filter(|_| is_complete && tables.goals().must_allow(&layout).is_ok())
     else {
-        successor::discard(t, &copy);
+        successor::discard(tables, &copy);
         return Ok(Reply::Done);
     };
-    let tag = t.tag_to_keep(source, &row);
-    let birth = t.birth(source);
-    let below = if copy.merges { None } else { t.merged_patch(&row) };
+    let tag = tables.cuts().tag_to_keep(source, &row);
+    let birth = tables.cuts().birth(source);
+    let below = if copy.merges { None } else { tables.shared_chunks().merged_patch(&row) };
     let new = ChunkRow { committed: granted, granted, layout, below, ..row.clone() };
-    replace(t, (source, row), chunk, &new);
+    replace(tables, (source, row), chunk, &new);
     // The bytes are the same, so mirrors need not fetch them again.
     if let Some(tag) = tag {
-        t.set_content_tag(chunk, &new, tag);
+        tables.cuts_mut().set_content_tag(chunk, &new, tag);
     }
     if let Some(birth) = birth {
-        t.set_birth(chunk, birth);
+        tables.cuts_mut().set_birth(chunk, birth);
     }
     Ok(Reply::Done)
 }
 
 /// Puts a new chunk in the place of a patch, and of the chunks underneath that, down to its own base.
-pub(super) fn replace(t: &mut Tables, (patch, row): (ChunkId, ChunkRow), chunk: ChunkId, new: &ChunkRow) {
+pub(super) fn replace(
+    tables: &mut Tables,
+    (patch, row): (ChunkId, ChunkRow),
+    chunk: ChunkId,
+    new: &ChunkRow,
+) {
     let at = row.position();
-    t.preserve_extent(at);
-    t.note_layout(None, &new.layout);
-    t.store_chunk(chunk, new);
-    t.place_chunk(chunk, at.0, at.1);
+    tables.shared_chunks_mut().preserve_extent(at);
+    tables.goals_mut().note_layout(None, &new.layout);
+    tables.store_chunk(chunk, new);
+    tables.place_chunk(chunk, at.0, at.1);
     if let Some(base) = &row.below {
-        t.kill_bases_above(base.chunk, new.below.as_ref().map(|kept| kept.chunk), at);
+        tables.shared_chunks_mut().kill_bases_above(
+            base.chunk,
+            new.below.as_ref().map(|kept| kept.chunk),
+            at,
+        );
     }
-    t.kill_row(patch, row);
-    if let Some(base) = new.below.as_ref().filter(|_| t.supports_integrity()) {
-        t.thaw(base.chunk);
+    tables.kill_row(patch, row);
+    if let Some(base) = new.below.as_ref().filter(|_| tables.shared_chunks().supports_integrity()) {
+        tables.shared_chunks_mut().thaw(base.chunk);
     }
 }

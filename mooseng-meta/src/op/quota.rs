@@ -10,25 +10,30 @@ use crate::codec::v1::row::{Number, RowValue as _};
 use crate::key::usage as key;
 use crate::quota::{Alarm, QUOTAS_MAX, Quota, QuotaStatus};
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{Accounts, Tables};
 
-impl Tables {
+impl<'a> Accounts<'a> {
     /// Returns the steady time of the running entry.
-    pub(crate) fn steady_now(&self) -> TimeNs {
-        self.clock.steady(self.context.stamp)
+    pub(crate) fn steady_now(self) -> TimeNs {
+        self.tables.clock.steady(self.tables.context.stamp)
     }
 
     /// Returns the directory quotas that limit a file, or the entries of a directory; the nearest first.
-    pub(crate) fn quotas_around(&self, inode: InodeId) -> Vec<Account> {
-        let row = self.quotas.has_directories().then(|| self.inode(inode)).flatten();
+    #[must_use]
+    #[doc(hidden)]
+    pub fn quotas_around(self, inode: InodeId) -> Vec<Account> {
+        let row = self.tables.quotas.has_directories().then(|| self.tables.inode(inode)).flatten();
         let first = row.map(|row| if row.nlink == 0 { row.parent } else { inode });
         let accounts = first.into_iter().flat_map(|first| self.ancestors(first)).map(Account::Directory);
-        accounts.filter(|account| self.quotas.limits.contains_key(account)).collect()
+        accounts.filter(|account| self.tables.quotas.limits.contains_key(account)).collect()
     }
 
-    pub(crate) fn quota_status(&self, account: Account, now: TimeNs) -> Option<QuotaStatus<'_>> {
-        let quota = self.quotas.limits.get(&account)?;
-        let alarm: Option<Alarm> = self.row(&key::of(key::ALARMS, account));
+    /// Returns an account's quota, if it has one.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn quota(self, account: Account, now: TimeNs) -> Option<QuotaStatus<'a>> {
+        let quota = self.tables.quotas.limits.get(&account)?;
+        let alarm: Option<Alarm> = self.tables.row(&key::of(key::ALARMS, account));
         let left =
             |since: Option<TimeNs>| Some(u64::from(quota.grace_s).saturating_sub(now.seconds_since(since?)));
         let [inodes, bytes] = alarm.unwrap_or_default().over_since.map(left);
@@ -37,7 +42,7 @@ impl Tables {
             Amount { inodes: in_force(inodes, quota.soft.inodes), bytes: in_force(bytes, quota.soft.bytes) };
         Some(QuotaStatus {
             quota,
-            used: self.usage(account).amount(quota.counts),
+            used: self.account_usage(account).amount(quota.counts),
             limit: quota.hard.zip(soft, u64::min),
             grace_left_s: inodes.into_iter().chain(bytes).min(),
             is_near: alarm.is_some(),
@@ -46,76 +51,83 @@ impl Tables {
 }
 
 /// Sets or removes a quota at an administrator's request.
-pub(crate) fn set(t: &mut Tables, account: Account, quota: Option<&Quota>) -> Result<Reply, FsError> {
+pub(crate) fn set(tables: &mut Tables, account: Account, quota: Option<&Quota>) -> Result<Reply, FsError> {
     if let Account::Directory(directory) = account {
-        t.need_live_dir(directory)?;
+        tables.need_live_dir(directory)?;
     }
     match quota {
-        _ if t.is_read_only() => return Err(FsError::ReadOnly),
-        Some(_) if t.is_shared() => return Err(FsError::NotSupported),
-        Some(_) if t.quotas.limits.len() >= QUOTAS_MAX && !t.quotas.limits.contains_key(&account) => {
+        _ if tables.cells().is_read_only() => return Err(FsError::ReadOnly),
+        Some(_) if tables.is_shared() => return Err(FsError::NotSupported),
+        Some(_)
+            if tables.quotas.limits.len() >= QUOTAS_MAX && !tables.quotas.limits.contains_key(&account) =>
+        {
             return Err(FsError::NoSpace);
         }
         _ => {}
     }
 
-    put(t, account, quota);
+    put(tables, account, quota);
     Ok(Reply::Done)
 }
 
-pub(super) fn put(t: &mut Tables, account: Account, quota: Option<&Quota>) {
-    if t.quotas.limits.get(&account) == quota {
+pub(super) fn put(tables: &mut Tables, account: Account, quota: Option<&Quota>) {
+    if tables.quotas.limits.get(&account) == quota {
         return;
     }
-    if matches!(account, Account::Directory(_)) && t.supports_integrity() {
-        t.rows.keep_tree_image(&key::quota(t.cell, account), quota.map(Quota::encode).as_ref());
+    if matches!(account, Account::Directory(_)) && tables.shared_chunks().supports_integrity() {
+        tables.rows.keep_tree_image(&key::quota(tables.cell, account), quota.map(Quota::encode).as_ref());
     }
     if let Some(quota) = quota {
-        t.rows.put(&key::quota(t.cell, account), quota.encode());
-        t.quotas.limits.insert(account, quota.clone());
+        tables.rows.put(&key::quota(tables.cell, account), quota.encode());
+        tables.quotas.limits.insert(account, quota.clone());
     } else {
-        t.rows.delete(&key::quota(t.cell, account));
-        t.quotas.limits.remove(&account);
+        tables.rows.delete(&key::quota(tables.cell, account));
+        tables.quotas.limits.remove(&account);
     }
-    t.quotas.generation += 1;
-    t.rows.put(key::GENERATION, Number(t.quotas.generation).encode().into());
-    update_alarm(t, account);
+    tables.quotas.generation += 1;
+    tables.rows.put(key::GENERATION, Number(tables.quotas.generation).encode().into());
+    update_alarm(tables, account);
 }
 
 /// Replaces the quotas that a directory holds with those of a round.
-pub(super) fn install(t: &mut Tables, holder: InodeId, shipped: &BTreeMap<Bytes, Bytes>) {
+pub(super) fn install(tables: &mut Tables, holder: InodeId, shipped: &BTreeMap<Bytes, Bytes>) {
     let prefix = key::quotas(holder);
-    let old = t
-        .rows
-        .collect(&prefix, &[], t.quotas.limits.len(), |key, _| Some((key::account_in_quota(key)?, None)));
+    let old = tables.rows.collect(&prefix, &[], tables.quotas.limits.len(), |key, _| {
+        Some((key::account_in_quota(key)?, None))
+    });
     let new = shipped.iter().map(|(name, value)| {
         Some((key::account_in_quota(&[&prefix[..], name].concat())?, Quota::decode(value).ok()))
     });
     for (account, quota) in old.into_iter().chain(new).flatten().collect::<BTreeMap<_, _>>() {
-        put(t, account, quota.as_ref());
+        put(tables, account, quota.as_ref());
     }
 }
 
 /// Must follow every change of an account's quota or totals.
-pub(super) fn update_alarm(t: &mut Tables, account: Account) {
+pub(super) fn update_alarm(tables: &mut Tables, account: Account) {
     let key = key::of(key::ALARMS, account);
-    let used = t.usage(account).amount(t.quotas.counts(account));
-    let old: Option<Alarm> = t.row(&key);
+    let used = tables.accounts().account_usage(account).amount(tables.quotas.counts(account));
+    let old: Option<Alarm> = tables.row(&key);
     let threshold = |soft: u64, hard: u64| match soft.min(hard) {
         UNLIMITED => UNLIMITED,
         limit => (limit - limit / 10).saturating_sub(1),
     };
-    let near =
-        t.quotas.limits.get(&account).filter(|limits| !used.fits(limits.soft.zip(limits.hard, threshold)));
+    let near = tables
+        .quotas
+        .limits
+        .get(&account)
+        .filter(|limits| !used.fits(limits.soft.zip(limits.hard, threshold)));
     let new = near.map(|quota| {
         let [inodes, bytes] = old.unwrap_or_default().over_since;
         let excess = used - quota.soft;
-        let since = |excess: u64, old: Option<TimeNs>| (excess > 0).then(|| old.unwrap_or(t.steady_now()));
+        let since = |excess: u64, old: Option<TimeNs>| {
+            (excess > 0).then(|| old.unwrap_or(tables.accounts().steady_now()))
+        };
         Alarm { over_since: [since(excess.inodes, inodes), since(excess.bytes, bytes)] }
     });
     match new {
         _ if new == old => {}
-        Some(alarm) => t.rows.put(&key, alarm.encode()),
-        None => t.rows.delete(&key),
+        Some(alarm) => tables.rows.put(&key, alarm.encode()),
+        None => tables.rows.delete(&key),
     }
 }

@@ -17,17 +17,17 @@ const SCANNED_PER_ORPHAN: usize = 4;
 
 /// Removes orphans, skipping objects that have a name or that a staged round names again. An orphan with very many
 /// chunks is removed over several commands.
-pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Reply {
-    let mut scanned = scan_neighbours(t, inodes);
+pub(crate) fn orphans(tables: &mut Tables, inodes: &[InodeId]) -> Reply {
+    let mut scanned = scan_neighbours(tables, inodes);
     for &inode in inodes {
-        if super::install::is_expected(t, inode) || t.awaits_commit(inode) {
+        if super::install::is_expected(tables, inode) || tables.path_table().awaits_commit(inode) {
             continue;
         }
-        if t.rows.contains(&key::orphan(inode)) {
-            reap(t, inode, scanned.remove(&inode));
-        } else if t.rows.contains(&key::linkable(inode)) {
-            super::unnamed::abandon(t, inode);
-            reap(t, inode, scanned.remove(&inode));
+        if tables.rows.contains(&key::orphan(inode)) {
+            reap(tables, inode, scanned.remove(&inode));
+        } else if tables.rows.contains(&key::linkable(inode)) {
+            super::unnamed::abandon(tables, inode);
+            reap(tables, inode, scanned.remove(&inode));
         }
     }
     Reply::Done
@@ -35,7 +35,7 @@ pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Reply {
 
 /// Returns the complete chunk lists of some of these objects. Neighbouring ids share one scan, because starting a scan
 /// costs a seek in every level of the store.
-fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(ChunkIndex, ChunkId)>> {
+fn scan_neighbours(tables: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(ChunkIndex, ChunkId)>> {
     let mut lists = BTreeMap::new();
     let are_neighbours = |a: &InodeId, b: &InodeId| a < b && a.raw() >> u8::BITS == b.raw() >> u8::BITS;
     for group in inodes.chunk_by(are_neighbours).filter(|group| group.len() > 1) {
@@ -47,7 +47,7 @@ fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(Chu
                 (key::pin::extent(key).1, decode::<Number>(key, value).chunk()),
             )
         };
-        let rows = t.rows.collect(&from[..from.len() - 1], &from, limit, read);
+        let rows = tables.rows.collect(&from[..from.len() - 1], &from, limit, read);
         let cut_at = rows.get(limit - 1).map(|(inode, _)| inode);
         for inode in group.iter().take_while(|inode| cut_at.is_none_or(|cut_at| *inode < cut_at)) {
             let own =
@@ -58,62 +58,63 @@ fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(Chu
     lists
 }
 
-fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<(ChunkIndex, ChunkId)>>) {
-    let Some(row) = t.inode(inode) else { return };
+fn reap(tables: &mut Tables, inode: InodeId, chunks: Option<Vec<(ChunkIndex, ChunkId)>>) {
+    let Some(row) = tables.inode(inode) else { return };
     if row.is_file() {
-        if t.is_shared() {
+        if tables.is_shared() {
             // A file that is partly reaped must not be linked back.
-            t.undisplace(inode);
+            tables.path_table_mut().undisplace(inode);
         }
-        let chunks = chunks.unwrap_or_else(|| t.chunks_from(inode, ChunkIndex::from_raw(0), CHUNKS_MAX + 1));
+        let chunks =
+            chunks.unwrap_or_else(|| tables.chunks_from(inode, ChunkIndex::from_raw(0), CHUNKS_MAX + 1));
         for &(index, chunk) in chunks.iter().take(CHUNKS_MAX) {
-            if let Some(row) = t.chunk_in(chunk, (inode, index)) {
-                t.kill_chunk(chunk, row);
+            if let Some(row) = tables.shared_chunks().chunk_in(chunk, (inode, index)) {
+                tables.kill_chunk(chunk, row);
             }
         }
         if chunks.len() > CHUNKS_MAX {
             return;
         }
-        if t.rows.contains(&key::inline(inode)) {
-            t.rows.delete(&key::inline(inode));
+        if tables.rows.contains(&key::inline(inode)) {
+            tables.rows.delete(&key::inline(inode));
         }
-        t.counters.totals.used_bytes -= row.size;
+        tables.counters.totals.used_bytes -= row.size;
     }
     if row.kind == FileKind::Symlink {
-        t.rows.delete(&key::target(inode));
+        tables.rows.delete(&key::target(inode));
     }
     if row.xattr_names > 0 {
-        for key in t.rows.collect(&key::xattrs(inode), &[], usize::MAX, |key, _| key.to_vec()) {
-            t.rows.delete(&key);
+        for key in tables.rows.collect(&key::xattrs(inode), &[], usize::MAX, |key, _| key.to_vec()) {
+            tables.rows.delete(&key);
         }
     }
-    super::acl::delete(t, inode, &row);
-    super::lock::end_file(t, inode);
-    super::places::end_deletion(t, inode);
-    super::adopt::end_file(t, inode);
-    t.rows.delete(&key::inode(inode));
-    super::tree_snapshot::end_object(t, inode);
-    t.leave_class(row.class);
-    if t.cell == CellId::ROOT {
+    super::acl::delete(tables, inode, &row);
+    super::lock::end_file(tables, inode);
+    super::places::end_deletion(tables, inode);
+    super::adopt::end_file(tables, inode);
+    tables.rows.delete(&key::inode(inode));
+    super::tree_snapshot::end_object(tables, inode);
+    tables.goals_mut().leave_class(row.class);
+    if tables.cell == CellId::ROOT {
         // Only a round gives an ordinary orphan a name again, so here this row is written only once.
-        t.rows.delete_written_once(&key::orphan(inode));
+        tables.rows.delete_written_once(&key::orphan(inode));
     } else {
-        t.rows.delete(&key::orphan(inode));
+        tables.rows.delete(&key::orphan(inode));
     }
     if row.is_dir() {
-        super::local::unmark(t, inode);
-        super::quota::put(t, Account::Directory(inode), None);
+        super::local::unmark(tables, inode);
+        super::quota::put(tables, Account::Directory(inode), None);
     }
-    t.counters.totals.inodes -= 1;
+    tables.counters.totals.inodes -= 1;
 }
 
 /// Drops the records of dead chunks whose copies are all deleted.
-pub(crate) fn drop_dead(t: &mut Tables, chunks: &[ChunkId]) -> Reply {
+pub(crate) fn drop_dead(tables: &mut Tables, chunks: &[ChunkId]) -> Reply {
     for &chunk in chunks {
         let key = key::dead_chunk(chunk);
-        if t.rows.contains(&key) {
-            t.rows.delete(&key);
-            t.touched.chunks.push(chunk);
+        if tables.rows.contains(&key) {
+            tables.rows.delete(&key);
+            tables.touched.chunks.push(chunk);
         }
     }
     Reply::Done

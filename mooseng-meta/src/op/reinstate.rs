@@ -15,30 +15,33 @@ use crate::timeline::{PolicyRows, Restore};
 
 /// Replaces the policy by a newer one from before the restore. If an administrator has changed it since, the stricter
 /// of the two applies in each respect.
-pub(crate) fn reinstate(t: &mut Tables, lost: &PolicyRows) -> Result<Reply, FsError> {
-    let restore = t.timeline.restore;
-    if t.cell != CellId::ROOT || !t.timeline.holds_deletions || lost.security.number <= restore.known_policy {
+pub(crate) fn reinstate(tables: &mut Tables, lost: &PolicyRows) -> Result<Reply, FsError> {
+    let restore = tables.timeline.restore;
+    if tables.cell != CellId::ROOT
+        || !tables.timeline.holds_deletions
+        || lost.security.number <= restore.known_policy
+    {
         return Err(FsError::Stale);
     }
 
-    let is_amended = t.is_policy_amended();
-    let own = std::mem::replace(&mut t.security, lost.security.clone());
-    t.security.number = own.number.max(lost.security.number);
+    let is_amended = tables.timelines().is_policy_amended();
+    let own = std::mem::replace(&mut tables.security, lost.security.clone());
+    tables.security.number = own.number.max(lost.security.number);
     if is_amended {
-        tighten(&mut t.security, own, restore.known_policy);
+        tighten(&mut tables.security, own, restore.known_policy);
     }
     let [.., next_export, _, _] = lost.mark.issued;
-    reinstate_exports(t, &lost.exports, next_export, is_amended);
-    super::s3_key::reinstate(t, &lost.s3_keys, restore.known_policy);
-    t.raise_policy_version();
-    t.timeline.restore = Restore {
+    reinstate_exports(tables, &lost.exports, next_export, is_amended);
+    super::s3_key::reinstate(tables, &lost.s3_keys, restore.known_policy);
+    tables.access_mut().raise_policy_version();
+    tables.timeline.restore = Restore {
         known_policy: lost.security.number,
         known_exports: next_export.max(restore.known_exports),
-        own_policy: t.security.number,
+        own_policy: tables.security.number,
         is_amended,
         ..restore
     };
-    t.put_timeline();
+    tables.timelines_mut().put_timeline();
     Ok(Reply::Done)
 }
 
@@ -67,29 +70,32 @@ fn tighten(policy: &mut Security, own: Security, common: u64) {
 }
 
 /// `next` is the first id that the lost history has not issued.
-fn reinstate_exports(t: &mut Tables, lost: &[Export], next: u64, is_amended: bool) {
-    let removed = t
+fn reinstate_exports(tables: &mut Tables, lost: &[Export], next: u64, is_amended: bool) {
+    let removed = tables
         .exports
         .keys()
         .copied()
         .filter(|id| u64::from(id.raw()) < next && lost.iter().all(|export| export.id != *id));
     for id in removed.collect::<Vec<_>>() {
-        t.exports.remove(&id);
-        t.rows.delete(&key::export(id));
+        tables.exports.remove(&id);
+        tables.rows.delete(&key::export(id));
     }
     for lost in lost {
-        let merged = match t.exports.get(&lost.id) {
+        let merged = match tables.exports.get(&lost.id) {
             Some(own) if is_amended => stricter(own, lost),
             Some(own) => Export { path: own.path.clone(), ..lost.clone() },
-            None if u64::from(lost.id.raw()) < t.timeline.restore.known_exports => continue,
-            None if t.exports.len() >= EXPORTS_MAX => continue,
-            None if t.exports.values().any(|export| export.name.eq_ignore_ascii_case(&lost.name)) => continue,
+            None if u64::from(lost.id.raw()) < tables.timeline.restore.known_exports => continue,
+            None if tables.exports.len() >= EXPORTS_MAX => continue,
+            None if tables.exports.values().any(|export| export.name.eq_ignore_ascii_case(&lost.name)) => {
+                continue;
+            }
             None => lost.clone(),
         };
-        t.rows.put(&key::export(merged.id), export::encode(&merged));
-        t.exports.insert(merged.id, Arc::new(merged));
+        tables.rows.put(&key::export(merged.id), export::encode(&merged));
+        tables.exports.insert(merged.id, Arc::new(merged));
     }
-    t.set_next_export(next.max(t.next_export()));
+    let next = next.max(tables.access().next_export());
+    tables.access_mut().set_next_export(next);
 }
 
 fn stricter(own: &Export, lost: &Export) -> Export {

@@ -33,25 +33,25 @@ fn is_dir(dentry: Dentry) -> bool {
 
 /// Whether `dir` is `above` or one of its descendants. The walk ends at the cell's root because directories form a
 /// tree.
-fn is_descendant(t: &Tables, mut dir: InodeId, above: InodeId) -> Result<bool, FsError> {
+fn is_descendant(tables: &Tables, mut dir: InodeId, above: InodeId) -> Result<bool, FsError> {
     while dir != above {
-        if dir == t.cell.root() {
+        if dir == tables.cell.root() {
             return Ok(false);
         }
-        dir = t.need_dir(dir)?.parent;
+        dir = tables.need_dir(dir)?.parent;
     }
     Ok(true)
 }
 
 /// Rejects moving a directory into its own subtree, or into a directory at its subdirectory limit.
-fn check_move(t: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Result<(), FsError> {
+fn check_move(tables: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Result<(), FsError> {
     if !is_dir(moved) || from == to {
         return Ok(());
     }
-    if is_descendant(t, to, moved.inode)? {
+    if is_descendant(tables, to, moved.inode)? {
         return Err(FsError::Invalid);
     }
-    if t.need_dir(to)?.nlink == u32::MAX {
+    if tables.need_dir(to)?.nlink == u32::MAX {
         return Err(FsError::TooManyLinks);
     }
     Ok(())
@@ -65,29 +65,29 @@ fn may_move(from: InodeFlags, to: InodeFlags, replaces: bool) -> bool {
 
 /// `renameat2(2)`.
 pub(crate) fn rename(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     old: Place<'_>,
     new: Place<'_>,
     mode: RenameMode,
 ) -> Result<Reply, FsError> {
-    let from = t.need_dir(old.dir)?.flags;
-    let to = t.need_live_dir(new.dir)?.flags;
-    let moved = t.dentry(old.dir, old.name).ok_or(FsError::NotFound)?;
-    match (mode, t.dentry(new.dir, new.name)) {
+    let from = tables.need_dir(old.dir)?.flags;
+    let to = tables.need_live_dir(new.dir)?.flags;
+    let moved = tables.dentry(old.dir, old.name).ok_or(FsError::NotFound)?;
+    match (mode, tables.dentry(new.dir, new.name)) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
         // If both names refer to the same object, rename(2) keeps both.
         (_, Some(existing)) if existing.inode == moved.inode => Ok(Reply::Done),
         (_, existing) if !may_move(from, to, existing.is_some()) => Err(FsError::NotPermitted),
-        (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, old, moved, new, existing),
-        (_, existing) => replace(t, stamp, old, moved, new, existing),
+        (RenameMode::Exchange, Some(existing)) => exchange(tables, stamp, old, moved, new, existing),
+        (_, existing) => replace(tables, stamp, old, moved, new, existing),
     }
 }
 
 /// `renameat2(2)` with `RENAME_WHITEOUT`: the old name then refers to a new character device with the number 0.
 pub(crate) fn leaving_whiteout(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     old: Place<'_>,
     new: Place<'_>,
@@ -96,30 +96,30 @@ pub(crate) fn leaving_whiteout(
     gid: u32,
 ) -> Result<Reply, FsError> {
     // Once the rename has succeeded, only the lack of an inode number could refuse the whiteout.
-    t.own_inode(t.counters.next_inode)?;
-    rename(t, stamp, old, new, mode)?;
+    tables.cells().own_inode(tables.counters.next_inode)?;
+    rename(tables, stamp, old, new, mode)?;
     // Two names of one object both stay.
-    if t.dentry(old.dir, old.name).is_none() {
+    if tables.dentry(old.dir, old.name).is_none() {
         let whiteout = NewObject { kind: FileKind::CharDevice, mode: 0, uid, gid, rdev: 0, target_bytes: 0 };
-        create::create(t, stamp, old.dir, old.name, &whiteout, create::Options::default())?;
+        create::create(tables, stamp, old.dir, old.name, &whiteout, create::Options::default())?;
     }
     Ok(Reply::Done)
 }
 
 fn replace(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     old: Place<'_>,
     moved: Dentry,
     new: Place<'_>,
     existing: Option<Dentry>,
 ) -> Result<Reply, FsError> {
-    check_move(t, moved, old.dir, new.dir)?;
-    t.need(moved.inode)?.check_movable()?;
+    check_move(tables, moved, old.dir, new.dir)?;
+    tables.need(moved.inode)?.check_movable()?;
     let replaced = match existing {
         None => None,
         Some(existing) => {
-            let row = t.need(existing.inode)?;
+            let row = tables.need(existing.inode)?;
             row.check_removable()?;
             match (is_dir(moved), row.is_dir()) {
                 (true, false) => return Err(FsError::NotDirectory),
@@ -132,47 +132,47 @@ fn replace(
 
     let replaced_entries = i64::from(replaced.is_some());
     let replaced_dirs = i32::from(replaced.is_some() && is_dir(moved));
-    t.delete_dentry(old.dir, old.name);
-    change_dir(t, stamp, old.dir, DirChange { entries: -1, subdirs: -i32::from(is_dir(moved)) });
+    tables.delete_dentry(old.dir, old.name);
+    change_dir(tables, stamp, old.dir, DirChange { entries: -1, subdirs: -i32::from(is_dir(moved)) });
     if let Some((inode, row)) = replaced {
-        drop_name(t, stamp, inode, row, new);
+        drop_name(tables, stamp, inode, row, new);
     }
     let more = DirChange { entries: 1 - replaced_entries, subdirs: i32::from(is_dir(moved)) - replaced_dirs };
-    change_dir(t, stamp, new.dir, more);
-    put_moved(t, stamp, moved, new);
+    change_dir(tables, stamp, new.dir, more);
+    put_moved(tables, stamp, moved, new);
     if let Some(existing) = existing {
-        places::unlinked(t, existing.inode);
+        places::unlinked(tables, existing.inode);
     }
     Ok(Reply::Done)
 }
 
 fn exchange(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     old: Place<'_>,
     moved: Dentry,
     new: Place<'_>,
     existing: Dentry,
 ) -> Result<Reply, FsError> {
-    check_move(t, moved, old.dir, new.dir)?;
-    check_move(t, existing, new.dir, old.dir)?;
-    t.need(moved.inode)?.check_movable()?;
-    t.need(existing.inode)?.check_movable()?;
+    check_move(tables, moved, old.dir, new.dir)?;
+    check_move(tables, existing, new.dir, old.dir)?;
+    tables.need(moved.inode)?.check_movable()?;
+    tables.need(existing.inode)?.check_movable()?;
 
     let subdirs = i32::from(is_dir(existing)) - i32::from(is_dir(moved));
-    change_dir(t, stamp, old.dir, DirChange { entries: 0, subdirs });
-    change_dir(t, stamp, new.dir, DirChange { entries: 0, subdirs: -subdirs });
-    put_moved(t, stamp, moved, new);
-    put_moved(t, stamp, existing, old);
+    change_dir(tables, stamp, old.dir, DirChange { entries: 0, subdirs });
+    change_dir(tables, stamp, new.dir, DirChange { entries: 0, subdirs: -subdirs });
+    put_moved(tables, stamp, moved, new);
+    put_moved(tables, stamp, existing, old);
     Ok(Reply::Done)
 }
 
 /// Writes an entry at its new location and updates its inode.
-pub(super) fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
-    t.put_dentry(place.dir, place.name, dentry);
-    let Some(mut row) = t.inode(dentry.inode) else { return };
+pub(super) fn put_moved(tables: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
+    tables.put_dentry(place.dir, place.name, dentry);
+    let Some(mut row) = tables.inode(dentry.inode) else { return };
     row.ctime = stamp;
-    row.place_in(place.dir, t.format_version);
-    t.put_inode(dentry.inode, &row);
-    places::moved(t, dentry.inode, &row, place.dir, place.name);
+    row.place_in(place.dir, tables.format_version);
+    tables.put_inode(dentry.inode, &row);
+    places::moved(tables, dentry.inode, &row, place.dir, place.name);
 }

@@ -6,16 +6,16 @@ use super::{allocation, doubtful_holes};
 use crate::chunk::ChunkRow;
 use crate::layout::Layout;
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{ChunkTableMut, Tables};
 
 /// Adds a copy, if it has the committed version and no write can have occurred since it was made.
 pub(crate) fn add(
-    t: &mut Tables,
+    tables: &mut Tables,
     chunk: ChunkId,
     version: ChunkVersion,
     server: ServerId,
 ) -> Result<Reply, FsError> {
-    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
     let mut copies = row.layout.copies()?.to_vec();
     if row.lease.is_some() || row.committed != version || copies.contains(&server) {
         return Err(FsError::Stale);
@@ -23,36 +23,36 @@ pub(crate) fn add(
 
     copies.push(server);
     row.layout = Layout::Copies(copies);
-    t.put_chunk(chunk, &row);
+    tables.put_chunk(chunk, &row);
     Ok(Reply::Done)
 }
 
 /// Removes a copy from the row, but never the last one, which may still return.
-pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result<Reply, FsError> {
-    let mut row = t.chunk(chunk).ok_or(FsError::Invalid)?;
+pub(crate) fn remove(tables: &mut Tables, chunk: ChunkId, server: ServerId) -> Result<Reply, FsError> {
+    let mut row = tables.chunk(chunk).ok_or(FsError::Invalid)?;
     let mut copies = row.layout.copies()?.to_vec();
     if !copies.contains(&server) || copies.len() == 1 {
         return Err(FsError::Invalid);
     }
     // A copy that left under a lease could have the lease's version without its later writes.
-    if row.lease.is_some() && t.format_version >= FormatVersion::RESILIENCE {
+    if row.lease.is_some() && tables.format_version >= FormatVersion::RESILIENCE {
         return Err(FsError::Stale);
     }
 
     copies.retain(|&other| other != server);
-    change_layout(t, &mut row, Layout::Copies(copies))?;
-    t.put_chunk(chunk, &row);
+    change_layout(tables, &mut row, Layout::Copies(copies))?;
+    tables.put_chunk(chunk, &row);
     Ok(Reply::Done)
 }
 
 /// Issues a version that no session holds. Each server that adopts it fences off earlier writers.
 pub(crate) fn begin_reconcile(
-    t: &mut Tables,
+    tables: &mut Tables,
     chunk: ChunkId,
     granted: ChunkVersion,
 ) -> Result<Reply, FsError> {
-    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
-    let is_patched_now = t.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet());
+    let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
+    let is_patched_now = tables.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet());
     if row.lease.is_some() || row.granted != granted || row.is_uncommitted() || is_patched_now {
         return Err(FsError::Stale);
     }
@@ -60,35 +60,35 @@ pub(crate) fn begin_reconcile(
         return Err(FsError::Io);
     }
 
-    t.reserve_version(chunk, &mut row);
+    tables.chunk_table_mut().reserve_version(chunk, &mut row);
     Ok(Reply::Done)
 }
 
-impl Tables {
+impl ChunkTableMut<'_> {
     /// Issues a version under which nothing is written, so that the chunk keeps its content tag.
     pub(super) fn reserve_version(&mut self, chunk: ChunkId, row: &mut ChunkRow) {
-        self.reserve_exactly(chunk, row, self.next_version(chunk, row.granted));
+        self.reserve_exactly(chunk, row, self.tables.timelines().next_version(chunk, row.granted));
     }
 
     /// Like `reserve_version`, for a version that may lie further ahead.
     pub(super) fn reserve_exactly(&mut self, chunk: ChunkId, row: &mut ChunkRow, version: ChunkVersion) {
-        let tag = self.tag_to_keep(chunk, row);
+        let tag = self.tables.cuts().tag_to_keep(chunk, row);
         row.granted = version;
-        self.put_chunk(chunk, row);
+        self.tables.put_chunk(chunk, row);
         if let Some(tag) = tag {
-            self.set_content_tag(chunk, row, tag);
+            self.tables.cuts_mut().set_content_tag(chunk, row, tag);
         }
     }
 }
 
 /// Commits this version, which makes copies without it stale. The chunk keeps only the holes that are among `zeros`.
 pub(crate) fn end_reconcile(
-    t: &mut Tables,
+    tables: &mut Tables,
     chunk: ChunkId,
     version: ChunkVersion,
     zeros: &ByteRanges,
 ) -> Result<Reply, FsError> {
-    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards never change version.
     row.layout.copies()?;
     if row.lease.is_some() || row.granted != version || row.is_uncommitted() {
@@ -96,35 +96,36 @@ pub(crate) fn end_reconcile(
     }
 
     // Readers may get other bytes from now on, so the content tag changes.
-    for view in mirrored_views(t, chunk, &row) {
-        t.record_pins(chunk, &view);
-        t.mark_chunk_changed(chunk, &view);
+    for view in mirrored_views(tables, chunk, &row) {
+        tables.cuts_mut().record_pins(chunk, &view);
+        tables.cuts_mut().mark_chunk_changed(chunk, &view);
     }
     row.committed = version;
     row.differs = false;
     // The chosen copy may be an older one that missed a punch.
-    if t.keeps_doubtful_holes() {
-        t.put_chunk(chunk, &row);
-        doubtful_holes::resolve(t, chunk, zeros);
+    if tables.chunk_table().keeps_doubtful_holes() {
+        tables.put_chunk(chunk, &row);
+        doubtful_holes::resolve(tables, chunk, zeros);
     } else {
-        allocation::forget_holes(t, &mut row);
-        t.put_chunk(chunk, &row);
+        allocation::forget_holes(tables, &mut row);
+        tables.put_chunk(chunk, &row);
     }
     Ok(Reply::Done)
 }
 
 /// Returns a chunk as each file sees it that has it in place, if that may concern a mirror.
-fn mirrored_views(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkRow> {
-    if !row.is_shared() || t.rows.snapshots().snapshots.is_empty() {
+fn mirrored_views(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkRow> {
+    if !row.is_shared() || tables.rows.snapshots().snapshots.is_empty() {
         return vec![row.clone()];
     }
-    let files = t
+    let files = tables
+        .shared_chunks()
         .references(chunk, usize::MAX)
         .into_iter()
         .map(|reference| reference.0)
         .take_while(|holder| holder.is_live_file());
     files
-        .filter_map(|file| t.chunk_at(file.at.0, file.at.1))
+        .filter_map(|file| tables.chunk_at(file.at.0, file.at.1))
         .filter(|found| found.0 == chunk)
         .map(|found| found.1)
         .collect()
@@ -133,43 +134,43 @@ fn mirrored_views(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkRow> {
 /// Changes a chunk's layout. The new copies or shards were built from committed data under a version reserved for them.
 /// They include the chunk's patch, if any; a write to the patch invalidates that version ([`super::grant`]).
 pub(crate) fn reshape(
-    t: &mut Tables,
+    tables: &mut Tables,
     chunk: ChunkId,
     version: ChunkVersion,
     layout: &Layout,
 ) -> Result<Reply, FsError> {
-    let row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let row = tables.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards are immutable. Copies must have been identical and quiescent when the version was issued.
     let was_quiescent = row.layout.code().is_some() || row.committed.next() == row.granted;
     let is_untouched = row.lease.is_none() && !row.differs && was_quiescent && row.committed < version;
-    let patch = t.patch_over(chunk, &row);
+    let patch = tables.patch_over(chunk, &row);
     let is_quiet = row.below.is_none() && patch.as_ref().is_none_or(|(_, patch)| patch.is_quiet());
     if !is_untouched || !is_quiet || row.granted != version || row.is_uncommitted() {
         return Err(FsError::Stale);
     }
-    if t.is_layout_pinned(&row) {
+    if tables.cuts().is_layout_pinned(&row) {
         return Err(FsError::Stale);
     }
-    if t.format_version < FormatVersion::CODES || layout.replicas(chunk).next().is_none() {
+    if tables.format_version < FormatVersion::CODES || layout.replicas(chunk).next().is_none() {
         return Err(FsError::Invalid);
     }
 
-    replace_layout(t, (chunk, row), patch, version, layout)
+    replace_layout(tables, (chunk, row), patch, version, layout)
 }
 
 /// Commits a new layout of a chunk, which includes the bytes of this patch.
 pub(super) fn replace_layout(
-    t: &mut Tables,
+    tables: &mut Tables,
     (chunk, mut row): (ChunkId, ChunkRow),
     patch: Option<(ChunkId, ChunkRow)>,
     version: ChunkVersion,
     layout: &Layout,
 ) -> Result<Reply, FsError> {
     let tag = match &patch {
-        Some((patch, over)) => t.tag_to_keep(*patch, over),
-        None => t.tag_to_keep(chunk, &row),
+        Some((patch, over)) => tables.cuts().tag_to_keep(*patch, over),
+        None => tables.cuts().tag_to_keep(chunk, &row),
     };
-    change_layout(t, &mut row, layout.clone())?;
+    change_layout(tables, &mut row, layout.clone())?;
     row.committed = version;
     row.granted = version.max(row.granted);
     if let Some((_, over)) = &patch {
@@ -177,43 +178,43 @@ pub(super) fn replace_layout(
         row.holes.clone_from(&over.holes);
     }
     // The row is stored before it replaces the patch, so that snapshots see no change of the extent.
-    t.put_chunk(chunk, &row);
+    tables.put_chunk(chunk, &row);
     if let Some((patch, over)) = patch {
-        if let Some(birth) = tag.and_then(|_| t.birth(patch)) {
-            t.set_birth(chunk, birth);
+        if let Some(birth) = tag.and_then(|_| tables.cuts().birth(patch)) {
+            tables.cuts_mut().set_birth(chunk, birth);
         }
-        t.kill_patch(patch, over, chunk);
+        tables.kill_patch(patch, over, chunk);
     }
     if let Some(tag) = tag {
-        t.set_content_tag(chunk, &row, tag);
+        tables.cuts_mut().set_content_tag(chunk, &row, tag);
     }
     Ok(Reply::Done)
 }
 
 /// Assigns a shard to the server that received it at the committed version.
 pub(crate) fn move_shard(
-    t: &mut Tables,
+    tables: &mut Tables,
     chunk: ChunkId,
     version: ChunkVersion,
     index: u8,
     server: ServerId,
 ) -> Result<Reply, FsError> {
-    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
     let Layout::Striped(stripe) = row.layout.clone() else { return Err(FsError::Stale) };
     if row.committed != version {
         return Err(FsError::Stale);
     }
 
     let moved = stripe.with(index, server).ok_or(FsError::Invalid)?;
-    change_layout(t, &mut row, Layout::Striped(moved))?;
-    t.put_chunk(chunk, &row);
+    change_layout(tables, &mut row, Layout::Striped(moved))?;
+    tables.put_chunk(chunk, &row);
     Ok(Reply::Done)
 }
 
 /// Gives a row another layout, unless that would break the rule of regions.
-fn change_layout(t: &mut Tables, row: &mut ChunkRow, layout: Layout) -> Result<(), FsError> {
-    t.must_allow(&layout)?;
-    t.note_layout(Some(&row.layout), &layout);
+fn change_layout(tables: &mut Tables, row: &mut ChunkRow, layout: Layout) -> Result<(), FsError> {
+    tables.goals().must_allow(&layout)?;
+    tables.goals_mut().note_layout(Some(&row.layout), &layout);
     row.layout = layout;
     Ok(())
 }

@@ -19,26 +19,27 @@ const RECLAIM_EXPIRY_NS: i64 = 8 * EXPIRY_NS;
 const EXPIRED_MAX: usize = 16;
 
 /// Reserves the next range and expires some old reservations.
-pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
-    let count = t.counters.next_inode.next_multiple_of(RESERVED_INODES);
-    t.own_inode(count + RESERVED_INODES - 1)?;
-    let first = t.own_inode(count)?;
+pub(crate) fn reserve(tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    let count = tables.counters.next_inode.next_multiple_of(RESERVED_INODES);
+    tables.cells().own_inode(count + RESERVED_INODES - 1)?;
+    let first = tables.cells().own_inode(count)?;
 
-    t.counters.next_inode = count + RESERVED_INODES;
-    let oldest = t.rows.collect(key::RESERVATIONS, &[], EXPIRED_MAX, |key, value| {
+    tables.counters.next_inode = count + RESERVED_INODES;
+    let oldest = tables.rows.collect(key::RESERVATIONS, &[], EXPIRED_MAX, |key, value| {
         let Reserved { at, .. } = decode(key, value);
         (key.to_vec(), at)
     });
-    let expiry_ns = if t.format_version >= FormatVersion::RECLAIM { RECLAIM_EXPIRY_NS } else { EXPIRY_NS };
-    let steady = t.clock.steady(stamp);
+    let expiry_ns =
+        if tables.format_version >= FormatVersion::RECLAIM { RECLAIM_EXPIRY_NS } else { EXPIRY_NS };
+    let steady = tables.clock.steady(stamp);
     for (key, at) in oldest {
         if steady.raw().saturating_sub(at.raw()) > expiry_ns {
-            delete(t, InodeId::from_raw(key::number_at(&key, 1)));
+            delete(tables, InodeId::from_raw(key::number_at(&key, 1)));
         }
     }
-    put(t, first, Reserved { next: first, at: steady });
-    if let Some((_, confinement)) = t.context.confined {
-        t.rows.put(
+    put(tables, first, Reserved { next: first, at: steady });
+    if let Some((_, confinement)) = tables.context.confined {
+        tables.rows.put(
             &confinement::rows::reservation(first),
             Number(confinement.export.raw().into()).encode().into(),
         );
@@ -46,16 +47,16 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
     Ok(Reply::Inodes(first))
 }
 
-fn delete(t: &mut Tables, first: InodeId) {
-    t.rows.delete(&key::reservation(first));
+fn delete(tables: &mut Tables, first: InodeId) {
+    tables.rows.delete(&key::reservation(first));
     let owner = confinement::rows::reservation(first);
-    if t.rows.contains(&owner) {
-        t.rows.delete(&owner);
+    if tables.rows.contains(&owner) {
+        tables.rows.delete(&owner);
     }
 }
 
-fn put(t: &mut Tables, of: InodeId, reserved: Reserved) {
-    t.rows.put(&key::reservation(first_of(of)), reserved.encode().into());
+fn put(tables: &mut Tables, of: InodeId, reserved: Reserved) {
+    tables.rows.put(&key::reservation(first_of(of)), reserved.encode().into());
 }
 
 fn first_of(inode: InodeId) -> InodeId {
@@ -63,35 +64,35 @@ fn first_of(inode: InodeId) -> InodeId {
 }
 
 /// The reservation that still contains `inode`; `ESTALE` if there is none.
-pub(crate) fn reservation_of(t: &Tables, inode: InodeId) -> Result<Reserved, FsError> {
-    reservation_for(t, inode, t.context.confined.map(|(_, confinement)| confinement.export))
+pub(crate) fn reservation_of(tables: &Tables, inode: InodeId) -> Result<Reserved, FsError> {
+    reservation_for(tables, inode, tables.context.confined.map(|(_, confinement)| confinement.export))
 }
 
 /// Like `reservation_of`, for a session of this export, which may use only that export's reservations. Otherwise it could
 /// receive the data that another client writes to its own new file.
 pub(crate) fn reservation_for(
-    t: &Tables,
+    tables: &Tables,
     inode: InodeId,
     export: Option<ExportId>,
 ) -> Result<Reserved, FsError> {
-    let owner = || t.row(&confinement::rows::reservation(first_of(inode))).map(|Number(owner)| owner);
+    let owner = || tables.row(&confinement::rows::reservation(first_of(inode))).map(|Number(owner)| owner);
     if export.is_some_and(|export| owner() != Some(export.raw().into())) {
         return Err(FsError::Stale);
     }
-    let reserved: Option<Reserved> = t.row(&key::reservation(first_of(inode)));
+    let reserved: Option<Reserved> = tables.row(&key::reservation(first_of(inode)));
     reserved.filter(|reserved| inode >= reserved.next).ok_or(FsError::Stale)
 }
 
 /// Consumes a number and discards the unused ones before it, because objects arrive in inode order. Returns `ESTALE` if
 /// it is not currently reserved.
-pub(crate) fn take(t: &mut Tables, inode: InodeId) -> Result<InodeId, FsError> {
-    let reserved = reservation_of(t, inode)?;
+pub(crate) fn take(tables: &mut Tables, inode: InodeId) -> Result<InodeId, FsError> {
+    let reserved = reservation_of(tables, inode)?;
     let next = InodeId::from_raw(inode.raw() + 1);
     if first_of(next) == first_of(inode) {
-        put(t, inode, Reserved { next, ..reserved });
+        put(tables, inode, Reserved { next, ..reserved });
     } else {
-        delete(t, first_of(inode));
+        delete(tables, first_of(inode));
     }
-    t.counters.totals.inodes += 1;
+    tables.counters.totals.inodes += 1;
     Ok(inode)
 }

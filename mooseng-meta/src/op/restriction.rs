@@ -9,13 +9,13 @@ use crate::tables::Tables;
 /// Replaces an object's restrictions. A new one waits for all write leases on the file: chunkservers would accept their
 /// holders' writes, and those writers first commit what they have accepted.
 pub(crate) fn set(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     wanted: InodeFlags,
 ) -> Result<Reply, FsError> {
-    let mut row = t.need(inode)?;
-    if t.format_version < FormatVersion::POSIX || !(row.is_file() || row.is_dir()) {
+    let mut row = tables.need(inode)?;
+    if tables.format_version < FormatVersion::POSIX || !(row.is_file() || row.is_dir()) {
         return Err(FsError::NotSupported);
     }
     let wanted = wanted.restrictions();
@@ -23,22 +23,22 @@ pub(crate) fn set(
         // As on ext4, the other flags of an object that stays immutable cannot change.
         row.flags.check_mutable()?;
     }
-    if lease_conflict(t, inode, wanted).is_some() {
+    if lease_conflict(tables, inode, wanted).is_some() {
         return Err(FsError::LeaseHeld);
     }
 
     row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false) | wanted;
     row.ctime = stamp;
-    t.put_inode(inode, &row);
+    tables.put_inode(inode, &row);
     Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Returns a lease that blocks the change.
-pub(crate) fn lease_conflict(t: &Tables, inode: InodeId, wanted: InodeFlags) -> Option<LeaseConflict> {
-    let added = wanted.restrictions().with(t.inode(inode)?.flags, false);
+pub(crate) fn lease_conflict(tables: &Tables, inode: InodeId, wanted: InodeFlags) -> Option<LeaseConflict> {
+    let added = wanted.restrictions().with(tables.inode(inode)?.flags, false);
     if added.is_empty() {
         return None;
     }
-    let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
-    chunks.into_iter().find_map(|(_, chunk)| LeaseConflict::of(&t.chunk(chunk)?, None))
+    let chunks = tables.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
+    chunks.into_iter().find_map(|(_, chunk)| LeaseConflict::of(&tables.chunk(chunk)?, None))
 }

@@ -6,19 +6,21 @@ use crate::codec::v1::row::s3_key::encode;
 use crate::key;
 use crate::reply::Reply;
 use crate::s3_key::S3Key;
-use crate::tables::Tables;
+use crate::tables::{AccessPolicy, Tables};
 
-impl Tables {
-    /// A key ends with its export.
-    pub(crate) fn s3_keys(&self) -> Vec<S3Key> {
-        let mut keys: Vec<S3Key> = self.row(key::S3_KEYS).unwrap_or_default();
-        keys.retain(|key| key.export.is_none_or(|id| self.exports.contains_key(&id)));
+impl AccessPolicy<'_> {
+    /// Returns the valid keys of S3 gateways.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn s3_keys(self) -> Vec<S3Key> {
+        let mut keys: Vec<S3Key> = self.tables.row(key::S3_KEYS).unwrap_or_default();
+        keys.retain(|key| key.export.is_none_or(|id| self.tables.exports.contains_key(&id)));
         keys
     }
 }
 
-pub(crate) fn set(t: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Reply, FsError> {
-    let mut keys = t.s3_keys();
+pub(crate) fn set(tables: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Reply, FsError> {
+    let mut keys = tables.access().s3_keys();
     if !is_valid {
         keys.retain(|key| key.id != wanted.id)
     } else if keys.iter().any(|key| key.id == wanted.id) {
@@ -26,21 +28,22 @@ pub(crate) fn set(t: &mut Tables, wanted: &S3Key, is_valid: bool) -> Result<Repl
     } else if keys.len() >= S3Key::COUNT_MAX {
         return Err(FsError::NoSpace);
     } else {
-        keys.push(S3Key { since: t.security.number + 1, ..*wanted })
+        keys.push(S3Key { since: tables.security.number + 1, ..*wanted })
     }
-    t.rows.put(key::S3_KEYS, encode(&keys));
-    t.raise_policy_version();
+    tables.rows.put(key::S3_KEYS, encode(&keys));
+    tables.access_mut().raise_policy_version();
     Ok(Reply::Done)
 }
 
 /// Keeps the keys that neither history has revoked since the policy numbered `common`.
-pub(super) fn reinstate(t: &mut Tables, lost: &[S3Key], common: u64) {
-    let own = t.s3_keys();
+pub(super) fn reinstate(tables: &mut Tables, lost: &[S3Key], common: u64) {
+    let own = tables.access().s3_keys();
     let has = |all: &[S3Key], one: &S3Key| all.iter().any(|key| key.id == one.id);
     let kept = lost.iter().copied().filter(|key| key.since > common || has(&own, key));
     let added = own.iter().filter(|key| key.since > common && !has(lost, key));
-    let keys: Vec<_> = kept.chain(added.map(|key| S3Key { since: t.security.number + 1, ..*key })).collect();
+    let keys: Vec<_> =
+        kept.chain(added.map(|key| S3Key { since: tables.security.number + 1, ..*key })).collect();
     if keys != own {
-        t.rows.put(key::S3_KEYS, encode(&keys));
+        tables.rows.put(key::S3_KEYS, encode(&keys));
     }
 }

@@ -9,7 +9,7 @@ use crate::inode::InodeRow;
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::sharing::Holder;
-use crate::tables::Tables;
+use crate::tables::{SharedChunksMut, Tables};
 
 /// A range that begins at a chunk in both files, and ends with a chunk or with both files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,12 +22,12 @@ pub struct ShareChunks {
     pub length: u64,
 }
 
-impl Tables {
+impl SharedChunksMut<'_> {
     /// Gives an empty position a committed chunk, as another position sees it.
     pub(super) fn share_extent(&mut self, chunk: ChunkId, view: ChunkRow, (inode, index): ExtentId) {
         self.hold_extent(chunk, &view, Holder::file((inode, index)));
-        self.place_chunk(chunk, inode, index);
-        self.mark_chunk_changed(chunk, &ChunkRow { inode, index, ..view });
+        self.tables.place_chunk(chunk, inode, index);
+        self.tables.cuts_mut().mark_chunk_changed(chunk, &ChunkRow { inode, index, ..view });
     }
 }
 
@@ -42,66 +42,70 @@ impl ShareChunks {
     }
 
     /// A copy never waits for a writer: the client then copies the bytes, as it does into another class.
-    fn is_possible(&self, t: &Tables, source: &InodeRow, target: &InodeRow) -> bool {
+    fn is_possible(&self, tables: &Tables, source: &InodeRow, target: &InodeRow) -> bool {
         let is_leased = |inode: InodeId, index: ChunkIndex| {
-            t.chunk_at(inode, index).is_some_and(|(_, row)| row.lease.is_some())
+            tables.chunk_at(inode, index).is_some_and(|(_, row)| row.lease.is_some())
         };
         let is_idle = |(inode, first): ExtentId| {
-            t.inline(inode).is_none()
-                && (t.rows.trees.shows(inode) || !self.indexes(first).any(|index| is_leased(inode, index)))
+            tables.inline(inode).is_none()
+                && (tables.rows.trees.shows(inode)
+                    || !self.indexes(first).any(|index| is_leased(inode, index)))
         };
         // Until a restore is confirmed, a returning server may show that a lost history has changed or merged a chunk.
         let may_be_sought = |index| {
-            let found = t.chunk_at(self.from.0, index);
+            let found = tables.chunk_at(self.from.0, index);
             found.is_some_and(|(chunk, row)| {
-                !t.is_shared_chunk(chunk) && !t.lost_versions(chunk, &row).is_empty()
+                !tables.shared_chunks().is_shared_chunk(chunk)
+                    && !tables.timelines().lost_versions(chunk, &row).is_empty()
             })
         };
-        let is_sought = t.supports_integrity()
-            && t.timeline.holds_deletions
+        let is_sought = tables.shared_chunks().supports_integrity()
+            && tables.timeline.holds_deletions
             && self.indexes(self.from.1).any(may_be_sought);
         let source_end = self.from.1.start() + self.length;
         let ends_both = source_end == source.size && self.end() >= target.size;
-        !t.is_shared()
+        !tables.is_shared()
             && !is_sought
             && self.from.0 != self.to.0
             && source.class == target.class
             && (ends_both || source_end <= source.size && self.length.is_multiple_of(CHUNK_SIZE))
             && is_idle(self.from)
             && is_idle(self.to)
-            && (self.end() <= target.size || attr::lease_conflict(t, self.to.0, self.end(), None).is_none())
+            && (self.end() <= target.size
+                || attr::lease_conflict(tables, self.to.0, self.end(), None).is_none())
     }
 
-    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(crate) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let inode = self.to.0;
-        let source = t.need_file(self.from.0)?;
-        let mut file = t.need_file(inode)?;
+        let source = tables.need_file(self.from.0)?;
+        let mut file = tables.need_file(inode)?;
         file.flags.check_unrestricted()?;
         if !(1..=snapshot::SHARED_BYTES_MAX).contains(&self.length) || self.end() > FILE_SIZE_MAX {
             return Err(FsError::Invalid);
         }
-        if !self.is_possible(t, &source, &file) {
+        if !self.is_possible(tables, &source, &file) {
             return Err(FsError::NotSupported);
         }
 
         let size = file.size.max(self.end());
-        let recount = Recount::begin(t, (inode, &file), size, self.indexes(self.to.1));
+        let recount = Recount::begin(tables, (inode, &file), size, self.indexes(self.to.1));
         for (from, to) in self.indexes(self.from.1).zip(self.indexes(self.to.1)) {
             // This may give the source's chunk to a snapshot, so that is read afterwards.
-            if let Some((chunk, row)) = t.chunk_at(inode, to) {
-                t.kill_chunk(chunk, row);
+            if let Some((chunk, row)) = tables.chunk_at(inode, to) {
+                tables.kill_chunk(chunk, row);
             }
-            if let Some((chunk, view)) =
-                t.chunk_at(self.from.0, from).and_then(|(chunk, row)| t.committed(chunk, &row))
+            if let Some((chunk, view)) = tables
+                .chunk_at(self.from.0, from)
+                .and_then(|(chunk, row)| tables.cuts().committed(chunk, &row))
             {
-                t.share_extent(chunk, view, (inode, to));
+                tables.shared_chunks_mut().share_extent(chunk, view, (inode, to));
             }
         }
         file.count_change();
-        t.set_size(&mut file, size);
-        Recount::finish(recount, t, &mut file);
+        tables.set_size(&mut file, size);
+        Recount::finish(recount, tables, &mut file);
         file.touch(stamp);
-        t.put_inode(inode, &file);
+        tables.put_inode(inode, &file);
         Ok(Reply::Attr(file.attr(inode)))
     }
 }

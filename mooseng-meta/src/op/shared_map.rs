@@ -13,7 +13,7 @@ use crate::tables::Tables;
 
 /// Adds a shared junction with all its first members.
 pub(crate) fn create(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     path: &[(InodeId, FileName)],
     sites: &[MemberSite],
@@ -29,20 +29,34 @@ pub(crate) fn create(
         cell::check_voters(&site.voters)?;
     }
     let count = sites.len() as u16;
-    let map = &t.cell_map;
+    let map = &tables.cell_map;
     let first =
         map.next_id(after).filter(|_| map.cells.len() + sites.len() <= CELLS_MAX).ok_or(FsError::NoSpace)?;
     let last = first.raw().checked_add(count - 1).ok_or(FsError::NoSpace)?;
-    let response = cell::create(t, stamp, path, &sites[0].region, &sites[0].voters, after)?;
+    let response = cell::create(tables, stamp, path, &sites[0].region, &sites[0].voters, after)?;
 
-    t.cell_map.last_id = last;
-    if let Some(junction) = t.cell_map.junctions.get(&first).cloned() {
+    tables.cell_map.last_id = last;
+    if let Some(junction) = tables.cell_map.junctions.get(&first).cloned() {
         let kind = JunctionKind::Shared;
-        t.put_junction(Junction { kind, primary: None, generation: 0, next_slot: count, ..junction });
+        tables.cells_mut().put_junction(Junction {
+            kind,
+            primary: None,
+            generation: 0,
+            next_slot: count,
+            ..junction
+        });
     }
     for ((id, slot), MemberSite { region, voters }) in (first.raw()..=last).zip(0..).zip(sites.to_vec()) {
         let id = CellId::from_raw(id);
-        t.put_cell(Cell { id, junction: first, slot, region, voters, phase: CellPhase::Creating, settings });
+        tables.cells_mut().put_cell(Cell {
+            id,
+            junction: first,
+            slot,
+            region,
+            voters,
+            phase: CellPhase::Creating,
+            settings,
+        });
     }
     Ok(response)
 }

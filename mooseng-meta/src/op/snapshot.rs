@@ -10,7 +10,7 @@ use crate::membership::Membership;
 use crate::snapshot::{
     Image, SNAPSHOTS_MAX, SUBSCRIBERS_MAX, Snapshot, SnapshotId, SnapshotPhase, Subscriber,
 };
-use crate::tables::Tables;
+use crate::tables::{Cuts, CutsMut, Tables};
 
 /// Maximum before-images that one entry moves or deletes, which bounds the delay of other commands.
 const MERGE_ROWS_MAX: usize = 1024;
@@ -22,89 +22,93 @@ const EPOCH_SHIFT: u32 = 32;
 
 /// Takes one snapshot, and opens a round on it for each subscriber.
 pub(crate) fn cut(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     subscribers: &[(CellId, Option<SnapshotId>)],
     key_limit: u64,
     stalled: &[ChunkId],
 ) -> Result<(), FsError> {
     let cells: Vec<_> = subscribers.iter().map(|&(cell, _)| cell).collect();
-    admit(t, &cells)?;
-    if t.is_moving_paths() {
+    admit(tables, &cells)?;
+    if tables.path_table().is_moving_paths() {
         return Err(FsError::WouldBlock);
     }
-    if cells
-        .iter()
-        .any(|&cell| t.rows.snapshots().subscriber(cell).is_some_and(|subscriber| subscriber.open.is_some()))
-    {
+    if cells.iter().any(|&cell| {
+        tables.rows.snapshots().subscriber(cell).is_some_and(|subscriber| subscriber.open.is_some())
+    }) {
         return Err(FsError::Exists);
     }
-    let active = t.leases_blocking_cut(stalled.len() + 1);
+    let active = tables.cuts().leases_blocking_cut(stalled.len() + 1);
     if active.iter().any(|(chunk, _)| !stalled.contains(chunk)) {
         return Err(FsError::LeaseHeld);
     }
 
-    let active = active.into_iter().filter(|(chunk, row)| t.chunk(*chunk).as_ref() == Some(row)).collect();
-    lapse::suspend_leases(t, next_id(t), active);
-    let id = begin(t, stamp, SnapshotPhase::Open);
-    let all = t.rows.snapshots_mut();
+    let active =
+        active.into_iter().filter(|(chunk, row)| tables.chunk(*chunk).as_ref() == Some(row)).collect();
+    lapse::suspend_leases(tables, next_id(tables), active);
+    let id = begin(tables, stamp, SnapshotPhase::Open);
+    let all = tables.rows.snapshots_mut();
     all.key_limit = key_limit;
     for &(cell, base) in subscribers {
         let subscriber = all.subscribers.entry(cell).or_default();
         subscriber.base = subscriber.base.filter(|_| subscriber.base == base);
         subscriber.open = Some(id);
     }
-    release_unused(t);
+    release_unused(tables);
     Ok(())
 }
 
 /// Declares that the subscribers have the present state, and returns their new base. Their open rounds end.
-pub(crate) fn set_base(t: &mut Tables, stamp: TimeNs, subscribers: &[CellId]) -> Result<SnapshotId, FsError> {
-    admit(t, subscribers)?;
+pub(crate) fn set_base(
+    tables: &mut Tables,
+    stamp: TimeNs,
+    subscribers: &[CellId],
+) -> Result<SnapshotId, FsError> {
+    admit(tables, subscribers)?;
 
-    let id = begin(t, stamp, SnapshotPhase::Base);
+    let id = begin(tables, stamp, SnapshotPhase::Base);
     let subscriber = Subscriber { base: Some(id), open: None, acknowledged: Some((id, stamp)), allowance: 0 };
-    t.rows.snapshots_mut().subscribers.extend(subscribers.iter().map(|&cell| (cell, subscriber)));
-    release_unused(t);
+    tables.rows.snapshots_mut().subscribers.extend(subscribers.iter().map(|&cell| (cell, subscriber)));
+    release_unused(tables);
     Ok(id)
 }
 
 /// Adds subscribers that have nothing yet.
-pub(crate) fn subscribe(t: &mut Tables, subscribers: &[CellId]) -> Result<(), FsError> {
-    admit(t, subscribers)?;
+pub(crate) fn subscribe(tables: &mut Tables, subscribers: &[CellId]) -> Result<(), FsError> {
+    admit(tables, subscribers)?;
     for &cell in subscribers {
-        t.rows.snapshots_mut().subscribers.entry(cell).or_default();
+        tables.rows.snapshots_mut().subscribers.entry(cell).or_default();
     }
     Ok(())
 }
 
 /// Checks that there is room for another snapshot with these subscribers.
-fn admit(t: &Tables, cells: &[CellId]) -> Result<(), FsError> {
-    let all = t.rows.snapshots();
+fn admit(tables: &Tables, cells: &[CellId]) -> Result<(), FsError> {
+    let all = tables.rows.snapshots();
     let new = cells.iter().filter(|cell| !all.subscribers.contains_key(cell)).count();
-    if cells.is_empty() || cells.contains(&t.cell) {
+    if cells.is_empty() || cells.contains(&tables.cell) {
         return Err(FsError::Invalid);
     }
     let is_full = all.subscribers.len() + new > SUBSCRIBERS_MAX || all.snapshots.len() >= SNAPSHOTS_MAX;
     if is_full { Err(FsError::NoSpace) } else { Ok(()) }
 }
 
-fn next_id(t: &Tables) -> SnapshotId {
-    let epoch = t.row::<Membership>(&key::MEMBERSHIP).map_or(0, |membership| membership.epoch);
-    SnapshotId::from_raw(t.rows.snapshots().last.max(epoch.saturating_sub(1) << EPOCH_SHIFT) + 1)
+fn next_id(tables: &Tables) -> SnapshotId {
+    let epoch = tables.row::<Membership>(&key::MEMBERSHIP).map_or(0, |membership| membership.epoch);
+    SnapshotId::from_raw(tables.rows.snapshots().last.max(epoch.saturating_sub(1) << EPOCH_SHIFT) + 1)
 }
 
-fn begin(t: &mut Tables, cut_at: TimeNs, phase: SnapshotPhase) -> SnapshotId {
-    let id = next_id(t);
-    let all = t.rows.snapshots_mut();
+fn begin(tables: &mut Tables, cut_at: TimeNs, phase: SnapshotPhase) -> SnapshotId {
+    let id = next_id(tables);
+    let all = tables.rows.snapshots_mut();
     all.last = id.raw();
     all.snapshots.insert(id, Snapshot { cut_at, phase, changes: 0, merge_from: Vec::new() });
     id
 }
 
 /// Makes a subscriber's open snapshot its base. A repetition succeeds.
-pub(crate) fn acknowledge(t: &mut Tables, cell: CellId, id: SnapshotId) -> Result<(), FsError> {
-    let all = t.rows.snapshots();
+pub(crate) fn acknowledge(tables: &mut Tables, cell: CellId, id: SnapshotId) -> Result<(), FsError> {
+    let all = tables.rows.snapshots();
     let subscriber = all.subscriber(cell).ok_or(FsError::NotFound)?;
     if subscriber.open != Some(id) {
         return if subscriber.base == Some(id) { Ok(()) } else { Err(FsError::NotFound) };
@@ -112,72 +116,73 @@ pub(crate) fn acknowledge(t: &mut Tables, cell: CellId, id: SnapshotId) -> Resul
 
     let acknowledged = all.cut_at(id).map(|cut_at| (id, cut_at));
     let subscriber = Subscriber { base: Some(id), open: None, acknowledged, allowance: all.backlog(id) };
-    t.rows.snapshots_mut().subscribers.insert(cell, subscriber);
-    release_unused(t);
+    tables.rows.snapshots_mut().subscribers.insert(cell, subscriber);
+    release_unused(tables);
     Ok(())
 }
 
 /// Ends the open round on this snapshot of one subscriber, or of all. They keep their bases.
-pub(crate) fn abandon(t: &mut Tables, cell: Option<CellId>, id: SnapshotId) {
-    if !t.rows.snapshots().is_open(id) {
+pub(crate) fn abandon(tables: &mut Tables, cell: Option<CellId>, id: SnapshotId) {
+    if !tables.rows.snapshots().is_open(id) {
         return;
     }
-    for (&other, subscriber) in &mut t.rows.snapshots_mut().subscribers {
+    for (&other, subscriber) in &mut tables.rows.snapshots_mut().subscribers {
         if subscriber.open == Some(id) && cell.is_none_or(|cell| cell == other) {
             subscriber.open = None;
         }
     }
-    release_unused(t);
+    release_unused(tables);
 }
 
 /// Releases a subscriber's base if it is this snapshot and no round is open.
-pub(crate) fn drop_base(t: &mut Tables, cell: CellId, id: SnapshotId) {
-    if t.rows
+pub(crate) fn drop_base(tables: &mut Tables, cell: CellId, id: SnapshotId) {
+    if tables
+        .rows
         .snapshots()
         .subscriber(cell)
         .is_some_and(|subscriber| subscriber.base == Some(id) && subscriber.open.is_none())
     {
-        t.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
-        release_unused(t);
+        tables.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
+        release_unused(tables);
     }
 }
 
 /// Removes a subscriber, if it exists.
-pub(crate) fn unsubscribe(t: &mut Tables, cell: CellId) {
-    if t.rows.snapshots().subscribers.contains_key(&cell) {
-        t.rows.snapshots_mut().subscribers.remove(&cell);
-        release_unused(t);
+pub(crate) fn unsubscribe(tables: &mut Tables, cell: CellId) {
+    if tables.rows.snapshots().subscribers.contains_key(&cell) {
+        tables.rows.snapshots_mut().subscribers.remove(&cell);
+        release_unused(tables);
     }
 }
 
 /// Moves each snapshot to the phase that the subscribers require. This is the only place where a snapshot stops being
 /// open.
-fn release_unused(t: &mut Tables) {
-    let all = t.rows.snapshots();
+fn release_unused(tables: &mut Tables) {
+    let all = tables.rows.snapshots();
     let phases: Vec<_> =
         all.snapshots.iter().map(|(&id, snapshot)| (id, snapshot.phase, all.required_phase(id))).collect();
     for (id, _, phase) in phases.into_iter().filter(|(_, old, new)| old != new) {
-        t.rows.snapshots_mut().snapshots.entry(id).and_modify(|snapshot| snapshot.phase = phase);
+        tables.rows.snapshots_mut().snapshots.entry(id).and_modify(|snapshot| snapshot.phase = phase);
     }
 }
 
 /// Does one bounded step of merging released snapshots, oldest first.
-pub(crate) fn merge(t: &mut Tables) {
-    merge_rows(t, MERGE_ROWS_MAX);
+pub(crate) fn merge(tables: &mut Tables) {
+    merge_rows(tables, MERGE_ROWS_MAX);
 }
 
 /// Like [`merge`], for at most this many before-images.
-pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
+pub(crate) fn merge_rows(tables: &mut Tables, mut rows_left: usize) {
     let mut bytes = 0;
     loop {
-        let all = t.rows.snapshots();
+        let all = tables.rows.snapshots();
         let Some(id) = all.in_phase(SnapshotPhase::Released).next() else { return };
         let previous = all.snapshots.range(..id).next_back().map(|(&previous, _)| previous);
         let keeps_values = all.open().any(|open| open < id);
         let from = key::image(id.raw(), &all.snapshots[&id].merge_from);
         let mut keys = Vec::new();
         let mut rest = None;
-        t.rows.scan(&key::image(id.raw(), &[]), &from, &mut |key, value| {
+        tables.rows.scan(&key::image(id.raw(), &[]), &from, &mut |key, value| {
             let key = key::imaged(key).to_vec();
             if rows_left == 0 || bytes >= MERGE_BYTES_MAX {
                 rest = Some(key);
@@ -190,11 +195,11 @@ pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
         });
         for key in keys {
             if let Some(previous) = previous {
-                pass_image(t, &key, id, previous, keeps_values);
+                pass_image(tables, &key, id, previous, keeps_values);
             }
-            t.rows.delete_image(id, &key);
+            tables.rows.delete_image(id, &key);
         }
-        let snapshots = &mut t.rows.snapshots_mut().snapshots;
+        let snapshots = &mut tables.rows.snapshots_mut().snapshots;
         if let Some(rest) = rest {
             snapshots.entry(id).and_modify(|snapshot| snapshot.merge_from = rest);
             return;
@@ -204,24 +209,24 @@ pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
 }
 
 /// Copies an image to the previous table, unless that has an older one or no use for it.
-fn pass_image(t: &mut Tables, key: &[u8], from: SnapshotId, to: SnapshotId, keeps_values: bool) {
+fn pass_image(tables: &mut Tables, key: &[u8], from: SnapshotId, to: SnapshotId, keeps_values: bool) {
     let is_needed = keeps_values || key::versioned(key) == Some(Versioned::Listed);
-    if !is_needed || t.rows.image(to, key).is_some() {
+    if !is_needed || tables.rows.image(to, key).is_some() {
         return;
     }
-    match t.rows.image(from, key) {
-        Some(Image::Value(_)) if !keeps_values => t.rows.put_image(to, key, &Image::KeyOnly),
-        Some(image) => t.rows.put_image(to, key, &image),
+    match tables.rows.image(from, key) {
+        Some(Image::Value(_)) if !keeps_values => tables.rows.put_image(to, key, &Image::KeyOnly),
+        Some(image) => tables.rows.put_image(to, key, &image),
         None => {}
     }
 }
 
 /// Completes an entry: applies the key limit, and stores the snapshots' row if it has changed.
-pub(crate) fn end_entry(t: &mut Tables) {
-    if !t.rows.has_unsaved_snapshots() {
+pub(crate) fn end_entry(tables: &mut Tables) {
+    if !tables.rows.has_unsaved_snapshots() {
         return;
     }
-    let all = t.rows.snapshots();
+    let all = tables.rows.snapshots();
     let is_over = |subscriber: &Subscriber| {
         let limit = all.key_limit.saturating_add(subscriber.allowance);
         subscriber.open.is_none() && subscriber.base.is_some_and(|base| all.backlog(base) > limit)
@@ -229,27 +234,32 @@ pub(crate) fn end_entry(t: &mut Tables) {
     let over: Vec<_> =
         all.subscribers.iter().filter(|(_, subscriber)| is_over(subscriber)).map(|(&cell, _)| cell).collect();
     for cell in over {
-        t.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
-        release_unused(t);
+        tables.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
+        release_unused(tables);
     }
-    t.rows.save_snapshots();
+    tables.rows.save_snapshots();
 }
 
-impl Tables {
+impl Cuts<'_> {
     /// Returns up to `limit` committed chunks that have an active write lease or an open tail. Their bytes may change.
-    pub(crate) fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
-        let rows = self.active_leases().chain(self.other_tails(|holder| !self.lapsed.contains_key(&holder)));
+    #[must_use]
+    pub fn leases_blocking_cut(self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
+        let rows = self.tables.session_table().active_leases().chain(
+            self.tables.session_table().other_tails(|holder| !self.tables.lapsed.contains_key(&holder)),
+        );
         rows.filter(|(_, row)| !row.is_uncommitted() || row.below.is_some()).take(limit).collect()
     }
+}
 
+impl CutsMut<'_> {
     /// Marks a file as changed if this new row of one of its chunks changes its extent or lets a writer do so. A new
     /// layout alone is not a change.
     pub(crate) fn note_extent_change(&mut self, chunk: ChunkId, new: &ChunkRow) {
-        if self.rows.snapshots().snapshots.is_empty() || new.is_uncommitted() {
+        if self.tables.rows.snapshots().snapshots.is_empty() || new.is_uncommitted() {
             return;
         }
-        let placed = self.row::<Number>(&key::file_chunk(new.inode, new.index)).map(Number::chunk);
-        let Some(old) = self.chunk(chunk).filter(|_| placed == Some(chunk)) else { return };
+        let placed = self.tables.row::<Number>(&key::file_chunk(new.inode, new.index)).map(Number::chunk);
+        let Some(old) = self.tables.chunk(chunk).filter(|_| placed == Some(chunk)) else { return };
         let is_new = old.is_uncommitted() || old.is_detached();
         if is_new || (old.lease, old.valid_length, &old.holes) != (new.lease, new.valid_length, &new.holes) {
             self.mark_chunk_changed(chunk, new);

@@ -13,7 +13,7 @@ use crate::key;
 use crate::layout::Layout;
 use crate::snapshot::ContentTag;
 use crate::staged_chunks::{Position, StagedChunk, WantedExtent};
-use crate::tables::Tables;
+use crate::tables::{Imports, ImportsMut, Tables};
 
 /// The prefixes of the tables: positions, the tag with which a chunk was imported, and the reverse of that.
 const POSITIONS: &[u8] = b"Fp";
@@ -58,7 +58,7 @@ pub(super) fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
 
 /// Returns the new chunk, unless the step is invalid.
 pub(crate) fn allocate(
-    t: &mut Tables,
+    tables: &mut Tables,
     source: CellId,
     wanted: &WantedExtent,
     servers: &[ServerId],
@@ -67,8 +67,8 @@ pub(crate) fn allocate(
     if servers.is_empty() || !is_distinct || wanted.valid_length > FULL_LENGTH {
         return None;
     }
-    let chunk = t.new_chunk().ok()?;
-    put_in_place(t, source, wanted.position(), chunk);
+    let chunk = tables.new_chunk().ok()?;
+    put_in_place(tables, source, wanted.position(), chunk);
     let none = ChunkVersion::from_raw(0);
     let row = ChunkRow {
         inode: NO_FILE,
@@ -82,23 +82,24 @@ pub(crate) fn allocate(
         below: None,
         holes: ByteRanges::new(),
     };
-    t.put_chunk(chunk, &row);
+    tables.put_chunk(chunk, &row);
     let tag = tag_bytes(wanted.tag);
-    t.rows.put(&index_key(&tag, chunk), Bytes::from_static(&[1]));
-    t.rows.put(&imported_key(chunk), tag.into());
+    tables.rows.put(&index_key(&tag, chunk), Bytes::from_static(&[1]));
+    tables.rows.put(&imported_key(chunk), tag.into());
     Some((chunk, row))
 }
 
 /// Makes a chunk the staged one of a position, instead of any other.
-pub(super) fn put_in_place(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
-    if let Some(old) = t.staged_at(source, at) {
-        staged_patch::remove(t, source, at, old);
+pub(super) fn put_in_place(tables: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
+    if let Some(old) = tables.imports().staged_at(source, at) {
+        staged_patch::remove(tables, source, at, old);
     }
-    t.rows.put(&position_key(source, at), Number(chunk.raw()).encode().into());
+    tables.rows.put(&position_key(source, at), Number(chunk.raw()).encode().into());
 }
 
-pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
-    let Some((_, mut row)) = t.staged_at(source, at).filter(|(id, row)| *id == chunk && row.is_uncommitted())
+pub(crate) fn commit(tables: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
+    let Some((_, mut row)) =
+        tables.imports().staged_at(source, at).filter(|(id, row)| *id == chunk && row.is_uncommitted())
     else {
         return;
     };
@@ -107,65 +108,123 @@ pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkI
     if !servers.is_empty() {
         row.layout = Layout::Copies(servers);
         row.committed = row.granted;
-        t.put_chunk(chunk, &row);
+        tables.put_chunk(chunk, &row);
     }
 }
 
-pub(crate) fn drop_chunk(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
-    if let Some((_, row)) = t.staged_at(source, at).filter(|(id, _)| *id == chunk) {
-        t.rows.delete(&position_key(source, at));
-        staged_patch::remove(t, source, at, (chunk, row));
+pub(crate) fn drop_chunk(tables: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
+    if let Some((_, row)) = tables.imports().staged_at(source, at).filter(|(id, _)| *id == chunk) {
+        tables.rows.delete(&position_key(source, at));
+        staged_patch::remove(tables, source, at, (chunk, row));
     }
 }
 
 /// Replaces a file's lost chunk by the one that is staged for it, unless the content has changed meanwhile.
-pub(crate) fn replace(t: &mut Tables, source: CellId, at: Position) {
-    let Some(wanted) = t.extent_to_refetch(at) else { return };
-    if t.is_staged(source, &wanted) {
-        doubtful_holes::give_up(t, at);
+pub(crate) fn replace(tables: &mut Tables, source: CellId, at: Position) {
+    let Some(wanted) = tables.imports().extent_to_refetch(at) else { return };
+    if tables.imports().is_staged(source, &wanted) {
+        doubtful_holes::give_up(tables, at);
     }
-    if let Some((_, lost)) = t.chunk_at(at.0, at.1) {
-        t.attach_staged(source, &wanted, lost.holes);
+    if let Some((_, lost)) = tables.chunk_at(at.0, at.1) {
+        tables.imports_mut().attach_staged(source, &wanted, lost.holes);
     }
 }
 
-impl Tables {
+impl Imports<'_> {
     /// Describes the content of a file's chunk, unless a writer may have changed it in a way that no tag shows.
-    pub(crate) fn extent_to_refetch(&self, (inode, index): Position) -> Option<WantedExtent> {
-        let (chunk, row) = self.chunk_at(inode, index)?;
-        let tag = self.original_tag(chunk, &row);
-        let class = self.inode(inode)?.class;
+    #[must_use]
+    #[doc(hidden)]
+    pub fn extent_to_refetch(self, (inode, index): Position) -> Option<WantedExtent> {
+        let (chunk, row) = self.tables.chunk_at(inode, index)?;
+        let tag = self.tables.cuts().original_tag(chunk, &row);
+        let class = self.tables.inode(inode)?.class;
         let is_known = match row.lease {
             None => !row.is_uncommitted() && !row.differs,
             // Its holder may be dead. A replacement ends the lease, so one that returns learns of the loss.
             Some(holder) => {
-                self.lapsed.contains_key(&holder) && super::lapse::is_suspended(self, chunk, &row)
+                self.tables.lapsed.contains_key(&holder)
+                    && super::lapse::is_suspended(self.tables, chunk, &row)
             }
         };
         is_known.then_some(WantedExtent { inode, index, tag, valid_length: row.valid_length, class })
     }
 
-    pub(crate) fn staged_at(&self, source: CellId, at: Position) -> Option<(ChunkId, ChunkRow)> {
-        let chunk = self.row::<Number>(&position_key(source, at))?.chunk();
-        Some((chunk, self.chunk(chunk)?))
+    pub(crate) fn staged_at(self, source: CellId, at: Position) -> Option<(ChunkId, ChunkRow)> {
+        let chunk = self.tables.row::<Number>(&position_key(source, at))?.chunk();
+        Some((chunk, self.tables.chunk(chunk)?))
     }
 
-    /// Returns the chunk that is staged for this content, committed or not.
-    pub(crate) fn staged_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+    /// Returns the chunk that is staged for this content at its position, committed or not.
+    #[must_use]
+    pub fn staged_for(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
         self.staged_at(source, wanted.position()).filter(|(chunk, row)| {
             if row.is_shared() {
                 return self.shares_wanted(source, wanted, *chunk, row);
             }
             row.valid_length >= wanted.valid_length
-                && self.rows.contains(&index_key(&tag_bytes(wanted.tag), *chunk))
+                && self.tables.rows.contains(&index_key(&tag_bytes(wanted.tag), *chunk))
         })
     }
 
     /// Whether [`Self::attach_staged`] would succeed.
-    pub(crate) fn is_staged(&self, source: CellId, wanted: &WantedExtent) -> bool {
+    pub(crate) fn is_staged(self, source: CellId, wanted: &WantedExtent) -> bool {
         self.staged_for(source, wanted).is_some_and(|(_, row)| !row.is_uncommitted())
     }
 
+    /// Returns up to `limit` staged chunks of all sources, starting at `from`.
+    #[must_use]
+    pub fn staged_chunks(self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
+        let from = match from {
+            Some(last) => position_key(last.source, last.position),
+            None => Vec::new(),
+        };
+        self.tables.rows.collect(POSITIONS, &from, limit, parse)
+    }
+
+    /// Returns the idle chunks of this cell that hold the wanted bytes: staged ones, and those of files.
+    #[must_use]
+    pub fn chunks_with(self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        let prefix = [BY_TAG, &tag_bytes(wanted.tag)].concat();
+        let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, prefix.len()));
+        let candidates =
+            self.tables.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().chain([wanted.tag.chunk]);
+        let holds = |(chunk, row): &(ChunkId, ChunkRow)| {
+            // A staged chunk is never written, and gets its tag only when it is attached.
+            let is_staged = || row.is_detached() && *chunk != wanted.tag.chunk && row.committed.raw() == 1;
+            row.is_quiet()
+                // Only a holder knows how much of its base a shared or staged patch has.
+                && !(row.inode == NO_FILE && row.below.is_some())
+                && row.valid_length >= wanted.valid_length
+                && (is_staged() || (!row.is_detached() && self.tables.cuts().content_tag(*chunk, row) == wanted.tag))
+        };
+        candidates.filter_map(|chunk| Some((chunk, self.tables.chunk(chunk)?))).filter(holds).collect()
+    }
+
+    /// Returns the chunks that were imported from other versions of the wanted chunk, the newest first, and then the
+    /// chunk that it will replace.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn bases_for(self, source: CellId, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        let prefix = [BY_TAG, &wanted.tag.chunk.raw().to_be_bytes()].concat();
+        let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, key.len() - size_of::<u64>()));
+        let imported = self.tables.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().rev();
+        let imported = imported.filter_map(|chunk| Some((chunk, self.tables.chunk(chunk)?)));
+        imported.filter(|(_, row)| !row.is_uncommitted()).chain(self.replaced_by(source, wanted)).collect()
+    }
+
+    /// Returns the chunk that a wanted one will replace.
+    pub(super) fn replaced_by(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        // The members of a shared directory number their files independently.
+        let file = if self.tables.rows.contains(&key::install::known(source)) {
+            InodeId::from_raw(self.tables.row::<Number>(&key::install::base(source, wanted.inode))?.0)
+        } else {
+            wanted.inode
+        };
+        self.tables.chunk_at(file, wanted.index)
+    }
+}
+
+impl ImportsMut<'_> {
     /// Gives a staged chunk to its file, in place of the chunk that is there. Returns `None`, and changes nothing, if
     /// it is not ready. The caller updates the file's inode.
     pub(crate) fn attach_staged(
@@ -185,14 +244,15 @@ impl Tables {
         wanted: &WantedExtent,
         holes: ByteRanges,
     ) -> Option<ChunkId> {
-        let (chunk, mut row) = self.staged_for(source, wanted).filter(|(_, row)| !row.is_uncommitted())?;
-        if let Some((old, old_row)) = self.chunk_at(inode, wanted.index) {
-            self.kill_chunk(old, old_row);
+        let (chunk, mut row) =
+            self.tables.imports().staged_for(source, wanted).filter(|(_, row)| !row.is_uncommitted())?;
+        if let Some((old, old_row)) = self.tables.chunk_at(inode, wanted.index) {
+            self.tables.kill_chunk(old, old_row);
         }
-        self.rows.delete(&position_key(source, wanted.position()));
-        self.place_chunk(chunk, inode, wanted.index);
+        self.tables.rows.delete(&position_key(source, wanted.position()));
+        self.tables.place_chunk(chunk, inode, wanted.index);
         if let Some(first) = staged_patch::first_shared(chunk, &row) {
-            staged_patch::hand_over(self, source, wanted, inode, first);
+            staged_patch::hand_over(self.tables, source, wanted, inode, first);
         }
         row.inode = inode;
         row.index = wanted.index;
@@ -201,75 +261,27 @@ impl Tables {
         if let Some(below) = &mut row.below {
             below.patched.remove(wanted.valid_length..u32::MAX);
         }
-        self.put_chunk(chunk, &row);
-        self.set_content_tag(chunk, &row, wanted.tag);
+        self.tables.put_chunk(chunk, &row);
+        self.tables.cuts_mut().set_content_tag(chunk, &row, wanted.tag);
         Some(chunk)
     }
 
     /// Deletes up to `limit` of a source's staged chunks. Returns whether none is left.
     pub(crate) fn discard_staged(&mut self, source: CellId, limit: usize) -> bool {
-        let staged = self.rows.collect(&positions(source), &[], limit.saturating_add(1), parse);
+        let staged = self.tables.rows.collect(&positions(source), &[], limit.saturating_add(1), parse);
         for staged in staged.iter().take(limit) {
-            drop_chunk(self, source, staged.position, staged.chunk);
+            drop_chunk(self.tables, source, staged.position, staged.chunk);
         }
         staged.len() <= limit
     }
 
-    /// Returns up to `limit` staged chunks of all sources, starting at `from`.
-    pub(crate) fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
-        let from = match from {
-            Some(last) => position_key(last.source, last.position),
-            None => Vec::new(),
-        };
-        self.rows.collect(POSITIONS, &from, limit, parse)
-    }
-
-    /// Returns the idle chunks of this cell that hold the wanted bytes: staged ones, and those of files.
-    pub(crate) fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
-        let prefix = [BY_TAG, &tag_bytes(wanted.tag)].concat();
-        let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, prefix.len()));
-        let candidates =
-            self.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().chain([wanted.tag.chunk]);
-        let holds = |(chunk, row): &(ChunkId, ChunkRow)| {
-            // A staged chunk is never written, and gets its tag only when it is attached.
-            let is_staged = || row.is_detached() && *chunk != wanted.tag.chunk && row.committed.raw() == 1;
-            row.is_quiet()
-                // Only a holder knows how much of its base a shared or staged patch has.
-                && !(row.inode == NO_FILE && row.below.is_some())
-                && row.valid_length >= wanted.valid_length
-                && (is_staged() || (!row.is_detached() && self.content_tag(*chunk, row) == wanted.tag))
-        };
-        candidates.filter_map(|chunk| Some((chunk, self.chunk(chunk)?))).filter(holds).collect()
-    }
-
-    /// Returns the chunks that were imported from other versions of the wanted chunk, the newest first, and then the
-    /// chunk that it will replace.
-    pub(crate) fn bases_for(&self, source: CellId, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
-        let prefix = [BY_TAG, &wanted.tag.chunk.raw().to_be_bytes()].concat();
-        let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, key.len() - size_of::<u64>()));
-        let imported = self.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().rev();
-        let imported = imported.filter_map(|chunk| Some((chunk, self.chunk(chunk)?)));
-        imported.filter(|(_, row)| !row.is_uncommitted()).chain(self.replaced_by(source, wanted)).collect()
-    }
-
-    /// Returns the chunk that a wanted one will replace.
-    pub(super) fn replaced_by(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
-        // The members of a shared directory number their files independently.
-        let file = if self.rows.contains(&key::install::known(source)) {
-            InodeId::from_raw(self.row::<Number>(&key::install::base(source, wanted.inode))?.0)
-        } else {
-            wanted.inode
-        };
-        self.chunk_at(file, wanted.index)
-    }
-
     /// Removes a dying chunk from the index of imported chunks.
     pub(crate) fn forget_import(&mut self, chunk: ChunkId) {
-        if self.cell != CellId::ROOT
-            && let Some(tag) = self.rows.get(&imported_key(chunk))
+        if self.tables.cell != CellId::ROOT
+            && let Some(tag) = self.tables.rows.get(&imported_key(chunk))
         {
-            self.rows.delete(&index_key(&tag, chunk));
-            self.rows.delete(&imported_key(chunk));
+            self.tables.rows.delete(&index_key(&tag, chunk));
+            self.tables.rows.delete(&imported_key(chunk));
         }
     }
 }

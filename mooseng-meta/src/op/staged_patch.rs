@@ -10,7 +10,7 @@ use crate::chunk::{ChunkRow, PatchBase, bytes};
 use crate::sharing::{Holder, Reference};
 use crate::stack::{MergedPatch, Stack, whole_blocks};
 use crate::staged_chunks::{ChangedBlocks, Position, WantedExtent};
-use crate::tables::Tables;
+use crate::tables::{Imports, Tables};
 
 /// A chunk of up to this length is imported whole, because a patch would save too little.
 const WHOLE_MAX: u32 = 4 * BLOCK_SIZE as u32;
@@ -19,60 +19,58 @@ fn holder(source: CellId, at: Position) -> Holder {
     Holder { table: Holder::STAGED | u64::from(source.raw()), at }
 }
 
-impl Tables {
+impl Imports<'_> {
     /// Returns the chunk that a wanted one will replace, if its bytes can be shared.
-    fn sharable(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
-        let (top, row) = (self.supports_integrity() && source != self.cell)
+    fn sharable(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        let (top, row) = (self.tables.shared_chunks().supports_integrity() && source != self.tables.cell)
             .then(|| self.replaced_by(source, wanted))??;
-        let is_stable = (row.is_quiet() || self.is_shared_chunk(top) && !row.differs)
-            && !self.is_tail(top, &row)
-            && self.bases_of(&row).iter().all(|(_, base)| !base.differs);
+        let is_stable = (row.is_quiet() || self.tables.shared_chunks().is_shared_chunk(top) && !row.differs)
+            && !self.tables.session_table().is_tail(top, &row)
+            && self.tables.shared_chunks().bases_of(&row).iter().all(|(_, base)| !base.differs);
         is_stable.then_some((top, row))
     }
 
     /// Returns the chunk that a wanted one will replace, if it has the wanted bytes. One that has lost more than half to
     /// a truncation is copied instead, because sharing would keep its space.
-    pub(crate) fn unchanged_chunk(
-        &self,
-        source: CellId,
-        wanted: &WantedExtent,
-    ) -> Option<(ChunkId, ChunkRow)> {
+    #[must_use]
+    #[doc(hidden)]
+    pub fn unchanged_chunk(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
         self.sharable(source, wanted).filter(|(top, row)| {
-            self.content_tag(*top, row) == wanted.tag
+            self.tables.cuts().content_tag(*top, row) == wanted.tag
                 && (row.valid_length / 2..=row.valid_length).contains(&wanted.valid_length)
         })
     }
 
     /// Whether a shared chunk that is staged has the wanted bytes.
     pub(super) fn shares_wanted(
-        &self,
+        self,
         source: CellId,
         wanted: &WantedExtent,
         chunk: ChunkId,
         row: &ChunkRow,
     ) -> bool {
-        let reference = self.row::<Reference>(&holder(source, wanted.position()).key(chunk));
+        let reference = self.tables.row::<Reference>(&holder(source, wanted.position()).key(chunk));
         reference.is_some_and(|reference| reference.valid_length >= wanted.valid_length)
-            && self.content_tag(chunk, row) == wanted.tag
+            && self.tables.cuts().content_tag(chunk, row) == wanted.tag
     }
 
-    /// Returns the chunk over which a wanted extent may be staged as a patch.
-    pub(crate) fn patch_base_for(
-        &self,
-        source: CellId,
-        wanted: &WantedExtent,
-    ) -> Option<(ChunkId, ChunkRow)> {
+    /// Returns the chunk over which the wanted extent may be staged as a patch.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn patch_base_for(self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
         let (top, row) = (wanted.valid_length > WHOLE_MAX).then(|| self.sharable(source, wanted))??;
         // Another chunk is the better base if it was imported from the same one, as after a rename over this file.
         // A patch over this stack is not: another member's round may have staged the same change.
         let likeliest = self.bases_for(source, wanted).first().map(|(chunk, _)| *chunk)?;
-        (self.stack_ids(top).last() == self.stack_ids(likeliest).last()).then_some((top, row))
+        (self.tables.shared_chunks().stack_ids(top).last()
+            == self.tables.shared_chunks().stack_ids(likeliest).last())
+        .then_some((top, row))
     }
 
     /// Returns the patch that holds some changes to a chunk, or `None` if a whole chunk is better. If the stack is full,
     /// the patch also replaces the newest ones in it.
     fn plan_patch(
-        &self,
+        self,
         (top, row): &(ChunkId, ChunkRow),
         changed: &ByteRanges,
         length: u32,
@@ -80,8 +78,11 @@ impl Tables {
         // Equal content still needs a chunk for its tag.
         let first_byte = std::iter::once(0..1).collect();
         let changed = whole_blocks(if changed.is_empty() { &first_byte } else { changed }, length);
-        let base = self.first_visible(*top, row.position(), &changed);
-        let below = self.stack_of(&self.chunk_in(base, row.position())?);
+        let base = self.tables.shared_chunks().first_visible(*top, row.position(), &changed);
+        let below = self
+            .tables
+            .shared_chunks()
+            .stack_of(&self.tables.shared_chunks().chunk_in(base, row.position())?);
         let data_bytes = bytes(&allocation::outside_holes(row, length));
         let mut stack = Stack { data_bytes, length, ..below };
         let is_full = stack.is_full();
@@ -89,46 +90,49 @@ impl Tables {
         let MergedPatch { count, ranges } =
             if is_full { stack.merge() } else { MergedPatch { count: 1, ranges: changed } };
         let merged = MergedPatch { count, ranges: whole_blocks(&ranges, length) };
-        let chunk = *self.stack_ids(base).get(count - 1)?;
+        let chunk = *self.tables.shared_chunks().stack_ids(base).get(count - 1)?;
         stack.prefers(&merged).then_some(PatchBase { chunk, patched: merged.ranges })
     }
 }
 
 /// Stages a patch in place of a whole chunk, unless the compared chunk has changed or a patch would not pay.
 pub(crate) fn allocate(
-    t: &mut Tables,
+    tables: &mut Tables,
     source: CellId,
     wanted: &WantedExtent,
     servers: &[ServerId],
     changes: &ChangedBlocks,
 ) -> Option<()> {
-    let compared = t.patch_base_for(source, wanted);
+    let compared = tables.imports().patch_base_for(source, wanted);
     let compared = compared.filter(|(top, row)| (*top, row.committed, row.valid_length) == changes.base)?;
-    let below = t.plan_patch(&compared, &changes.ranges, wanted.valid_length)?;
-    let (chunk, row) = stage::allocate(t, source, wanted, servers)?;
+    let below = tables.imports().plan_patch(&compared, &changes.ranges, wanted.valid_length)?;
+    let (chunk, row) = stage::allocate(tables, source, wanted, servers)?;
 
-    t.reserve_successor(chunk);
-    hold_from(t, holder(source, wanted.position()), compared, below.chunk);
-    t.put_chunk(chunk, &ChunkRow { below: Some(below), ..row });
+    tables.shared_chunks_mut().reserve_successor(chunk);
+    hold_from(tables, holder(source, wanted.position()), compared, below.chunk);
+    tables.put_chunk(chunk, &ChunkRow { below: Some(below), ..row });
     Some(())
 }
 
 /// Stages the chunk that a wanted one will replace, if that is unchanged.
-pub(crate) fn share(t: &mut Tables, source: CellId, wanted: &WantedExtent) {
-    let Some((top, row)) = t.unchanged_chunk(source, wanted) else { return };
-    stage::put_in_place(t, source, wanted.position(), top);
-    hold_from(t, holder(source, wanted.position()), (top, row), top);
+pub(crate) fn share(tables: &mut Tables, source: CellId, wanted: &WantedExtent) {
+    let Some((top, row)) = tables.imports().unchanged_chunk(source, wanted) else { return };
+    stage::put_in_place(tables, source, wanted.position(), top);
+    hold_from(tables, holder(source, wanted.position()), (top, row), top);
 }
 
 /// Adds a holder to a file's stack, from the chunk `first` down.
-fn hold_from(t: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
-    let bases = t.bases_of(&top.1);
+fn hold_from(tables: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
+    let bases = tables.shared_chunks().bases_of(&top.1);
     let length = top.1.valid_length;
     let held: Vec<_> = std::iter::once(top).chain(bases).skip_while(|(chunk, _)| *chunk != first).collect();
     for (chunk, view) in held.into_iter().rev() {
-        let reference = Reference { valid_length: view.valid_length.min(length), ..t.reference_to(&view) };
-        t.freeze(chunk);
-        t.set_reference(chunk, holder, Some(&reference));
+        let reference = Reference {
+            valid_length: view.valid_length.min(length),
+            ..tables.shared_chunks().reference_to(&view)
+        };
+        tables.shared_chunks_mut().freeze(chunk);
+        tables.shared_chunks_mut().set_reference(chunk, holder, Some(&reference));
     }
 }
 
@@ -138,18 +142,18 @@ pub(crate) fn first_shared(chunk: ChunkId, staged: &ChunkRow) -> Option<ChunkId>
 }
 
 /// Deletes a staged chunk, or only the references to it if it is shared.
-pub(super) fn remove(t: &mut Tables, source: CellId, at: Position, (chunk, row): (ChunkId, ChunkRow)) {
+pub(super) fn remove(tables: &mut Tables, source: CellId, at: Position, (chunk, row): (ChunkId, ChunkRow)) {
     if let Some(first) = first_shared(chunk, &row) {
-        t.release_extent(first, holder(source, at));
+        tables.shared_chunks_mut().release_extent(first, holder(source, at));
     }
     if !row.is_shared() {
-        t.kill_row(chunk, row);
+        tables.kill_row(chunk, row);
     }
 }
 
 /// Passes the references of a staged position, from the chunk `first` down, to the file that has just got its chunk.
 pub(super) fn hand_over(
-    t: &mut Tables,
+    tables: &mut Tables,
     source: CellId,
     wanted: &WantedExtent,
     file: InodeId,
@@ -157,10 +161,10 @@ pub(super) fn hand_over(
 ) {
     let staged = holder(source, wanted.position());
     let file = Holder::file((file, wanted.index));
-    for chunk in t.stack_ids(first) {
-        let Some(reference) = t.row::<Reference>(&staged.key(chunk)) else { continue };
+    for chunk in tables.shared_chunks().stack_ids(first) {
+        let Some(reference) = tables.row::<Reference>(&staged.key(chunk)) else { continue };
         let valid_length = reference.valid_length.min(wanted.valid_length);
-        t.set_reference(chunk, file, Some(&Reference { valid_length, ..reference }));
-        t.release(chunk, staged);
+        tables.shared_chunks_mut().set_reference(chunk, file, Some(&Reference { valid_length, ..reference }));
+        tables.shared_chunks_mut().release(chunk, staged);
     }
 }

@@ -13,7 +13,7 @@ use crate::layout::Layout;
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::sharing::{Holder, Reference};
-use crate::tables::Tables;
+use crate::tables::{SharedChunks, SharedChunksMut, Tables};
 
 fn row_key(at: ExtentId) -> Vec<u8> {
     tree::of_extent(tree::STAND_INS, at)
@@ -30,21 +30,21 @@ impl ChunkRow {
     }
 }
 
-impl Tables {
+impl SharedChunks<'_> {
     /// Whether a lapsed session holds a chunk's lease, and the masters know its length.
-    fn is_abandoned(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+    fn is_abandoned(self, chunk: ChunkId, row: &ChunkRow) -> bool {
         self.supports_integrity()
-            && row.lease.is_some_and(|holder| self.lapsed.contains_key(&holder))
-            && !self.is_tail(chunk, row)
+            && row.lease.is_some_and(|holder| self.tables.lapsed.contains_key(&holder))
+            && !self.tables.session_table().is_tail(chunk, row)
     }
 
     /// Returns the chunk of a stand-in. It is detached until it is complete, and shared afterwards.
-    pub(crate) fn stand_in(&self, at: ExtentId) -> Option<ChunkId> {
-        self.row(&row_key(at)).map(Number::chunk)
+    pub(crate) fn stand_in(self, at: ExtentId) -> Option<ChunkId> {
+        self.tables.row(&row_key(at)).map(Number::chunk)
     }
 
     /// Returns what a snapshot gets in place of a leased chunk, or `None` if it must wait.
-    pub(crate) fn substitute(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+    pub(crate) fn substitute(self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         if !self.is_abandoned(chunk, row) {
             return None;
         }
@@ -52,37 +52,39 @@ impl Tables {
             return self.base_of(row);
         }
         let stand_in = self.stand_in(row.position())?;
-        let stored = self.chunk(stand_in).filter(ChunkRow::is_shared)?;
-        let reference: Reference = self.row(&holder(row.position()).key(stand_in))?;
+        let stored = self.tables.chunk(stand_in).filter(ChunkRow::is_shared)?;
+        let reference: Reference = self.tables.row(&holder(row.position()).key(stand_in))?;
         Some((stand_in, reference.view(stored, row.position())))
     }
 
     /// Whether only the lack of a stand-in keeps snapshots from passing a chunk's lease.
-    pub(crate) fn lacks_stand_in(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+    pub(crate) fn lacks_stand_in(self, chunk: ChunkId, row: &ChunkRow) -> bool {
         self.is_abandoned(chunk, row) && !row.is_uncommitted() && self.substitute(chunk, row).is_none()
     }
 
     /// Returns the chunk at a position if it lacks a stand-in.
-    pub(crate) fn needing_stand_in(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
-        self.chunk_at(at.0, at.1).filter(|(chunk, row)| self.lacks_stand_in(*chunk, row))
+    pub(crate) fn needing_stand_in(self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
+        self.tables.chunk_at(at.0, at.1).filter(|(chunk, row)| self.lacks_stand_in(*chunk, row))
     }
+}
 
+impl SharedChunksMut<'_> {
     /// Gives up the stand-in at a position, if any. Snapshots that have it keep it.
     pub(crate) fn drop_stand_in(&mut self, at: ExtentId) {
-        let Some(chunk) = self.stand_in(at) else { return };
-        self.rows.delete(&row_key(at));
-        if self.is_shared_chunk(chunk) {
+        let Some(chunk) = self.tables.shared_chunks().stand_in(at) else { return };
+        self.tables.rows.delete(&row_key(at));
+        if self.tables.shared_chunks().is_shared_chunk(chunk) {
             self.release_extent(chunk, holder(at))
         } else {
-            self.kill_detached(chunk)
+            self.tables.chunk_table_mut().kill_detached(chunk)
         }
     }
 
     /// Gives up the stand-ins of a session's chunks, because it may write again.
     pub(super) fn drop_stand_ins_of(&mut self, session: SessionId) {
         let leased = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
-        for chunk in self.rows.collect(&key::leases(session), &[], usize::MAX, leased) {
-            if let Some(row) = self.chunk(chunk) {
+        for chunk in self.tables.rows.collect(&key::leases(session), &[], usize::MAX, leased) {
+            if let Some(row) = self.tables.chunk(chunk) {
                 self.drop_stand_in(row.position());
             }
         }
@@ -90,31 +92,40 @@ impl Tables {
 }
 
 /// Allocates the stand-in that these servers are to fill. It replaces any earlier attempt.
-pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
-    t.needing_stand_in(at).ok_or(FsError::Stale)?;
+pub(crate) fn begin(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
+    tables.shared_chunks().needing_stand_in(at).ok_or(FsError::Stale)?;
     servers.first().ok_or(FsError::Invalid)?;
-    let goal = DetachedGoal::Class(t.need(at.0)?.class);
+    let goal = DetachedGoal::Class(tables.need(at.0)?.class);
     let layout = Layout::Copies(servers.to_vec());
-    t.must_allow(&layout)?;
-    let chunk = t.new_chunk()?;
+    tables.goals().must_allow(&layout)?;
+    let chunk = tables.new_chunk()?;
 
-    t.drop_stand_in(at);
-    t.put_chunk(chunk, &ChunkRow::detached(goal, layout));
-    t.rows.put(&row_key(at), Number(chunk.raw()).encode().into());
+    tables.shared_chunks_mut().drop_stand_in(at);
+    tables.put_chunk(chunk, &ChunkRow::detached(goal, layout));
+    tables.rows.put(&row_key(at), Number(chunk.raw()).encode().into());
     Ok(Reply::Done)
 }
 
 /// Makes a complete stand-in available to snapshots, or discards it.
-pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: bool) -> Result<Reply, FsError> {
-    let (_, leased) =
-        t.needing_stand_in(at).filter(|_| t.stand_in(at) == Some(chunk)).ok_or(FsError::Stale)?;
-    let ChunkRow { layout, granted, .. } = t.chunk(chunk).ok_or(FsError::Stale)?;
+pub(crate) fn end(
+    tables: &mut Tables,
+    at: ExtentId,
+    chunk: ChunkId,
+    is_complete: bool,
+) -> Result<Reply, FsError> {
+    let (_, leased) = tables
+        .shared_chunks()
+        .needing_stand_in(at)
+        .filter(|_| tables.shared_chunks().stand_in(at) == Some(chunk))
+        .ok_or(FsError::Stale)?;
+    let ChunkRow { layout, granted, .. } = tables.chunk(chunk).ok_or(FsError::Stale)?;
 
-    if !is_complete || t.must_allow(&layout).is_err() {
-        t.drop_stand_in(at);
+    if !is_complete || tables.goals().must_allow(&layout).is_err() {
+        tables.shared_chunks_mut().drop_stand_in(at);
         return Ok(Reply::Done);
     }
-    let holes = if t.keeps_doubtful_holes() { leased.holes.clone() } else { ByteRanges::new() };
+    let holes =
+        if tables.chunk_table().keeps_doubtful_holes() { leased.holes.clone() } else { ByteRanges::new() };
     let view = ChunkRow {
         committed: granted,
         granted,
@@ -126,8 +137,8 @@ pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: boo
         below: leased.stand_in_ranges().and(leased.below.clone()),
         ..leased
     };
-    t.note_layout(None, &view.layout);
-    t.store_chunk(chunk, &ChunkRow { inode: NO_FILE, index: SHARED, ..view.clone() });
-    t.hold_extent(chunk, &view, holder(at));
+    tables.goals_mut().note_layout(None, &view.layout);
+    tables.store_chunk(chunk, &ChunkRow { inode: NO_FILE, index: SHARED, ..view.clone() });
+    tables.shared_chunks_mut().hold_extent(chunk, &view, holder(at));
     Ok(Reply::Done)
 }

@@ -17,7 +17,7 @@ use crate::layout::Layout;
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::sharing::PendingCopy;
-use crate::tables::Tables;
+use crate::tables::{SharedChunks, SharedChunksMut, Tables};
 
 fn row_key(patch: ChunkId) -> Vec<u8> {
     tree::numbered(tree::SUCCESSORS, patch.raw())
@@ -29,84 +29,89 @@ fn successor_of(patch: ChunkId) -> ChunkId {
 
 impl PendingCopy {
     /// Whether the new chunk is the successor of the patch. Before format version 21, any chunk may have that id.
-    pub(crate) fn is_successor(&self, t: &Tables) -> bool {
+    pub(crate) fn is_successor(&self, tables: &Tables) -> bool {
         self.chunk == successor_of(self.source.0)
-            && t.chunk(self.chunk).is_some_and(|row| row.granted.raw() > 1)
+            && tables.chunk(self.chunk).is_some_and(|row| row.granted.raw() > 1)
     }
 }
 
-impl Tables {
+impl SharedChunks<'_> {
     /// Whether the format version is 21 or later, which lets a restore follow shared chunks and merged patches.
-    pub(crate) fn supports_integrity(&self) -> bool {
-        self.format_version >= FormatVersion::INTEGRITY
+    pub(crate) fn supports_integrity(self) -> bool {
+        self.tables.format_version >= FormatVersion::INTEGRITY
     }
 
+    /// Returns the version of the last attempt to merge a patch, or 0 before the first. `None` if it has no successor.
+    pub(crate) fn last_merge(self, patch: ChunkId) -> Option<ChunkVersion> {
+        let Number(version) = self.supports_integrity().then(|| self.tables.row(&row_key(patch)))??;
+        Some(ChunkVersion::from_raw(version.try_into().ok()?))
+    }
+
+    /// Returns the patch at a position, if it can be merged into its successor now.
+    pub(crate) fn mergeable_patch(self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
+        self.idle_patch(at)
+            .filter(|(patch, row)| self.last_merge(*patch).is_some() && !self.is_immutable(*patch, row))
+    }
+
+    /// For a restored patch, returns its successor, and the versions that show that a lost history has merged it.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn lost_merge(self, patch: ChunkId, row: &ChunkRow) -> Option<(ChunkId, Range<ChunkVersion>)> {
+        let is_restored = row.below.is_some()
+            && row.lease.is_none()
+            && !self.tables.timelines().lost_versions(patch, row).is_empty();
+        let chunk = successor_of(patch);
+        let last = is_restored.then(|| self.last_merge(patch))??;
+        let pending = self.tables.row::<PendingCopy>(&tree::of_extent(tree::COPIES, row.position()));
+        // The leftovers of earlier attempts may be older than the backup.
+        let is_running = pending.is_some_and(|pending| {
+            pending.is_successor(self.tables) && self.source_of(row.position(), &pending).is_some()
+        });
+        let first = if is_running { last } else { ChunkVersion::from_raw(last.raw().checked_add(2)?) };
+        Some((chunk, first..self.tables.timelines().next_version(chunk, last)))
+            .filter(|(_, versions)| !versions.is_empty())
+    }
+}
+
+impl SharedChunksMut<'_> {
     /// Reserves the id after that of a new patch, which must be the last one issued.
     pub(super) fn reserve_successor(&mut self, patch: ChunkId) {
-        let next = ChunkId::of_cell(self.cell, self.counters.next_chunk);
-        if self.supports_integrity() && next == Some(successor_of(patch)) {
-            self.counters.next_chunk += 1;
-            self.rows.put(&row_key(patch), Number(0).encode().into());
+        let next = ChunkId::of_cell(self.tables.cell, self.tables.counters.next_chunk);
+        if self.tables.shared_chunks().supports_integrity() && next == Some(successor_of(patch)) {
+            self.tables.counters.next_chunk += 1;
+            self.tables.rows.put(&row_key(patch), Number(0).encode().into());
         }
     }
 
     /// Gives up the successor of a chunk that is deleted or shared, or is no longer a patch.
     pub(crate) fn drop_successor(&mut self, patch: ChunkId) {
-        if self.supports_integrity() {
-            self.rows.discard(&row_key(patch));
+        if self.tables.shared_chunks().supports_integrity() {
+            self.tables.rows.discard(&row_key(patch));
         }
-    }
-
-    /// Returns the version of the last attempt to merge a patch, or 0 before the first. `None` if it has no successor.
-    pub(crate) fn last_merge(&self, patch: ChunkId) -> Option<ChunkVersion> {
-        let Number(version) = self.supports_integrity().then(|| self.row(&row_key(patch)))??;
-        Some(ChunkVersion::from_raw(version.try_into().ok()?))
-    }
-
-    /// Returns the patch at a position, if it can be merged into its successor now.
-    pub(crate) fn mergeable_patch(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
-        self.idle_patch(at)
-            .filter(|(patch, row)| self.last_merge(*patch).is_some() && !self.is_immutable(*patch, row))
-    }
-
-    /// See [`crate::MetaState::lost_merge`].
-    pub(crate) fn lost_merge(
-        &self,
-        patch: ChunkId,
-        row: &ChunkRow,
-    ) -> Option<(ChunkId, Range<ChunkVersion>)> {
-        let is_restored =
-            row.below.is_some() && row.lease.is_none() && !self.lost_versions(patch, row).is_empty();
-        let chunk = successor_of(patch);
-        let last = is_restored.then(|| self.last_merge(patch))??;
-        let pending = self.row::<PendingCopy>(&tree::of_extent(tree::COPIES, row.position()));
-        // The leftovers of earlier attempts may be older than the backup.
-        let is_running = pending.is_some_and(|pending| {
-            pending.is_successor(self) && self.source_of(row.position(), &pending).is_some()
-        });
-        let first = if is_running { last } else { ChunkVersion::from_raw(last.raw().checked_add(2)?) };
-        Some((chunk, first..self.next_version(chunk, last))).filter(|(_, versions)| !versions.is_empty())
     }
 }
 
 /// Allocates the successor that these servers are to fill.
-pub(crate) fn begin_merge(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
-    let (patch, row) = t.mergeable_patch(at).ok_or(FsError::Stale)?;
+pub(crate) fn begin_merge(tables: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
+    let (patch, row) = tables.shared_chunks().mergeable_patch(at).ok_or(FsError::Stale)?;
     let key = tree::of_extent(tree::COPIES, at);
-    let last = t.last_merge(patch).filter(|version| version.raw() < u32::MAX - 1 && !t.rows.contains(&key));
+    let last = tables
+        .shared_chunks()
+        .last_merge(patch)
+        .filter(|version| version.raw() < u32::MAX - 1 && !tables.rows.contains(&key));
     // No attempt has the version in between, so a restore can commit that one without accepting any leftover.
     let chunk = successor_of(patch);
     let version = last.ok_or(FsError::Stale)?.next();
-    let version = t.next_version(chunk, version);
+    let version = tables.timelines().next_version(chunk, version);
     let layout = Layout::Copies(servers.to_vec());
     servers.first().ok_or(FsError::Invalid)?;
-    t.must_allow(&layout)?;
-    let goal = DetachedGoal::Class(t.need(at.0)?.class);
+    tables.goals().must_allow(&layout)?;
+    let goal = DetachedGoal::Class(tables.need(at.0)?.class);
 
-    t.counters.totals.chunks += 1;
-    t.put_chunk(chunk, &ChunkRow { granted: version, ..ChunkRow::detached(goal, layout) });
-    t.rows.put(&row_key(patch), Number(version.raw().into()).encode().into());
-    t.rows.put(
+    tables.counters.totals.chunks += 1;
+    tables.put_chunk(chunk, &ChunkRow { granted: version, ..ChunkRow::detached(goal, layout) });
+    tables.rows.put(&row_key(patch), Number(version.raw().into()).encode().into());
+    tables.rows.put(
         &key,
         PendingCopy { chunk, source: (patch, row.granted, row.valid_length), merges: true }.to_row(),
     );
@@ -115,36 +120,40 @@ pub(crate) fn begin_merge(t: &mut Tables, at: ExtentId, servers: &[ServerId]) ->
 
 /// Removes the chunk of a pending copy. A successor may be needed again, so no late deletion must hit it: repair removes
 /// its copies instead, by their version.
-pub(super) fn discard(t: &mut Tables, copy: &PendingCopy) {
-    let is_reused = copy.is_successor(t) && t.last_merge(copy.source.0).is_some();
-    t.kill_detached(copy.chunk);
+pub(super) fn discard(tables: &mut Tables, copy: &PendingCopy) {
+    let is_reused = copy.is_successor(tables) && tables.shared_chunks().last_merge(copy.source.0).is_some();
+    tables.chunk_table_mut().kill_detached(copy.chunk);
     if is_reused {
-        t.rows.delete(&key::dead_chunk(copy.chunk));
+        tables.rows.delete(&key::dead_chunk(copy.chunk));
     }
 }
 
 /// Replaces a restored patch by the successor into which a lost history has merged it. These servers have replicas of
 /// that. All of them have lost versions, so the ordinary search then adopts them.
-pub(crate) fn follow_merge(t: &mut Tables, patch: ChunkId, servers: &[ServerId]) -> Result<Reply, FsError> {
-    let row = t.chunk(patch).ok_or(FsError::Stale)?;
-    let (chunk, versions) = t.lost_merge(patch, &row).ok_or(FsError::Stale)?;
+pub(crate) fn follow_merge(
+    tables: &mut Tables,
+    patch: ChunkId,
+    servers: &[ServerId],
+) -> Result<Reply, FsError> {
+    let row = tables.chunk(patch).ok_or(FsError::Stale)?;
+    let (chunk, versions) = tables.shared_chunks().lost_merge(patch, &row).ok_or(FsError::Stale)?;
     servers.first().ok_or(FsError::Invalid)?;
     let committed = ChunkVersion::from_raw(versions.start.raw() - 1);
 
-    doubtful_holes::give_up(t, row.position());
-    let row = t.chunk(patch).unwrap_or(row);
+    doubtful_holes::give_up(tables, row.position());
+    let row = tables.chunk(patch).unwrap_or(row);
     let key = tree::of_extent(tree::COPIES, row.position());
-    let pending = t.row::<PendingCopy>(&key).inspect(|_| t.rows.delete(&key));
+    let pending = tables.row::<PendingCopy>(&key).inspect(|_| tables.rows.delete(&key));
     for other in pending.iter().filter(|pending| pending.chunk != chunk) {
-        t.kill_detached(other.chunk);
+        tables.chunk_table_mut().kill_detached(other.chunk);
     }
-    let granted = t.chunk(chunk).map(|row| row.granted);
-    t.counters.totals.chunks += u64::from(granted.is_none());
+    let granted = tables.chunk(chunk).map(|row| row.granted);
+    tables.counters.totals.chunks += u64::from(granted.is_none());
     let granted = granted.map_or(committed, |granted| granted.max(committed));
     let layout = Layout::Copies(servers.to_vec());
     let new = ChunkRow { committed, granted, layout, below: None, differs: false, ..row.clone() };
-    adopt::note_changed(t, row.inode);
-    private_copy::replace(t, (patch, row), chunk, &new);
-    t.mark_chunk_changed(chunk, &new);
+    adopt::note_changed(tables, row.inode);
+    private_copy::replace(tables, (patch, row), chunk, &new);
+    tables.cuts_mut().mark_chunk_changed(chunk, &new);
     Ok(Reply::Done)
 }

@@ -10,36 +10,47 @@ use crate::history::Author;
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{Namespace, Tables};
 use crate::trash_row::TrashRow;
 
 /// Moves an object that lost its last name to the trash, if its class has a trash retention.
-pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow, name: Place<'_>) -> bool {
-    let retention = t.row(&key::class(row.class)).map_or(0, |TrashRetention(seconds)| seconds);
+pub(super) fn take(
+    tables: &mut Tables,
+    stamp: TimeNs,
+    inode: InodeId,
+    row: &InodeRow,
+    name: Place<'_>,
+) -> bool {
+    let retention = tables.row(&key::class(row.class)).map_or(0, |TrashRetention(seconds)| seconds);
     // Overlayfs creates and removes whiteouts all the time, and they hold nothing.
     let is_whiteout = row.kind == FileKind::CharDevice && row.rdev == 0;
-    if retention == 0 || (is_whiteout && t.format_version >= FormatVersion::POSIX) {
+    if retention == 0 || (is_whiteout && tables.format_version >= FormatVersion::POSIX) {
         return false;
     }
     let end = stamp.plus_ms(u64::from(retention) * 1000);
-    let offset_ns = t.clock.offset_ns;
+    let offset_ns = tables.clock.offset_ns;
     let parent = name.dir;
-    let deleter = if t.supports_integrity() { t.author() } else { Author::default() };
-    enter(t, inode, &TrashRow { deleted: stamp, end, offset_ns, parent, name: name.name.clone(), deleter });
+    let deleter =
+        if tables.shared_chunks().supports_integrity() { tables.author() } else { Author::default() };
+    enter(
+        tables,
+        inode,
+        &TrashRow { deleted: stamp, end, offset_ns, parent, name: name.name.clone(), deleter },
+    );
     true
 }
 
 /// Restores an object under its last name or a new one.
 pub(crate) fn restore(
-    t: &mut Tables,
+    tables: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
     name: Place<'_>,
 ) -> Result<Reply, FsError> {
-    let trashed = t.trashed(inode).ok_or(FsError::NotFound)?;
-    let mut row = t.need(inode)?;
-    let dir = t.need_live_dir(name.dir)?;
-    if t.dentry(name.dir, name.name).is_some() {
+    let trashed = tables.trashed(inode).ok_or(FsError::NotFound)?;
+    let mut row = tables.need(inode)?;
+    let dir = tables.need_live_dir(name.dir)?;
+    if tables.dentry(name.dir, name.name).is_some() {
         return Err(FsError::Exists);
     }
     dir.flags.check_mutable()?;
@@ -48,65 +59,65 @@ pub(crate) fn restore(
         return Err(FsError::TooManyLinks);
     }
 
-    leave(t, inode, &trashed);
-    places::end_deletion(t, inode);
+    leave(tables, inode, &trashed);
+    places::end_deletion(tables, inode);
     row.nlink = if is_dir { 2 } else { 1 };
     row.ctime = stamp;
-    row.place_in(name.dir, t.format_version);
-    t.put_inode(inode, &row);
-    t.put_dentry(name.dir, name.name, Dentry { inode, kind: row.kind });
-    change_dir(t, stamp, name.dir, DirChange { entries: 1, subdirs: i32::from(is_dir) });
+    row.place_in(name.dir, tables.format_version);
+    tables.put_inode(inode, &row);
+    tables.put_dentry(name.dir, name.name, Dentry { inode, kind: row.kind });
+    change_dir(tables, stamp, name.dir, DirChange { entries: 1, subdirs: i32::from(is_dir) });
     Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Permanently deletes objects, skipping those not in the trash.
-pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Reply {
+pub(crate) fn purge(tables: &mut Tables, inodes: &[InodeId]) -> Reply {
     let mut purged = 0;
     for &inode in inodes {
-        let Some(trashed) = t.trashed(inode) else { continue };
-        leave(t, inode, &trashed);
-        t.add_orphan(inode);
+        let Some(trashed) = tables.trashed(inode) else { continue };
+        leave(tables, inode, &trashed);
+        tables.add_orphan(inode);
         purged += 1;
     }
     Reply::Changed(purged)
 }
 
-pub(super) fn enter(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
-    before_change(t, inode);
-    t.add_trashed(inode, trashed);
+pub(super) fn enter(tables: &mut Tables, inode: InodeId, trashed: &TrashRow) {
+    before_change(tables, inode);
+    tables.add_trashed(inode, trashed);
 }
 
-pub(super) fn leave(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
-    before_change(t, inode);
-    t.rows.delete(&key::trashed(inode));
-    t.rows.delete(&key::trash_end(trashed.due(), inode));
+pub(super) fn leave(tables: &mut Tables, inode: InodeId, trashed: &TrashRow) {
+    before_change(tables, inode);
+    tables.rows.delete(&key::trashed(inode));
+    tables.rows.delete(&key::trash_end(trashed.due(), inode));
 }
 
-fn before_change(t: &mut Tables, inode: InodeId) {
-    if t.is_trash_mirrored() {
-        t.rows.mark_changed(&key::inode(inode));
-        t.rows.keep_image(&key::trashed(inode));
+fn before_change(tables: &mut Tables, inode: InodeId) {
+    if tables.namespace().is_trash_mirrored() {
+        tables.rows.mark_changed(&key::inode(inode));
+        tables.rows.keep_image(&key::trashed(inode));
     }
 }
 
 /// Makes the next rounds full ones if the trash has objects, which no round of an earlier format version has shipped.
-pub(super) fn begin_mirroring(t: &mut Tables) {
-    if t.rows.collect(b"w", &[], 1, |_, _| ()).is_empty() {
+pub(super) fn begin_mirroring(tables: &mut Tables) {
+    if tables.rows.collect(b"w", &[], 1, |_, _| ()).is_empty() {
         return;
     }
-    for (cell, subscriber) in t.rows.snapshots().subscribers.clone() {
+    for (cell, subscriber) in tables.rows.snapshots().subscribers.clone() {
         if let Some(open) = subscriber.open {
-            snapshot::abandon(t, Some(cell), open);
+            snapshot::abandon(tables, Some(cell), open);
         }
         if let Some(base) = subscriber.base {
-            snapshot::drop_base(t, cell, base);
+            snapshot::drop_base(tables, cell, base);
         }
     }
 }
 
-impl Tables {
+impl Namespace<'_> {
     /// Whether rounds carry the trash. Each member of a shared directory has its own.
-    pub(crate) fn is_trash_mirrored(&self) -> bool {
-        self.format_version >= FormatVersion::RESILIENCE && !self.is_shared()
+    pub(crate) fn is_trash_mirrored(self) -> bool {
+        self.tables.format_version >= FormatVersion::RESILIENCE && !self.tables.is_shared()
     }
 }

@@ -6,19 +6,19 @@ use mooseng_types::{FsError, InodeId};
 
 use super::create::LINKS_MAX;
 use crate::key::{self, tree};
-use crate::tables::Tables;
+use crate::tables::Trees;
 
-impl Tables {
+impl Trees<'_> {
     /// Implements [`crate::MetaState::snapshot_changes`]. It reads at most `page` images, and ends early once it has found as
     /// many objects. It omits what `is_known`, and the directories above that.
-    pub(crate) fn snapshot_changes(
-        &self,
+    pub(crate) fn changes_between(
+        self,
         (from, to): (InodeId, InodeId),
         cursor: &[u8],
         page: usize,
         is_known: impl Fn(InodeId) -> bool,
     ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
-        let rows = &self.rows;
+        let rows = &self.tables.rows;
         let number = rows.trees.original(from).ok_or(FsError::NotFound)?.0;
         let other = rows.trees.original(to).map_or(u64::MAX, |(number, _)| number);
         // A sweep moves images to earlier tables, so the tables are read from the newest on. A cursor is a key of one.
@@ -50,7 +50,7 @@ impl Tables {
             }
             let shown = tree::owner(key).and_then(|(inode, _)| rows.trees.snapshots[&number].shown(inode));
             let Some(inode) = shown.filter(|inode| is_within(*inode)) else { continue };
-            let is_listed = key[0] == b'f' || self.need_dir(inode).is_ok();
+            let is_listed = key[0] == b'f' || self.tables.need_dir(inode).is_ok();
             let mut open =
                 if is_listed { vec![inode] } else { rows.directories_of(inode, LINKS_MAX as usize) };
             while let Some(at) = open.pop() {

@@ -12,56 +12,60 @@ use crate::tree_snapshot::{Cover, TreeImage};
 /// The images per entry, which bounds the delay of other commands.
 const IMAGES_MAX: usize = 256;
 
-pub(crate) fn sweep(t: &mut Tables, table: u64) -> Reply {
+pub(crate) fn sweep(tables: &mut Tables, table: u64) -> Reply {
     let removed = tree::numbered(tree::REMOVED, table);
     let prefix = tree::image(table, &[]);
     // The cursor spares each step the tombstones of the earlier ones.
-    let Some(cursor) = t.rows.get(&removed) else { return Reply::Done };
-    let images = t
+    let Some(cursor) = tables.rows.get(&removed) else { return Reply::Done };
+    let images = tables
         .rows
         .collect(&prefix, &cursor, IMAGES_MAX, |key, value| (key.to_vec(), decode::<TreeImage>(key, value)));
     for (key, image) in &images {
-        pass_on(t, table, key::imaged(key), image);
+        pass_on(tables, table, key::imaged(key), image);
     }
     if let Some((last, _)) = images.get(IMAGES_MAX - 1) {
-        t.rows.put(&removed, last.clone().into());
+        tables.rows.put(&removed, last.clone().into());
     } else {
-        t.rows.delete(&removed);
-        t.rows.discard(&tree::numbered(tree::HELD_BYTES, table));
-        t.rows.trees.removed.remove(&table);
+        tables.rows.delete(&removed);
+        tables.rows.discard(&tree::numbered(tree::HELD_BYTES, table));
+        tables.rows.trees.removed.remove(&table);
     }
     Reply::Done
 }
 
-fn pass_on(t: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
+fn pass_on(tables: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
     let Some((inode, _)) = tree::owner(key) else { return };
-    let heir = t.rows.trees.newest(&image.cover).filter(|heir| {
-        let is_read = t.rows.head(key).as_of(*heir).is_some_and(|(read, _)| read == table);
-        is_read && (key[0] == b'i' || !t.rows.is_born_after(inode, *heir))
+    let heir = tables.rows.trees.newest(&image.cover).filter(|heir| {
+        let is_read = tables.rows.head(key).as_of(*heir).is_some_and(|(read, _)| read == table);
+        is_read && (key[0] == b'i' || !tables.rows.is_born_after(inode, *heir))
     });
-    t.rows.delete_tree_image(table, key, image.value.as_ref());
+    tables.rows.delete_tree_image(table, key, image.value.as_ref());
     if let Some(heir) = heir {
-        t.rows.put_tree_image(heir, key, image);
+        tables.rows.put_tree_image(heir, key, image);
     }
     match (key[0], &image.value) {
         (b'f', Some(value)) => {
             let chunk = decode::<Number>(key, value).chunk();
             let holder = Holder { table, at: tree::extent(key) };
-            for chunk in t.stack_ids(chunk).into_iter().rev() {
-                if let Some((table, reference)) = heir.zip(t.row(&holder.key(chunk))) {
-                    t.set_reference(chunk, Holder { table, ..holder }, Some(&reference));
+            for chunk in tables.shared_chunks().stack_ids(chunk).into_iter().rev() {
+                if let Some((table, reference)) = heir.zip(tables.row(&holder.key(chunk))) {
+                    tables.shared_chunks_mut().set_reference(
+                        chunk,
+                        Holder { table, ..holder },
+                        Some(&reference),
+                    );
                 }
             }
-            t.release_extent(chunk, holder);
+            tables.shared_chunks_mut().release_extent(chunk, holder);
         }
-        (b'i', _) => forget_departure(t, inode),
+        (b'i', _) => forget_departure(tables, inode),
         _ => {}
     }
 }
 
-fn forget_departure(t: &mut Tables, inode: InodeId) {
+fn forget_departure(tables: &mut Tables, inode: InodeId) {
     let key = tree::numbered(tree::LEFT, inode.raw());
-    if t.row::<Cover>(&key).is_some_and(|cover| t.rows.trees.newest(&cover).is_none()) {
-        t.rows.delete(&key);
+    if tables.row::<Cover>(&key).is_some_and(|cover| tables.rows.trees.newest(&cover).is_none()) {
+        tables.rows.delete(&key);
     }
 }

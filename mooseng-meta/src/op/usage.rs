@@ -11,7 +11,7 @@ use crate::inode::InodeRow;
 use crate::key;
 use crate::key::usage::{BACKFILL, CARRIES, TOTALS};
 use crate::reply::Reply;
-use crate::tables::Tables;
+use crate::tables::{Accounts, AccountsMut, Tables};
 use crate::usage::{Backfill, Charge, Usage};
 
 /// The directories that a change climbs within its entry.
@@ -22,33 +22,41 @@ const CARRIES_PER_STEP: usize = 16;
 
 type Changes = BTreeMap<Account, Usage>;
 
-impl Tables {
+impl AccountsMut<'_> {
     /// Must be called before every change of an object's inode or back-references.
     pub(crate) fn note_charge(&mut self, inode: InodeId) {
-        if !matches!(self.accounting.backfill, Backfill::Links(_))
-            && !self.accounting.noted.contains_key(&inode)
+        if !matches!(self.tables.accounting.backfill, Backfill::Links(_))
+            && !self.tables.accounting.noted.contains_key(&inode)
         {
-            let charge = self.inode(inode).and_then(|row| self.charge(inode, &row));
-            self.accounting.noted.insert(inode, charge);
+            let charge = self.tables.inode(inode).and_then(|row| self.tables.accounts().charge(inode, &row));
+            self.tables.accounting.noted.insert(inode, charge);
         }
     }
+}
 
+impl Accounts<'_> {
     /// Returns the directory to which an object is charged; `None` for the root and for a deleted object.
-    pub(crate) fn charged_directory(&self, inode: InodeId, row: &InodeRow) -> Option<InodeId> {
+    pub(crate) fn charged_directory(self, inode: InodeId, row: &InodeRow) -> Option<InodeId> {
         match row.parent {
             parent if parent == inode || row.nlink == 0 => None,
             parent if parent.raw() != 0 => Some(parent),
-            _ => self.rows.collect(&rows::links(inode), &[], 1, |key, _| rows::directory_in_link(key)).pop(),
+            _ => self
+                .tables
+                .rows
+                .collect(&rows::links(inode), &[], 1, |key, _| rows::directory_in_link(key))
+                .pop(),
         }
     }
 
     /// Returns a directory and those above it.
-    pub(crate) fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
-        std::iter::successors(Some(directory), |at| self.charged_directory(*at, &self.inode(*at)?))
+    pub(crate) fn ancestors(self, directory: InodeId) -> impl Iterator<Item = InodeId> {
+        std::iter::successors(Some(directory), move |at| {
+            self.charged_directory(*at, &self.tables.inode(*at)?)
+        })
     }
 
-    pub(crate) fn charge(&self, inode: InodeId, row: &InodeRow) -> Option<Charge> {
-        let is_counted = match self.accounting.backfill {
+    pub(crate) fn charge(self, inode: InodeId, row: &InodeRow) -> Option<Charge> {
+        let is_counted = match self.tables.accounting.backfill {
             Backfill::Links(_) => return None,
             Backfill::Objects(next) => inode < next,
             Backfill::Done => true,
@@ -62,24 +70,29 @@ impl Tables {
     }
 
     /// Returns an account's totals. Those of a directory exclude the directory itself.
-    pub(crate) fn usage(&self, account: Account) -> Usage {
-        self.row(&key::usage::of(TOTALS, account)).unwrap_or_default()
+    pub(crate) fn account_usage(self, account: Account) -> Usage {
+        self.tables.row(&key::usage::of(TOTALS, account)).unwrap_or_default()
     }
 
     /// Returns the first carries.
-    pub(crate) fn carries(&self, limit: usize) -> Vec<(Account, Usage)> {
+    pub(crate) fn carries(self, limit: usize) -> Vec<(Account, Usage)> {
         let read = |key: &[u8], value: &[u8]| {
             (key::usage::account_in(key), crate::codec::v1::row::decode(key, value))
         };
-        self.rows.collect(CARRIES, &[], if self.accounting.has_carries { limit } else { 0 }, read)
+        self.tables.rows.collect(
+            CARRIES,
+            &[],
+            if self.tables.accounting.has_carries { limit } else { 0 },
+            read,
+        )
     }
 }
 
 /// Applies the noted objects' changes to the totals.
-pub(crate) fn settle(t: &mut Tables) {
+pub(crate) fn settle(tables: &mut Tables) {
     let mut changes = Changes::new();
-    for (inode, old) in std::mem::take(&mut t.accounting.noted) {
-        let new = t.inode(inode).and_then(|row| t.charge(inode, &row));
+    for (inode, old) in std::mem::take(&mut tables.accounting.noted) {
+        let new = tables.inode(inode).and_then(|row| tables.accounts().charge(inode, &row));
         if old == new {
             continue;
         }
@@ -91,15 +104,18 @@ pub(crate) fn settle(t: &mut Tables) {
                 changes.entry(account).or_default().add(&charge.usage, sign);
             }
             if charge.is_directory {
-                changes.entry(directory).or_default().add(&t.usage(Account::Directory(inode)), sign);
+                changes
+                    .entry(directory)
+                    .or_default()
+                    .add(&tables.accounts().account_usage(Account::Directory(inode)), sign);
             }
         }
     }
-    apply(t, changes);
+    apply(tables, changes);
 }
 
 /// Adds changes to their accounts, and to the directories above those.
-fn apply(t: &mut Tables, changes: Changes) {
+fn apply(tables: &mut Tables, changes: Changes) {
     let mut totals = Changes::new();
     let mut carries = Changes::new();
     for (account, change) in changes.into_iter().filter(|(_, change)| !change.is_zero()) {
@@ -107,68 +123,69 @@ fn apply(t: &mut Tables, changes: Changes) {
             totals.insert(account, change);
             continue;
         };
-        for (level, above) in t.ancestors(directory).take(LEVELS_MAX + 1).enumerate() {
+        for (level, above) in tables.accounts().ancestors(directory).take(LEVELS_MAX + 1).enumerate() {
             let sums = if level < LEVELS_MAX { &mut totals } else { &mut carries };
             sums.entry(Account::Directory(above)).or_default().add(&change, 1);
         }
     }
-    t.accounting.has_carries |= !carries.is_empty();
-    add_to_rows(t, TOTALS, &totals);
-    add_to_rows(t, CARRIES, &carries);
-    totals.retain(|account, _| t.quotas.limits.contains_key(account));
+    tables.accounting.has_carries |= !carries.is_empty();
+    add_to_rows(tables, TOTALS, &totals);
+    add_to_rows(tables, CARRIES, &carries);
+    totals.retain(|account, _| tables.quotas.limits.contains_key(account));
     for (account, change) in totals {
-        quota::update_alarm(t, account);
-        credit::debit(t, account, change.amount(t.quotas.counts(account)));
+        quota::update_alarm(tables, account);
+        credit::debit(tables, account, change.amount(tables.quotas.counts(account)));
     }
 }
 
-fn add_to_rows(t: &mut Tables, table: &[u8; 2], changes: &Changes) {
+fn add_to_rows(tables: &mut Tables, table: &[u8; 2], changes: &Changes) {
     for (account, change) in changes.iter().filter(|(_, change)| !change.is_zero()) {
         let key = key::usage::of(table, *account);
-        let mut sum: Usage = t.row(&key).unwrap_or_default();
+        let mut sum: Usage = tables.row(&key).unwrap_or_default();
         sum.add(change, 1);
-        if sum.is_zero() { t.rows.delete(&key) } else { t.rows.put(&key, sum.encode()) }
+        if sum.is_zero() { tables.rows.delete(&key) } else { tables.rows.put(&key, sum.encode()) }
     }
 }
 
 /// Moves some carries up, and takes a step of the backfill.
-pub(crate) fn advance(t: &mut Tables) -> Reply {
-    if t.format_version >= FormatVersion::RESILIENCE {
-        settle(t);
-        let carries = t.carries(CARRIES_PER_STEP);
-        t.accounting.has_carries = carries.len() == CARRIES_PER_STEP;
+pub(crate) fn advance(tables: &mut Tables) -> Reply {
+    if tables.format_version >= FormatVersion::RESILIENCE {
+        settle(tables);
+        let carries = tables.accounts().carries(CARRIES_PER_STEP);
+        tables.accounting.has_carries = carries.len() == CARRIES_PER_STEP;
         for (account, _) in &carries {
-            t.rows.delete(&key::usage::of(CARRIES, *account));
+            tables.rows.delete(&key::usage::of(CARRIES, *account));
         }
-        apply(t, carries.into_iter().collect());
-        backfill(t, BACKFILL_ROWS);
+        apply(tables, carries.into_iter().collect());
+        backfill(tables, BACKFILL_ROWS);
     }
     Reply::Done
 }
 
-pub(crate) fn backfill(t: &mut Tables, limit: usize) {
-    if t.accounting.backfill == Backfill::Done {
+pub(crate) fn backfill(tables: &mut Tables, limit: usize) {
+    if tables.accounting.backfill == Backfill::Done {
         return;
     }
-    if let Backfill::Links(from) = &t.accounting.backfill {
-        let mut entries = t
+    if let Backfill::Links(from) = &tables.accounting.backfill {
+        let mut entries = tables
             .rows
             .collect(b"d", from, limit + 1, |key, value| (key.to_vec(), links::parse_entry(key, value)));
         let next = if entries.len() > limit { entries.pop() } else { None };
         for (directory, name, dentry) in entries.into_iter().filter_map(|(_, entry)| entry) {
-            places::record_link(t, dentry.inode, directory, &name);
+            places::record_link(tables, dentry.inode, directory, &name);
         }
-        t.accounting.backfill =
+        tables.accounting.backfill =
             next.map_or(Backfill::Objects(InodeId::from_raw(0)), |(key, _)| Backfill::Links(key));
     }
-    if let Backfill::Objects(from) = t.accounting.backfill {
-        let inodes = t
+    if let Backfill::Objects(from) = tables.accounting.backfill {
+        let inodes = tables
             .rows
             .collect(b"i", &key::inode(from), limit + 1, |key, _| InodeId::from_raw(key::number_at(key, 1)));
         for inode in inodes.iter().take(limit) {
-            t.note_charge(*inode);
+            tables.accounts_mut().note_charge(*inode);
         }
-        t.accounting.backfill = inodes.get(limit).map_or(Backfill::Done, |next| Backfill::Objects(*next));
+        tables.accounting.backfill =
+            inodes.get(limit).map_or(Backfill::Done, |next| Backfill::Objects(*next));
     }
-    t.rows.put(BACKFILL, t.accounting.backfill.encode());
+    tables.rows.put(BACKFILL, tables.accounting.backfill.encode());
 }

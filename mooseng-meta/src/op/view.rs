@@ -17,7 +17,7 @@ use crate::tables::Tables;
 /// Every check of another object gives `ENOENT`.
 #[derive(Debug)]
 pub struct View<'a> {
-    pub(crate) t: &'a Tables,
+    pub(crate) tables: &'a Tables,
     pub(crate) confinement: Confinement,
     pub(crate) session: Option<SessionId>,
     /// The results of [`View::enters`], so that no directory is examined twice.
@@ -25,8 +25,8 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn new(t: &'a Tables, confinement: Confinement, session: Option<SessionId>) -> Self {
-        Self { t, confinement, session, entered: RefCell::default() }
+    pub(crate) fn new(tables: &'a Tables, confinement: Confinement, session: Option<SessionId>) -> Self {
+        Self { tables, confinement, session, entered: RefCell::default() }
     }
 
     /// Returns the confinement.
@@ -44,12 +44,12 @@ impl<'a> View<'a> {
     /// Whether an inode number is unused and reserved for the export's delegated creates.
     #[must_use]
     pub fn has_reserved(&self, inode: InodeId) -> bool {
-        reserve::reservation_for(self.t, inode, Some(self.confinement.export)).is_ok()
+        reserve::reservation_for(self.tables, inode, Some(self.confinement.export)).is_ok()
     }
 
     /// Whether the session holds the write lease of one of these chunks of a file.
     pub fn holds_lease(&self, inode: InodeId, indexes: impl IntoIterator<Item = ChunkIndex>) -> bool {
-        let holder = |index| self.t.chunk_at(inode, index).and_then(|(_, row)| row.lease);
+        let holder = |index| self.tables.chunk_at(inode, index).and_then(|(_, row)| row.lease);
         indexes.into_iter().filter_map(holder).any(|holder| Some(holder) == self.session)
     }
 
@@ -57,7 +57,7 @@ impl<'a> View<'a> {
     /// [back-reference](crate::ConfineCommand::RecordLinks) must be recorded before a client learns of it.
     #[must_use]
     pub fn is_recorded(&self, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
-        places::is_recorded(self.t, inode, directory, name)
+        places::is_recorded(self.tables, inode, directory, name)
     }
 
     /// Checks a visible object against a rule, which gets its attributes and access ACL. Without squash no rule applies.
@@ -138,12 +138,12 @@ impl<'a> View<'a> {
         rule: impl FnOnce(Actor<'_>, &Attributes, Option<&Acl>) -> T,
     ) -> Option<T> {
         let actor = self.confinement.actor()?;
-        Some(rule(actor, &row.attr(inode), acl::get(self.t, (inode, row), AclKind::Access).as_ref()))
+        Some(rule(actor, &row.attr(inode), acl::get(self.tables, (inode, row), AclKind::Access).as_ref()))
     }
 
     /// Returns a visible object.
     pub(crate) fn need(&self, inode: InodeId) -> Result<InodeRow, FsError> {
-        let row = self.t.need(inode)?;
+        let row = self.tables.need(inode)?;
         let is_visible = match row.parent {
             _ if row.nlink == 0 => self.keeps_deleted(inode),
             _ if self.is_root(inode) => true,
@@ -155,12 +155,13 @@ impl<'a> View<'a> {
 
     /// Whether an object is the export's root, now or in a snapshot.
     fn is_root(&self, inode: InodeId) -> bool {
-        self.t.rows.trees.original(inode).map_or(inode, |(_, original)| original) == self.confinement.root
+        self.tables.rows.trees.original(inode).map_or(inode, |(_, original)| original)
+            == self.confinement.root
     }
 
     fn keeps_deleted(&self, inode: InodeId) -> bool {
         self.session
-            .is_some_and(|session| places::is_kept_for(self.t, inode, self.confinement.export, session))
+            .is_some_and(|session| places::is_kept_for(self.tables, inode, self.confinement.export, session))
     }
 
     fn has_visible_link(&self, inode: InodeId) -> bool {
@@ -168,7 +169,7 @@ impl<'a> View<'a> {
         // An object may have 65,000 names, so this reads one row per directory and stops at the first visible one.
         let first_from = |raw| {
             let from = rows::link(inode, InodeId::from_raw(raw), b"");
-            self.t.rows.collect(&rows::links(inode), &from, 1, directory).pop()
+            self.tables.rows.collect(&rows::links(inode), &from, 1, directory).pop()
         };
         std::iter::successors(first_from(0), |at| first_from(at.raw() + 1)).any(|at| self.enters(at))
     }
@@ -184,7 +185,9 @@ impl<'a> View<'a> {
                 break *known;
             }
             path.push(at);
-            let Some(row) = self.t.inode(at).filter(|row| row.is_dir() && row.nlink > 0) else { break false };
+            let Some(row) = self.tables.inode(at).filter(|row| row.is_dir() && row.nlink > 0) else {
+                break false;
+            };
             let passes = self.apply_rule(at, &row, |actor, attr, acl| {
                 actor.has_uid(attr.uid) || actor.permits(attr, acl, SEARCH)
             });
@@ -199,7 +202,7 @@ impl<'a> View<'a> {
         let inside = if reaches_root || path.is_empty() {
             path.len()
         } else {
-            let rescued = lost_found::find_for(self.t, self.confinement.export).ok().flatten();
+            let rescued = lost_found::find_for(self.tables, self.confinement.export).ok().flatten();
             path.iter().position(|at| Some(*at) == rescued).map_or(0, |position| position + 1)
         };
         entered.extend(path.into_iter().enumerate().map(|(position, at)| (at, position < inside)));

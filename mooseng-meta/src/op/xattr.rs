@@ -45,16 +45,21 @@ pub(crate) fn check(name: &[u8], value: &[u8]) -> Result<(), FsError> {
 }
 
 /// `setxattr(2)`. Returns `ENOSPC` if the name list would become too long to list.
-pub(crate) fn set(t: &mut Tables, stamp: TimeNs, inode: InodeId, new: Value<'_>) -> Result<Reply, FsError> {
-    let mut row = t.need(inode)?;
+pub(crate) fn set(
+    tables: &mut Tables,
+    stamp: TimeNs,
+    inode: InodeId,
+    new: Value<'_>,
+) -> Result<Reply, FsError> {
+    let mut row = tables.need(inode)?;
     check(new.name, new.value)?;
-    if let Some(kind) = acl::kind_of(t, new.name) {
+    if let Some(kind) = acl::kind_of(tables, new.name) {
         // Linux ignores `XATTR_CREATE` and `XATTR_REPLACE` for ACLs.
-        return acl::set(t, stamp, inode, kind, new.value, false).map(|_| Reply::Done);
+        return acl::set(tables, stamp, inode, kind, new.value, false).map(|_| Reply::Done);
     }
     row.flags.check_unrestricted()?;
     let place = key::xattr(inode, new.name);
-    let names = match (new.mode, t.rows.contains(&place)) {
+    let names = match (new.mode, tables.rows.contains(&place)) {
         (XattrMode::Create, true) => return Err(FsError::Exists),
         (XattrMode::Replace, false) => return Err(FsError::NoAttribute),
         (_, true) => row.xattr_names,
@@ -64,26 +69,31 @@ pub(crate) fn set(t: &mut Tables, stamp: TimeNs, inode: InodeId, new: Value<'_>)
         return Err(FsError::NoSpace);
     }
 
-    t.rows.put(&place, new.value.clone());
+    tables.rows.put(&place, new.value.clone());
     row.xattr_names = names;
     row.ctime = stamp;
-    t.put_inode(inode, &row);
+    tables.put_inode(inode, &row);
     Ok(Reply::Done)
 }
 
 /// `removexattr(2)`.
-pub(crate) fn remove(t: &mut Tables, stamp: TimeNs, inode: InodeId, name: &Bytes) -> Result<Reply, FsError> {
-    let mut row = t.need(inode)?;
+pub(crate) fn remove(
+    tables: &mut Tables,
+    stamp: TimeNs,
+    inode: InodeId,
+    name: &Bytes,
+) -> Result<Reply, FsError> {
+    let mut row = tables.need(inode)?;
     let place = key::xattr(inode, name);
     row.flags.check_unrestricted()?;
-    if !t.rows.contains(&place) {
-        let kind = acl::kind_of(t, name).ok_or(FsError::NoAttribute)?;
-        return acl::set(t, stamp, inode, kind, &[], false).map(|_| Reply::Done);
+    if !tables.rows.contains(&place) {
+        let kind = acl::kind_of(tables, name).ok_or(FsError::NoAttribute)?;
+        return acl::set(tables, stamp, inode, kind, &[], false).map(|_| Reply::Done);
     }
 
-    t.rows.delete(&place);
+    tables.rows.delete(&place);
     row.xattr_names = row.xattr_names.saturating_sub(listed(name));
     row.ctime = stamp;
-    t.put_inode(inode, &row);
+    tables.put_inode(inode, &row);
     Ok(Reply::Done)
 }

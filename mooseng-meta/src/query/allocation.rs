@@ -7,7 +7,7 @@ use mooseng_types::{ByteRanges, ChunkIndex, FsError, InodeId};
 
 use crate::op::allocation::inline_data;
 use crate::op::doubtful_holes::possible_data;
-use crate::state::MetaState;
+use crate::tables::Namespace;
 
 /// Chunks that one query reads.
 const CHUNKS_MAX: usize = 256;
@@ -37,21 +37,22 @@ impl DataMap {
     }
 }
 
-impl MetaState {
+impl Namespace<'_> {
     /// Returns the data of a file from chunk `first` on.
-    pub fn map_data(&self, inode: InodeId, first: ChunkIndex) -> Result<DataMap, FsError> {
-        let t = &self.tables;
-        let size = t.need_file(inode)?.size;
-        let inline = inline_data(t, inode, first);
+    pub fn map_data(self, inode: InodeId, first: ChunkIndex) -> Result<DataMap, FsError> {
+        let tables = self.tables;
+        let size = tables.need_file(inode)?.size;
+        let inline = inline_data(tables, inode, first);
         let mut map = DataMap { is_inline: !inline.is_empty(), ..DataMap::default() };
         map.add(first, &inline, size);
-        for (read, (index, chunk)) in t.chunks_from(inode, first, CHUNKS_MAX + 1).into_iter().enumerate() {
+        for (read, (index, chunk)) in tables.chunks_from(inode, first, CHUNKS_MAX + 1).into_iter().enumerate()
+        {
             if read == CHUNKS_MAX || map.data.len() >= RANGES_MAX {
                 map.next = Some(index.start());
                 break;
             }
-            let row = t.chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
-            map.add(index, &possible_data(t, &row, size), size);
+            let row = tables.shared_chunks().chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
+            map.add(index, &possible_data(tables, &row, size), size);
         }
         Ok(map)
     }

@@ -11,51 +11,45 @@ use crate::codec::v1::row::decode;
 use crate::detached::DetachedGoal;
 use crate::inode::InodeRow;
 use crate::key;
-use crate::state::MetaState;
+use crate::tables::Goals;
 
 /// A scan passes this many rows in about the time of one lookup.
 const RUN_GAP_MAX: u64 = 16;
 /// Starting a scan costs about as much as this many lookups.
 const RUN_FILES_MIN: usize = 8;
 
-impl MetaState {
-    /// Returns all classes in id order; empty at format versions without classes.
-    #[must_use]
-    pub fn classes(&self) -> Vec<(ClassId, StorageClass)> {
-        self.tables.classes()
-    }
-
+impl Goals<'_> {
     /// The class with this number.
     #[must_use]
-    pub fn class(&self, id: ClassId) -> Option<StorageClass> {
+    pub fn class(self, id: ClassId) -> Option<StorageClass> {
         self.tables.row(&key::class(id))
     }
 
     /// The class with this name.
     #[must_use]
-    pub fn class_named(&self, name: &ClassName) -> Option<(ClassId, StorageClass)> {
+    pub fn class_named(self, name: &ClassName) -> Option<(ClassId, StorageClass)> {
         self.classes().into_iter().find(|(_, class)| class.name == *name)
     }
 
     /// Returns the number of objects in a class, or `None` for the default class, which is not counted.
     #[must_use]
-    pub fn objects_of(&self, class: ClassId) -> Option<u64> {
-        (class.raw() != 0).then(|| self.tables.objects_of(class))
+    pub fn objects_of(self, class: ClassId) -> Option<u64> {
+        (class.raw() != 0).then(|| self.object_count(class))
     }
 
     /// Returns the number of objects in each class that has any, except the default class.
     #[must_use]
-    pub fn class_objects(&self) -> Vec<(ClassId, u64)> {
+    pub fn class_objects(self) -> Vec<(ClassId, u64)> {
         let classes = self.tables.rows.collect(b"z", &[], usize::MAX, |key, _| key::class_at(key));
         let kept = self.tables.rows.collect(key::tree::CLASSES, &[], usize::MAX, |key, _| {
             ClassId::from_raw(key::tree::number(key) as u16)
         });
         let classes: std::collections::BTreeSet<ClassId> = classes.into_iter().chain(kept).collect();
-        classes.into_iter().map(|class| (class, self.tables.objects_of(class))).collect()
+        classes.into_iter().map(|class| (class, self.object_count(class))).collect()
     }
 
     /// Returns an object's class.
-    pub fn class_of(&self, inode: InodeId) -> Result<ClassId, FsError> {
+    pub fn class_of(self, inode: InodeId) -> Result<ClassId, FsError> {
         self.tables.need(inode).map(|row| row.class)
     }
 
@@ -63,25 +57,25 @@ impl MetaState {
     /// this is the default from the settings. In a cell with a home region, the goals are [confined](Goal::within) to it.
     /// Returns `None` before settings exist.
     #[must_use]
-    pub fn class_for(&self, inode: InodeId) -> Option<StorageClass> {
+    pub fn class_for(self, inode: InodeId) -> Option<StorageClass> {
         let class = self.tables.inode(inode).map(|row| row.class).unwrap_or(ClassId::from_raw(0));
         self.class_or_default(class)
     }
 
     /// Like [`Self::class_for`], given a class that may have been removed.
     #[must_use]
-    pub fn class_or_default(&self, class: ClassId) -> Option<StorageClass> {
+    pub fn class_or_default(self, class: ClassId) -> Option<StorageClass> {
         let class = self.class(class).or_else(|| self.class(ClassId::from_raw(0))).or_else(|| {
             let name = ClassName::parse("default").ok()?;
-            Some(StorageClass::new(name, Goal::any(self.settings()?.copies)))
+            Some(StorageClass::new(name, Goal::any(self.tables.settings?.copies)))
         })?;
         Some(self.at_home(class))
     }
 
     /// Returns a class as it applies in this cell.
     #[must_use]
-    pub fn at_home(&self, class: StorageClass) -> StorageClass {
-        let home = self.home_region();
+    pub fn at_home(self, class: StorageClass) -> StorageClass {
+        let home = self.tables.cells().home_region();
         if home.is_empty() {
             return class;
         }
@@ -97,7 +91,7 @@ impl MetaState {
 
     /// Returns the class of a file's written content, and the state whose goal currently applies.
     #[must_use]
-    pub fn class_in_use(&self, inode: InodeId, now: TimeNs) -> Option<(StorageClass, ClassState)> {
+    pub fn class_in_use(self, inode: InodeId, now: TimeNs) -> Option<(StorageClass, ClassState)> {
         let class = self.class_for(inode)?;
         if class.trash.is_some()
             && let Some(trashed) = self.tables.trashed(inode)
@@ -118,7 +112,7 @@ impl MetaState {
     /// An erasure-coded chunk stays encoded while its class uses that code in any state; only a writer needs another
     /// layout. Full copies are encoded once the file has been idle for a while, if that saves space.
     #[must_use]
-    pub fn goal_for(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
+    pub fn goal_for(self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
         self.goal_of_class(row, now).map(|(goal, strictness)| (self.across_regions(goal), strictness))
     }
 
@@ -126,7 +120,7 @@ impl MetaState {
     /// sweep the reading of every file's inode.
     #[must_use]
     #[doc(hidden)]
-    pub fn common_goal(&self) -> Option<Goal> {
+    pub fn common_goal(self) -> Option<Goal> {
         self.constant_goal(ClassId::from_raw(0)).filter(|_| self.class_objects().is_empty())
     }
 
@@ -134,9 +128,11 @@ impl MetaState {
     /// inodes in one scan each, and gives up if they are too scattered for that to pay.
     #[must_use]
     #[doc(hidden)]
-    pub fn common_goal_of(&self, files: &BTreeSet<InodeId>) -> Option<Goal> {
+    pub fn common_goal_of(self, files: &BTreeSet<InodeId>) -> Option<Goal> {
         // A snapshot may have a file in the class that it had then.
-        let class = self.class_of(*files.first().filter(|_| self.tree_snapshots().is_empty())?).ok()?;
+        let class = self
+            .class_of(*files.first().filter(|_| self.tables.trees().tree_snapshots().is_empty())?)
+            .ok()?;
         let goal = self.constant_goal(class)?;
         let files = Vec::from_iter(files.iter().map(|file| file.raw()));
         let mut runs = files.chunk_by(|one, next| next - one <= RUN_GAP_MAX);
@@ -155,7 +151,7 @@ impl MetaState {
     }
 
     /// Returns the goal of a class, unless it depends on the file or the time.
-    fn constant_goal(&self, class: ClassId) -> Option<Goal> {
+    fn constant_goal(self, class: ClassId) -> Option<Goal> {
         let class = self.class_or_default(class)?;
         let is_constant = class.archive.is_none() && class.trash.is_none() && !class.is_coded();
         is_constant.then(|| self.across_regions(class.keep))
@@ -164,7 +160,7 @@ impl MetaState {
     /// Returns the goal that applies in place of a class's. With regions, it has at least two copies, and full copies
     /// replace a code that could not survive the loss of a region.
     #[must_use]
-    pub fn across_regions(&self, goal: Goal) -> Goal {
+    pub fn across_regions(self, goal: Goal) -> Goal {
         match (self.tables.regions.protection(), goal.code()) {
             (Some(rule), Some(code)) if !rule.fits(code) => goal.while_written(),
             (Some(_), None) => goal.with_second_copy(),
@@ -172,7 +168,7 @@ impl MetaState {
         }
     }
 
-    fn goal_of_class(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
+    fn goal_of_class(self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
         if let Some(goal) = row.detached_goal() {
             return self.goal_of_detached(row, goal);
         }
@@ -182,7 +178,7 @@ impl MetaState {
 
     /// Returns the goal of a chunk in a class.
     pub(super) fn goal_in(
-        &self,
+        self,
         row: &ChunkRow,
         class: &StorageClass,
         state: ClassState,
@@ -200,7 +196,7 @@ impl MetaState {
         let goal = class.goal(state);
         let Some(code) = goal.code() else { return Some((goal.clone(), strictness)) };
         let is_idle = row.below.is_none() && (row.is_shared() || self.is_idle(row.inode, now));
-        let length = self.copy_length(row);
+        let length = self.tables.chunk_table().copy_length(row);
         let replicated = goal.while_written();
         let encoded_bytes: u64 = (1..=code.shards()).map(|index| code.shard_length(index, length)).sum();
         let saves_space = encoded_bytes < length * replicated.copies().len() as u64;
@@ -208,9 +204,9 @@ impl MetaState {
     }
 
     /// A detached chunk is neither encoded nor decoded: it is short-lived, and a patch may depend on its shards.
-    fn goal_of_detached(&self, row: &ChunkRow, goal: DetachedGoal) -> Option<(Goal, Strictness)> {
+    fn goal_of_detached(self, row: &ChunkRow, goal: DetachedGoal) -> Option<(Goal, Strictness)> {
         let DetachedGoal::Class(class) = goal else {
-            return Some((Goal::any(1).within(self.home_region()), Strictness::default()));
+            return Some((Goal::any(1).within(self.tables.cells().home_region()), Strictness::default()));
         };
         let class = self.class_or_default(class)?;
         let Some(code) = row.layout.code() else {
@@ -218,13 +214,16 @@ impl MetaState {
         };
         let mut explicit = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
         let goal = explicit.find(|goal| goal.code() == Some(code)).cloned();
-        Some((goal.unwrap_or_else(|| Goal::any_shards(code).within(self.home_region())), class.strictness))
+        Some((
+            goal.unwrap_or_else(|| Goal::any_shards(code).within(self.tables.cells().home_region())),
+            class.strictness,
+        ))
     }
 
     /// Whether a file has been unchanged long enough for its chunks to be erasure-coded.
     #[must_use]
-    pub fn is_idle(&self, inode: InodeId, now: TimeNs) -> bool {
+    pub fn is_idle(self, inode: InodeId, now: TimeNs) -> bool {
         let unchanged_s = self.tables.inode(inode).map_or(0, |file| now.seconds_since(file.ctime));
-        unchanged_s >= self.tuning(Tuning::DEFAULT).parts_delay.as_secs()
+        unchanged_s >= self.tables.tuning(Tuning::DEFAULT).parts_delay.as_secs()
     }
 }

@@ -6,7 +6,6 @@ use mooseng_types::{ChunkId, FormatVersion, RequestId, SessionId, Setting, TimeN
 
 use crate::clock::LogClock;
 use crate::codec::v1::row::decode;
-use crate::join_token::JoinToken;
 use crate::key;
 use crate::regions::Regions;
 use crate::reply::Reply;
@@ -16,11 +15,12 @@ use crate::session::{SessionRecord, SessionRow};
 use crate::settings::{Settings, Totals};
 use crate::state::MetaState;
 use crate::store::StoreCache;
+use crate::tables::{AccessPolicy, SessionTable};
 
-impl MetaState {
+impl SessionTable<'_> {
     /// All sessions.
     #[must_use]
-    pub fn sessions(&self) -> Vec<SessionRow> {
+    pub fn sessions(self) -> Vec<SessionRow> {
         self.tables.rows.collect(b"s", &[], usize::MAX, |key, value| {
             let SessionRecord { name, client } = decode(key, value);
             SessionRow { session: SessionId::from_raw(key::number_at(key, 1)), name, client }
@@ -29,32 +29,32 @@ impl MetaState {
 
     /// Whether the session is open.
     #[must_use]
-    pub fn session_exists(&self, session: SessionId) -> bool {
+    pub fn session_exists(self, session: SessionId) -> bool {
         self.tables.windows.contains_key(&session)
     }
 
     /// Returns up to `limit` of the chunks whose write leases the session holds.
     #[must_use]
-    pub fn write_leases_of(&self, session: SessionId, limit: usize) -> Vec<ChunkId> {
+    pub fn write_leases_of(self, session: SessionId, limit: usize) -> Vec<ChunkId> {
         let chunk = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
         self.tables.rows.collect(&key::leases(session), &[], limit, chunk)
     }
 
     /// When the session lapsed, in steady time; `None` if it is active or has ended.
     #[must_use]
-    pub fn session_lapsed_at(&self, session: SessionId) -> Option<TimeNs> {
+    pub fn session_lapsed_at(self, session: SessionId) -> Option<TimeNs> {
         self.tables.lapsed.get(&session).copied()
     }
 
     /// Whether the session is open and has not lapsed.
     #[must_use]
-    pub fn session_is_active(&self, session: SessionId) -> bool {
+    pub fn session_is_active(self, session: SessionId) -> bool {
         self.session_exists(session) && self.session_lapsed_at(session).is_none()
     }
 
     /// Whether the session was opened and has ended permanently. A session that a later entry opens has not ended.
     #[must_use]
-    pub fn session_has_ended(&self, session: SessionId) -> bool {
+    pub fn session_has_ended(self, session: SessionId) -> bool {
         let next = SessionId::of_cell(self.tables.cell, self.tables.counters.next_session);
         !self.session_exists(session) && next.is_none_or(|next| session < next)
     }
@@ -62,10 +62,32 @@ impl MetaState {
     /// Returns the sequence number below which a session has acknowledged all replies, or `None` for an unknown
     /// session.
     #[must_use]
-    pub fn acked_below(&self, session: SessionId) -> Option<u64> {
+    pub fn acked_below(self, session: SessionId) -> Option<u64> {
         Some(self.tables.windows.get(&session)?.acked_below)
     }
 
+    /// Returns a request's stored reply, unless it was acknowledged or the request was never made.
+    #[must_use]
+    pub fn stored_response(self, id: RequestId) -> Option<Response> {
+        self.stored_reply(id).map(Response::from)
+    }
+
+    /// Like [`MetaState::stored_response`], with all stored attributes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_reply(self, id: RequestId) -> Option<Reply> {
+        if self.tables.windows.get(&id.session)?.highest < id.seq {
+            return None;
+        }
+        let key = key::response(id.session, id.seq);
+        self.tables.rows.read(&key, |value| match Reply::decode(value) {
+            Ok(response) => response,
+            Err(error) => crate::damage::stop(&key, Some(value), error),
+        })
+    }
+}
+
+impl MetaState {
     /// All registered chunkservers.
     #[must_use]
     pub fn servers(&self) -> Vec<ServerRow> {
@@ -82,18 +104,6 @@ impl MetaState {
     #[must_use]
     pub fn regions(&self) -> &Regions {
         &self.tables.regions
-    }
-
-    /// Returns the join token with this id.
-    #[must_use]
-    pub fn join_token(&self, id: u64) -> Option<JoinToken> {
-        self.tables.join_token(id)
-    }
-
-    /// Returns all join tokens, including those that can no longer be used.
-    #[must_use]
-    pub fn join_tokens(&self) -> Vec<JoinToken> {
-        self.tables.join_tokens()
     }
 
     /// Returns the replicated clock.
@@ -123,8 +133,7 @@ impl MetaState {
     /// Returns the effective cluster settings: `defaults` with the administrator's overrides.
     #[must_use]
     pub fn tuning(&self, defaults: Tuning) -> Tuning {
-        let values = self.tables.values().0;
-        defaults.with(values.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        self.tables.tuning(defaults)
     }
 
     /// Returns the settings of scheduled backups.
@@ -133,14 +142,6 @@ impl MetaState {
         let values = self.tables.values().0;
         let set = values.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         Setting::apply(BACKUP_SETTINGS, BackupPolicy::default(), set)
-    }
-
-    /// Whether clients without the gateway key may read the S3 secrets.
-    #[must_use]
-    pub fn has_open_s3_secrets(&self) -> bool {
-        let values = self.tables.values().0;
-        let set = values.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        Setting::apply(&[S3_OPEN_SECRETS], S3_OPEN_SECRETS_DEFAULT, set)
     }
 
     /// Returns the store's cache, if any.
@@ -160,24 +161,14 @@ impl MetaState {
     pub fn totals(&self) -> Totals {
         self.tables.counters.totals
     }
+}
 
-    /// Returns a request's stored reply, unless it was acknowledged or the request was never made.
+impl AccessPolicy<'_> {
+    /// Whether clients without the gateway key may read the S3 secrets.
     #[must_use]
-    pub fn stored_response(&self, id: RequestId) -> Option<Response> {
-        self.stored_reply(id).map(Response::from)
-    }
-
-    /// Like [`MetaState::stored_response`], with all stored attributes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stored_reply(&self, id: RequestId) -> Option<Reply> {
-        if self.tables.windows.get(&id.session)?.highest < id.seq {
-            return None;
-        }
-        let key = key::response(id.session, id.seq);
-        self.tables.rows.read(&key, |value| match Reply::decode(value) {
-            Ok(response) => response,
-            Err(error) => crate::damage::stop(&key, Some(value), error),
-        })
+    pub fn has_open_s3_secrets(self) -> bool {
+        let values = self.tables.values().0;
+        let set = values.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Setting::apply(&[S3_OPEN_SECRETS], S3_OPEN_SECRETS_DEFAULT, set)
     }
 }

@@ -10,6 +10,7 @@ use crate::op::places;
 use crate::op::view::View;
 use crate::session::SessionRecord;
 use crate::state::MetaState;
+use crate::tables::SessionTable;
 
 impl Confinement {
     /// Returns the confinement of an export's sessions in a cell. `root_state` is any copy of the root cell.
@@ -25,7 +26,7 @@ impl Confinement {
             export.cell == CellId::ROOT && junction.pinned().any(|inode| inode == root)
         };
         match map.junction_of(cell).filter(is_below) {
-            Some(junction) if root_state.view(own, None).sees(junction.inode) => {
+            Some(junction) if root_state.session_table().view(own, None).sees(junction.inode) => {
                 Self { root: cell.root(), ..own }
             }
             // A directory above the cell denies the search. Data that was accepted before can still be saved.
@@ -35,41 +36,41 @@ impl Confinement {
     }
 }
 
-impl MetaState {
+impl<'a> SessionTable<'a> {
     /// Returns the confinement under which a session's changes are applied, if it has one.
     #[must_use]
-    pub fn confinement(&self, session: SessionId) -> Option<Confinement> {
+    pub fn confinement(self, session: SessionId) -> Option<Confinement> {
         self.tables.confined.of(session)
     }
 
     /// Returns the namespace as it appears under a confinement. Without a session, no deleted object is visible.
     #[must_use]
-    pub fn view(&self, confinement: Confinement, session: Option<SessionId>) -> View<'_> {
-        View::new(&self.tables, confinement, session)
+    pub fn view(self, confinement: Confinement, session: Option<SessionId>) -> View<'a> {
+        View::new(self.tables, confinement, session)
     }
 
     /// Whether an object that has lost its names in an export is still visible to this session of it.
     #[must_use]
-    pub fn is_kept_for(&self, inode: InodeId, export: ExportId, session: SessionId) -> bool {
-        places::is_kept_for(&self.tables, inode, export, session)
+    pub fn is_kept_for(self, inode: InodeId, export: ExportId, session: SessionId) -> bool {
+        places::is_kept_for(self.tables, inode, export, session)
     }
 
     /// Returns the session of a client.
     #[must_use]
-    pub fn session_of(&self, client: &[u8; 16]) -> Option<SessionId> {
+    pub fn session_of(self, client: &[u8; 16]) -> Option<SessionId> {
         self.tables.row::<Number>(&key::client(client)).map(Number::session)
     }
 
     /// Returns the name of a session.
     #[doc(hidden)]
     #[must_use]
-    pub fn session_name(&self, session: SessionId) -> Option<String> {
+    pub fn session_name(self, session: SessionId) -> Option<String> {
         self.tables.row::<SessionRecord>(&key::session(session)).map(|record| record.name)
     }
 
     /// Returns the client of a session.
     #[must_use]
-    pub fn client_of(&self, session: SessionId) -> Option<[u8; 16]> {
+    pub fn client_of(self, session: SessionId) -> Option<[u8; 16]> {
         self.tables.row::<SessionRecord>(&key::session(session)).map(|record| record.client)
     }
 }

@@ -5,7 +5,7 @@ use mooseng_types::{FileKind, FileName, FsError, InodeId};
 use crate::codec::v1::row::decode;
 use crate::inode::Dentry;
 use crate::key;
-use crate::state::MetaState;
+use crate::tables::Namespace;
 
 /// One entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,11 +31,11 @@ pub struct Listing {
     pub end: bool,
 }
 
-impl MetaState {
+impl Namespace<'_> {
     /// Returns about `entries_max` entries, and at least one, after `cookie` (0 for the start). Entries that share a
     /// cookie are never split across listings. Concurrent changes do not shift entries, because an entry's position
     /// depends only on its name.
-    pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: usize) -> Result<Listing, FsError> {
+    pub fn readdir(self, inode: InodeId, cookie: u64, entries_max: usize) -> Result<Listing, FsError> {
         let parent = self.tables.need_dir(inode)?.parent;
         let mut entries: Vec<DirEntry> = Vec::new();
         let mut end = true;

@@ -17,8 +17,7 @@ use crate::overlay::RowPage;
 use crate::snapshot::{
     EXPORT_BYTES_MAX, ExportCursor, ExportPage, Extent, ObjectId, ObjectRecord, Record, SnapshotId,
 };
-use crate::state::MetaState;
-use crate::tables::Tables;
+use crate::tables::{Cuts, Tables};
 
 const ENTRIES: u8 = 0;
 const OBJECTS: u8 = 1;
@@ -40,21 +39,21 @@ const SKIP_BYTES: usize = 32;
 const ITEM_BYTES: usize = 40;
 const HOLE_BYTES: usize = 8;
 
-impl MetaState {
+impl Cuts<'_> {
     /// Returns the records of a subscriber's open round from `cursor` on. The page ends once it has `budget` bytes, at
     /// most [`EXPORT_BYTES_MAX`], and always advances. Returns `NotFound` if no round is open, and `Invalid` for a
     /// malformed cursor.
     pub fn export(
-        &self,
+        self,
         subscriber: CellId,
         cursor: &ExportCursor,
         budget: usize,
     ) -> Result<ExportPage, FsError> {
         let cell = subscriber;
-        let is_shared = self.is_shared();
+        let is_shared = self.tables.is_shared();
         let subscriber = self.snapshots().subscriber(cell).ok_or(FsError::NotFound)?;
         let mut export = Export {
-            t: &self.tables,
+            tables: &self.tables,
             snapshot: subscriber.open.ok_or(FsError::NotFound)?,
             base: subscriber.base,
             member: is_shared.then_some(cell),
@@ -101,7 +100,7 @@ fn each_row(
 }
 
 struct Export<'a> {
-    t: &'a Tables,
+    tables: &'a Tables,
     snapshot: SnapshotId,
     /// `None` in a full round.
     base: Option<SnapshotId>,
@@ -135,7 +134,7 @@ impl Export<'_> {
         from: &[u8],
         visit: impl Fn(&mut Self, &[u8], Option<Bytes>) -> Flow,
     ) -> Flow {
-        let rows = &self.t.rows;
+        let rows = &self.tables.rows;
         let snapshot = self.snapshot;
         match self.base {
             None => each_row(
@@ -156,9 +155,10 @@ impl Export<'_> {
         self.each_listed(b"i", &key::inode(first), |export, key, value| {
             let inode = InodeId::from_raw(key::number_at(key, 1));
             let row = value.map(|value| decode::<InodeRow>(key, &value));
-            let row =
-                row.filter(|row| row.nlink > 0 || export.t.trashed_as_of(export.snapshot, inode).is_some());
-            let is_shipped = |member| export.t.ships_to_member(member, inode);
+            let row = row.filter(|row| {
+                row.nlink > 0 || export.tables.cuts().trashed_as_of(export.snapshot, inode).is_some()
+            });
+            let is_shipped = |member| export.tables.cuts().ships_to_member(member, inode);
             let row = row.filter(|_| export.member.is_none_or(is_shipped));
             export.object(inode, row, if inode == first { resume } else { (HEAD, &[]) })
         })?;
@@ -169,7 +169,7 @@ impl Export<'_> {
         if part == HEAD {
             self.stop_if_full(|| within(inode, HEAD, &[]))?;
             if row.is_some_and(|row| row.nlink == 0)
-                && let Some(trashed) = self.t.trashed_as_of(self.snapshot, inode)
+                && let Some(trashed) = self.tables.cuts().trashed_as_of(self.snapshot, inode)
             {
                 self.push(Record::Trashed(Box::new(trashed)));
             }
@@ -182,7 +182,11 @@ impl Export<'_> {
             }
         }
         let Some(row) = row else { return Continue(()) };
-        if part <= XATTRS && row.is_dir() && self.t.quotas.generation > 0 && from < &key::xattrs(inode)[..] {
+        if part <= XATTRS
+            && row.is_dir()
+            && self.tables.quotas.generation > 0
+            && from < &key::xattrs(inode)[..]
+        {
             self.xattrs(inode, key::usage::quotas(inode), from)?;
         }
         if part <= XATTRS && row.xattr_names > 0 && self.member.is_none() {
@@ -195,7 +199,8 @@ impl Export<'_> {
     }
 
     fn head(&self, inode: InodeId, row: &InodeRow) -> ObjectRecord {
-        let get = |has: bool, key: &[u8]| has.then(|| self.t.rows.get_as_of(self.snapshot, key)).flatten();
+        let get =
+            |has: bool, key: &[u8]| has.then(|| self.tables.rows.get_as_of(self.snapshot, key)).flatten();
         let acl = |kind: AclKind| get(row.flags.has(kind.flag()), &key::acl(inode, kind));
         ObjectRecord {
             inline: get(row.is_file(), &key::inline(inode)),
@@ -215,7 +220,7 @@ impl Export<'_> {
     }
 
     fn xattrs(&mut self, inode: InodeId, prefix: [u8; 9], from: &[u8]) -> Flow {
-        let rows = &self.t.rows;
+        let rows = &self.tables.rows;
         let snapshot = self.snapshot;
         let page = |from: &[u8]| rows.page_as_of(snapshot, &prefix, from, SCAN_XATTRS);
         each_row(from, page, |key, value| {
@@ -236,22 +241,22 @@ impl Export<'_> {
     }
 
     fn extents(&mut self, inode: InodeId, from: &[u8]) -> Flow {
-        let t = self.t;
+        let tables = self.tables;
         let snapshot = self.snapshot;
         let prefix = key::file_chunks(inode);
-        let page = |from: &[u8]| t.rows.page_as_of(snapshot, &prefix, from, SCAN_ROWS);
+        let page = |from: &[u8]| tables.rows.page_as_of(snapshot, &prefix, from, SCAN_ROWS);
         self.list_bytes = 0;
         each_row(from, page, |key, value| {
             self.stop_if_full(|| within(inode, EXTENTS, key))?;
             let placed = value.map(|value| decode::<Number>(key, &value).chunk());
-            let Some((chunk, row)) =
-                placed.and_then(|placed| t.committed_as_of(snapshot, placed, key::pin::extent(key)))
+            let Some((chunk, row)) = placed
+                .and_then(|placed| tables.cuts().committed_as_of(snapshot, placed, key::pin::extent(key)))
             else {
                 self.spend(SKIP_BYTES);
                 return Continue(());
             };
-            let mut extent = Extent::of(t.content_tag_as_of(snapshot, chunk, &row), &row);
-            if t.had_doubtful_holes(snapshot, &row, extent.tag) {
+            let mut extent = Extent::of(tables.cuts().content_tag_as_of(snapshot, chunk, &row), &row);
+            if tables.cuts().had_doubtful_holes(snapshot, &row, extent.tag) {
                 extent.holes.clear();
             }
             match (self.add_item(ITEM_BYTES + HOLE_BYTES * extent.holes.len()), self.records.last_mut()) {

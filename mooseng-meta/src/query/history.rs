@@ -72,19 +72,19 @@ impl MetaState {
     /// Returns a page of the recent changes to names and permissions.
     #[doc(hidden)]
     pub fn history(&self, query: &Query<'_>, names: &mut NameCache) -> Page {
-        let t = &self.tables;
+        let tables = &self.tables;
         let epoch = self.membership().epoch;
         let from = query
             .from
             .filter(|position| position.epoch == epoch)
             .map_or((0, 0), |position| (position.index, position.ordinal));
-        let gap = t.history.begins.filter(|(offset, time)| from < *offset && query.since <= *time);
+        let gap = tables.history.begins.filter(|(offset, time)| from < *offset && query.since <= *time);
         let next = Position { epoch, index: self.applied_index() + 1, ordinal: 0 };
         let mut page = Page { next, gap_until: gap.map(|(_, time)| time), ..Page::default() };
 
         names.begin_request();
-        let mut lister = Lister { t, query, names, last_directory: None, steps: 0, bytes: 0 };
-        for (serial, record) in t.history.since(from) {
+        let mut lister = Lister { tables, query, names, last_directory: None, steps: 0, bytes: 0 };
+        for (serial, record) in tables.history.since(from) {
             let Ok(change) = lister.describe(serial, record) else {
                 page.next = Position { epoch, index: record.index, ordinal: record.ordinal };
                 page.has_more = true;
@@ -98,7 +98,7 @@ impl MetaState {
 
 /// The work of one request.
 struct Lister<'a> {
-    t: &'a Tables,
+    tables: &'a Tables,
     query: &'a Query<'a>,
     names: &'a mut NameCache,
     /// The last result of [`Lister::directory_path`].
@@ -193,23 +193,23 @@ impl Lister<'_> {
 
     /// Returns the parent that a directory had at a record: that of the next name that it lost, or else its present one.
     fn directory_at(&self, object: InodeId, serial: u64) -> Option<InodeId> {
-        let lost = self.t.history.lost_names(object, serial).next();
-        lost.map(|place| place.directory).or_else(|| self.t.rows.directories_of(object, 0).pop())
+        let lost = self.tables.history.lost_names(object, serial).next();
+        lost.map(|place| place.directory).or_else(|| self.tables.rows.directories_of(object, 0).pop())
     }
 
     /// Returns the name that an object had in a directory at a record, or dots if it is unknown.
     fn name_at(&mut self, directory: InodeId, object: InodeId, serial: u64) -> Result<Vec<u8>, Unfinished> {
         if let Some(place) =
-            self.t.history.lost_names(object, serial).find(|lost| lost.directory == directory)
+            self.tables.history.lost_names(object, serial).find(|lost| lost.directory == directory)
         {
             return Ok(place.name.to_vec());
         }
-        if self.t.rows.trees.portal_at(object).is_some() {
+        if self.tables.rows.trees.portal_at(object).is_some() {
             return Ok(mooseng_types::snapshot::DIRECTORY.into());
         }
         let likely =
-            self.t.history.last_name(object, serial).and_then(|place| FileName::parse(&place.name).ok());
-        let name = self.names.find(self.t, (directory, object), likely)?;
+            self.tables.history.last_name(object, serial).and_then(|place| FileName::parse(&place.name).ok());
+        let name = self.names.find(self.tables, (directory, object), likely)?;
         Ok(name.map_or(b"...".to_vec(), |name| name.as_bytes().to_vec()))
     }
 }

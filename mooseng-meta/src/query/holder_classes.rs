@@ -9,14 +9,14 @@ use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
 use crate::key::{self, tree};
 use crate::sharing::{Holder, HolderClasses, Reference};
-use crate::state::MetaState;
+use crate::tables::Goals;
 use crate::tree_snapshot::TreeImage;
 
-#[doc(hidden)]
-impl MetaState {
+impl Goals<'_> {
     /// Like [`Self::goal_for`], with the most redundant goal among all holders. It reads every one of them.
     #[must_use]
-    pub fn goal_of(&self, chunk: ChunkId, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
+    #[doc(hidden)]
+    pub fn goal_of(self, chunk: ChunkId, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
         if !self.may_have_other_holders(row) {
             return self.goal_for(row, now);
         }
@@ -27,15 +27,17 @@ impl MetaState {
 
     /// Whether a chunk's goal may depend on more than its file.
     #[must_use]
-    pub fn may_have_other_holders(&self, row: &ChunkRow) -> bool {
-        row.is_shared() || !(row.is_detached() || self.tree_snapshots().is_empty())
+    #[doc(hidden)]
+    pub fn may_have_other_holders(self, row: &ChunkRow) -> bool {
+        row.is_shared() || !(row.is_detached() || self.tables.trees().tree_snapshots().is_empty())
     }
 
     /// Returns the classes of up to `limit` of a chunk's references from `cursor` on, and the next cursor. That is
     /// empty if no other holder can have another class.
     #[must_use]
+    #[doc(hidden)]
     pub fn holder_classes(
-        &self,
+        self,
         chunk: ChunkId,
         row: &ChunkRow,
         cursor: &[u8],
@@ -61,8 +63,9 @@ impl MetaState {
 
     /// Returns the different goals of these classes. Each class has that of its state which survives most losses.
     #[must_use]
+    #[doc(hidden)]
     pub fn goals_of_holders(
-        &self,
+        self,
         row: &ChunkRow,
         classes: &HolderClasses,
         now: TimeNs,
@@ -85,7 +88,7 @@ impl MetaState {
 
     /// Adds the classes of all that read through one reference: its file, and the snapshots back to the previous image
     /// of its position. `recorded` applies if the file is gone.
-    fn add_classes(&self, holder: Holder, recorded: ClassId, now: TimeNs, found: &mut HolderClasses) {
+    fn add_classes(self, holder: Holder, recorded: ClassId, now: TimeNs, found: &mut HolderClasses) {
         let rows = &self.tables.rows;
         let (file, index) = holder.at;
         if holder.table >= Holder::PIN {
@@ -94,9 +97,13 @@ impl MetaState {
         }
         let inode = key::inode(file);
         let last = holder.image_table().unwrap_or(u64::MAX);
-        let images = if self.tree_snapshots().is_empty() { Vec::new() } else { rows.head(&inode).0 };
-        let after =
-            if images.is_empty() { 0 } else { self.image_before(&key::file_chunk(file, index), last) };
+        let images =
+            if self.tables.trees().tree_snapshots().is_empty() { Vec::new() } else { rows.head(&inode).0 };
+        let after = if images.is_empty() {
+            0
+        } else {
+            self.tables.shared_chunks().image_before(&key::file_chunk(file, index), last)
+        };
         for (table, _) in images.into_iter().filter(|(table, _)| *table > after) {
             let image = rows.row::<TreeImage>(&tree::image(table, &inode)).and_then(|image| image.value);
             let state = image.map(|image| self.state_by_age(&decode(&inode, &image), now));
@@ -115,7 +122,7 @@ impl MetaState {
     }
 
     /// Returns the class and the state of a file that is not in the trash.
-    fn state_by_age(&self, file: &InodeRow, now: TimeNs) -> (ClassId, ClassState) {
+    fn state_by_age(self, file: &InodeRow, now: TimeNs) -> (ClassId, ClassState) {
         let state = |class: StorageClass| class.state_in_use(file.size, now.seconds_since(file.ctime));
         (file.class, self.class(file.class).map_or(ClassState::Keep, state))
     }

@@ -4,18 +4,18 @@ use mooseng_types::{ChunkId, ChunkIndex, InodeId};
 
 use crate::key::{self, tree};
 use crate::sharing::Holder;
-use crate::state::MetaState;
+use crate::tables::SharedChunks;
 use crate::tree_snapshot::{Cover, TreeImage};
 
 /// A file with more chunks is taken to have one in common with each of its snapshots.
 const COMPARED_MAX: usize = 32;
 
-impl MetaState {
+impl SharedChunks<'_> {
     /// Returns the files that show a chunk, from the references after `cursor`, until there are `limit` or more of
     /// either. The next cursor is empty at the end.
     #[must_use]
-    pub fn holders_of(&self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
-        if let Some(own) = self.chunk(chunk).filter(|row| !row.is_shared()) {
+    pub fn holders_of(self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
+        if let Some(own) = self.tables.chunk(chunk).filter(|row| !row.is_shared()) {
             return (self.files_of(Holder::file(own.position())), Vec::new());
         }
         let prefix = tree::numbered(tree::REFERENCES, chunk.raw());
@@ -34,14 +34,14 @@ impl MetaState {
     /// Returns a file's versions in the snapshots that still read chunks of its own. A lost history that has removed
     /// those snapshots may have overwritten the chunks.
     #[must_use]
-    pub fn dependent_versions(&self, file: InodeId) -> Vec<InodeId> {
-        let t = &self.tables;
-        let cover = (!self.tree_snapshots().is_empty()).then(|| t.rows.cover(file));
-        let Some(cover) = cover.filter(|cover| t.rows.trees.newest(cover).is_some()) else {
+    pub fn dependent_versions(self, file: InodeId) -> Vec<InodeId> {
+        let tables = self.tables;
+        let cover = (!self.tables.trees().tree_snapshots().is_empty()).then(|| tables.rows.cover(file));
+        let Some(cover) = cover.filter(|cover| tables.rows.trees.newest(cover).is_some()) else {
             return Vec::new();
         };
-        let chunks = t.chunks_from(file, ChunkIndex::from_raw(0), COMPARED_MAX + 1);
-        let own = chunks.iter().filter(|(_, chunk)| !t.is_shared_chunk(*chunk));
+        let chunks = tables.chunks_from(file, ChunkIndex::from_raw(0), COMPARED_MAX + 1);
+        let own = chunks.iter().filter(|(_, chunk)| !tables.shared_chunks().is_shared_chunk(*chunk));
         let imaged = own.map(|(index, _)| self.image_before(&key::file_chunk(file, *index), u64::MAX));
         let after = if chunks.len() > COMPARED_MAX { Some(0) } else { imaged.min() };
         match after {
@@ -51,28 +51,30 @@ impl MetaState {
     }
 
     /// Returns the files that read through a reference. Snapshots use it back to the previous image of its position.
-    fn files_of(&self, holder: Holder) -> Vec<InodeId> {
+    fn files_of(self, holder: Holder) -> Vec<InodeId> {
         let rows = &self.tables.rows;
         let (file, index) = holder.at;
         let key = key::file_chunk(file, index);
         let live = holder.is_live_file().then_some(file);
         let (cover, last) = match holder.image_table() {
             Some(table) => (rows.row::<TreeImage>(&tree::image(table, &key)).map(|image| image.cover), table),
-            None => {
-                (live.filter(|_| !self.tree_snapshots().is_empty()).map(|inode| rows.cover(inode)), u64::MAX)
-            }
+            None => (
+                live.filter(|_| !self.tables.trees().tree_snapshots().is_empty())
+                    .map(|inode| rows.cover(inode)),
+                u64::MAX,
+            ),
         };
         let versions = cover.map(|cover| self.versions(file, &cover, self.image_before(&key, last), last));
         live.into_iter().chain(versions.unwrap_or_default()).collect()
     }
 
     /// Returns the last table before this one with an image of a row, or 0.
-    pub(super) fn image_before(&self, key: &[u8], table: u64) -> u64 {
+    pub(super) fn image_before(self, key: &[u8], table: u64) -> u64 {
         self.tables.rows.head(key).0.iter().map(|entry| entry.0).rfind(|number| *number < table).unwrap_or(0)
     }
 
     /// Returns a file's numbers in the snapshots of a cover that follow `after`, up to `last`.
-    fn versions(&self, file: InodeId, cover: &Cover, after: u64, last: u64) -> Vec<InodeId> {
+    fn versions(self, file: InodeId, cover: &Cover, after: u64, last: u64) -> Vec<InodeId> {
         let rows = &self.tables.rows;
         let has_file = |number: &u64| *number > after && !rows.is_born_after(file, *number);
         rows.trees

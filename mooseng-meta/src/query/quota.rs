@@ -6,15 +6,14 @@ use mooseng_types::quota::{Account, Amount, QuotaSummary};
 use mooseng_types::{InodeId, SessionId, TimeNs};
 
 use crate::key::usage as key;
-use crate::quota::{CreditRequest, QuotaStatus, Shortage};
-use crate::state::MetaState;
+use crate::tables::Accounts;
 use crate::usage::Usage;
 
-#[doc(hidden)]
-impl MetaState {
+impl Accounts<'_> {
     /// Returns what every client must know.
     #[must_use]
-    pub fn quota_summary(&self) -> QuotaSummary {
+    #[doc(hidden)]
+    pub fn quota_summary(self) -> QuotaSummary {
         let quotas = &self.tables.quotas;
         let has_owners = quotas.limits.range(Account::User(0)..).next().is_some();
         QuotaSummary { generation: quotas.generation, has_directories: quotas.has_directories(), has_owners }
@@ -22,69 +21,57 @@ impl MetaState {
 
     /// Returns the number of quotas.
     #[must_use]
-    pub fn quota_count(&self) -> usize {
+    #[doc(hidden)]
+    pub fn quota_count(self) -> usize {
         self.tables.quotas.limits.len()
     }
 
-    /// Returns an account's quota, if it has one.
-    #[must_use]
-    pub fn quota(&self, account: Account, now: TimeNs) -> Option<QuotaStatus<'_>> {
-        self.tables.quota_status(account, now)
-    }
-
     /// Returns the accounts with quotas, in order.
-    pub fn quotas_after(&self, after: Option<Account>) -> impl Iterator<Item = Account> {
+    #[doc(hidden)]
+    pub fn quotas_after(self, after: Option<Account>) -> impl Iterator<Item = Account> {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         self.tables.quotas.limits.range(range).map(|(account, _)| *account)
     }
 
-    /// Returns the directory quotas that limit a file, or the entries of a directory; the nearest first.
-    #[must_use]
-    pub fn quotas_around(&self, inode: InodeId) -> Vec<Account> {
-        self.tables.quotas_around(inode)
-    }
-
     /// Returns the quotas that limit a file, each with the bytes that it counts of the file.
     #[must_use]
-    pub fn quota_charges(&self, inode: InodeId) -> Vec<(Account, u64)> {
-        let t = &self.tables;
-        let Some(row) = t.inode(inode).filter(|row| row.is_file() && row.size > 0 && !row.is_prepaid())
+    #[doc(hidden)]
+    pub fn quota_charges(self, inode: InodeId) -> Vec<(Account, u64)> {
+        let tables = self.tables;
+        let Some(row) = tables.inode(inode).filter(|row| row.is_file() && row.size > 0 && !row.is_prepaid())
         else {
             return Vec::new();
         };
-        let accounts =
-            t.quotas_around(inode).into_iter().chain([Account::User(row.uid), Account::Group(row.gid)]);
-        let charge =
-            |account| Some((account, Usage::of(&row).amount(t.quotas.limits.get(&account)?.counts).bytes));
+        let accounts = tables
+            .accounts()
+            .quotas_around(inode)
+            .into_iter()
+            .chain([Account::User(row.uid), Account::Group(row.gid)]);
+        let charge = |account| {
+            Some((account, Usage::of(&row).amount(tables.quotas.limits.get(&account)?.counts).bytes))
+        };
         accounts.filter_map(charge).collect()
     }
 
     /// Returns the first accounts that have used nine tenths of a limit.
     #[must_use]
-    pub fn quotas_near_limit(&self, limit: usize) -> Vec<Account> {
+    #[doc(hidden)]
+    pub fn quotas_near_limit(self, limit: usize) -> Vec<Account> {
         self.tables
             .rows
             .collect(key::ALARMS, &[], limit.min(self.quota_count()), |key, _| key::account_in(key))
     }
 
-    /// Returns the credit that a request would get.
-    pub fn assess_credit(&self, request: &CreditRequest, now: TimeNs) -> Result<Amount, Shortage> {
-        self.tables.assess_credit(request, now)
-    }
-
     /// Returns the result of a session's latest request for credit.
     #[must_use]
-    pub fn last_credit(&self, account: Account, session: SessionId) -> Amount {
+    #[doc(hidden)]
+    pub fn last_credit(self, account: Account, session: SessionId) -> Amount {
         self.tables.quotas.credit(account, session).last_grant
     }
 
-    /// Returns the active sessions that have credit.
-    pub fn credit_holders(&self, account: Account) -> impl Iterator<Item = (SessionId, Amount)> {
-        self.tables.credit_holders(account)
-    }
-
     /// Returns the accounts in which a session has more credit than the limits leave, as after a grace period or a lapse.
-    pub fn excess_credit(&self, session: SessionId, now: TimeNs) -> impl Iterator<Item = Account> {
+    #[doc(hidden)]
+    pub fn excess_credit(self, session: SessionId, now: TimeNs) -> impl Iterator<Item = Account> {
         let quotas = &self.tables.quotas;
         quotas.accounts_of(session).filter(move |account| {
             self.quota(*account, now)

@@ -6,53 +6,52 @@ use crate::chunk::ChunkRow;
 use crate::codec::Writer;
 use crate::codec::v1::{FORMAT, open};
 use crate::staged_chunks::{Position, WantedExtent};
-use crate::state::MetaState;
+use crate::tables::Imports;
 
-#[doc(hidden)]
-impl MetaState {
+impl Imports<'_> {
     /// Returns the chunk at a position of a file. If there is a patch, that is the patch.
     #[must_use]
-    pub fn placed_chunk(&self, (inode, index): Position) -> Option<(ChunkId, ChunkRow)> {
+    #[doc(hidden)]
+    pub fn placed_chunk(self, (inode, index): Position) -> Option<(ChunkId, ChunkRow)> {
         self.tables.chunk_at(inode, index)
-    }
-
-    /// Describes the content at a position; `None` if another cell's chunk could not stand in for it.
-    #[must_use]
-    pub fn extent_to_refetch(&self, at: Position) -> Option<WantedExtent> {
-        self.tables.extent_to_refetch(at)
     }
 
     /// Returns what identifies a file's version in every member of a shared directory.
     #[must_use]
-    pub fn file_version(&self, inode: InodeId) -> Option<Vec<u8>> {
-        let path = self.tables.path_of(inode)?;
+    #[doc(hidden)]
+    pub fn file_version(self, inode: InodeId) -> Option<Vec<u8>> {
+        let path = self.tables.path_table().path_of(inode)?;
         let mut w = Writer::new(FORMAT, 64);
         w.path_key(&path);
-        w.dot(self.tables.path_row(&path).held_by(inode)?.dot);
+        w.dot(self.tables.path_table().path_row(&path).held_by(inode)?.dot);
         Some(w.finish())
     }
 
-    fn file_with_version(&self, version: &[u8]) -> Option<InodeId> {
+    fn file_with_version(self, version: &[u8]) -> Option<InodeId> {
         let mut r = open(version).ok()?;
         let path = r.path_key().ok()?;
         let dot = r.dot().ok()?;
-        Some(self.tables.path_row(&path).placed(dot)?.inode)
+        Some(self.tables.path_table().path_row(&path).placed(dot)?.inode)
     }
 
     /// Returns the chunks that have the content which another cell has lost: those with its tag, and then that of the
     /// same [version of the file](Self::file_version). Members do not learn of tags that repair or a restore changes.
     #[must_use]
-    pub fn replacements(&self, lost: &WantedExtent, file_version: &[u8]) -> Vec<(ChunkId, ChunkRow)> {
+    #[doc(hidden)]
+    pub fn replacements(self, lost: &WantedExtent, file_version: &[u8]) -> Vec<(ChunkId, ChunkRow)> {
         let of_file = |inode| {
             self.tables.chunk_at(inode, lost.index).filter(|(chunk, row)| {
                 // Another cell knows a leased chunk's tag only while a cut has suspended the lease.
-                let is_idle = row.lease.is_none() || self.content_tag(*chunk, row) == lost.tag;
+                let is_idle = row.lease.is_none() || self.tables.cuts().content_tag(*chunk, row) == lost.tag;
                 !row.is_uncommitted() && is_idle && row.valid_length >= lost.valid_length
             })
         };
         let mut chunks = self.chunks_with(lost);
         // The index lacks a tag that a merged patch has passed on.
-        chunks.extend(of_file(lost.inode).filter(|(chunk, row)| self.content_tag(*chunk, row) == lost.tag));
+        chunks.extend(
+            of_file(lost.inode)
+                .filter(|(chunk, row)| self.tables.cuts().content_tag(*chunk, row) == lost.tag),
+        );
         chunks.extend(self.file_with_version(file_version).and_then(of_file));
         chunks
     }

@@ -3,19 +3,19 @@
 use mooseng_types::{ChunkId, FormatVersion, ReplicaId, ServerId};
 
 use crate::key;
-use crate::state::MetaState;
+use crate::tables::ChunkTable;
 
-impl MetaState {
+impl ChunkTable<'_> {
     /// Returns the chunk at which building the server-to-chunk index resumes, or `None` if the index is complete or the
     /// format version lacks it.
     #[must_use]
-    pub fn next_to_index(&self) -> Option<ChunkId> {
-        if self.format_version() < FormatVersion::IDENTITY { None } else { self.tables.indexed_to() }
+    pub fn next_to_index(self) -> Option<ChunkId> {
+        if self.tables.format_version < FormatVersion::IDENTITY { None } else { self.tables.indexed_to() }
     }
 
     /// Whether the server-to-chunk index is complete.
     #[must_use]
-    pub fn is_indexed(&self) -> bool {
+    pub fn is_indexed(self) -> bool {
         self.tables.indexed_to().is_none()
     }
 
@@ -23,7 +23,7 @@ impl MetaState {
     /// `None` until the index is [complete](MetaState::is_indexed).
     #[must_use]
     pub fn replicas_on(
-        &self,
+        self,
         server: ServerId,
         after: Option<ReplicaId>,
         limit: usize,

@@ -6,46 +6,37 @@ use mooseng_types::{CellId, FormatVersion, TimeNs};
 
 use crate::security::{NodeCertificate, NodeId, Security};
 use crate::state::MetaState;
+use crate::tables::AccessPolicy;
 
-impl MetaState {
-    /// Returns the valid keys of S3 gateways.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn s3_keys(&self) -> Vec<crate::s3_key::S3Key> {
-        self.tables.s3_keys()
-    }
-
-    /// Returns the rate limits. They change only together with [`MetaState::policy_version`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn rate_limits(&self) -> crate::rate_limit::RateLimits {
-        self.tables.rate_limits()
-    }
-
+impl<'a> AccessPolicy<'a> {
     /// Returns the security policy. Only the root cell's has a meaning.
     #[must_use]
-    pub fn security(&self) -> &Security {
+    pub fn security(self) -> &'a Security {
         &self.tables.security
-    }
-
-    /// Returns the policy's epoch and number, or `None` until the cluster is bootstrapped and has the format version.
-    /// The epoch makes the policy of a force-recovered group newer than any that was lost.
-    #[must_use]
-    pub fn policy_version(&self) -> Option<(u64, u64)> {
-        let t = &self.tables;
-        (t.settings.is_some() && t.format_version >= FormatVersion::SECURITY && t.cell == CellId::ROOT)
-            .then(|| (self.membership().epoch, t.security.number))
     }
 
     /// Returns the newest recorded certificate of each node.
     #[must_use]
-    pub fn node_certificates(&self) -> &BTreeMap<NodeId, NodeCertificate> {
+    pub fn node_certificates(self) -> &'a BTreeMap<NodeId, NodeCertificate> {
         &self.tables.nodes
     }
 
     /// Whether [`ExpireNodes`](crate::SecurityCommand::ExpireNodes) would drop a record.
     #[must_use]
-    pub fn has_forgettable_nodes(&self, expired_before: TimeNs) -> bool {
-        self.tables.forgettable_nodes(expired_before).next().is_some()
+    pub fn has_forgettable_nodes(self, expired_before: TimeNs) -> bool {
+        self.forgettable_nodes(expired_before).next().is_some()
+    }
+}
+
+impl MetaState {
+    /// Returns the policy's epoch and number, or `None` until the cluster is bootstrapped and has the format version.
+    /// The epoch makes the policy of a force-recovered group newer than any that was lost.
+    #[must_use]
+    pub fn policy_version(&self) -> Option<(u64, u64)> {
+        let tables = &self.tables;
+        (tables.settings.is_some()
+            && tables.format_version >= FormatVersion::SECURITY
+            && tables.cell == CellId::ROOT)
+            .then(|| (self.membership().epoch, tables.security.number))
     }
 }

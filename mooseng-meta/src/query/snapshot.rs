@@ -1,23 +1,22 @@
 //! Queries on snapshots.
 
-use mooseng_types::{ChunkId, ChunkIndex, InodeId};
+use mooseng_types::InodeId;
 
-use crate::chunk::ChunkRow;
 use crate::key;
 use crate::snapshot::{Image, SnapshotId, Snapshots};
-use crate::state::MetaState;
+use crate::tables::Cuts;
 
-impl MetaState {
+impl<'a> Cuts<'a> {
     /// Returns the cell's snapshots and subscribers.
     #[must_use]
-    pub fn snapshots(&self) -> &Snapshots {
+    pub fn snapshots(self) -> &'a Snapshots {
         self.tables.rows.snapshots()
     }
 
     /// Whether an object or a name has changed since a snapshot. True if the snapshot is no longer kept, or if a
     /// writer may be changing committed bytes.
     #[must_use]
-    pub fn has_changes_since(&self, base: SnapshotId) -> bool {
+    pub fn has_changes_since(self, base: SnapshotId) -> bool {
         !self.snapshots().is_kept(base)
             || self.snapshots().backlog(base) > 0
             || !self.leases_blocking_cut(1).is_empty()
@@ -27,7 +26,7 @@ impl MetaState {
     /// `from`. Returns `None` if the snapshot is no longer kept.
     #[must_use]
     pub fn objects_changed_since(
-        &self,
+        self,
         since: SnapshotId,
         from: InodeId,
         limit: usize,
@@ -40,30 +39,7 @@ impl MetaState {
 
     /// Whether an object was created since a snapshot that is still kept.
     #[must_use]
-    pub fn is_created_since(&self, since: SnapshotId, inode: InodeId) -> bool {
+    pub fn is_created_since(self, since: SnapshotId, inode: InodeId) -> bool {
         matches!(self.tables.rows.first_image(since, &key::inode(inode)), Some((_, Image::Absent)))
-    }
-
-    /// Returns up to `limit` committed chunks whose write leases prevent a cut.
-    #[must_use]
-    pub fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
-        self.tables.leases_blocking_cut(limit)
-    }
-
-    /// Returns the open snapshots for which some round exports this object with its extents.
-    #[must_use]
-    pub fn snapshots_shipping(&self, inode: InodeId) -> Vec<SnapshotId> {
-        self.tables.snapshots_shipping(inode)
-    }
-
-    /// Returns the committed chunk or patch at an index of a file, with its row at the cut of an open snapshot.
-    #[must_use]
-    pub fn extent_as_of(
-        &self,
-        snapshot: SnapshotId,
-        inode: InodeId,
-        index: ChunkIndex,
-    ) -> Option<(ChunkId, ChunkRow)> {
-        self.tables.extent_as_of(snapshot, inode, index)
     }
 }

@@ -6,50 +6,50 @@ use mooseng_types::permission::SEARCH;
 use mooseng_types::quota::Account;
 use mooseng_types::{FileName, FsError, InodeId, TimeNs};
 
-use crate::state::MetaState;
+use crate::tables::Trees;
 use crate::tree_job::{Existing, Job, NewJob, Task, User};
 
-#[doc(hidden)]
-impl MetaState {
+impl<'a> Trees<'a> {
     /// Returns the running jobs by their tokens.
     #[must_use]
-    pub fn running_jobs(&self) -> &BTreeMap<u64, Job> {
+    #[doc(hidden)]
+    pub fn running_jobs(self) -> &'a BTreeMap<u64, Job> {
         &self.tables.rows.trees.running_jobs
     }
 
     /// Returns a job that runs, or has ended recently.
     #[must_use]
-    pub fn job(&self, token: u64) -> Option<&Job> {
+    #[doc(hidden)]
+    pub fn job(self, token: u64) -> Option<&'a Job> {
         self.running_jobs().get(&token).or_else(|| self.tables.rows.trees.ended_jobs.get(&token))
-    }
-
-    /// Checks that a job could start. `ENOTSUP` means that this cell runs none now, and `EBUSY` that too many run.
-    pub fn check_runs_jobs(&self) -> Result<(), FsError> {
-        self.tables.check_runs_jobs()
     }
 
     /// Whether a running job reads a snapshot.
     #[must_use]
-    pub fn is_snapshot_in_use(&self, number: u64) -> bool {
+    #[doc(hidden)]
+    pub fn is_snapshot_in_use(self, number: u64) -> bool {
         self.tables.rows.trees.is_in_use(number)
     }
 
     /// Checks that a user may look up names in a directory.
-    pub fn check_search(&self, user: &User, directory: InodeId) -> Result<(), FsError> {
-        self.tables.check_user(user, (directory, &self.tables.need_dir(directory)?), SEARCH)
+    #[doc(hidden)]
+    pub fn check_search(self, user: &User, directory: InodeId) -> Result<(), FsError> {
+        self.check_user(user, (directory, &self.tables.need_dir(directory)?), SEARCH)
     }
 
     /// Returns a directory as it is in its snapshot of this name, or else in that of the nearest ancestor.
     #[must_use]
-    pub fn directory_in_snapshot(&self, directory: InodeId, name: &FileName) -> Option<InodeId> {
+    #[doc(hidden)]
+    pub fn directory_in_snapshot(self, directory: InodeId, name: &FileName) -> Option<InodeId> {
         let (number, snapshot) =
-            self.tables.ancestors(directory).find_map(|root| self.snapshot_named(root, name))?;
+            self.tables.accounts().ancestors(directory).find_map(|root| self.snapshot_named(root, name))?;
         match snapshot.wanted.root == directory {
             true => snapshot.shown(directory),
             // The rows of a directory that was moved in later also appear in the snapshot, with the time of that move.
             false => self.tables.rows.file_in(number, directory).filter(|shown| {
                 let mut below_root = self
                     .tables
+                    .accounts()
                     .ancestors(*shown)
                     .take_while(|at| Some(*at) != snapshot.shown(snapshot.wanted.root));
                 below_root.all(|at| self.tables.inode(at).is_some_and(|row| row.ctime <= snapshot.created))
@@ -59,7 +59,8 @@ impl MetaState {
 
     /// Returns the top of the live tree that a job changes, if that existed before.
     #[must_use]
-    pub fn job_root(&self, job: &NewJob) -> Option<InodeId> {
+    #[doc(hidden)]
+    pub fn job_root(self, job: &NewJob) -> Option<InodeId> {
         match &job.task {
             Task::Restore { .. } => Some(job.directory),
             Task::Clone { existing: Existing::Refuse, .. } => None,
@@ -71,11 +72,12 @@ impl MetaState {
 
     /// Whether a running job may change the entries of a directory.
     #[must_use]
-    pub fn is_changed_by_job(&self, directory: InodeId) -> bool {
+    #[doc(hidden)]
+    pub fn is_changed_by_job(self, directory: InodeId) -> bool {
         if self.running_jobs().is_empty() {
             return false;
         }
-        let above: Vec<InodeId> = self.tables.ancestors(directory).collect();
+        let above: Vec<InodeId> = self.tables.accounts().ancestors(directory).collect();
         let mut jobs = self.running_jobs().values().map(|job| &job.wanted);
         jobs.any(|job| {
             job.directory == directory || self.job_root(job).is_some_and(|root| above.contains(&root))
@@ -84,15 +86,16 @@ impl MetaState {
 
     /// Returns a directory whose quota has no room for the result of a restore from this directory of a snapshot.
     #[must_use]
-    pub fn quota_in_way_of_restore(&self, source: InodeId, now: TimeNs) -> Option<InodeId> {
-        let t = &self.tables;
-        let (number, root) = t.rows.trees.original(source)?;
-        let above = t.quotas_around(root);
-        let mut is_below = t.within(source);
-        let mut is_in_tree = t.within(root);
-        t.quotas.limits.keys().find_map(|&account| {
+    #[doc(hidden)]
+    pub fn quota_in_way_of_restore(self, source: InodeId, now: TimeNs) -> Option<InodeId> {
+        let tables = self.tables;
+        let (number, root) = tables.rows.trees.original(source)?;
+        let above = tables.accounts().quotas_around(root);
+        let mut is_below = tables.trees().within(source);
+        let mut is_in_tree = tables.trees().within(root);
+        tables.quotas.limits.keys().find_map(|&account| {
             let Account::Directory(directory) = account else { return None };
-            let snapshot = &t.rows.trees.snapshots[&number];
+            let snapshot = &tables.rows.trees.snapshots[&number];
             let sides = match above.contains(&account) {
                 true => (root, source),
                 false => (
@@ -100,7 +103,7 @@ impl MetaState {
                     snapshot.shown(directory).filter(|inode| is_below(*inode) && is_in_tree(directory))?,
                 ),
             };
-            (!t.has_room_for_restore(directory, sides, now)).then_some(directory)
+            (!tables.trees().has_room_for_restore(directory, sides, now)).then_some(directory)
         })
     }
 }

@@ -11,53 +11,59 @@ use crate::inode::InodeRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
 use crate::pin::CutBlocker;
-use crate::state::MetaState;
+use crate::tables::Trees;
 use crate::tree_snapshot::{NewSnapshot, Portal, Schedule, TEMPORARY_S, TreeSnapshot};
 
 /// The images that one page of changes reads.
 const CHANGES_PAGE: usize = 1024;
 
-#[doc(hidden)]
-impl MetaState {
+impl<'a> Trees<'a> {
     /// Returns the snapshots by their numbers.
     #[must_use]
-    pub fn tree_snapshots(&self) -> &BTreeMap<u64, TreeSnapshot> {
+    #[doc(hidden)]
+    pub fn tree_snapshots(self) -> &'a BTreeMap<u64, TreeSnapshot> {
         &self.tables.rows.trees.snapshots
     }
 
     /// Returns the schedules by their directories.
     #[must_use]
-    pub fn snapshot_schedules(&self) -> &BTreeMap<InodeId, Schedule> {
+    #[doc(hidden)]
+    pub fn snapshot_schedules(self) -> &'a BTreeMap<InodeId, Schedule> {
         &self.tables.rows.trees.schedules
     }
 
     /// Returns the removed snapshots that await their sweep.
     #[must_use]
-    pub fn removed_snapshots(&self) -> &BTreeSet<u64> {
+    #[doc(hidden)]
+    pub fn removed_snapshots(self) -> &'a BTreeSet<u64> {
         &self.tables.rows.trees.removed
     }
 
     /// Whether an inode number belongs to an existing snapshot or `.snapshots`.
     #[must_use]
-    pub fn is_in_snapshot(&self, inode: InodeId) -> bool {
+    #[doc(hidden)]
+    pub fn is_in_snapshot(self, inode: InodeId) -> bool {
         self.tables.rows.trees.shows(inode)
     }
 
     /// Returns the number of an object's snapshot, and its original.
     #[must_use]
-    pub fn original(&self, shown: InodeId) -> Option<(u64, InodeId)> {
+    #[doc(hidden)]
+    pub fn original(self, shown: InodeId) -> Option<(u64, InodeId)> {
         self.tables.rows.trees.original(shown)
     }
 
     /// Returns a snapshot of a directory, with its number.
     #[must_use]
-    pub fn snapshot_named(&self, root: InodeId, name: &FileName) -> Option<(u64, &TreeSnapshot)> {
+    #[doc(hidden)]
+    pub fn snapshot_named(self, root: InodeId, name: &FileName) -> Option<(u64, &'a TreeSnapshot)> {
         self.tables.rows.trees.named(root, name)
     }
 
     /// Returns a temporary snapshot that has expired by this steady time.
     #[must_use]
-    pub fn expired_snapshot(&self, now: TimeNs) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn expired_snapshot(self, now: TimeNs) -> Option<u64> {
         let trees = &self.tables.rows.trees;
         trees
             .temporary
@@ -67,26 +73,17 @@ impl MetaState {
             .find(|number| !trees.is_in_use(*number))
     }
 
-    /// Returns the data that files have dropped while this was their newest snapshot, and that none has now.
-    #[must_use]
-    pub fn held_bytes(&self, number: u64) -> u64 {
-        self.tables.held_bytes(number)
-    }
-
     /// Checks that a snapshot could be taken, apart from leases.
-    pub fn check_snapshot(&self, new: &NewSnapshot) -> Result<(), FsError> {
-        self.tables.admit_snapshot(new).map(drop)
-    }
-
-    /// Returns a test of whether an object is in a tree.
-    pub fn within(&self, root: InodeId) -> impl FnMut(InodeId) -> bool {
-        self.tables.within(root)
+    #[doc(hidden)]
+    pub fn check_snapshot(self, new: &NewSnapshot) -> Result<(), FsError> {
+        self.admit_snapshot(new).map(drop)
     }
 
     /// Returns up to `limit` leases that prevent a snapshot.
     #[must_use]
-    pub fn snapshot_blockers(&self, root: InodeId, limit: usize) -> Vec<CutBlocker> {
-        let leases = self.tables.snapshot_blockers(root).take(limit);
+    #[doc(hidden)]
+    pub fn snapshot_blockers(self, root: InodeId, limit: usize) -> Vec<CutBlocker> {
+        let leases = self.blocking_chunks(root).take(limit);
         leases
             .filter_map(|(chunk, row)| {
                 Some(CutBlocker { lease: LeaseConflict::of(&row, None)?, chunk, version: row.granted })
@@ -96,24 +93,26 @@ impl MetaState {
 
     /// Returns up to `limit` leases of lapsed sessions whose chunks need a stand-in before a snapshot.
     #[must_use]
-    pub fn missing_stand_ins(&self, root: InodeId, limit: usize) -> Vec<LeaseConflict> {
-        self.tables
-            .missing_stand_ins(root)
+    #[doc(hidden)]
+    pub fn missing_stand_ins(self, root: InodeId, limit: usize) -> Vec<LeaseConflict> {
+        self.chunks_lacking_stand_in(root)
             .take(limit)
             .filter_map(|row| LeaseConflict::of(&row, None))
             .collect()
     }
 
     /// Returns a directory's `.snapshots`. That of an export's root `inherits` the snapshots of the ancestors.
-    pub fn snapshot_directory(&self, directory: InodeId, inherits: bool) -> Result<Attributes, FsError> {
-        self.attributes(
+    #[doc(hidden)]
+    pub fn snapshot_directory(self, directory: InodeId, inherits: bool) -> Result<Attributes, FsError> {
+        self.tables.namespace().attributes(
             self.tables.rows.trees.inode_of(Portal { inherits, directory }).ok_or(FsError::NotFound)?,
         )
     }
 
     /// Returns the mode and the capabilities that a file in a snapshot does not show.
     #[must_use]
-    pub fn hidden_privileges(&self, shown: InodeId) -> Option<(u16, Option<Bytes>)> {
+    #[doc(hidden)]
+    pub fn hidden_privileges(self, shown: InodeId) -> Option<(u16, Option<Bytes>)> {
         let rows = &self.tables.rows;
         let (number, original) = rows.trees.original(shown)?;
         let row: InodeRow = decode(&key::inode(original), &rows.get_in(number, &key::inode(original))?);
@@ -122,12 +121,13 @@ impl MetaState {
 
     /// Returns objects in the snapshot of `from` that may differ in that of `to`, or now: files with other chunks, and the
     /// directories above any changed object. Also returns the cursor of the next page, which is empty at the end.
+    #[doc(hidden)]
     pub fn snapshot_changes(
-        &self,
+        self,
         from: InodeId,
         to: InodeId,
         cursor: &[u8],
     ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
-        self.tables.snapshot_changes((from, to), cursor, CHANGES_PAGE, |_| false)
+        self.changes_between((from, to), cursor, CHANGES_PAGE, |_| false)
     }
 }

@@ -8,6 +8,7 @@ use crate::codec::v1::row::{Number, RowValue};
 use crate::key;
 use crate::overlay::Overlay;
 use crate::role::RoleState;
+use crate::tables::Cells;
 
 pub(super) fn all<T: RowValue>(rows: &Overlay, prefix: &[u8]) -> Result<Vec<T>, FormatError> {
     let decode = |key: &[u8], value: &[u8]| {
@@ -45,22 +46,12 @@ impl MetaState {
     pub fn members(&self) -> Option<&crate::members::Members> {
         self.tables.members.as_ref()
     }
+}
 
-    /// Whether this member of a shared directory has no change that all its peers lack.
-    #[must_use]
-    pub fn has_nothing_unique(&self) -> bool {
-        self.tables.has_nothing_unique()
-    }
-
-    /// Whether this cell refuses changes by clients.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        self.tables.is_read_only()
-    }
-
+impl Cells<'_> {
     /// Returns this cell's slot and seal.
     #[must_use]
-    pub fn cell_state(&self) -> CellState {
+    pub fn cell_state(self) -> CellState {
         self.tables.cell_state
     }
 }

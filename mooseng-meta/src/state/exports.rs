@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mooseng_types::{Export, ExportId, FsError};
+use mooseng_types::{Export, ExportId};
 
-use super::{FormatError, MetaState, cells};
+use super::{FormatError, cells};
 use crate::key;
 use crate::overlay::Overlay;
+use crate::tables::AccessPolicy;
 
 pub(super) fn load(rows: &Overlay) -> Result<BTreeMap<ExportId, Arc<Export>>, FormatError> {
     Ok(cells::all::<Export>(rows, key::EXPORTS)?
@@ -16,28 +17,21 @@ pub(super) fn load(rows: &Overlay) -> Result<BTreeMap<ExportId, Arc<Export>>, Fo
         .collect())
 }
 
-impl MetaState {
+impl<'a> AccessPolicy<'a> {
     /// Returns the export with this id, from memory.
     #[must_use]
-    pub fn export_by_id(&self, id: ExportId) -> Option<&Arc<Export>> {
+    pub fn export_by_id(self, id: ExportId) -> Option<&'a Arc<Export>> {
         self.tables.exports.get(&id)
     }
 
     /// Returns the export with this name.
     #[must_use]
-    pub fn export_by_name(&self, name: &str) -> Option<&Arc<Export>> {
+    pub fn export_by_name(self, name: &str) -> Option<&'a Arc<Export>> {
         self.exports().find(|export| export.name == name)
     }
 
     /// Returns all exports, oldest first.
-    pub fn exports(&self) -> impl Iterator<Item = &Arc<Export>> {
+    pub fn exports(self) -> impl Iterator<Item = &'a Arc<Export>> {
         self.tables.exports.values()
-    }
-
-    /// Returns the export as [`crate::ExportCommand::Put`] would store it. The errors are `Exists` for a name in use,
-    /// `NotFound` for an unknown id, `Stale` for another generation, `NoSpace` at a limit, and `Invalid` for a bad field
-    /// or a change of name or directory.
-    pub fn plan_export(&self, wanted: &Export) -> Result<Export, FsError> {
-        self.tables.plan_export(wanted)
     }
 }

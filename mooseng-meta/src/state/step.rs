@@ -26,72 +26,75 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    pub(crate) fn begin(t: &mut Tables) -> Self {
-        t.prior_chunks = Some(Default::default());
+    pub(crate) fn begin(tables: &mut Tables) -> Self {
+        tables.prior_chunks = Some(Default::default());
         Self {
-            digest: t.rows.digest,
-            counters: t.counters,
-            format_version: t.format_version,
-            touched_inodes: t.touched.inodes.len(),
+            digest: tables.rows.digest,
+            counters: tables.counters,
+            format_version: tables.format_version,
+            touched_inodes: tables.touched.inodes.len(),
         }
     }
 
     /// Checks the changes since [`Step::begin`].
-    pub(crate) fn validate(self, t: &mut Tables, is_refused: bool) -> Result<(), Violation> {
-        let chunks = t.prior_chunks.take().unwrap_or_default();
-        let inodes = &t.touched.inodes[self.touched_inodes..];
-        if is_refused && !has_preparation(t, inodes) {
+    pub(crate) fn validate(self, tables: &mut Tables, is_refused: bool) -> Result<(), Violation> {
+        let chunks = tables.prior_chunks.take().unwrap_or_default();
+        let inodes = &tables.touched.inodes[self.touched_inodes..];
+        if is_refused && !has_preparation(tables, inodes) {
             invariant!(
-                (t.rows.digest, t.counters) == (self.digest, self.counters),
+                (tables.rows.digest, tables.counters) == (self.digest, self.counters),
                 "a refused command changed the state"
             );
         }
         let next = |counters: &Counters| {
             [counters.next_inode, counters.next_chunk, counters.next_session, counters.next_server.into()]
         };
-        let mut ids = next(&self.counters).into_iter().zip(next(&t.counters));
+        let mut ids = next(&self.counters).into_iter().zip(next(&tables.counters));
         invariant!(ids.all(|(old, new)| old <= new), "ids would be issued again");
-        invariant!(self.format_version <= t.format_version, "the format version fell");
+        invariant!(self.format_version <= tables.format_version, "the format version fell");
         for inode in inodes {
-            invariant!(inode.cell() == t.cell, "{inode} belongs to another cell");
+            invariant!(inode.cell() == tables.cell, "{inode} belongs to another cell");
         }
         for (chunk, prior) in chunks {
-            let row = t.chunk(chunk);
+            let row = tables.chunk(chunk);
             if let Some(row) = &row {
-                validate_chunk(t, chunk, row)?;
+                validate_chunk(tables, chunk, row)?;
             }
             match (prior, row) {
-                (Some(prior), Some(row)) => validate_change(t, chunk, &prior, &row)?,
+                (Some(prior), Some(row)) => validate_change(tables, chunk, &prior, &row)?,
                 (Some(PriorChunk { row, .. }), None) => {
-                    let placed = t.row(&key::file_chunk(row.inode, row.index)).map(Number::chunk);
+                    let placed = tables.row(&key::file_chunk(row.inode, row.index)).map(Number::chunk);
                     invariant!(placed != Some(chunk), "{chunk} is deleted while its file has it");
                 }
-                (None, Some(row)) if row.lease.is_some() => validate_regions(t, chunk, &row)?,
+                (None, Some(row)) if row.lease.is_some() => validate_regions(tables, chunk, &row)?,
                 (None, _) => {}
             }
         }
-        let interval = 1 + (t.windows.len() + t.locks.files.len() + t.locks.total().locks) / ITEMS_PER_ENTRY;
-        if t.context.index.is_multiple_of(interval as u64) { t.validate() } else { Ok(()) }
+        let interval = 1
+            + (tables.windows.len() + tables.locks.files.len() + tables.locks.total().locks)
+                / ITEMS_PER_ENTRY;
+        if tables.context.index.is_multiple_of(interval as u64) { tables.validate() } else { Ok(()) }
     }
 }
 
 /// Whether a command may have created `lost+found`, or dropped a file's privileges, before it was refused.
-fn has_preparation(t: &Tables, changed: &[InodeId]) -> bool {
+fn has_preparation(tables: &Tables, changed: &[InodeId]) -> bool {
     let is_saving = !changed.is_empty()
-        && matches!(lost_found::find(t), Ok(Some(directory)) if changed.contains(&directory));
-    is_saving || t.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
+        && matches!(lost_found::find(tables), Ok(Some(directory)) if changed.contains(&directory));
+    is_saving || tables.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
 }
 
-fn validate_chunk(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
+fn validate_chunk(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
     invariant!(
-        chunk.cell() == t.cell && chunk.count() < t.counters.next_chunk,
+        chunk.cell() == tables.cell && chunk.count() < tables.counters.next_chunk,
         "{chunk} was not issued here"
     );
     invariant!(row.committed <= row.granted, "{chunk} has committed a version that was not granted");
     invariant!(row.layout.replicas(chunk).next().is_some(), "{chunk} is on no server");
     invariant!(row.valid_length <= FULL_LENGTH, "{chunk} is longer than a chunk");
     if let Some(session) = row.lease {
-        let is_listed = t.windows.contains_key(&session) && t.rows.contains(&key::lease(session, chunk));
+        let is_listed =
+            tables.windows.contains_key(&session) && tables.rows.contains(&key::lease(session, chunk));
         invariant!(is_listed, "the lease of {chunk} would not end with {session}");
         invariant!(
             row.layout.code().is_none() || row.is_uncommitted(),
@@ -101,13 +104,18 @@ fn validate_chunk(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Viol
     Ok(())
 }
 
-fn validate_change(t: &Tables, chunk: ChunkId, prior: &PriorChunk, new: &ChunkRow) -> Result<(), Violation> {
+fn validate_change(
+    tables: &Tables,
+    chunk: ChunkId,
+    prior: &PriorChunk,
+    new: &ChunkRow,
+) -> Result<(), Violation> {
     let old = &prior.row;
     invariant!(old.committed <= new.committed && old.granted <= new.granted, "a version of {chunk} fell");
     if new.lease.is_some() && new.granted == old.granted {
         invariant!(new.lease == old.lease, "a new lease of {chunk} has an old version");
         // Earlier format versions let repair remove a copy under a lease.
-        let is_chain = new.layout.code().is_none() && t.format_version >= FormatVersion::RESILIENCE;
+        let is_chain = new.layout.code().is_none() && tables.format_version >= FormatVersion::RESILIENCE;
         invariant!(!is_chain || new.layout == old.layout, "the chain of {chunk} changed under one version");
     } else if new.lease.is_some() {
         invariant!(!prior.is_pinned, "{chunk} is granted while a snapshot pins it");
@@ -117,14 +125,17 @@ fn validate_change(t: &Tables, chunk: ChunkId, prior: &PriorChunk, new: &ChunkRo
         "the code of {chunk} changed under one version"
     );
     // A detached chunk is committed on the servers that have it, and repair adds the rest.
-    if new.layout != old.layout && !old.is_detached() && t.survives(&old.layout) {
-        validate_regions(t, chunk, new)?;
+    if new.layout != old.layout && !old.is_detached() && tables.goals().survives(&old.layout) {
+        validate_regions(tables, chunk, new)?;
     }
     Ok(())
 }
 
-fn validate_regions(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
-    invariant!(!t.is_protected() || t.survives(&row.layout), "{chunk} depends on one region");
+fn validate_regions(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
+    invariant!(
+        !tables.goals().is_protected() || tables.goals().survives(&row.layout),
+        "{chunk} depends on one region"
+    );
     Ok(())
 }
 

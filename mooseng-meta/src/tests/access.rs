@@ -59,7 +59,7 @@ fn write(inode: InodeId, offset: u32, append: bool) -> ContentCommand {
 }
 
 fn access_acl(world: &World, inode: InodeId) -> Option<Acl> {
-    Acl::parse(&world.state.getxattr(inode, AclKind::Access.attribute()).ok()?).unwrap()
+    Acl::parse(&world.state.namespace().getxattr(inode, AclKind::Access.attribute()).ok()?).unwrap()
 }
 
 fn shared_with_mode(mode: u16) -> Option<Acl> {
@@ -73,11 +73,14 @@ fn acl_and_mode_follow_each_other() {
     assert_eq!(world.attr(set_acl(file, AclKind::Access, SHARED)).mode, 0o4770);
     world.attr(chmod(file, 0o640));
     assert_eq!(access_acl(&world, file), shared_with_mode(0o640));
-    assert_eq!(world.state.listxattr(file).unwrap(), [AclKind::Access.attribute()]);
+    assert_eq!(world.state.namespace().listxattr(file).unwrap(), [AclKind::Access.attribute()]);
     world.refused(FsError::AccessDenied, set_acl(file, AclKind::Default, SHARED));
     world.refused(FsError::Invalid, set_xattr(file, AclKind::Access.attribute(), &SHARED[..20]));
     world.done(AttrCommand::RemoveXattr { inode: file, name: AclKind::Access.attribute().into() });
-    assert_eq!((access_acl(&world, file), world.state.attributes(file).unwrap().mode), (None, 0o640));
+    assert_eq!(
+        (access_acl(&world, file), world.state.namespace().attributes(file).unwrap().mode),
+        (None, 0o640)
+    );
     assert_eq!(check(&world.state), []);
 }
 
@@ -185,7 +188,7 @@ fn new_flag_waits_for_write_leases_and_appender_keeps_its_chunk() {
     let file = world.make(ROOT, "f", FileKind::File);
     let set = AttrCommand::SetFlags { inode: file, flags: InodeFlags::APPEND };
     let grant = world.grant(file, 0);
-    assert!(world.state.lease_conflict(&set.clone().into()).is_some());
+    assert!(world.state.session_table().lease_conflict(&set.clone().into()).is_some());
     world.refused(FsError::LeaseHeld, set.clone());
     world.attr(world.commit(file, 10, 0, &grant, true));
     world.attr(set);

@@ -20,8 +20,8 @@ fn cell_allocates_own_ids_under_own_root() {
     let grant = world.grant(file, 0);
     assert_eq!((file.raw(), grant.chunk.raw()), (0xabcd_0000_0000_0002, 0xabcd_0000_0000_0001));
     assert_eq!(world.session.raw(), 0xabcd_0000_0000_0001);
-    assert_eq!(world.state.attributes(InodeId::ROOT), Err(FsError::NotFound));
-    assert_eq!(world.state.parent_of(CELL.root()), Ok(CELL.root()));
+    assert_eq!(world.state.namespace().attributes(InodeId::ROOT), Err(FsError::NotFound));
+    assert_eq!(world.state.namespace().parent_of(CELL.root()), Ok(CELL.root()));
     assert_eq!(check(&world.state), []);
 }
 

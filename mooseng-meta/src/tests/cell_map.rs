@@ -54,15 +54,16 @@ fn reopened(world: &mut World) -> MetaState {
 #[test]
 fn junction_is_linked_last_and_pins_end_with_the_last_cell() {
     let (mut world, above, junction) = with_junction();
-    let flags =
-        |world: &World| [ROOT, above, junction].map(|inode| world.state.attributes(inode).unwrap().flags());
+    let flags = |world: &World| {
+        [ROOT, above, junction].map(|inode| world.state.namespace().attributes(inode).unwrap().flags())
+    };
     let (none, pinned) = (InodeFlags::NONE, InodeFlags::PINNED);
     assert_eq!((flags(&world), check(&world.state)), ([pinned; 3], Vec::new()));
     world.refused(FsError::Stale, CellCommand::SetVoters { cell: ONE, voters: vec![2] });
     world.done(CellCommand::Activate { cell: ONE });
     world.done(CellCommand::SetVoters { cell: ONE, voters: vec![2] });
     assert_eq!(flags(&world)[2], pinned | InodeFlags::JUNCTION);
-    assert_eq!(world.state.attributes(junction).unwrap().rdev, 1);
+    assert_eq!(world.state.namespace().attributes(junction).unwrap().rdev, 1);
     assert_eq!(world.state.cell_map().junction_of(ONE).unwrap().path(), b"/a/j");
     world.attr(creation(&[(ROOT, "a"), (above, "k")]));
 
@@ -133,7 +134,7 @@ fn each_attempt_at_removal_is_answered_once() {
     cell.run(World::unlink(ONE.root(), "file"));
     let first = begin(&mut root);
     cell.done(CellCommand::Seal { cell: ONE, attempt: first });
-    assert!(!cell.state.cell_state().is_sealed, "the unlinked file may be open");
+    assert!(!cell.state.cells().cell_state().is_sealed, "the unlinked file may be open");
     root.done(CellCommand::CancelRemoval { cell: ONE, attempt: first });
 
     cell.run(crate::command::TrashCommand::Purge { inodes: vec![file] });
@@ -142,14 +143,14 @@ fn each_attempt_at_removal_is_answered_once() {
     let second = begin(&mut root);
     root.refused(FsError::Stale, CellCommand::CancelRemoval { cell: ONE, attempt: first });
     cell.done(CellCommand::Seal { cell: ONE, attempt: second });
-    assert!(reopened(&mut cell).cell_state().is_sealed);
+    assert!(reopened(&mut cell).cells().cell_state().is_sealed);
     cell.refused(FsError::NotFound, World::create(ONE.root(), "late", FileKind::File));
 }
 
 #[test]
 fn cell_stays_within_its_slot() {
     let mut world = world_of(ONE);
-    world.state.tables.take_slot(2);
+    world.state.tables.cells_mut().take_slot(2);
     assert_eq!(world.make(ONE.root(), "first", FileKind::File).count(), 2 << SLOT_SHIFT);
     world.state.tables.counters.next_inode = (3 << SLOT_SHIFT) - 1;
     world.refused(FsError::NoSpace, ClusterCommand::ReserveInodes);

@@ -76,7 +76,13 @@ fn file(world: &mut World) -> InodeId {
 }
 
 fn dead(world: &World) -> Vec<ChunkId> {
-    world.state.dead_chunks(ChunkId::from_raw(0), usize::MAX).into_iter().map(|(chunk, _)| chunk).collect()
+    world
+        .state
+        .chunk_table()
+        .dead_chunks(ChunkId::from_raw(0), usize::MAX)
+        .into_iter()
+        .map(|(chunk, _)| chunk)
+        .collect()
 }
 
 #[test]
@@ -88,7 +94,7 @@ fn commit_equals_grant_commit_and_release() {
     let batch = Command::from(CommandBatch::new(vec![change.into()]).unwrap());
     assert_eq!(batch.format_version(), FormatVersion::PACKED);
     let reply = world.run(batch);
-    let attr = world.state.attributes(packed).unwrap();
+    let attr = world.state.namespace().attributes(packed).unwrap();
     assert_eq!(reply, Reply::Batch(vec![Reply::Attr(attr)]));
     assert_eq!((attr.mtime.raw(), attr.ctime.raw()), (2, 2));
 
@@ -120,7 +126,7 @@ fn id_is_committed_once_and_only_by_its_session() {
     world.attr(World::truncate(used, 0, None));
     world.done(RepairCommand::ForgetDead { chunks: vec![first] });
     world.refused(FsError::LeaseLost, commit(&world, inode, first));
-    assert_eq!([0, 1].map(|at| world.state.is_reserved(nth(first, at))), [false, true]);
+    assert_eq!([0, 1].map(|at| world.state.chunk_table().is_reserved(nth(first, at))), [false, true]);
 }
 
 #[test]
@@ -142,7 +148,7 @@ fn commit_needs_an_empty_writable_file() {
     world.refused(FsError::Stale, stale);
 
     let role = Role { generation: 1, primary: CellId::from_raw(2) };
-    world.state.tables.put_role(RoleState { role, ..RoleState::default() });
+    world.state.tables.cells_mut().put_role(RoleState { role, ..RoleState::default() });
     world.refused(FsError::ReadOnly, commit(&world, inode, chunk));
     world.done(ReserveChunks {
         count: 1,
@@ -169,7 +175,7 @@ fn commit_needs_the_class_and_servers_that_were_reserved_for() {
     world.refused(FsError::LeaseLost, commit(&world, inode, chunk));
 
     let chunk = reserve_on(&mut world, 1, &[1, 3]);
-    let class = StorageClass { keep: Goal::any(3), ..world.state.class(DEFAULT).unwrap() };
+    let class = StorageClass { keep: Goal::any(3), ..world.state.goals().class(DEFAULT).unwrap() };
     world.run(ClassCommand::Change { id: DEFAULT, class: Box::new(class) });
     world.refused(FsError::LeaseLost, commit(&world, inode, chunk));
 }
@@ -203,10 +209,10 @@ fn uncommitted_ids_die_with_their_reservation() {
     world.attr(commit(&world, inode, nth(returned, 1)));
     world.done(returning(session, returned, 3));
     assert_eq!(dead(&world), [returned, nth(returned, 2)]);
-    assert!(!world.state.is_reserved(nth(returned, 3)));
+    assert!(!world.state.chunk_table().is_reserved(nth(returned, 3)));
 
     world.done(ClusterCommand::LapseSession { session });
-    assert!(world.state.is_reserved(kept));
+    assert!(world.state.chunk_table().is_reserved(kept));
     world.done(ClusterCommand::CloseSession { session });
     assert_eq!(dead(&world)[2..], [kept, nth(kept, 1)]);
     assert!(world.rows().0.keys().all(|key| !key.starts_with(b"R")));
@@ -218,7 +224,7 @@ fn reservation_beyond_the_limit_ends_the_oldest() {
     let mut world = world();
     let all: Vec<_> = (0..=CHUNK_RESERVATIONS_MAX).map(|_| reserve(&mut world, 1)).collect();
     assert_eq!(dead(&world), [all[0]]);
-    assert!(all[1..].iter().all(|chunk| world.state.is_reserved(*chunk)));
+    assert!(all[1..].iter().all(|chunk| world.state.chunk_table().is_reserved(*chunk)));
     world.refused(FsError::Invalid, request(world.session, 257, &[1]));
     world.refused(FsError::Invalid, request(world.session, 1, &[1, 1]));
     world.refused(FsError::SessionExpired, request(SessionId::from_raw(9), 1, &[1]));
@@ -231,7 +237,7 @@ fn forced_recovery_deletes_no_reserved_chunk() {
     let index = world.state.applied_index() + 1;
     world.state.force_recover(index, 9, Membership { epoch: 1, members: Vec::new() });
     world.done(ClusterCommand::CloseSession { session: world.session });
-    assert!(!world.state.is_reserved(chunk) && dead(&world).is_empty());
+    assert!(!world.state.chunk_table().is_reserved(chunk) && dead(&world).is_empty());
     assert_eq!(check(&world.state), []);
 }
 
@@ -242,12 +248,15 @@ fn snapshot_pins_only_chunks_committed_before_it() {
     world.attr(commit(&world, before, first));
     let subscribers = vec![(CellId::from_raw(1), None)];
     world.done(SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
-    let snapshot = world.state.snapshots().open().next().unwrap();
+    let snapshot = world.state.cuts().snapshots().open().next().unwrap();
     world.attr(commit(&world, after, nth(first, 1)));
-    let as_of = |inode| world.state.extent_as_of(snapshot, inode, FIRST).map(|(chunk, _)| chunk);
+    let as_of = |inode| world.state.cuts().extent_as_of(snapshot, inode, FIRST).map(|(chunk, _)| chunk);
     assert_eq!([before, after].map(as_of), [Some(first), None]);
-    assert_eq!([before, after].map(|it| world.state.extent_to_clone((it, FIRST)).is_some()), [true, false]);
-    assert_eq!(world.state.tables.birth(nth(first, 1)), Some(snapshot));
+    assert_eq!(
+        [before, after].map(|it| world.state.cuts().extent_to_clone((it, FIRST)).is_some()),
+        [true, false]
+    );
+    assert_eq!(world.state.tables.cuts().birth(nth(first, 1)), Some(snapshot));
     assert_eq!(check(&world.state), []);
 }
 
@@ -255,12 +264,12 @@ fn snapshot_pins_only_chunks_committed_before_it() {
 fn commit_is_an_edit_in_a_shared_directory() {
     let mut world = World::of(CellId::from_raw(3));
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::PACKED });
-    world.state.tables.put_members(crate::members::Members::default());
+    world.state.tables.cells_mut().put_members(crate::members::Members::default());
     let inode = world.make(world.state.cell().root(), "f", FileKind::File);
     let path = crate::crdt::PathKey { parent: crate::crdt::PathHash::ROOT, name: World::name("f") };
-    let (created, chunk) = (world.state.path_row(&path).files[0].dot, reserve(&mut world, 1));
+    let (created, chunk) = (world.state.path_table().path_row(&path).files[0].dot, reserve(&mut world, 1));
     world.attr(DeferredChange::new(commit(&world, inode, chunk), TimeNs::from_raw(2), None).unwrap());
-    assert_ne!(world.state.path_row(&path).files[0].dot, created);
+    assert_ne!(world.state.path_table().path_row(&path).files[0].dot, created);
 }
 
 #[test]
@@ -269,7 +278,8 @@ fn earlier_format_version_has_no_reservations_and_stores_no_class() {
         let mut world = world_at(level);
         world.run(ClassCommand::Set { id: OTHER, inodes: vec![InodeId::ROOT] });
         let first = world.numbered(1, 1, World::create(InodeId::ROOT, "f", FileKind::File));
-        let again = world.state.stored_reply(RequestId { session: world.session, seq: 1 }).unwrap();
+        let again =
+            world.state.session_table().stored_reply(RequestId { session: world.session, seq: 1 }).unwrap();
         let (Reply::Attr(first), Reply::Attr(again)) = (first, again) else { panic!() };
         assert_eq!((first.class(), again.class()), (Some(OTHER), Some(stored)));
     }
@@ -331,7 +341,7 @@ proptest! {
                 (3, _) => drop(world.run(World::truncate(files[usize::from(pick) % files.len()], 0, None))),
                 (4, _) => world.flush(),
                 (_, Some(chunk)) => {
-                    let (inode, was_reserved) = (file(&mut world), world.state.is_reserved(chunk));
+                    let (inode, was_reserved) = (file(&mut world), world.state.chunk_table().is_reserved(chunk));
                     let is_done = matches!(world.run(commit(&world, inode, chunk)), Reply::Attr(_));
                     prop_assert_eq!(is_done, was_reserved);
                     prop_assert!(!is_done || committed.insert(chunk));
@@ -341,7 +351,7 @@ proptest! {
         }
         for chunk in ids {
             let state = &world.state;
-            let kinds = [state.is_reserved(chunk), state.chunk(chunk).is_some(), state.is_dead(chunk)];
+            let kinds = [state.chunk_table().is_reserved(chunk), state.chunk(chunk).is_some(), state.chunk_table().is_dead(chunk)];
             prop_assert_eq!(kinds.into_iter().filter(|it| *it).count(), 1);
         }
         prop_assert_eq!(check(&world.state), []);

@@ -37,6 +37,7 @@ fn raised() -> World {
 
 fn names(state: &MetaState) -> Vec<String> {
     state
+        .goals()
         .classes()
         .into_iter()
         .map(|(id, class)| format!("{} {}: {}", id.raw(), class.name, class.keep))
@@ -109,10 +110,10 @@ fn idle_large_file_is_encoded_and_stays_encoded() {
     let grant = world.grant(file, 0);
     let length = BLOCK_SIZE + 1;
     world.attr(world.commit(file, length, 0, &grant, true));
-    let changed = world.state.attributes(file).unwrap().ctime;
+    let changed = world.state.namespace().attributes(file).unwrap().ctime;
     let goal = |row: &ChunkRow, seconds: i64| {
         let now = TimeNs::from_raw(changed.raw() + seconds * 1_000_000_000);
-        world.state.goal_for(row, now).unwrap().0.to_string()
+        world.state.goals().goal_for(row, now).unwrap().0.to_string()
     };
     let row = world.state.chunk(grant.chunk).unwrap();
     assert_eq!([goal(&row, 599), goal(&row, 600)], ["3", "@4+2"]);
@@ -130,7 +131,7 @@ fn settings_define_goal_before_classes_exist() {
     let mut world = World::new();
     world.refused(FsError::NotSupported, ClassCommand::Create { class: class("x", "2") });
     world.refused(FsError::NotFound, ClassCommand::Set { id: id(0), inodes: vec![InodeId::ROOT] });
-    assert_eq!(world.state.class_for(InodeId::ROOT).unwrap().keep, Goal::any(2));
+    assert_eq!(world.state.goals().class_for(InodeId::ROOT).unwrap().keep, Goal::any(2));
     let command = Command::from(ClassCommand::Remove { id: id(1) });
     assert_eq!(command.format_version(), FormatVersion::CLASSES);
 }
@@ -145,10 +146,13 @@ fn new_objects_inherit_class_and_existing_keep_theirs() {
     assert_eq!(world.run(set.clone()), Reply::Changed(1));
     assert_eq!(world.run(set), Reply::Changed(0));
     let after = world.make(dir, "after", FileKind::File);
-    let classes = [dir, before, after].map(|inode| world.state.class_of(inode).unwrap());
+    let classes = [dir, before, after].map(|inode| world.state.goals().class_of(inode).unwrap());
     assert_eq!(classes, [id(3), id(0), id(3)]);
-    assert_eq!(world.state.class_for(after).unwrap().keep.to_string(), "A,B");
-    assert_eq!((world.state.objects_of(id(3)), world.state.objects_of(id(0))), (Some(2), None));
+    assert_eq!(world.state.goals().class_for(after).unwrap().keep.to_string(), "A,B");
+    assert_eq!(
+        (world.state.goals().objects_of(id(3)), world.state.goals().objects_of(id(0))),
+        (Some(2), None)
+    );
     assert_eq!(check(&world.state), []);
 }
 
@@ -179,7 +183,7 @@ fn class_names_are_unique_and_default_is_fixed() {
     let renamed = ClassCommand::Change { id: id(1), class: class("two", "2") };
     assert_eq!(world.run(renamed), Reply::Class(id(1)));
     assert_eq!(names(&world.state), ["0 default: 3", "1 two: 2", "2 3CP: 3"]);
-    assert_eq!(world.state.class_named(&ClassName::parse("two").unwrap()).unwrap().0, id(1));
+    assert_eq!(world.state.goals().class_named(&ClassName::parse("two").unwrap()).unwrap().0, id(1));
 }
 
 #[test]
@@ -188,7 +192,7 @@ fn class_count_is_bounded() {
     for number in 3..CLASSES_MAX {
         world.run(ClassCommand::Create { class: class(&format!("c{number}"), "2") });
     }
-    assert_eq!(world.state.classes().len(), CLASSES_MAX);
+    assert_eq!(world.state.goals().classes().len(), CLASSES_MAX);
     world.refused(FsError::NoSpace, ClassCommand::Create { class: class("more", "2") });
 }
 
@@ -279,7 +283,7 @@ fn only_empty_server_is_forgotten_and_gets_new_id() {
     world.attr(commit);
     world.refused(FsError::NotEmpty, forget.clone());
     world.done(RepairCommand::RemoveReplica { chunk: grant.chunk, server: first });
-    if let Some(from) = world.state.next_to_index() {
+    if let Some(from) = world.state.chunk_table().next_to_index() {
         world.refused(FsError::NotEmpty, forget.clone());
         world.run(ClusterCommand::IndexChunks { from, count: 9 });
     }
@@ -298,9 +302,12 @@ fn files_have_a_common_goal_only_if_each_has_the_class() {
     // Two runs, with other files in their gaps.
     let files: BTreeSet<InodeId> = all[..30].iter().chain(&all[70..]).step_by(2).copied().collect();
     world.run(ClassCommand::Set { id: id(2), inodes: files.iter().copied().collect() });
-    assert_eq!((world.state.common_goal(), world.state.common_goal_of(&files)), (None, Some(Goal::any(3))));
+    assert_eq!(
+        (world.state.goals().common_goal(), world.state.goals().common_goal_of(&files)),
+        (None, Some(Goal::any(3)))
+    );
     let missing = InodeId::from_raw(all[99].raw() + 1);
     for other in all.iter().chain([&missing]).filter(|file| !files.contains(file)) {
-        assert_eq!(world.state.common_goal_of(&(&files | &[*other].into())), None, "{other}");
+        assert_eq!(world.state.goals().common_goal_of(&(&files | &[*other].into())), None, "{other}");
     }
 }

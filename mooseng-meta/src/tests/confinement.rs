@@ -42,7 +42,7 @@ fn confine(world: &mut World, root: InodeId) -> (SessionId, Confinement) {
 
 /// Returns the entries below a directory, found by listing.
 fn tree(state: &MetaState, top: InodeId) -> BTreeMap<(InodeId, Vec<u8>), InodeId> {
-    let entries = state.readdir(top, 0, usize::MAX).map_or_else(|_| Vec::new(), |it| it.entries);
+    let entries = state.namespace().readdir(top, 0, usize::MAX).map_or_else(|_| Vec::new(), |it| it.entries);
     let own = entries.iter().map(|it| ((top, it.name.as_bytes().to_vec()), it.inode));
     own.chain(entries.iter().flat_map(|it| tree(state, it.inode))).collect()
 }
@@ -123,7 +123,7 @@ proptest! {
             looked_up.extend(now_inside.clone().into_iter().filter(|(at, inode)| all.get(at) != Some(inode)));
             looked_up.retain(|(at, inode)| now_inside.get(at) == Some(inode));
             deleted_inside.extend(inside.values().copied().filter(|it| !now_all.values().any(|other| other == it)));
-            let view = world.state.view(confinement, Some(session));
+            let view = world.state.session_table().view(confinement, Some(session));
             for inode in objects.iter().chain(&directories).chain([&ROOT]) {
                 let is_kept = *inode == root || deleted_inside.contains(inode);
                 let may_see = is_kept || unlinked.contains(inode) || now_inside.values().any(|it| it == inode);
@@ -141,7 +141,7 @@ proptest! {
             }
         }
         world.done(ClusterCommand::CloseSession { session });
-        world.done(RepairCommand::ReapOrphans { inodes: world.state.orphans(usize::MAX) });
+        world.done(RepairCommand::ReapOrphans { inodes: world.state.namespace().orphans(usize::MAX) });
         prop_assert_eq!(world.rows().0.into_keys().filter(|key| key[0] == b'E').count(), 0);
         prop_assert_eq!(check(&world.state), []);
     }
@@ -166,9 +166,9 @@ fn file_of_an_earlier_format_becomes_visible_by_its_name() {
     let inode = world.make(root, "old", FileKind::File);
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::SECURITY });
     let (_, confinement) = confine(&mut world, root);
-    assert!(!world.state.view(confinement, None).is_recorded(inode, root, b"old"));
+    assert!(!world.state.session_table().view(confinement, None).is_recorded(inode, root, b"old"));
     world.done(ConfineCommand::RecordLinks { directory: root, names: vec![World::name("old")] });
-    assert!(world.state.view(confinement, None).sees(inode));
+    assert!(world.state.session_table().view(confinement, None).sees(inode));
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn earlier_generation_and_other_commands_are_refused() {
     for confinement in [newer, older] {
         world.done(ConfineCommand::Session { session, confinement });
     }
-    assert_eq!(world.state.confinement(session), Some(newer));
+    assert_eq!(world.state.session_table().confinement(session), Some(newer));
     world.session = session;
     let lifted = ConfineCommand::Session { session, confinement: Confinement { read_only: false, ..newer } };
     assert_eq!(world.numbered(1, 1, lifted), Reply::Refused(FsError::NotPermitted));
@@ -191,7 +191,10 @@ fn walk_is_bounded() {
     let (_, confinement) = confine(&mut world, ROOT);
     let deepest = (0..DEPTH_MAX).fold(ROOT, |parent, _| world.make(parent, "d", FileKind::Directory));
     let beyond = world.make(deepest, "f", FileKind::File);
-    assert_eq!([deepest, beyond].map(|inode| world.state.view(confinement, None).sees(inode)), [true, false]);
+    assert_eq!(
+        [deepest, beyond].map(|inode| world.state.session_table().view(confinement, None).sees(inode)),
+        [true, false]
+    );
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl Scene {
     }
 
     fn size(&self) -> usize {
-        self.world.state.attributes(self.file).unwrap().size as usize
+        self.world.state.namespace().attributes(self.file).unwrap().size as usize
     }
 
     fn value(&mut self) -> u8 {
@@ -169,11 +169,11 @@ impl Scene {
 
     /// The byte as a reader sees it.
     fn read(&self, at: usize) -> u8 {
-        let inline = self.world.state.inline(self.file).unwrap_or_default();
+        let inline = self.world.state.namespace().inline(self.file).unwrap_or_default();
         if let Some(&byte) = inline.get(at) {
             return byte;
         }
-        let located = self.world.state.locate(self.file, FIRST, 1).unwrap();
+        let located = self.world.state.chunk_table().locate(self.file, FIRST, 1).unwrap();
         let readable = located.first().filter(|(_, _, row)| row.committed.raw() > 0);
         let Some((_, chunk, _)) = readable.filter(|(_, _, row)| at < row.valid_length as usize) else {
             return 0;

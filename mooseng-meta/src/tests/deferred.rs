@@ -30,7 +30,7 @@ fn deferred_change_keeps_client_timestamps() {
     let set = AttrCommand::SetAttr { inode: file, change: mtime, session: None };
     let changes = vec![deferred(write(file, b"new"), Some(0)).into(), deferred(set, None).into()];
     world.run(CommandBatch::new(changes).unwrap());
-    let attr = world.state.attributes(file).unwrap();
+    let attr = world.state.namespace().attributes(file).unwrap();
     assert_eq!((attr.size, attr.mtime, attr.ctime), (3, TimeNs::from_raw(7), SHOWN));
 }
 
@@ -39,10 +39,10 @@ fn deferred_change_does_not_set_ctime_back() {
     let (mut world, file) = world();
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::INTEGRITY });
     world.attr(deferred(write(file, b"a"), None));
-    let (known, earlier) = (world.state.attributes(file).unwrap().ctime, TimeNs::from_raw(1));
+    let (known, earlier) = (world.state.namespace().attributes(file).unwrap().ctime, TimeNs::from_raw(1));
     let attr = world.attr(DeferredChange::new(write(file, b"b"), earlier, None).unwrap());
     assert_eq!((attr.mtime, attr.ctime), (earlier, known));
-    assert_eq!(world.state.attributes(file).unwrap().ctime, known);
+    assert_eq!(world.state.namespace().attributes(file).unwrap().ctime, known);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn deferred_change_does_not_overwrite_newer_content() {
     let (mut world, file) = world();
     world.attr(write(file, b"newer"));
     world.refused(FsError::Stale, deferred(write(file, b"old"), Some(0)));
-    assert_eq!(world.state.inline(file).as_deref(), Some(&b"newer"[..]));
+    assert_eq!(world.state.namespace().inline(file).as_deref(), Some(&b"newer"[..]));
     assert_eq!(world.attr(deferred(write(file, b"next"), Some(1))).content_version, 2);
 }
 

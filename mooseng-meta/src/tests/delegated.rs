@@ -58,10 +58,10 @@ fn delegated_unlink_is_idempotent_and_spares_new_target() {
     let file = world.make(InodeId::ROOT, "f", FileKind::File);
     let remove = delegated(unlink("f"), file, None);
     world.done(remove.clone());
-    assert_eq!(world.state.attributes(InodeId::ROOT).unwrap().mtime, TIMESTAMP);
+    assert_eq!(world.state.namespace().attributes(InodeId::ROOT).unwrap().mtime, TIMESTAMP);
     let other = world.make(InodeId::ROOT, "f", FileKind::File);
     world.done(remove);
-    assert_eq!(world.state.attributes_at(InodeId::ROOT, &World::name("f")).unwrap().inode, other);
+    assert_eq!(world.state.namespace().attributes_at(InodeId::ROOT, &World::name("f")).unwrap().inode, other);
 }
 
 #[test]
@@ -73,8 +73,9 @@ fn delegated_rename_is_idempotent_and_replaces_only_seen_target() {
     world.done(moved.clone());
     let again = world.make(InodeId::ROOT, "a", FileKind::File);
     world.done(moved);
-    let target_of =
-        |world: &World, name| world.state.attributes_at(InodeId::ROOT, &World::name(name)).unwrap().inode;
+    let target_of = |world: &World, name| {
+        world.state.namespace().attributes_at(InodeId::ROOT, &World::name(name)).unwrap().inode
+    };
     assert_eq!([target_of(&world, "a"), target_of(&world, "b")], [again, a]);
 }
 
@@ -104,7 +105,7 @@ fn delegated_create_matches_ordinary_create() {
     let dir = world.attr(deferred(InodeId::ROOT, "d", FileKind::Directory, first));
     let link = world.attr(deferred(first, "l", FileKind::Symlink, after(first, 1)));
     assert_eq!((dir.inode, dir.btime, link.inode, link.size), (first, TIMESTAMP, after(first, 1), 6));
-    let above = world.state.attributes(InodeId::ROOT).unwrap();
+    let above = world.state.namespace().attributes(InodeId::ROOT).unwrap();
     assert_eq!((above.nlink, above.size, above.mtime), (3, 1, TIMESTAMP));
     assert_eq!(world.state.totals().inodes, 3);
     assert!(

@@ -30,12 +30,12 @@ fn log_keeps_the_newest_events() {
         world.done(command(some.iter().map(|number| record(&number.to_string(), None)).collect()));
     }
     world.flush();
-    let events = world.state.events(0, usize::MAX);
+    let events = world.state.event_log().events(0, usize::MAX);
     assert!(events.iter().map(|row| row.number).eq(71..=EVENTS_MAX + 70));
     assert!(events.iter().all(|row| row.event.message == row.number.to_string()));
     assert_eq!(world.state.tables.rows.collect(b"je", &[], usize::MAX, |_, _| ()).len(), events.len());
-    assert_eq!(world.state.events(100, 2), events[30..32]);
-    assert_eq!(world.state.events(u64::MAX, 2), []);
+    assert_eq!(world.state.event_log().events(100, 2), events[30..32]);
+    assert_eq!(world.state.event_log().events(u64::MAX, 2), []);
 }
 
 #[test]
@@ -44,9 +44,10 @@ fn unchanged_state_is_recorded_once() {
     for state in ["down", "down", "", "", "down"] {
         world.done(command(vec![record(state, Some(state))]));
     }
-    let messages: Vec<_> = world.state.events(0, 9).into_iter().map(|row| row.event.message).collect();
+    let messages: Vec<_> =
+        world.state.event_log().events(0, 9).into_iter().map(|row| row.event.message).collect();
     assert_eq!(messages, ["down", "", "down"]);
-    assert_eq!(world.state.event_subjects(), [("k".into(), "down".into())].into());
+    assert_eq!(world.state.event_log().event_subjects(), [("k".into(), "down".into())].into());
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn resent_request_executes_once() {
     world.done(World::unlink(ROOT, "f"));
     assert_eq!(world.numbered(2, 0, create), refused);
     let id = RequestId { session: world.session, seq: 2 };
-    assert_eq!(world.state.stored_reply(id), Some(refused));
+    assert_eq!(world.state.session_table().stored_reply(id), Some(refused));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn resent_batch_executes_once() {
     assert_eq!(world.rows(), before);
     let c = World::name("c");
     assert_eq!(
-        world.state.attributes_at(ROOT, &c),
+        world.state.namespace().attributes_at(ROOT, &c),
         Err(FsError::NotFound),
         "nothing runs after the first refusal"
     );
@@ -157,7 +157,10 @@ fn closed_session_is_refused_and_leaves_no_rows() {
     let close = ClusterCommand::CloseSession { session };
     assert_eq!(world.numbered(2, 1, close.clone()), Reply::Done);
     assert_eq!(stored(&world), 0);
-    assert!(!world.state.session_exists(session) && world.state.sessions().is_empty());
+    assert!(
+        !world.state.session_table().session_exists(session)
+            && world.state.session_table().sessions().is_empty()
+    );
     assert_eq!(world.numbered(2, 1, close.clone()), Reply::Done);
     world.done(close);
     let expired = Reply::Refused(FsError::SessionExpired);
@@ -246,6 +249,6 @@ fn damaged_row_panics() {
 #[test]
 fn unknown_session_does_not_exist() {
     let world = World::new();
-    assert!(world.state.session_exists(world.session));
-    assert!(!world.state.session_exists(SessionId::from_raw(77)));
+    assert!(world.state.session_table().session_exists(world.session));
+    assert!(!world.state.session_table().session_exists(SessionId::from_raw(77)));
 }

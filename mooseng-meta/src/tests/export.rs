@@ -26,7 +26,7 @@ fn world() -> World {
 
 fn create(world: &mut World, name: &str) -> Export {
     world.done(put(export(name)));
-    Export::clone(world.state.export_by_name(name).unwrap())
+    Export::clone(world.state.access().export_by_name(name).unwrap())
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn exports_survive_the_log_and_the_store() {
     world.flush();
     let reopened = MetaState::open(Arc::clone(&world.store) as Arc<dyn MetaStore>, CellId::ROOT).unwrap();
     let id = ExportId::from_raw(1);
-    assert_eq!(**reopened.export_by_id(id).unwrap(), Export { id, generation: 1, ..wanted });
+    assert_eq!(**reopened.access().export_by_id(id).unwrap(), Export { id, generation: 1, ..wanted });
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn chmod(inode: InodeId, mode: u16) -> AttrCommand {
 type Listed = (InodeId, InodeId, Vec<u8>);
 
 fn tree(state: &MetaState, top: InodeId, path: &[u8]) -> Vec<Listed> {
-    let entries = state.readdir(top, 0, usize::MAX).map_or_else(|_| Vec::new(), |it| it.entries);
+    let entries = state.namespace().readdir(top, 0, usize::MAX).map_or_else(|_| Vec::new(), |it| it.entries);
     let own = entries.iter().map(|it| (top, it.inode, [path, it.name.as_bytes()].join(&b'/')));
     own.flat_map(|it| tree(state, it.1, &it.2).into_iter().chain([it])).collect()
 }
@@ -107,7 +107,7 @@ proptest! {
             }
             let before = tree(&world.state, ROOT, b"");
             let objects: Vec<InodeId> = before.iter().map(|it| it.1).chain([ROOT]).collect();
-            let directories: Vec<_> = objects.iter().copied().filter(|it| world.state.parent_of(*it).is_ok()).collect();
+            let directories: Vec<_> = objects.iter().copied().filter(|it| world.state.namespace().parent_of(*it).is_ok()).collect();
             world.run(command_of((false, what % 11, picks), &objects, &directories));
             let (after, time) = (tree(&world.state, ROOT, b""), world.state.applied_index() as i64);
             wanted.extend(missing(&before, &after).into_iter().map(|it| (time, "lost", it)));
@@ -255,7 +255,7 @@ fn export_sees_only_what_happened_inside_it_and_only_its_own_clients() {
     });
     apply(&mut world, &[Some(2)], World::create(moved, "own", FILE));
 
-    let view = world.state.view(confinement(&world, Squash::None), None);
+    let view = world.state.session_table().view(confinement(&world, Squash::None), None);
     let inside = || Query { top, view: Some(&view), ..ALL };
     let mut wanted = vec![
         "Rename  /in",
@@ -269,7 +269,7 @@ fn export_sees_only_what_happened_inside_it_and_only_its_own_clients() {
         read(&world, inside()).0.into_iter().map(|it| it.author).filter(Author::is_known).collect();
     assert_eq!(known, [Author::new("mount", Some(2))]);
 
-    let view = world.state.view(confinement(&world, Squash::Root), None);
+    let view = world.state.session_table().view(confinement(&world, Squash::Root), None);
     wanted.retain(|line| !line.ends_with("key"));
     assert_eq!(lines(&world, Query { top, view: Some(&view), ..ALL }), wanted);
 }

@@ -36,12 +36,12 @@ fn create_class(root: &mut World, name: &str, goal: &str) -> ClassId {
 
 fn rows(cell: &World, root: &World) -> InheritCommand {
     let from = RootPosition { epoch: 1, index: root.state.applied_index() };
-    InheritCommand::Rows { from, rows: cell.state.rows_to_inherit(&root.state) }
+    InheritCommand::Rows { from, rows: cell.state.cells().rows_to_inherit(&root.state) }
 }
 
 fn follow(cell: &mut World, root: &World) {
     cell.done(rows(cell, root));
-    assert_eq!(cell.state.rows_to_inherit(&root.state), []);
+    assert_eq!(cell.state.cells().rows_to_inherit(&root.state), []);
     assert_eq!(check(&cell.state), []);
 }
 
@@ -49,7 +49,7 @@ fn cell_of(root: &World, class: ClassId) -> World {
     let store = Arc::new(MemoryStore::new());
     let state = MetaState::open(Arc::clone(&store) as Arc<dyn MetaStore>, CELL).unwrap();
     let mut cell = World { store, state, session: SessionId::from_raw(0) };
-    let plain = root.state.root_directory_from(InodeId::ROOT).unwrap();
+    let plain = root.state.cells().root_directory_from(InodeId::ROOT).unwrap();
     let directory = RootDirectory { mode: 0o2750, uid: 7, gid: 8, class, ..plain };
     let settings = root.state.settings().unwrap();
     let bootstrap = InheritCommand::Bootstrap {
@@ -75,17 +75,23 @@ fn cell_starts_from_the_root_cell_and_its_junction() {
     let mut root = root();
     let class = create_class(&mut root, "spread", "%east,A%west/[REGION]");
     let mut cell = cell_of(&root, class);
-    let attr = cell.state.attributes(CELL.root()).unwrap();
+    let attr = cell.state.namespace().attributes(CELL.root()).unwrap();
     assert_eq!((attr.mode, attr.uid, attr.gid), (0o2750, 7, 8));
-    assert_eq!((cell.state.servers(), cell.state.classes()), (root.state.servers(), root.state.classes()));
+    assert_eq!(
+        (cell.state.servers(), cell.state.goals().classes()),
+        (root.state.servers(), root.state.goals().classes())
+    );
     let file = cell.make(CELL.root(), "f", FileKind::File);
     assert_eq!(file.count(), 2 << 40);
-    assert_eq!(cell.state.class_for(file).unwrap().keep, "%east,A".parse::<Goal>().unwrap());
+    assert_eq!(cell.state.goals().class_for(file).unwrap().keep, "%east,A".parse::<Goal>().unwrap());
     assert_eq!(check(&cell.state), []);
 
     cell.store.write(&cell.state.freeze().unwrap());
     let reopened = MetaState::open(Arc::clone(&cell.store) as Arc<dyn MetaStore>, CELL).unwrap();
-    assert_eq!((reopened.home_region(), reopened.inherited()), ("east", cell.state.inherited()));
+    assert_eq!(
+        (reopened.cells().home_region(), reopened.cells().inherited()),
+        ("east", cell.state.cells().inherited())
+    );
 }
 
 #[test]
@@ -96,9 +102,9 @@ fn inheritance_never_goes_back() {
     let older = rows(&cell, &root);
     root.done(ClusterCommand::SetValue { name: "balance".into(), value: None });
     root.done(ClusterCommand::SetServerMode { server, mode: ServerMode::Draining });
-    assert!(cell.state.admits(server));
+    assert!(cell.state.cells().admits(server));
     follow(&mut cell, &root);
-    assert!(!cell.state.admits(server));
+    assert!(!cell.state.cells().admits(server));
     cell.refused(FsError::Stale, older.clone());
     root.refused(FsError::Invalid, older);
 }
@@ -110,24 +116,24 @@ fn class_in_use_outlives_its_removal() {
     let mut cell = cell_of(&root, id);
     root.run(ClassCommand::Remove { id });
     follow(&mut cell, &root);
-    let kept = cell.state.class_for(CELL.root()).unwrap();
+    let kept = cell.state.goals().class_for(CELL.root()).unwrap();
     assert_eq!((kept.name.to_string(), kept.keep), (format!("removed-{}", id.raw()), Goal::any(3)));
     cell.run(ClassCommand::Set { id: ClassId::from_raw(0), inodes: vec![CELL.root()] });
     follow(&mut cell, &root);
-    assert_eq!(cell.state.class(id), None);
+    assert_eq!(cell.state.goals().class(id), None);
 }
 
 #[test]
 fn server_with_copies_outlives_its_removal() {
     let mut root = root();
-    while let Some(from) = root.state.next_to_index() {
+    while let Some(from) = root.state.chunk_table().next_to_index() {
         root.done(ClusterCommand::IndexChunks { from, count: 1 });
     }
     let mut cell = cell_of(&root, ClassId::from_raw(0));
     let file = cell.make(CELL.root(), "f", FileKind::File);
     cell.grant(file, 0);
     root.done(ClusterCommand::ForgetServer { server: ServerId::from_raw(1) });
-    assert_eq!(cell.state.rows_to_inherit(&root.state), []);
+    assert_eq!(cell.state.cells().rows_to_inherit(&root.state), []);
     assert_eq!(cell.state.servers().len(), 2);
 }
 

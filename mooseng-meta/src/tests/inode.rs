@@ -50,10 +50,10 @@ fn commands_need_format_version_16_and_keep_their_bytes() {
 #[test]
 fn unnamed_file_is_linked_at_most_once() {
     let mut world = world();
-    let root = world.state.attributes(ROOT);
+    let root = world.state.namespace().attributes(ROOT);
     let [linkable, exclusive, unused] = [true, false, true].map(|may| world.attr(unnamed(may)).inode);
     assert_eq!(
-        (world.state.attributes(ROOT), world.state.orphans(9)),
+        (world.state.namespace().attributes(ROOT), world.state.namespace().orphans(9)),
         (root, vec![linkable, exclusive, unused])
     );
     assert_clean(&world);
@@ -75,7 +75,7 @@ fn linked_file_leaves_no_orphan_row_in_store() {
     world.attr(link(file, ROOT, "name"));
     world.done(World::unlink(ROOT, "name"));
     world.done(RepairCommand::ReapOrphans { inodes: vec![file] });
-    assert_eq!(world.state.orphans(9), []);
+    assert_eq!(world.state.namespace().orphans(9), []);
     assert_clean(&world);
 }
 
@@ -101,7 +101,10 @@ fn read_changes_only_access_time_that_it_saw() {
     for (inode, ns) in [(before.inode, 100), (before.inode, 200), (InodeId::from_raw(99), 300)] {
         world.done(AttrCommand::SetAccessTime { inode, previous: before.atime, atime: TimeNs::from_raw(ns) });
     }
-    assert_eq!(world.state.attributes(before.inode), Ok(before.with(|it| it.atime = TimeNs::from_raw(100))));
+    assert_eq!(
+        world.state.namespace().attributes(before.inode),
+        Ok(before.with(|it| it.atime = TimeNs::from_raw(100)))
+    );
 }
 
 #[test]
@@ -111,11 +114,14 @@ fn file_records_directory_of_its_only_name() {
         .map(|(name, kind)| world.make(ROOT, name, kind));
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
     let new = world.make(ROOT, "new", FileKind::File);
-    assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(None), Ok(Some(ROOT))]);
+    assert_eq!([old, new].map(|file| world.state.namespace().directory_of(file)), [Ok(None), Ok(Some(ROOT))]);
     world.done(whiteout("old", directory, "old", true));
     world.attr(link(new, directory, "new"));
     world.done(World::unlink(ROOT, "new"));
-    assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(Some(directory)), Ok(None)]);
+    assert_eq!(
+        [old, new].map(|file| world.state.namespace().directory_of(file)),
+        [Ok(Some(directory)), Ok(None)]
+    );
     assert_clean(&world);
 }
 
@@ -142,7 +148,7 @@ fn replacement_happens_whole_and_only_if_the_name_is_as_expected() {
     world.refused(FsError::Invalid, replace("f", None, Some(one)));
     world.done(NameCommand::RemoveAs { uid: 1, change: replace("f", Some((one, 0)), Some(two)).into() });
     assert_eq!(world.lookup(ROOT, "f").unwrap().inode, two);
-    assert_eq!(world.state.getxattr(two, b"user.a").unwrap(), "b");
+    assert_eq!(world.state.namespace().getxattr(two, b"user.a").unwrap(), "b");
     world.refused(FsError::Exists, replace("f", Some((one, 0)), None));
     world.done(replace("f", Some((two, 0)), None));
     assert_eq!(world.lookup(ROOT, "f"), Err(FsError::NotFound));

@@ -59,7 +59,7 @@ fn chunks(world: &World, file: InodeId) -> Vec<u64> {
 fn small_round_installs_in_one_entry_and_keeps_unchanged_chunks() {
     let (mut pair, file, copy) = with_file();
     let (before, version) =
-        (chunks(&pair.mirror, copy), pair.mirror.state.attributes(copy).unwrap().content_version);
+        (chunks(&pair.mirror, copy), pair.mirror.state.namespace().attributes(copy).unwrap().content_version);
     let dir = pair.primary.make(ROOT, "d", DIR);
     rename(&mut pair.primary, ROOT, "f", dir, "g");
     write(&mut pair.primary, file, 1, 200);
@@ -70,7 +70,7 @@ fn small_round_installs_in_one_entry_and_keeps_unchanged_chunks() {
     pair.mirror.refused(FsError::Stale, step(InstallStep::Install));
     assert_eq!(pair.fetch(), 1);
     pair.mirror.done(step(InstallStep::Publish { snapshot }));
-    assert_eq!(pair.mirror.state.source(PRIMARY).unwrap().published().unwrap().snapshot, snapshot);
+    assert_eq!(pair.mirror.state.imports().source(PRIMARY).unwrap().published().unwrap().snapshot, snapshot);
     pair.mirror.refused(FsError::InUse, step(InstallStep::Discard));
 
     pair.mirror.state.take_touched();
@@ -81,8 +81,8 @@ fn small_round_installs_in_one_entry_and_keeps_unchanged_chunks() {
     assert!(touched.inodes.contains(&copy) && touched.names.contains(&(MIRROR.root(), World::name("f"))));
     let after = chunks(&pair.mirror, copy);
     assert!(after[0] == before[0] && after[1] != before[1]);
-    assert!(pair.mirror.state.attributes(copy).unwrap().content_version > version);
-    assert_eq!(pair.mirror.state.directory_of(copy), Ok(find(&pair.mirror, "d").ok()));
+    assert!(pair.mirror.state.namespace().attributes(copy).unwrap().content_version > version);
+    assert_eq!(pair.mirror.state.namespace().directory_of(copy), Ok(find(&pair.mirror, "d").ok()));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn replaced_name_never_disappears_and_its_file_stays_readable() {
         pair.install(snapshot, 1, |mirror| assert!(find(mirror, "f").is_ok()));
         pair.assert_equal();
     }
-    assert!(pair.mirror.state.is_orphan(copy));
+    assert!(pair.mirror.state.namespace().is_orphan(copy));
     assert_eq!(chunks(&pair.mirror, copy).len(), 2);
     reap(&mut pair.mirror);
     assert_eq!((pair.mirror.state.totals().inodes, pair.mirror.state.totals().chunks), (2, 0));
@@ -120,12 +120,12 @@ fn parent_and_child_directories_change_places() {
 #[test]
 fn deleted_file_returns_as_an_orphan_or_after_reaping() {
     let (mut pair, file, copy) = with_file();
-    let id = pair.primary.state.tables.classes().last().unwrap().0;
+    let id = pair.primary.state.tables.goals().classes().last().unwrap().0;
     pair.primary.run(ClassCommand::Set { id, inodes: vec![file] });
     for is_reaped in [false, true] {
         pair.primary.done(World::unlink(ROOT, "f"));
         pair.round(false);
-        assert!(pair.mirror.state.is_orphan(copy));
+        assert!(pair.mirror.state.namespace().is_orphan(copy));
         restart(&mut pair.mirror);
         if is_reaped {
             reap(&mut pair.mirror);
@@ -154,7 +154,7 @@ fn new_file_counts_its_content_version_from_the_time_of_installation() {
 #[test]
 fn new_class_makes_repair_examine_the_chunks() {
     let (mut pair, file, copy) = with_file();
-    let id = pair.primary.state.tables.classes().last().unwrap().0;
+    let id = pair.primary.state.tables.goals().classes().last().unwrap().0;
     pair.primary.run(ClassCommand::Set { id, inodes: vec![file] });
     pair.mirror.state.take_touched();
     pair.round(false);
@@ -165,7 +165,8 @@ fn new_class_makes_repair_examine_the_chunks() {
 #[test]
 fn records_that_do_not_fit_are_refused() {
     let (mut pair, file, _) = with_file();
-    let cut = SourceCut { epoch: 2, ..pair.mirror.state.source(PRIMARY).unwrap().installed.unwrap() };
+    let cut =
+        SourceCut { epoch: 2, ..pair.mirror.state.imports().source(PRIMARY).unwrap().installed.unwrap() };
     pair.mirror.refused(FsError::Stale, step(InstallStep::Begin { cut, base: Some(cut.snapshot) }));
     pair.primary.refused(FsError::NotPermitted, step(InstallStep::Begin { cut, base: None }));
     let (name, unknown) = (World::name("x"), ObjectId::new(99).unwrap());
@@ -193,12 +194,16 @@ fn chunk_lost_after_publication_leaves_the_file_and_forces_a_full_round() {
     pair.stage(4096);
     pair.fetch();
     pair.mirror.done(step(InstallStep::Publish { snapshot: snapshot.raw() }));
-    let staged = pair.mirror.state.tables.staged_chunks(None, 1)[0];
+    let staged = pair.mirror.state.tables.imports().staged_chunks(None, 1)[0];
     pair.mirror
         .done(StageCommand { source: PRIMARY, steps: vec![StageStep::Drop(staged.position, staged.chunk)] });
     pair.install(snapshot, 1, |_| ());
-    assert_eq!((tree(&pair.mirror), pair.mirror.state.source(PRIMARY).unwrap().installed), (old, None));
-    let is_between_cuts = |pair: &Pair| pair.mirror.state.source(PRIMARY).unwrap().is_between_cuts();
+    assert_eq!(
+        (tree(&pair.mirror), pair.mirror.state.imports().source(PRIMARY).unwrap().installed),
+        (old, None)
+    );
+    let is_between_cuts =
+        |pair: &Pair| pair.mirror.state.imports().source(PRIMARY).unwrap().is_between_cuts();
     let abandoned = pair.begin(false);
     pair.abandon(abandoned);
     restart(&mut pair.mirror);
@@ -211,15 +216,15 @@ fn chunk_lost_after_publication_leaves_the_file_and_forces_a_full_round() {
 #[test]
 fn unknown_class_is_awaited_unless_it_was_removed() {
     let (Pair { primary: mut root, mirror }, id) = (Pair::new(), mooseng_types::ClassId::from_raw(40));
-    let known = mirror.state.tables.classes().last().unwrap().0;
-    assert!(!mirror.state.awaits_class(&root.state, known));
-    assert!(mirror.state.awaits_class(&root.state, id), "the copy of the root cell may be outdated");
+    let known = mirror.state.tables.goals().classes().last().unwrap().0;
+    assert!(!mirror.state.cells().awaits_class(&root.state, known));
+    assert!(mirror.state.cells().awaits_class(&root.state, id), "the copy of the root cell may be outdated");
     let floor = crate::codec::v1::row::Number(41).encode();
     root.state.tables.rows.put(&crate::key::CLASS_FLOOR, floor.into());
-    assert!(!mirror.state.awaits_class(&root.state, id));
+    assert!(!mirror.state.cells().awaits_class(&root.state, id));
     let row = root.state.tables.rows.get(&crate::key::class(known)).unwrap();
     root.state.tables.rows.put(&crate::key::class(id), row);
-    assert!(mirror.state.awaits_class(&root.state, id), "a later class was removed, not this one");
+    assert!(mirror.state.cells().awaits_class(&root.state, id), "a later class was removed, not this one");
 }
 
 #[test]
@@ -233,7 +238,7 @@ fn discarded_round_keeps_its_chunks_until_the_source_is_forgotten() {
         pair.abandon(snapshot);
     }
     pair.mirror.done(step(InstallStep::Forget));
-    assert_eq!((pair.mirror.state.sources(), pair.mirror.state.totals().chunks), (vec![], 2));
+    assert_eq!((pair.mirror.state.imports().sources(), pair.mirror.state.totals().chunks), (vec![], 2));
     assert_clean(&pair.mirror);
 }
 
@@ -241,12 +246,12 @@ fn discarded_round_keeps_its_chunks_until_the_source_is_forgotten() {
 fn installed_changes_are_changes_for_the_mirrors_own_snapshots() {
     let (mut pair, file, _) = with_file();
     pair.mirror.run(SnapshotCommand::SetBase { subscriber: PRIMARY });
-    let base = pair.mirror.state.snapshots().subscriber(PRIMARY).unwrap().base.unwrap();
+    let base = pair.mirror.state.cuts().snapshots().subscriber(PRIMARY).unwrap().base.unwrap();
     pair.round(true);
-    assert!(!pair.mirror.state.has_changes_since(base), "equal rows are not rewritten");
+    assert!(!pair.mirror.state.cuts().has_changes_since(base), "equal rows are not rewritten");
     write(&mut pair.primary, file, 1, 200);
     pair.round(false);
-    assert!(pair.mirror.state.has_changes_since(base));
+    assert!(pair.mirror.state.cuts().has_changes_since(base));
 }
 
 #[test]
@@ -270,9 +275,9 @@ fn mirror_refuses_changes_but_accepts_sessions_and_shared_locks() {
     mirror.done(lock(LockMode::Shared, false));
     mirror.done(lock(LockMode::Exclusive, true));
 
-    let previous = mirror.state.attributes(inode).unwrap().atime;
+    let previous = mirror.state.namespace().attributes(inode).unwrap().atime;
     mirror.done(AttrCommand::SetAccessTime { inode, previous, atime: TimeNs::from_raw(777) });
-    assert_eq!(mirror.state.attributes(inode).unwrap().atime, previous);
+    assert_eq!(mirror.state.namespace().attributes(inode).unwrap().atime, previous);
 }
 
 /// Returns a pair whose mirror has the local-only file `lost+found/kept/f`.
@@ -338,13 +343,13 @@ fn adopted_directories_are_shipped_in_the_next_difference() {
     }
     mirror.run(SnapshotCommand::SetBase { subscriber: PRIMARY });
     assert_eq!([(); 2].map(|()| local::adopt(&mut mirror.state.tables)), [false, true]);
-    assert!(!mirror.state.is_local_only(dir));
+    assert!(!mirror.state.imports().is_local_only(dir));
 
-    let base = mirror.state.snapshots().subscriber(PRIMARY).unwrap().base;
+    let base = mirror.state.cuts().snapshots().subscriber(PRIMARY).unwrap().base;
     mirror.run(SnapshotCommand::Cut { subscribers: vec![(PRIMARY, base)], key_limit: u64::MAX });
     let (mut cursor, mut records) = (Some(crate::ExportCursor::default()), Vec::new());
     while let Some(at) = cursor {
-        let page = mirror.state.export(PRIMARY, &at, 1 << 16).unwrap();
+        let page = mirror.state.cuts().export(PRIMARY, &at, 1 << 16).unwrap();
         records.extend(page.records);
         cursor = page.next;
     }

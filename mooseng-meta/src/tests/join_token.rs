@@ -47,7 +47,7 @@ fn concurrent_masters_get_different_numbers_and_keep_them() {
         world.done(command);
     }
     let numbers =
-        |id| world.state.join_token(id).unwrap().uses.iter().map(|it| it.master).collect::<Vec<_>>();
+        |id| world.state.access().join_token(id).unwrap().uses.iter().map(|it| it.master).collect::<Vec<_>>();
     assert_eq!((numbers(1), numbers(2)), (vec![2, 7], vec![3]));
 }
 
@@ -58,9 +58,9 @@ fn table_is_bounded_and_expired_tokens_make_way() {
     world.refused(FsError::NoSpace, TokenCommand::Create(token(1000, 1, HOUR_S - 1)));
     world.done(TokenCommand::Create(token(1000, 1, HOUR_S)));
     world.done(TokenCommand::Create(token(1001, 1, 25 * HOUR_S)));
-    assert_eq!(world.state.join_tokens().len(), 2, "an expired token stays listed for a day");
+    assert_eq!(world.state.access().join_tokens().len(), 2, "an expired token stays listed for a day");
     world.done(TokenCommand::Create(token(1002, 1, 26 * HOUR_S)));
-    assert_eq!(world.state.join_token(1000), None);
+    assert_eq!(world.state.access().join_token(1000), None);
 }
 
 #[test]
@@ -80,5 +80,5 @@ fn token_keeps_its_export_from_format_version_18() {
     world.done(TokenCommand::Create(confined.clone()));
     world.refused(FsError::Exists, TokenCommand::Create(JoinToken { export: 0, ..confined.clone() }));
     assert_eq!(confined.encode()[..5], [1, 1, 0x84, 0xac, 2]);
-    assert_eq!(world.state.join_token(1), Some(confined));
+    assert_eq!(world.state.access().join_token(1), Some(confined));
 }

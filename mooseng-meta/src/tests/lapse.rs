@@ -32,7 +32,10 @@ fn lapsed_session_is_refused_until_reclaimed_and_keeps_lease() {
     assert_eq!(world.numbered(1, 1, create.clone()), Reply::Refused(FsError::SessionExpired));
     world.flush();
     let reopened = MetaState::open(Arc::clone(world.state.store()), world.state.cell()).unwrap();
-    assert!(reopened.session_exists(world.session) && !reopened.session_is_active(world.session));
+    assert!(
+        reopened.session_table().session_exists(world.session)
+            && !reopened.session_table().session_is_active(world.session)
+    );
 
     assert_eq!(world.open(9), world.session);
     assert!(matches!(world.numbered(1, 1, create), Reply::Attr(_)), "the same number works");
@@ -68,7 +71,7 @@ fn lost_and_found_is_created_lazily_from_its_version() {
     world.done(rename("moved"));
     let kept = world.attr(create);
     let directory = world.lookup(InodeId::ROOT, "lost+found").unwrap();
-    assert_eq!((directory.mode, world.state.lost_and_found_entries()), (0o700, 2));
+    assert_eq!((directory.mode, world.state.namespace().lost_and_found_entries()), (0o700, 2));
     assert_eq!(world.lookup(directory.inode, "kept").unwrap().inode, kept.inode);
     assert_eq!(crate::check(&world.state), []);
 }

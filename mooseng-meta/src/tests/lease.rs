@@ -52,13 +52,13 @@ fn first_grant_creates_chunk_and_commit_publishes_it() {
     assert_eq!(attr.size, CHUNK_SIZE + 10);
     assert_eq!(world.state.chunk(grant.chunk).unwrap().lease, None);
     world.refused(FsError::LeaseLost, world.commit(file, 5, 1, &grant, true));
-    let located = world.state.locate(file, ChunkIndex::from_raw(0), 2).unwrap();
+    let located = world.state.chunk_table().locate(file, ChunkIndex::from_raw(0), 2).unwrap();
     assert_eq!(
         located.iter().map(|(index, chunk, _)| (index.raw(), *chunk)).collect::<Vec<_>>(),
         [(1, grant.chunk)]
     );
-    assert_eq!(world.state.locate(file, ChunkIndex::from_raw(0), 1), Ok(vec![]));
-    assert_eq!(world.state.locate(ROOT, ChunkIndex::from_raw(0), 1), Err(FsError::IsDirectory));
+    assert_eq!(world.state.chunk_table().locate(file, ChunkIndex::from_raw(0), 1), Ok(vec![]));
+    assert_eq!(world.state.chunk_table().locate(ROOT, ChunkIndex::from_raw(0), 1), Err(FsError::IsDirectory));
     assert_eq!(check(&world.state), []);
 }
 
@@ -179,7 +179,7 @@ fn unwritten_chunk_is_replaced_with_full_copy_count() {
         (replacement.version, replacement.fresh, replacement.servers.clone()),
         (version(1), true, servers(&[4, 5, 6]))
     );
-    assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9).len(), 1);
+    assert_eq!(world.state.chunk_table().dead_chunks(ChunkId::from_raw(0), 9).len(), 1);
     world.attr(world.commit(file, 10, 0, &replacement, false));
     let committed = world.granted(grant_with(&world, file, &[4], &[5, 6], true));
     assert_eq!((committed.chunk, committed.servers.clone()), (replacement.chunk, servers(&[5, 6])));
@@ -208,11 +208,11 @@ fn uncommitted_chunk_without_servers_is_replaced() {
     assert_ne!(second.chunk, first.chunk);
     assert_eq!((second.version, second.servers.clone(), second.fresh), (version(1), servers(&[4]), true));
     let copies = vec![(ServerId::from_raw(1), ReplicaId::full_copy(first.chunk))];
-    assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9), [(first.chunk, copies)]);
+    assert_eq!(world.state.chunk_table().dead_chunks(ChunkId::from_raw(0), 9), [(first.chunk, copies)]);
     assert_eq!(world.state.totals().chunks, 1);
     assert_eq!(check(&world.state), []);
     world.done(RepairCommand::ForgetDead { chunks: vec![first.chunk, second.chunk] });
-    assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9), []);
+    assert_eq!(world.state.chunk_table().dead_chunks(ChunkId::from_raw(0), 9), []);
     assert!(world.state.chunk(second.chunk).is_some());
 }
 
@@ -284,7 +284,7 @@ fn uncommitted_chunk_is_deleted_when_lease_ends() {
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::DIRECT });
     assert_eq!(world.grant(file, 0).chunk, lost.chunk);
     world.done(release);
-    assert!(world.state.is_dead(lost.chunk));
+    assert!(world.state.chunk_table().is_dead(lost.chunk));
     let next = world.grant(file, 0);
     assert!(next.fresh && next.chunk != lost.chunk);
     assert_eq!(check(&world.state), []);
@@ -324,11 +324,11 @@ fn direct_encoded_write_commits_once_and_ends_lease() {
     }
     let copies = world.granted(replacement);
     assert_eq!((copies.fresh, copies.servers), (true, servers(&[1, 2])));
-    assert!(world.state.is_dead(lost.chunk));
+    assert!(world.state.chunk_table().is_dead(lost.chunk));
     let other = world.granted(third);
     let session = world.session;
     world.done(ClusterCommand::CloseSession { session });
-    assert!(world.state.is_dead(other.chunk));
+    assert!(world.state.chunk_table().is_dead(other.chunk));
     assert_eq!(check(&world.state), []);
 }
 
@@ -359,7 +359,7 @@ fn dead_writer_bytes_stay_hidden_when_file_grows() {
 #[test]
 fn content_version_counts_only_content_and_length_changes() {
     let (mut world, file) = world();
-    let version = |world: &World| world.state.attributes(file).unwrap().content_version;
+    let version = |world: &World| world.state.namespace().attributes(file).unwrap().content_version;
     assert_eq!(version(&world), 0);
     assert_eq!(world.attr(write(file, 0, b"hello")).content_version, 1);
     world.attr(World::truncate(file, 5, None));
@@ -420,7 +420,7 @@ fn orphan_is_writable_and_reaped_in_bounded_steps() {
         world.grant(file, index);
     }
     world.done(RepairCommand::ReapOrphans { inodes: vec![file] });
-    assert_eq!((world.state.totals().chunks, world.state.is_orphan(file)), (6, true));
+    assert_eq!((world.state.totals().chunks, world.state.namespace().is_orphan(file)), (6, true));
     assert_eq!(check(&world.state), []);
     world.done(RepairCommand::ReapOrphans { inodes: vec![file, file] });
     assert_eq!(world.state.totals(), crate::settings::Totals { inodes: 1, used_bytes: 0, chunks: 0 });
@@ -444,8 +444,8 @@ fn orphans_reaped_together_lose_all_their_chunks_and_no_others() {
         }
     }
     world.flush();
-    world.done(RepairCommand::ReapOrphans { inodes: world.state.orphans(usize::MAX) });
-    assert_eq!((world.state.totals().chunks, world.state.orphans(1)), (kept, Vec::new()));
+    world.done(RepairCommand::ReapOrphans { inodes: world.state.namespace().orphans(usize::MAX) });
+    assert_eq!((world.state.totals().chunks, world.state.namespace().orphans(1)), (kept, Vec::new()));
     assert_eq!(check(&world.state), []);
 }
 

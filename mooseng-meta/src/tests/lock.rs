@@ -36,7 +36,7 @@ fn assert_stored(world: &mut World) {
     assert_eq!(check(&world.state), []);
     world.flush();
     let reopened = MetaState::open(Arc::clone(world.state.store()), world.state.cell()).unwrap();
-    assert_eq!(reopened.locks(), world.state.locks());
+    assert_eq!(reopened.session_table().locks(), world.state.session_table().locks());
 }
 
 fn has_lock_rows(world: &World) -> bool {
@@ -80,7 +80,8 @@ fn create_delegates_only_the_named_files() {
     let creates = ["a", "b"].map(|name| World::create(InodeId::ROOT, name, FileKind::File).into());
     let change = Box::new(CommandBatch::new(creates.into()).unwrap().into());
     world.run(LockCommand::Create { session, positions: vec![1, 2], change });
-    let delegate = |name| world.state.locks().delegate(world.lookup(InodeId::ROOT, name).unwrap().inode);
+    let delegate =
+        |name| world.state.session_table().locks().delegate(world.lookup(InodeId::ROOT, name).unwrap().inode);
     assert_eq!(["a", "b"].map(delegate), [None, Some(session)]);
 }
 
@@ -107,7 +108,8 @@ fn revocation_refuses_every_request_made_before_its_acknowledgement() {
     let early = world.numbered(1, 1, create("early"));
     world.done(ClusterCommand::LapseSession { session });
     assert_eq!(world.run(revoke), Reply::Changed(1));
-    let client = world.state.sessions().into_iter().find(|row| row.session == session).unwrap().client;
+    let client =
+        world.state.session_table().sessions().into_iter().find(|row| row.session == session).unwrap().client;
     world.run(ClusterCommand::OpenSession { client, name: String::new() });
     assert_stored(&mut world);
 
@@ -129,17 +131,21 @@ fn revocation_ends_write_leases_and_notes_their_chunks_until_a_later_commit() {
     let (mut world, file, other) = world();
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 10, 0, &grant, false));
-    let (session, before) = (world.session, world.state.attributes(file).unwrap().content_version);
+    let (session, before) =
+        (world.session, world.state.namespace().attributes(file).unwrap().content_version);
     world.done(set(file, byte(session, 0)));
     world.run(LockCommand::Revoke { inode: file, session, force: true });
     assert_eq!(world.state.chunk(grant.chunk).unwrap().lease, None);
-    assert!(world.state.attributes(file).unwrap().content_version > before);
-    assert!(world.state.has_unfenced_chunks(file) && world.state.is_unfenced(grant.chunk));
+    assert!(world.state.namespace().attributes(file).unwrap().content_version > before);
+    assert!(
+        world.state.session_table().has_unfenced_chunks(file)
+            && world.state.session_table().is_unfenced(grant.chunk)
+    );
     assert_stored(&mut world);
     world.session = other;
     let next = world.grant(file, 0);
     world.attr(world.commit(file, 10, 0, &next, true));
-    assert!(!world.state.has_unfenced_chunks(file));
+    assert!(!world.state.session_table().has_unfenced_chunks(file));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn member_with_unmerged_changes_is_not_sealed() {
     world.done(RoleCommand::Freeze(1));
     world.refused(FsError::ReadOnly, World::create(ONE.root(), "late", FileKind::File));
     world.done(MemberCommand::Answer(7));
-    assert!(!world.state.cell_state().is_sealed);
+    assert!(!world.state.cells().cell_state().is_sealed);
     world.refused(FsError::Stale, MemberCommand::Leave(7));
     world.make(ONE.root(), "later", FileKind::File);
 }

@@ -141,29 +141,35 @@ fn compare(world: &World, model: &Model) -> Result<(), TestCaseError> {
     let state = &world.state;
     for (&inode, node) in &model.nodes {
         let id = object(world, inode);
-        let attr = state.attributes(id).map_err(|error| TestCaseError::fail(format!("{id}: {error}")))?;
+        let attr = state
+            .namespace()
+            .attributes(id)
+            .map_err(|error| TestCaseError::fail(format!("{id}: {error}")))?;
         prop_assert_eq!((attr.kind, attr.mode), (node.kind, node.mode));
         prop_assert_eq!(attr.nlink as usize, model.nlink(inode), "links of {}", id);
         prop_assert_eq!(attr.size, model.size(inode), "size of {}", id);
-        prop_assert_eq!(state.is_orphan(id), model.orphan(inode) && node.trashed.is_none());
+        prop_assert_eq!(state.namespace().is_orphan(id), model.orphan(inode) && node.trashed.is_none());
         let trashed = state.tables.trashed(id).map(|row| (row.parent, row.name));
         let wanted = node.trashed.map(|(parent, name)| (object(world, parent), World::name(name)));
         prop_assert_eq!(trashed, wanted);
-        prop_assert_eq!(state.class_of(id).unwrap().raw(), node.class);
-        prop_assert_eq!(state.inline(id).unwrap_or_default(), Bytes::from(node.inline.clone()));
+        prop_assert_eq!(state.goals().class_of(id).unwrap().raw(), node.class);
+        prop_assert_eq!(state.namespace().inline(id).unwrap_or_default(), Bytes::from(node.inline.clone()));
         let xattrs: BTreeSet<Bytes> =
             node.xattrs.iter().map(|name| Bytes::from_static(name.as_bytes())).collect();
         prop_assert_eq!(attr.no_xattrs, xattrs.is_empty());
-        prop_assert_eq!(state.listxattr(id).unwrap().into_iter().collect::<BTreeSet<_>>(), xattrs);
+        prop_assert_eq!(
+            state.namespace().listxattr(id).unwrap().into_iter().collect::<BTreeSet<_>>(),
+            xattrs
+        );
         if node.kind == FileKind::Directory {
-            let listing = state.readdir(id, 0, usize::MAX).unwrap();
+            let listing = state.namespace().readdir(id, 0, usize::MAX).unwrap();
             let listed: BTreeSet<_> =
                 listing.entries.iter().map(|entry| (entry.name.clone(), entry.inode)).collect();
             let wanted = node.entries.iter().map(|(name, &to)| (World::name(name), object(world, to)));
             prop_assert_eq!(listed, wanted.collect::<BTreeSet<_>>());
         }
         if node.kind == FileKind::File {
-            let located = state.locate(id, ChunkIndex::from_raw(0), u32::MAX).unwrap();
+            let located = state.chunk_table().locate(id, ChunkIndex::from_raw(0), u32::MAX).unwrap();
             let places: Vec<_> =
                 located.iter().map(|(index, _, row)| (index.raw(), row.lease.is_some())).collect();
             let wanted: Vec<_> = node.chunks.iter().map(|(&index, lease)| (index, lease.is_some())).collect();
@@ -171,16 +177,17 @@ fn compare(world: &World, model: &Model) -> Result<(), TestCaseError> {
         }
     }
     prop_assert_eq!(state.totals().inodes, model.nodes.len() as u64);
-    let classes: Vec<_> = state.classes().into_iter().map(|(id, class)| (id.raw(), class.name)).collect();
+    let classes: Vec<_> =
+        state.goals().classes().into_iter().map(|(id, class)| (id.raw(), class.name)).collect();
     let wanted = model.classes.iter().map(|(id, name)| (*id, ClassName::parse(name).unwrap()));
     prop_assert_eq!(classes, wanted.collect::<Vec<_>>());
-    prop_assert_eq!(state.is_indexed(), model.indexed);
+    prop_assert_eq!(state.chunk_table().is_indexed(), model.indexed);
     Ok(())
 }
 
 /// All leases.
 fn holders(world: &World) -> Vec<(InodeId, ChunkId, SessionId)> {
-    let chunks = world.state.chunks(ChunkId::from_raw(0), usize::MAX);
+    let chunks = world.state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
     chunks.into_iter().filter_map(|(chunk, row)| Some((row.inode, chunk, row.lease?))).collect()
 }
 
@@ -195,7 +202,8 @@ fn run_beside_model(cell: CellId, ops: &[Op]) -> Result<Vec<Command>, TestCaseEr
         commands.push(command.clone());
         let expected = model.apply(op);
         let before = world.rows();
-        let (conflict, moves) = (world.state.lease_conflict(&command), command.lease_changes());
+        let (conflict, moves) =
+            (world.state.session_table().lease_conflict(&command), command.lease_changes());
         let leases = holders(&world);
         let response = world.run(command);
         prop_assert_eq!(
@@ -394,7 +402,7 @@ proptest! {
             let other = busy.apply(entry);
             prop_assert_eq!(&response, &other);
             if response != Reply::Refused(FsError::LeaseHeld) {
-                let stored = busy.world.state.stored_reply(entry.request.unwrap().id);
+                let stored = busy.world.state.session_table().stored_reply(entry.request.unwrap().id);
                 prop_assert_eq!(stored, Some(busy.replayed(&response)));
             }
             busy.handle(event, entry, &response)?;

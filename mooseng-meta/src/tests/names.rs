@@ -22,18 +22,18 @@ fn link(inode: InodeId, new_parent: InodeId, new_name: &str) -> NameCommand {
 #[test]
 fn create_updates_parent_and_uses_entry_time() {
     let mut world = World::new();
-    let before = world.state.attributes(ROOT).unwrap();
+    let before = world.state.namespace().attributes(ROOT).unwrap();
     let dir = world.attr(World::create(ROOT, "d", DIR));
-    let after = world.state.attributes(ROOT).unwrap();
+    let after = world.state.namespace().attributes(ROOT).unwrap();
     assert_eq!((dir.nlink, dir.size, dir.mtime, dir.btime), (2, 0, after.mtime, after.ctime));
     assert_eq!((after.nlink, after.size), (before.nlink + 1, before.size + 1));
     assert!(after.mtime > before.mtime && after.atime == before.atime);
     let file = world.attr(World::create(dir.inode, "f", FILE));
     assert_eq!((file.nlink, file.size, file.mode, file.uid, file.gid), (1, 0, 0o755, 1, 2));
-    assert_eq!(world.state.attributes(dir.inode).unwrap().nlink, 2);
-    assert_eq!(world.state.parent_of(dir.inode), Ok(ROOT));
-    assert_eq!(world.state.parent_of(ROOT), Ok(ROOT));
-    assert_eq!(world.state.parent_of(file.inode), Err(FsError::NotDirectory));
+    assert_eq!(world.state.namespace().attributes(dir.inode).unwrap().nlink, 2);
+    assert_eq!(world.state.namespace().parent_of(dir.inode), Ok(ROOT));
+    assert_eq!(world.state.namespace().parent_of(ROOT), Ok(ROOT));
+    assert_eq!(world.state.namespace().parent_of(file.inode), Err(FsError::NotDirectory));
     world.refused(FsError::Exists, World::create(dir.inode, "f", DIR));
     world.refused(FsError::NotDirectory, World::create(file.inode, "x", FILE));
     world.refused(FsError::NotFound, World::create(InodeId::from_raw(99), "x", FILE));
@@ -74,8 +74,8 @@ fn symlink_target_has_1_to_4095_bytes() {
     world.refused(FsError::NameTooLong, with(FileKind::Symlink, vec![b'a'; 4096]));
     let link = world.attr(with(FileKind::Symlink, vec![b'a'; 4095]));
     assert_eq!((link.size, link.mode), (4095, 0o777));
-    assert_eq!(world.state.readlink(link.inode).unwrap(), vec![b'a'; 4095]);
-    assert_eq!(world.state.readlink(ROOT), Err(FsError::Invalid));
+    assert_eq!(world.state.namespace().readlink(link.inode).unwrap(), vec![b'a'; 4095]);
+    assert_eq!(world.state.namespace().readlink(ROOT), Err(FsError::Invalid));
 }
 
 #[test]
@@ -86,16 +86,16 @@ fn last_unlink_makes_orphan() {
     world.refused(FsError::Exists, link(file, ROOT, "b"));
     world.refused(FsError::NotPermitted, link(ROOT, ROOT, "c"));
     world.done(World::unlink(ROOT, "a"));
-    assert!(!world.state.is_orphan(file));
+    assert!(!world.state.namespace().is_orphan(file));
     world.done(World::unlink(ROOT, "b"));
-    let attr = world.state.attributes(file).unwrap();
-    assert_eq!((attr.nlink, attr.ctime), (0, world.state.attributes(ROOT).unwrap().mtime));
-    assert_eq!(world.state.orphans(9), [file]);
+    let attr = world.state.namespace().attributes(file).unwrap();
+    assert_eq!((attr.nlink, attr.ctime), (0, world.state.namespace().attributes(ROOT).unwrap().mtime));
+    assert_eq!(world.state.namespace().orphans(9), [file]);
     world.refused(FsError::NotFound, link(file, ROOT, "c"));
     world.refused(FsError::NotFound, World::unlink(ROOT, "b"));
     assert_eq!(check(&world.state), []);
     world.done(RepairCommand::ReapOrphans { inodes: vec![file, ROOT] });
-    assert_eq!(world.state.attributes(file), Err(FsError::NotFound));
+    assert_eq!(world.state.namespace().attributes(file), Err(FsError::NotFound));
     assert_eq!(world.state.totals().inodes, 1);
     assert_eq!(check(&world.state), []);
 }
@@ -148,9 +148,9 @@ fn rmdir_needs_empty_directory_and_blocks_creates() {
     world.refused(FsError::IsDirectory, World::unlink(ROOT, "d"));
     world.done(World::unlink(dir, "f"));
     world.done(World::rmdir(ROOT, "d"));
-    assert_eq!(world.state.attributes(ROOT).unwrap().nlink, 2);
-    assert!(world.state.is_orphan(dir));
-    assert_eq!(world.state.readdir(dir, 0, 9).unwrap().entries, []);
+    assert_eq!(world.state.namespace().attributes(ROOT).unwrap().nlink, 2);
+    assert!(world.state.namespace().is_orphan(dir));
+    assert_eq!(world.state.namespace().readdir(dir, 0, 9).unwrap().entries, []);
     world.refused(FsError::NotFound, World::create(dir, "x", FILE));
     let file = world.make(ROOT, "g", FILE);
     world.refused(FsError::NotFound, link(file, dir, "x"));
@@ -174,11 +174,11 @@ fn rename_replaces_only_same_kind() {
     world.refused(FsError::NotFound, go("f", "x", RenameMode::Exchange));
     world.done(go("f", "g", RenameMode::Replace));
     assert_eq!(world.lookup(ROOT, "g").unwrap().inode, file);
-    assert!(world.state.is_orphan(old));
+    assert!(world.state.namespace().is_orphan(old));
     world.done(rename(ROOT, "a", b, "inner", RenameMode::Replace));
-    assert!(world.state.is_orphan(inner));
-    assert_eq!(world.state.parent_of(a), Ok(b));
-    assert_eq!(world.state.attributes(ROOT).unwrap().nlink, 3);
+    assert!(world.state.namespace().is_orphan(inner));
+    assert_eq!(world.state.namespace().parent_of(a), Ok(b));
+    assert_eq!(world.state.namespace().attributes(ROOT).unwrap().nlink, 3);
     assert_eq!(check(&world.state), []);
 }
 
@@ -207,9 +207,12 @@ fn exchange_swaps_two_names() {
     world.done(rename(ROOT, "d", a, "f", RenameMode::Exchange));
     assert_eq!(world.lookup(a, "f").unwrap().inode, dir);
     assert_eq!(world.lookup(ROOT, "d").unwrap().inode, file);
-    assert_eq!(world.state.parent_of(dir), Ok(a));
+    assert_eq!(world.state.namespace().parent_of(dir), Ok(a));
     assert_eq!(
-        (world.state.attributes(a).unwrap().nlink, world.state.attributes(ROOT).unwrap().nlink),
+        (
+            world.state.namespace().attributes(a).unwrap().nlink,
+            world.state.namespace().attributes(ROOT).unwrap().nlink
+        ),
         (3, 3)
     );
     assert_eq!(check(&world.state), []);
@@ -260,12 +263,12 @@ fn xattrs_are_set_listed_and_removed() {
     world.refused(FsError::NameTooLong, set(vec![b'a'; 256].into(), text("1"), XattrMode::Any));
     world.refused(FsError::Invalid, set(text("user.\0"), text("1"), XattrMode::Any));
     world.refused(FsError::Invalid, set(Bytes::new(), text("1"), XattrMode::Any));
-    assert_eq!(world.state.getxattr(ROOT, b"user.b"), Ok(text("2")));
-    assert_eq!(world.state.listxattr(ROOT), Ok(vec![text("user.a"), text("user.b")]));
+    assert_eq!(world.state.namespace().getxattr(ROOT, b"user.b"), Ok(text("2")));
+    assert_eq!(world.state.namespace().listxattr(ROOT), Ok(vec![text("user.a"), text("user.b")]));
     world.done(AttrCommand::RemoveXattr { inode: ROOT, name: text("user.b") });
     world.refused(FsError::NoAttribute, AttrCommand::RemoveXattr { inode: ROOT, name: text("user.b") });
-    assert_eq!(world.state.getxattr(ROOT, &[b'a'; 4000]), Err(FsError::NoAttribute));
-    assert_eq!(world.state.getxattr(InodeId::from_raw(9), b"user.b"), Err(FsError::NotFound));
+    assert_eq!(world.state.namespace().getxattr(ROOT, &[b'a'; 4000]), Err(FsError::NoAttribute));
+    assert_eq!(world.state.namespace().getxattr(InodeId::from_raw(9), b"user.b"), Err(FsError::NotFound));
 }
 
 #[test]
@@ -282,7 +285,7 @@ fn xattr_names_are_limited_to_64_kib() {
     world.done(AttrCommand::RemoveXattr { inode: ROOT, name: name(7) });
     world.done(set(Bytes::from(vec![b'a'; 254])));
     world.refused(FsError::NoSpace, set(Bytes::from_static(b"a")));
-    let names = world.state.listxattr(ROOT).unwrap();
+    let names = world.state.namespace().listxattr(ROOT).unwrap();
     assert_eq!(names.iter().map(|name| name.len() + 1).sum::<usize>(), 65_535);
     assert_eq!(crate::check::check(&world.state), []);
 }
@@ -296,7 +299,7 @@ fn paged_readdir_returns_each_entry_once() {
     }
     let (mut seen, mut cookie) = (Vec::new(), 0);
     loop {
-        let page = world.state.readdir(ROOT, cookie, 7).unwrap();
+        let page = world.state.namespace().readdir(ROOT, cookie, 7).unwrap();
         assert!(page.entries.len() <= 7 && page.parent == ROOT);
         cookie = page.entries.last().map_or(cookie, |entry| entry.cookie);
         // Removing entries during the listing does not shift the others.
@@ -328,9 +331,9 @@ fn readdir_keeps_equal_cookies_together() {
         let dentry = Dentry { inode: InodeId::from_raw(7), kind: FILE };
         world.state.tables.rows.put(&key, Bytes::copy_from_slice(&dentry.encode()));
     }
-    let page = world.state.readdir(ROOT, 0, 1).unwrap();
+    let page = world.state.namespace().readdir(ROOT, 0, 1).unwrap();
     assert_eq!((page.entries.len(), page.end), (3, false));
-    let page = world.state.readdir(ROOT, 5, 1).unwrap();
+    let page = world.state.namespace().readdir(ROOT, 5, 1).unwrap();
     assert_eq!((page.entries.len(), page.end), (1, true));
 }
 

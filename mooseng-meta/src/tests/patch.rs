@@ -59,7 +59,7 @@ fn patched(world: &World, patch: ChunkId) -> ByteRanges {
 /// Returns the file's chunks, beginning with the one at its start.
 fn chunks(world: &World, file: InodeId) -> Vec<ChunkId> {
     assert_eq!(check(&world.state), []);
-    world.state.chunks_of(file, mooseng_types::ChunkIndex::from_raw(0), 9).unwrap()
+    world.state.chunk_table().chunks_of(file, mooseng_types::ChunkIndex::from_raw(0), 9).unwrap()
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn truncate_shortens_or_removes_patch_and_base() {
     assert_eq!(chunks(&world, file), [patch, encoded]);
     world.attr(World::truncate(file, 0, None));
     assert_eq!((chunks(&world, file), world.state.totals().chunks), (vec![], 0));
-    assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9).len(), 2);
+    assert_eq!(world.state.chunk_table().dead_chunks(ChunkId::from_raw(0), 9).len(), 2);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn merge_replaces_patch_and_base_unless_written_meanwhile() {
         (row.layout, row.valid_length, row.committed),
         (Layout::Copies(servers(&[4, 5])), 1500, version(5))
     );
-    assert_eq!((chunks(&world, file), world.state.is_dead(grant.chunk)), (vec![encoded], true));
+    assert_eq!((chunks(&world, file), world.state.chunk_table().is_dead(grant.chunk)), (vec![encoded], true));
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn covering_patch_drops_base_and_full_patch_blocks_writes() {
     write(&mut world, file, 2000, &[(999, 1000), (1500, 2000)]);
     assert_eq!(chunks(&world, file), [patch, encoded], "the gap between the ranges is unwritten");
     write(&mut world, file, 2000, &[(1000, 1500)]);
-    assert_eq!((chunks(&world, file), world.state.is_dead(encoded)), (vec![patch], true));
+    assert_eq!((chunks(&world, file), world.state.chunk_table().is_dead(encoded)), (vec![patch], true));
 
     let (mut world, file, _) = self::world();
     let many: Vec<_> =

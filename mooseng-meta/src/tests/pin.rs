@@ -73,11 +73,12 @@ impl Model {
         let state = &self.world.state;
         let (mut chunk, mut row) = state.tables.chunk_at(self.file, FIRST)?;
         if row.is_uncommitted() {
-            (chunk, row) = state.base_of(&row)?;
+            (chunk, row) = state.shared_chunks().base_of(&row)?;
         }
-        let below = row.below.clone().map(|it| (it, state.base_of(&row).unwrap().1.valid_length));
+        let below =
+            row.below.clone().map(|it| (it, state.shared_chunks().base_of(&row).unwrap().1.valid_length));
         let extent = PinnedExtent { chunk, valid_length: row.valid_length, below };
-        Some((state.content_tag(chunk, &row), self.read(&extent)))
+        Some((state.cuts().content_tag(chunk, &row), self.read(&extent)))
     }
 
     /// Whether a writer must wait if no server has space for a patch.
@@ -90,10 +91,10 @@ impl Model {
 
     /// Replaces an idle patch by a private copy.
     fn copy_patch(&mut self) {
-        let Some((patch, _)) = self.world.state.idle_patch(self.at()) else { return };
+        let Some((patch, _)) = self.world.state.shared_chunks().idle_patch(self.at()) else { return };
         let before = self.live().unwrap().1;
         self.world.done(TreeCommand::BeginCopy(self.at(), vec![SERVER]));
-        let copy = self.world.state.pending_copy(self.at()).unwrap().0;
+        let copy = self.world.state.shared_chunks().pending_copy(self.at()).unwrap().0;
         self.disks.insert(copy.chunk, if copy.merges { before.clone() } else { self.disks[&patch].clone() });
         self.world.done(TreeCommand::EndCopy(self.at(), copy.chunk, true));
         assert_eq!(self.live().unwrap().1, before);
@@ -101,12 +102,12 @@ impl Model {
 
     /// Returns `false` if the copies must be reconciled first.
     fn write(&mut self, range: std::ops::Range<u32>, value: u8) -> bool {
-        if self.world.state.needs_copy(self.at()) {
+        if self.world.state.shared_chunks().needs_copy(self.at()) {
             self.copy_patch();
         }
         let Reply::Grant(grant) = self.world.run(World::grant_by(self.world.session, self.file, 0, &[]))
         else {
-            assert!(self.world.state.needs_copy(self.at()));
+            assert!(self.world.state.shared_chunks().needs_copy(self.at()));
             return false;
         };
         let bytes = self.disks.entry(grant.chunk).or_default();
@@ -142,7 +143,7 @@ impl Model {
                     self.world.run(ContentCommand::ReleaseLease { session, inode, indexes: vec![FIRST] });
                 }
                 _ => {
-                    if self.world.state.extent_to_clone(self.at()).is_some() {
+                    if self.world.state.cuts().extent_to_clone(self.at()).is_some() {
                         self.world.refused(FsError::LeaseHeld, commit(&self.world, is_last));
                         self.begin_clone();
                         self.end_clones();
@@ -160,7 +161,7 @@ impl Model {
     /// Encodes the chunk, or merges it with its patch into copies. Returns whether that was accepted.
     fn reshape(&mut self) -> bool {
         let Some((tag, bytes)) = self.live() else { return false };
-        let chunk = *self.world.state.chunks_of(self.file, FIRST, 1).unwrap().last().unwrap();
+        let chunk = *self.world.state.chunk_table().chunks_of(self.file, FIRST, 1).unwrap().last().unwrap();
         let row = self.world.state.chunk(chunk).unwrap();
         if self.world.state.tables.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet()) {
             return false;
@@ -175,7 +176,7 @@ impl Model {
         if is_done && !row.is_shared() {
             self.disks.insert(chunk, bytes.clone());
         }
-        let has_subscribers = !self.world.state.snapshots().subscribers.is_empty();
+        let has_subscribers = !self.world.state.cuts().snapshots().subscribers.is_empty();
         assert!(!has_subscribers || self.live() == Some((tag, bytes)), "a new layout is not a change");
         is_done
     }
@@ -196,33 +197,34 @@ impl Model {
         self.world.run(World::unlink(InodeId::ROOT, "f"));
         self.world.run(crate::TrashCommand::Purge { inodes: vec![self.file] });
         self.world.done(RepairCommand::ReapOrphans { inodes: vec![self.file] });
-        assert!(self.world.state.attributes(self.file).is_err());
+        assert!(self.world.state.namespace().attributes(self.file).is_err());
         self.file = self.world.make(InodeId::ROOT, "f", FileKind::File);
     }
 
     fn begin_clone(&mut self) {
-        let Some(source) = self.world.state.extent_to_clone(self.at()) else { return };
+        let Some(source) = self.world.state.cuts().extent_to_clone(self.at()) else { return };
         self.world.done(PinCommand::BeginClone {
             extent: self.at(),
             server: SERVER,
             goal: DetachedGoal::OneCopy,
         });
-        self.disks.insert(self.world.state.pending_clone(self.at()).unwrap().chunk, self.read(&source));
+        self.disks
+            .insert(self.world.state.cuts().pending_clone(self.at()).unwrap().chunk, self.read(&source));
     }
 
     fn end_clones(&mut self) {
-        for (extent, clone) in self.world.state.pending_clones(usize::MAX) {
+        for (extent, clone) in self.world.state.cuts().pending_clones(usize::MAX) {
             self.world.done(PinCommand::EndClone { extent, chunk: clone.chunk, server: Some(SERVER) });
         }
     }
 
     fn open(&self, mirror: usize) -> Option<SnapshotId> {
-        self.world.state.snapshots().subscriber(MIRRORS[mirror])?.open
+        self.world.state.cuts().snapshots().subscriber(MIRRORS[mirror])?.open
     }
 
     fn cut(&mut self, mirrors: &[usize]) {
         if mirrors.iter().all(|it| self.open(*it).is_none()) {
-            let all = self.world.state.snapshots();
+            let all = self.world.state.cuts().snapshots();
             let subscriber = |it: &usize| (MIRRORS[*it], all.subscriber(MIRRORS[*it]).and_then(|it| it.base));
             let subscribers = mirrors.iter().map(subscriber).collect();
             self.world.done(SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
@@ -236,12 +238,12 @@ impl Model {
     fn fetch(&mut self, mirror: usize) {
         let Some(snapshot) = self.open(mirror) else { return };
         for (inode, (tag, bytes)) in self.mirrors[mirror].1.clone().unwrap() {
-            let (chunk, row) = self.world.state.extent_as_of(snapshot, inode, FIRST).unwrap();
-            assert_eq!(self.world.state.tables.content_tag_as_of(snapshot, chunk, &row), tag);
+            let (chunk, row) = self.world.state.cuts().extent_as_of(snapshot, inode, FIRST).unwrap();
+            assert_eq!(self.world.state.tables.cuts().content_tag_as_of(snapshot, chunk, &row), tag);
             match self.mirrors[mirror].0.get(&inode).filter(|it| it.0 == tag) {
                 Some((_, present)) => assert!(present.starts_with(&bytes), "a stale tag"),
                 None => {
-                    let pinned = self.world.state.pinned_extent(snapshot, (inode, FIRST)).unwrap();
+                    let pinned = self.world.state.cuts().pinned_extent(snapshot, (inode, FIRST)).unwrap();
                     assert_eq!(self.read(&pinned), bytes);
                     self.mirrors[mirror].0.insert(inode, (tag, bytes));
                 }
@@ -265,12 +267,15 @@ impl Model {
 
     fn assert_nothing_leaks(&mut self) {
         self.end_clones();
-        while self.world.state.has_pins_to_sweep() {
+        while self.world.state.cuts().has_pins_to_sweep() {
             self.world.done(PinCommand::Sweep);
         }
-        let chunks = self.world.state.chunks(ChunkId::from_raw(0), usize::MAX);
+        let chunks = self.world.state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
         assert!(chunks.iter().all(|(_, row)| !row.is_detached()));
-        assert_eq!(chunks.len(), self.world.state.chunks_of(self.file, FIRST, 9).unwrap().len());
+        assert_eq!(
+            chunks.len(),
+            self.world.state.chunk_table().chunks_of(self.file, FIRST, 9).unwrap().len()
+        );
         assert!(self.world.rows().0.keys().all(|key| key[0] != b'P'));
         assert_eq!(check(&self.world.state), []);
     }
@@ -331,7 +336,10 @@ fn only_changed_chunks_are_pinned() {
     let other = model.world.grant(model.file, 1);
     model.world.attr(model.world.commit(model.file, 1 << 27, 1, &other, true));
     model.world.done(SnapshotCommand::Cut {
-        subscribers: vec![(MIRRORS[0], model.world.state.snapshots().subscriber(MIRRORS[0]).unwrap().base)],
+        subscribers: vec![(
+            MIRRORS[0],
+            model.world.state.cuts().snapshots().subscriber(MIRRORS[0]).unwrap().base,
+        )],
         key_limit: KEY_LIMIT_DEFAULT,
     });
     assert!(!model.blocks(0) && model.blocks(1));
@@ -367,7 +375,7 @@ fn new_patch_prevents_a_cut() {
     let mut model = Model::new();
     assert!(model.reshape());
     model.world.grant(model.file, 1);
-    assert_eq!(model.world.state.cut_blockers(9), [], "a new chunk is a hole until its commit");
+    assert_eq!(model.world.state.cuts().cut_blockers(9), [], "a new chunk is a hole until its commit");
     model.world.grant(model.file, 0);
     let cut = SnapshotCommand::Cut { subscribers: vec![(MIRRORS[0], None)], key_limit: KEY_LIMIT_DEFAULT };
     model.world.refused(FsError::LeaseHeld, cut);
@@ -383,13 +391,13 @@ fn chunk_of_a_dead_writer_is_shipped_once_and_again_when_its_lease_ends() {
     let (base, tag) = (model.open(0).unwrap(), model.live().unwrap().0);
     model.acknowledge(0);
     model.cut(&[1]);
-    assert!(!model.world.state.has_changes_since(base));
+    assert!(!model.world.state.cuts().has_changes_since(base));
     let class = mooseng_types::ClassId::from_raw(0);
     let lost =
         crate::staged_chunks::WantedExtent { inode: model.file, index: FIRST, tag, valid_length: 8, class };
-    assert_eq!(model.world.state.replacements(&lost, &[]).len(), 1, "a mirror can fetch it again");
+    assert_eq!(model.world.state.imports().replacements(&lost, &[]).len(), 1, "a mirror can fetch it again");
     model.world.done(ClusterCommand::CloseSession { session });
-    assert!(model.world.state.has_changes_since(base) && model.live().unwrap().0 != tag);
+    assert!(model.world.state.cuts().has_changes_since(base) && model.live().unwrap().0 != tag);
     model.acknowledge(1);
     model.assert_nothing_leaks();
 }

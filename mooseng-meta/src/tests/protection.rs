@@ -116,7 +116,7 @@ fn repair_keeps_two_regions() {
 fn goals_are_widened_to_survive_a_region() {
     let (world, _) = stretched();
     for (goal, applied) in [("ssd", "ssd,*"), ("3", "3"), ("@4+2", "@4+2"), ("@8+3", "4")] {
-        assert_eq!(world.state.across_regions(goal.parse().unwrap()).to_string(), applied);
-        assert_eq!(World::new().state.across_regions(goal.parse().unwrap()).to_string(), goal);
+        assert_eq!(world.state.goals().across_regions(goal.parse().unwrap()).to_string(), applied);
+        assert_eq!(World::new().state.goals().across_regions(goal.parse().unwrap()).to_string(), goal);
     }
 }

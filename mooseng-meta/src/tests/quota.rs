@@ -69,7 +69,7 @@ fn limits_are_exact_and_deletion_always_works() {
     ["a", "f"].into_iter().for_each(|name| world.done(World::unlink(directory, name)));
     world.done(World::rmdir(InodeId::ROOT, "d"));
     world.done(RepairCommand::ReapOrphans { inodes: vec![directory] });
-    assert_eq!((world.state.quota_count(), check(&world.state)), (0, vec![]));
+    assert_eq!((world.state.accounts().quota_count(), check(&world.state)), (0, vec![]));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn credit_survives_a_restart_and_blocks_others_until_its_session_lapses() {
     world.refused(FULL, World::truncate(file, 1, None));
     world.numbered(1, 0, commit(&world, file, 60));
     let assess = |world: &World, bytes| {
-        world.state.assess_credit(&request(other, directory, bytes), NOW).map(|it| it.bytes)
+        world.state.accounts().assess_credit(&request(other, directory, bytes), NOW).map(|it| it.bytes)
     };
     assert_eq!([assess(&world, 40), assess(&world, 41)], [Err(Shortage::Held), Err(Shortage::Exceeded)]);
     world.done(ClusterCommand::LapseSession { session });
@@ -106,12 +106,12 @@ fn soft_limit_applies_after_the_grace_period_until_usage_falls() {
     let soft = Amount { inodes: UNLIMITED, bytes: 10 };
     let (mut world, directory, file) = limited(hard(UNLIMITED, 100).map(|it| Quota { soft, ..it }));
     let limit = |world: &World, ms| {
-        world.state.quota(Account::Directory(directory), NOW.plus_ms(ms)).unwrap().limit.bytes
+        world.state.accounts().quota(Account::Directory(directory), NOW.plus_ms(ms)).unwrap().limit.bytes
     };
     world.attr(World::truncate(file, 11, None));
     assert_eq!([limit(&world, 59_000), limit(&world, 61_000)], [100, 10]);
     world.attr(World::truncate(file, 8, None));
-    assert_eq!((limit(&world, 61_000), world.state.quotas_near_limit(9)), (100, vec![]));
+    assert_eq!((limit(&world, 61_000), world.state.accounts().quotas_near_limit(9)), (100, vec![]));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn quota_on_allocated_bytes_admits_a_thin_image_and_counts_its_data() {
     let (mut world, directory, file) = limited_to(1 << 20, ByteCount::Allocated);
     world.attr(World::truncate(file, 1 << 40, None));
     let used = |world: &World| {
-        world.state.quota(Account::Directory(directory), TimeNs::from_raw(0)).unwrap().used.bytes
+        world.state.accounts().quota(Account::Directory(directory), TimeNs::from_raw(0)).unwrap().used.bytes
     };
     assert_eq!(used(&world), 0);
     let grant = world.grant(file, 0);
@@ -177,10 +177,15 @@ fn quota_on_allocated_bytes_admits_a_thin_image_and_counts_its_data() {
 fn open_unlinked_files_shrink_the_credit() {
     let (mut world, directory, _) = limited_to(1000, ByteCount::Length);
     let beside = |need| CreditRequest { unlinked_bytes: 900, ..request(world.session, directory, need) };
-    assert_eq!(world.state.assess_credit(&beside(101), TimeNs::from_raw(0)), Err(Shortage::Exceeded));
+    assert_eq!(
+        world.state.accounts().assess_credit(&beside(101), TimeNs::from_raw(0)),
+        Err(Shortage::Exceeded)
+    );
     world.done(QuotaCommand::Grant(beside(50)));
     assert!(
-        (50..=100).contains(&world.state.last_credit(Account::Directory(directory), world.session).bytes)
+        (50..=100).contains(
+            &world.state.accounts().last_credit(Account::Directory(directory), world.session).bytes
+        )
     );
 }
 
@@ -201,7 +206,10 @@ fn prepaid_file_passes_a_full_quota_until_it_has_a_name() {
     for inode in [plain, prepaid] {
         world.attr(commit(&world, inode, 100));
     }
-    assert!(world.state.quota_charges(prepaid).is_empty() && !world.state.quota_charges(plain).is_empty());
+    assert!(
+        world.state.accounts().quota_charges(prepaid).is_empty()
+            && !world.state.accounts().quota_charges(plain).is_empty()
+    );
     world.refused(FULL, link(plain));
     assert_eq!(world.attr(link(prepaid)).rdev, 0);
     world.refused(FULL, World::truncate(prepaid, 101, None));

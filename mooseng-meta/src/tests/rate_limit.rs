@@ -36,20 +36,20 @@ fn change_keeps_the_other_rates_and_survives_the_log_and_the_store() {
     assert!(world.state.policy_version() > version);
     world.flush();
     let reopened = MetaState::open(Arc::clone(&world.store) as Arc<dyn MetaStore>, CellId::ROOT).unwrap();
-    assert_eq!(reopened.rate_limits(), [(subject.clone(), [5, 0, u64::MAX])].into());
+    assert_eq!(reopened.access().rate_limits(), [(subject.clone(), [5, 0, u64::MAX])].into());
     world.done(set(&subject, [Some(0); 3]));
-    assert!(world.state.rate_limits().is_empty());
+    assert!(world.state.access().rate_limits().is_empty());
 }
 
 #[test]
 fn limit_ends_with_its_export() {
     let mut world = world();
     world.done(ExportCommand::Put(Box::new(Export::new("a", b"/", InodeId::ROOT))));
-    let id = world.state.export_by_name("a").unwrap().id;
+    let id = world.state.access().export_by_name("a").unwrap().id;
     world.done(set(&Subject::Export(id), [Some(1); 3]));
-    assert_eq!(world.state.rate_limits().len(), 1);
+    assert_eq!(world.state.access().rate_limits().len(), 1);
     world.done(ExportCommand::Remove(id));
-    assert!(world.state.rate_limits().is_empty());
+    assert!(world.state.access().rate_limits().is_empty());
     world.refused(FsError::NotFound, set(&Subject::Export(id), [Some(1); 3]));
 }
 

@@ -10,19 +10,19 @@ use crate::timeline::Start;
 use crate::{Membership, SecurityCommand, TimelineCommand};
 
 fn export(world: &mut World, name: &str, change: fn(&mut Export)) {
-    let known = world.state.export_by_name(name).map(|it| Export::clone(it));
+    let known = world.state.access().export_by_name(name).map(|it| Export::clone(it));
     let mut export = known.unwrap_or_else(|| Export::new(name, b"/", InodeId::ROOT));
     change(&mut export);
     world.done(ExportCommand::Put(Box::new(export)));
 }
 
 fn remove(world: &mut World, name: &str) {
-    world.done(ExportCommand::Remove(world.state.export_by_name(name).unwrap().id));
+    world.done(ExportCommand::Remove(world.state.access().export_by_name(name).unwrap().id));
 }
 
 fn rotate(world: &mut World, name: &'static str) {
     let authority = Authority { certificate: name.into(), sealed_key: name.into(), since: 0 };
-    world.done(SecurityCommand::AddAuthority { authority, after: world.state.security().issuer() });
+    world.done(SecurityCommand::AddAuthority { authority, after: world.state.access().security().issuer() });
 }
 
 fn backup() -> World {
@@ -57,7 +57,7 @@ fn recovered() -> World {
 fn lost() -> World {
     let mut world = backup();
     rotate(&mut world, "lost");
-    world.done(SecurityCommand::RetireAuthorities { keep: world.state.security().issuer() });
+    world.done(SecurityCommand::RetireAuthorities { keep: world.state.access().security().issuer() });
     world.done(SecurityCommand::RevokeNode([1; 16]));
     world.done(SecurityCommand::SetMode(TlsMode::Required));
     world.done(SecurityCommand::SetKey { key: SharedKey::Client, is_revoked: false });
@@ -77,17 +77,17 @@ fn policy_of(world: &World) -> TimelineCommand {
 #[test]
 fn newest_lost_policy_is_reinstated_until_the_confirmation() {
     let (mut lost, mut restored) = (lost(), recovered());
-    assert!(restored.state.join_token(1).unwrap().revoked);
+    assert!(restored.state.access().join_token(1).unwrap().revoked);
     let older = policy_of(&lost);
     lost.done(SecurityCommand::RevokeNode([2; 16]));
     assert!(restored.state.lacks_policy(&lost.state.policy_rows()));
     restored.done(older.clone());
     restored.done(policy_of(&lost));
     restored.refused(FsError::Stale, older);
-    let mut expected = lost.state.security().clone();
+    let mut expected = lost.state.access().security().clone();
     expected.number += 1;
-    assert_eq!(*restored.state.security(), expected);
-    assert!(restored.state.exports().eq(lost.state.exports()));
+    assert_eq!(*restored.state.access().security(), expected);
+    assert!(restored.state.access().exports().eq(lost.state.access().exports()));
     assert!(!restored.state.lacks_policy(&restored.state.policy_rows()));
 
     restored.done(TimelineCommand::Confirm);
@@ -101,7 +101,7 @@ fn late_policy_undoes_no_restriction_from_after_the_restore() {
     let start = Start::Rollback(lost.state.mark());
     detected.done(TimelineCommand::Begin { number: 1, id: 1, start, ended: Vec::new() });
     for mut restored in [recovered(), detected] {
-        assert!(restored.state.join_token(1).unwrap().revoked);
+        assert!(restored.state.access().join_token(1).unwrap().revoked);
         restored.done(SecurityCommand::RevokeNode([3; 16]));
         rotate(&mut restored, "own");
         remove(&mut restored, "kept");
@@ -109,12 +109,12 @@ fn late_policy_undoes_no_restriction_from_after_the_restore() {
         export(&mut restored, "restricted", |it| it.read_only = true);
         restored.done(policy_of(&lost));
 
-        let (state, security) = (&restored.state, restored.state.security());
+        let (state, security) = (&restored.state, restored.state.access().security());
         assert!(security.revoked_nodes.keys().eq(&[[1; 16], [3; 16]]));
         assert!(security.authorities.iter().map(|it| &it.certificate).eq(["own", "lost"]));
         assert_eq!((security.mode, security.revoked_keys.len()), (TlsMode::Required, 1));
-        assert!(state.exports().map(|it| &it.name).eq(["restricted", "rekeyed", "new"]));
-        let both = state.export_by_name("restricted").unwrap();
+        assert!(state.access().exports().map(|it| &it.name).eq(["restricted", "rekeyed", "new"]));
+        let both = state.access().export_by_name("restricted").unwrap();
         assert_eq!((both.read_only, both.squash, both.networks.len()), (true, Squash::All, 1));
         assert_eq!(crate::check(state), []);
     }
@@ -133,6 +133,6 @@ fn s3_key_survives_a_restore_unless_either_history_has_revoked_it() {
     for (id, is_valid, left) in [(2, false, &[3, 9][..]), (4, true, &[3, 4, 9]), (4, false, &[3, 9])] {
         set_s3_key(&mut lost, id, is_valid);
         restored.done(policy_of(&lost));
-        assert_eq!(restored.state.s3_keys().iter().map(|it| it.id).collect::<Vec<_>>(), left);
+        assert_eq!(restored.state.access().s3_keys().iter().map(|it| it.id).collect::<Vec<_>>(), left);
     }
 }

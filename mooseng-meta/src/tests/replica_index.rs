@@ -153,7 +153,8 @@ impl Busy {
             Op::CloseSession => ClusterCommand::CloseSession { session }.into(),
             Op::Raise => RAISE.into(),
             Op::Index { count } => {
-                ClusterCommand::IndexChunks { from: self.world.state.next_to_index()?, count }.into()
+                ClusterCommand::IndexChunks { from: self.world.state.chunk_table().next_to_index()?, count }
+                    .into()
             }
             Op::Stripe { .. } | Op::Unlink { .. } | Op::Restart => return None,
         })
@@ -187,7 +188,7 @@ impl Busy {
 
     /// Computes the result by scanning all chunks.
     fn scan(&self, of: ServerId) -> Vec<ReplicaId> {
-        let chunks = self.world.state.chunks(ChunkId::from_raw(0), usize::MAX);
+        let chunks = self.world.state.chunk_table().chunks(ChunkId::from_raw(0), usize::MAX);
         let replicas = chunks.iter().flat_map(|(chunk, row)| row.layout.replicas(*chunk));
         let replicas: BTreeSet<ReplicaId> =
             replicas.filter(|(server, _)| *server == of).map(|(_, replica)| replica).collect();
@@ -198,7 +199,7 @@ impl Busy {
     fn held(&self, of: ServerId, page: usize) -> Option<Vec<ReplicaId>> {
         let mut all: Vec<ReplicaId> = Vec::new();
         loop {
-            let more = self.world.state.replicas_on(of, all.last().copied(), page)?;
+            let more = self.world.state.chunk_table().replicas_on(of, all.last().copied(), page)?;
             if more.is_empty() {
                 return Some(all);
             }
@@ -218,7 +219,7 @@ proptest! {
             let violations = check(&busy.world.state);
             prop_assert!(violations.is_empty(), "after {:?}: {:?}", op, violations);
         }
-        while busy.world.state.next_to_index().is_some() {
+        while busy.world.state.chunk_table().next_to_index().is_some() {
             prop_assert_eq!(busy.held(server(1), page), None, "the index is not queried before it is complete");
             busy.run(&Op::Index { count: 3 });
         }
@@ -243,23 +244,32 @@ fn rows(world: &World) -> usize {
 #[test]
 fn index_starts_at_its_format_version() {
     let (mut world, file) = world(2);
-    assert_eq!((rows(&world), world.state.next_to_index(), world.state.is_indexed()), (0, None, false));
+    assert_eq!(
+        (rows(&world), world.state.chunk_table().next_to_index(), world.state.chunk_table().is_indexed()),
+        (0, None, false)
+    );
     world.done(RAISE);
-    assert_eq!((rows(&world), world.state.next_to_index()), (0, Some(ChunkId::from_raw(0))));
+    assert_eq!((rows(&world), world.state.chunk_table().next_to_index()), (0, Some(ChunkId::from_raw(0))));
     world.grant(file, 2);
     assert_eq!(rows(&world), 3);
-    assert_eq!(world.state.replicas_on(server(1), None, 9), None);
+    assert_eq!(world.state.chunk_table().replicas_on(server(1), None, 9), None);
     let dropped = world.granted(World::grant_by(world.session, file, 0, &[2]));
     assert_eq!(dropped.version, ChunkVersion::from_raw(2));
     world.done(ClusterCommand::IndexChunks { from: ChunkId::from_raw(0), count: 9 });
     let full_copy = |raw| ReplicaId::full_copy(ChunkId::from_raw(raw));
     assert_eq!(
-        world.state.replicas_on(server(1), None, 9),
+        world.state.chunk_table().replicas_on(server(1), None, 9),
         Some(vec![full_copy(1), full_copy(2), full_copy(3)])
     );
-    assert_eq!(world.state.replicas_on(server(2), None, 9), Some(vec![full_copy(2), full_copy(3)]));
-    assert_eq!(world.state.replicas_on(server(2), Some(full_copy(2)), 9), Some(vec![full_copy(3)]));
-    assert_eq!(world.state.replicas_on(server(4), None, 9), Some(Vec::new()));
+    assert_eq!(
+        world.state.chunk_table().replicas_on(server(2), None, 9),
+        Some(vec![full_copy(2), full_copy(3)])
+    );
+    assert_eq!(
+        world.state.chunk_table().replicas_on(server(2), Some(full_copy(2)), 9),
+        Some(vec![full_copy(3)])
+    );
+    assert_eq!(world.state.chunk_table().replicas_on(server(4), None, 9), Some(Vec::new()));
 }
 
 #[test]
@@ -274,10 +284,10 @@ fn index_builds_incrementally_and_each_step_once() {
     world.refused(FsError::Stale, index(1, 2));
     world.done(index(0, 2));
     world.refused(FsError::Stale, index(0, 2));
-    assert_eq!((rows(&world), world.state.next_to_index()), (6, Some(ChunkId::from_raw(3))));
+    assert_eq!((rows(&world), world.state.chunk_table().next_to_index()), (6, Some(ChunkId::from_raw(3))));
     world.done(index(3, 2));
-    assert_eq!((rows(&world), world.state.next_to_index()), (12, Some(ChunkId::from_raw(5))));
+    assert_eq!((rows(&world), world.state.chunk_table().next_to_index()), (12, Some(ChunkId::from_raw(5))));
     assert_eq!(world.run(index(5, 2)), Reply::Done);
-    assert!(world.state.is_indexed());
+    assert!(world.state.chunk_table().is_indexed());
     world.refused(FsError::Stale, index(5, 2));
 }

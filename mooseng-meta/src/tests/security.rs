@@ -42,13 +42,13 @@ fn node(number: usize, enrolled_with: Option<SharedKey>, expires: TimeNs) -> Nod
 
 fn rotation(world: &World, tag: u8) -> SecurityCommand {
     let authority = Authority { certificate: vec![tag].into(), sealed_key: vec![tag].into(), since: 0 };
-    SecurityCommand::AddAuthority { authority, after: world.state.security().issuer() }
+    SecurityCommand::AddAuthority { authority, after: world.state.access().security().issuer() }
 }
 
 #[test]
 fn version_rises_exactly_when_the_policy_changes_and_survives_a_restart() {
     let mut world = world();
-    assert_eq!(world.state.security().mode, TlsMode::Off);
+    assert_eq!(world.state.access().security().mode, TlsMode::Off);
     world.done(rotation(&world, 1));
     for command in [
         SecurityCommand::SetMode(TlsMode::Optional),
@@ -56,21 +56,21 @@ fn version_rises_exactly_when_the_policy_changes_and_survives_a_restart() {
         SecurityCommand::SetKey { key: SharedKey::Client, is_revoked: true },
         SecurityCommand::RevokeNode(id(1)),
     ] {
-        let before = world.state.security().number;
+        let before = world.state.access().security().number;
         world.done(command.clone());
         world.done(command);
-        assert_eq!(world.state.security().number, before + 1);
+        assert_eq!(world.state.access().security().number, before + 1);
     }
-    let before = world.state.security().number;
+    let before = world.state.access().security().number;
     world.done(SecurityCommand::RecordNodes(vec![node(2, None, NEVER)]));
     world.done(ClusterCommand::SetValue { name: "balance".into(), value: Some("off".into()) });
-    assert_eq!(world.state.security().number, before);
+    assert_eq!(world.state.access().security().number, before);
     world.done(ClusterCommand::SetValue { name: "certificate_lifetime".into(), value: Some("1h".into()) });
-    assert_eq!(world.state.security().number, before + 1);
+    assert_eq!(world.state.access().security().number, before + 1);
     world.flush();
     let reopened = MetaState::open(Arc::clone(world.state.store()), CellId::ROOT).unwrap();
-    assert_eq!(reopened.security(), world.state.security());
-    assert_eq!(reopened.node_certificates(), world.state.node_certificates());
+    assert_eq!(reopened.access().security(), world.state.access().security());
+    assert_eq!(reopened.access().node_certificates(), world.state.access().node_certificates());
     assert_eq!(crate::check(&reopened), []);
 }
 
@@ -78,11 +78,12 @@ fn version_rises_exactly_when_the_policy_changes_and_survives_a_restart() {
 fn of_two_concurrent_rotations_one_is_refused() {
     let mut world = world();
     world.done(rotation(&world, 1));
-    let (first, second, keep) = (rotation(&world, 2), rotation(&world, 3), world.state.security().issuer());
+    let (first, second, keep) =
+        (rotation(&world, 2), rotation(&world, 3), world.state.access().security().issuer());
     world.done(first);
     world.refused(FsError::Exists, second);
     world.refused(FsError::Exists, SecurityCommand::RetireAuthorities { keep });
-    assert!(world.state.security().authorities[1].sealed_key.is_empty());
+    assert!(world.state.access().security().authorities[1].sealed_key.is_empty());
 }
 
 #[test]
@@ -97,9 +98,12 @@ fn revocation_is_dropped_only_when_it_readmits_no_peer() {
     world.done(rotation(&world, 2));
     world.done(SecurityCommand::RevokeNode(id(3)));
     world.done(SecurityCommand::ExpireNodes { expired_before: NEVER });
-    assert_eq!(Vec::from_iter(world.state.node_certificates().keys().copied()), [1, 2, 3].map(id));
-    world.done(SecurityCommand::RetireAuthorities { keep: world.state.security().issuer() });
-    assert_eq!(Vec::from_iter(world.state.security().revoked_nodes.keys().copied()), [2, 3, 4].map(id));
+    assert_eq!(Vec::from_iter(world.state.access().node_certificates().keys().copied()), [1, 2, 3].map(id));
+    world.done(SecurityCommand::RetireAuthorities { keep: world.state.access().security().issuer() });
+    assert_eq!(
+        Vec::from_iter(world.state.access().security().revoked_nodes.keys().copied()),
+        [2, 3, 4].map(id)
+    );
 }
 
 #[test]
@@ -111,7 +115,7 @@ fn tables_are_bounded() {
         assert_eq!(world.run(SecurityCommand::RecordNodes(batch.into())), crate::Reply::Done)
     });
     world.done(SecurityCommand::RecordNodes(vec![node(NODES_MAX, None, NEVER)]));
-    assert!(!world.state.node_certificates().contains_key(&id(0)));
+    assert!(!world.state.access().node_certificates().contains_key(&id(0)));
     world.refused(FsError::NoSpace, SecurityCommand::RecordNodes(vec![node(0, None, NEVER)]));
     let mut world = self::world();
     (0..REVOKED_NODES_MAX).for_each(|number| world.done(SecurityCommand::RevokeNode(id(number))));

@@ -58,11 +58,11 @@ fn cut_command(base: Option<SnapshotId>, key_limit: u64) -> SnapshotCommand {
 
 fn cut(world: &mut World, base: Option<SnapshotId>, key_limit: u64) -> SnapshotId {
     world.done(cut_command(base, key_limit));
-    world.state.snapshots().subscriber(MIRROR).unwrap().open.unwrap()
+    world.state.cuts().snapshots().subscriber(MIRROR).unwrap().open.unwrap()
 }
 
 fn base(world: &World) -> Option<SnapshotId> {
-    world.state.snapshots().subscriber(MIRROR).unwrap().base
+    world.state.cuts().snapshots().subscriber(MIRROR).unwrap().base
 }
 
 fn set_base(world: &mut World) -> SnapshotId {
@@ -74,7 +74,7 @@ fn export(state: &MetaState) -> Vec<Record> {
     let (mut records, mut next) = (Vec::new(), Some(ExportCursor::default()));
     while let Some(cursor) = next {
         assert_eq!(ExportCursor::from_bytes(cursor.as_bytes()).as_ref(), Some(&cursor));
-        let page = state.export(MIRROR, &cursor, usize::MAX).unwrap();
+        let page = state.cuts().export(MIRROR, &cursor, usize::MAX).unwrap();
         assert!(Record::encode_all(&page.records).len() < 2 * EXPORT_BYTES_MAX - 4096);
         records.extend(page.records);
         next = page.next;
@@ -194,9 +194,9 @@ fn difference_survives_merges_of_many_entries() {
     let at_cut = Tree::of(&world.state);
     cut(&mut world, Some(base), KEY_LIMIT_DEFAULT);
     world.done(World::unlink(ROOT, "f7"));
-    assert!(world.state.snapshots().needs_merge());
+    assert!(world.state.cuts().snapshots().needs_merge());
     let during = export(&world.state);
-    while world.state.snapshots().needs_merge() {
+    while world.state.cuts().snapshots().needs_merge() {
         restart(&mut world);
         assert_eq!(check(&world.state), []);
         world.done(SnapshotCommand::Merge);
@@ -217,8 +217,8 @@ fn key_limit_drops_an_idle_base_but_spares_a_round_and_its_backlog() {
 
     files(&mut world, "more", 1);
     assert_eq!(base(&world), None);
-    assert!(world.state.has_changes_since(full));
-    assert_eq!(world.state.objects_changed_since(full, ROOT, 1), None);
+    assert!(world.state.cuts().has_changes_since(full));
+    assert_eq!(world.state.cuts().objects_changed_since(full, ROOT, 1), None);
     cut(&mut world, Some(full), 10);
     assert_eq!(export(&world.state).len(), 1 + 2 * 56);
 }
@@ -237,7 +237,7 @@ fn cut_waits_for_leases_of_committed_chunks() {
     let other = SnapshotId::from_raw(snapshot.raw() + 1);
     world.refused(FsError::NotFound, SnapshotCommand::Acknowledge { subscriber: MIRROR, snapshot: other });
     let cursor = ExportCursor::from_bytes(&[1, 2, 3]).unwrap();
-    assert_eq!(world.state.export(MIRROR, &cursor, 100), Err(FsError::Invalid));
+    assert_eq!(world.state.cuts().export(MIRROR, &cursor, 100), Err(FsError::Invalid));
 }
 
 #[test]
@@ -249,16 +249,16 @@ fn repair_and_temporary_files_leave_no_backlog() {
     let base = set_base(&mut world);
     let server = ServerId::from_raw(3);
     world.done(RepairCommand::RemoveReplica { chunk: grant.chunk, server });
-    assert!(!world.state.has_changes_since(base));
+    assert!(!world.state.cuts().has_changes_since(base));
 
     let temporary = world.make(ROOT, "t", FileKind::File);
-    assert!(world.state.is_created_since(base, temporary));
+    assert!(world.state.cuts().is_created_since(base, temporary));
     world.done(World::unlink(ROOT, "t"));
     world.done(RepairCommand::ReapOrphans { inodes: vec![temporary] });
-    assert_eq!(world.state.snapshots().backlog(base), 1);
+    assert_eq!(world.state.cuts().snapshots().backlog(base), 1);
     // The writer may change the bytes without ever committing.
     world.grant(file, 0);
-    assert_eq!(world.state.objects_changed_since(base, ROOT, 10), Some(vec![ROOT, file]));
+    assert_eq!(world.state.cuts().objects_changed_since(base, ROOT, 10), Some(vec![ROOT, file]));
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn forced_recovery_does_not_reuse_snapshot_numbers() {
         Membership { epoch: 2, ..Membership::default() },
     );
     restart(&mut world);
-    assert!(!world.state.snapshots().is_open(first));
+    assert!(!world.state.cuts().snapshots().is_open(first));
     assert!(set_base(&mut world).raw() > first.raw() + (1 << 31));
 }
 
@@ -289,7 +289,7 @@ fn rolling_hash_covers_snapshots_across_restarts() {
             }
             world.done(SnapshotCommand::Abandon { subscriber: Some(MIRROR), snapshot });
         }
-        (world.state.digest(), world.state.snapshots().clone())
+        (world.state.digest(), world.state.cuts().snapshots().clone())
     };
     assert_eq!(digest(false), digest(true));
 }

@@ -59,11 +59,11 @@ fn punch(session: SessionId, inode: InodeId, range: Range<u64>) -> ContentComman
 #[track_caller]
 fn expect(world: &World, file: InodeId, expected: &[(u64, u64)]) {
     assert_eq!(check(&world.state), []);
-    let map = world.state.map_data(file, ChunkIndex::from_raw(0)).unwrap();
+    let map = world.state.namespace().map_data(file, ChunkIndex::from_raw(0)).unwrap();
     let found: Vec<_> = map.data.iter().map(|data| (data.start / BLOCK, data.end / BLOCK)).collect();
     assert_eq!(found, expected);
     let bytes = expected.iter().map(|(from, to)| (to - from) * BLOCK).sum();
-    assert_eq!(world.state.attributes(file).unwrap().allocated(), Some(bytes));
+    assert_eq!(world.state.namespace().attributes(file).unwrap().allocated(), Some(bytes));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn punch_drops_covered_chunks_and_waits_for_leases() {
     world.granted(World::grant_by(other, file, 2, &[]));
     world.refused(FsError::LeaseHeld, punch(world.session, file, 0..SIZE));
     world.attr(punch(world.session, file, 6 * BLOCK..CHUNK_SIZE + 9 * BLOCK));
-    assert_eq!(chunks.map(|chunk| world.state.is_dead(chunk)), [false, true, false]);
+    assert_eq!(chunks.map(|chunk| world.state.chunk_table().is_dead(chunk)), [false, true, false]);
     expect(&world, file, &[(5, 9), (2053, 2057)]);
     world.refused(FsError::FileTooLarge, punch(other, file, 1..u64::MAX));
     world.refused(FsError::IsDirectory, punch(other, InodeId::ROOT, 0..1));
@@ -142,7 +142,10 @@ fn inline_data_is_punched_in_place_and_moves_to_block_0() {
     assert_eq!(written.allocated(), None);
     world.attr(punch(world.session, inode, 1..3));
     let attr = world.attr(punch(world.session, inode, 6..100));
-    assert_eq!((attr.size, world.state.inline(inode)), (8, Some(Bytes::from_static(b"a\0\0def"))));
+    assert_eq!(
+        (attr.size, world.state.namespace().inline(inode)),
+        (8, Some(Bytes::from_static(b"a\0\0def")))
+    );
     change(&mut world, inode, 0, 3..4, 0..0);
     expect(&world, inode, &[(0, 1), (3, 4)]);
 }
@@ -156,7 +159,7 @@ fn file_from_before_the_upgrade_never_counts_too_little() {
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
     let allocated = |attr: Attributes| attr.allocated().unwrap_or(attr.size);
     change(&mut world, file, 0, 0..1, 0..0);
-    assert_eq!(world.state.attributes(file).map(allocated), Ok(SIZE));
+    assert_eq!(world.state.namespace().attributes(file).map(allocated), Ok(SIZE));
     let Reply::Attr(attr) = world.run(punch(world.session, file, CHUNK_SIZE..SIZE)) else { panic!() };
     assert_eq!((allocated(attr), check(&world.state)), (2 * CHUNK_SIZE, Vec::new()));
 }
@@ -166,9 +169,9 @@ fn map_of_many_chunks_is_split() {
     let (mut world, file) = world();
     world.attr(World::truncate(file, 300 * CHUNK_SIZE, None));
     (0..300).for_each(|index| drop(change(&mut world, file, index, 1..2, 0..0)));
-    let first = world.state.map_data(file, ChunkIndex::from_raw(0)).unwrap();
+    let first = world.state.namespace().map_data(file, ChunkIndex::from_raw(0)).unwrap();
     assert_eq!((first.data.len(), first.next), (256, Some(256 * CHUNK_SIZE)));
-    let rest = world.state.map_data(file, ChunkIndex::from_raw(256)).unwrap();
+    let rest = world.state.namespace().map_data(file, ChunkIndex::from_raw(256)).unwrap();
     assert_eq!((rest.data.len(), rest.next), (44, None));
 }
 

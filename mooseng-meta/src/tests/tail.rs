@@ -16,7 +16,11 @@ fn open_tail(world: &mut World, inode: InodeId, grant: &WriteGrant) -> RepairCom
         chunks[0].opens_tail = true;
     }
     world.attr(commit);
-    RepairCommand::RecoverTail { inode, opened: world.state.tails()[&inode].opened, length: 30 }
+    RepairCommand::RecoverTail {
+        inode,
+        opened: world.state.session_table().tails()[&inode].opened,
+        length: 30,
+    }
 }
 
 fn leased_file() -> (World, InodeId, WriteGrant) {
@@ -36,9 +40,10 @@ fn tail_outlives_its_writer_and_holds_up_all_that_needs_the_length() {
     world.session = world.open(9);
     world.flush();
     let reopened = MetaState::open(Arc::clone(world.state.store()), world.state.cell()).unwrap();
-    assert_eq!(reopened.tails(), world.state.tails());
-    let blockers =
-        |state: &MetaState| (state.cut_blockers(9).len(), state.snapshot_blockers(InodeId::ROOT, 9).len());
+    assert_eq!(reopened.session_table().tails(), world.state.session_table().tails());
+    let blockers = |state: &MetaState| {
+        (state.cuts().cut_blockers(9).len(), state.trees().snapshot_blockers(InodeId::ROOT, 9).len())
+    };
     assert_eq!(blockers(&world.state), (1, 1));
     world.refused(FsError::LeaseHeld, World::truncate(file, 20, None));
     world.refused(FsError::Stale, RepairCommand::BeginSettle { chunk: grant.chunk, granted: grant.version });

@@ -15,7 +15,7 @@ fn backup() -> World {
 }
 
 fn begin(world: &mut World, id: u64, start: Start) {
-    let number = world.state.timeline().number + 1;
+    let number = world.state.timelines().timeline().number + 1;
     world.done(TimelineCommand::Begin { number, id: id << 32 | id << 8, start, ended: Vec::new() });
 }
 
@@ -29,7 +29,7 @@ fn own_history_proves_no_rollback() {
     let (mut world, mut seen) = (backup(), Vec::new());
     for (id, start) in [(1, Start::Witnessed), (2, Start::Unwitnessed), (3, Start::Witnessed)] {
         let chunk = write(&mut world, &id.to_string()).1;
-        seen.push((world.state.mark(), chunk, world.state.origin_of(chunk)));
+        seen.push((world.state.mark(), chunk, world.state.timelines().origin_of(chunk)));
         begin(&mut world, id, start);
     }
     world.refused(
@@ -39,10 +39,13 @@ fn own_history_proves_no_rollback() {
     world.flush();
     let state = MetaState::open(std::sync::Arc::clone(world.state.store()), world.state.cell()).unwrap();
     assert_eq!(state.mark(), world.state.mark());
-    assert!(!state.timeline().holds_deletions);
+    assert!(!state.timelines().timeline().holds_deletions);
     for (mark, chunk, origin) in seen {
         assert_eq!(Mark::decode(&mark.encode()), Ok(mark));
-        assert_eq!((state.rollback_shown_by(mark, chunk), state.origin_of(chunk)), (None, origin));
+        assert_eq!(
+            (state.rollback_shown_by(mark, chunk), state.timelines().origin_of(chunk)),
+            (None, origin)
+        );
     }
 }
 
@@ -55,9 +58,9 @@ fn repeated_restores_reuse_no_id() {
         let seen = restored.state.rollback_shown_by(mark, chunk).unwrap();
         begin(&mut restored, 1, Start::Rollback(seen));
         assert!(restored.state.mark().issued.iter().zip(mark.issued).all(|(new, old)| *new > old));
-        assert!(restored.state.timeline().holds_deletions);
+        assert!(restored.state.timelines().timeline().holds_deletions);
         restored.done(TimelineCommand::Confirm);
-        assert!(!restored.state.timeline().holds_deletions);
+        assert!(!restored.state.timelines().timeline().holds_deletions);
         assert_eq!(restored.state.rollback_shown_by(mark, chunk), None, "each server would raise it again");
         chunk = write(&mut restored, "f").1;
         lost = restored;
@@ -74,13 +77,16 @@ fn late_server_proves_a_rollback_that_the_counters_have_overtaken() {
         let mut restored = backup();
         if is_recovered {
             restored.state.force_recover(1 << 40, 9, Membership { epoch: 2, members: Vec::new() });
-            assert!(restored.state.timeline().holds_deletions);
+            assert!(restored.state.timelines().timeline().holds_deletions);
         } else {
             begin(&mut restored, 2, Start::Unwitnessed);
             for name in ["a", "b", "c", "d"] {
                 let (inode, chunk) = write(&mut restored, name);
                 assert!(inode > second.0.0 && chunk > second.0.1);
-                assert_ne!(restored.state.origin_of(chunk), lost.state.origin_of(chunk));
+                assert_ne!(
+                    restored.state.timelines().origin_of(chunk),
+                    lost.state.timelines().origin_of(chunk)
+                );
             }
         }
         for ((_, chunk), mark) in [first, second] {

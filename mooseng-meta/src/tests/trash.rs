@@ -102,13 +102,13 @@ fn purged_object_is_reapable_and_not_restorable() {
     let file = world.make(ROOT, "file", FILE);
     world.done(World::unlink(ROOT, "file"));
     assert_eq!(world.run(RepairCommand::ReapOrphans { inodes: vec![file] }), Reply::Done);
-    assert!(world.state.attributes(file).is_ok());
+    assert!(world.state.namespace().attributes(file).is_ok());
     world.refused(FsError::Invalid, TrashCommand::Purge { inodes: vec![file; PURGE_MAX + 1] });
     assert_eq!(world.run(TrashCommand::Purge { inodes: vec![file, file, ROOT] }), Reply::Changed(1));
     world.refused(FsError::NotFound, restore(file, ROOT, "file"));
     assert_eq!(check(&world.state), []);
     world.run(RepairCommand::ReapOrphans { inodes: vec![file] });
-    assert_eq!(world.state.attributes(file), Err(FsError::NotFound));
+    assert_eq!(world.state.namespace().attributes(file), Err(FsError::NotFound));
     assert_eq!(check(&world.state), []);
 }
 
@@ -119,17 +119,17 @@ fn objects_expire_in_order() {
     world.done(World::unlink(ROOT, "soon"));
     world.done(World::unlink(ROOT, "late"));
     let end = trash(&mut world).iter().find(|it| it.attr.inode == soon).unwrap().end;
-    assert_eq!(world.state.trash_ending_by(TimeNs::from_raw(end.raw() - 1), 9), []);
-    assert_eq!(world.state.trash_ending_by(end, 9), [soon]);
-    assert_eq!(world.state.trash_ending_by(ALL_ENDED, 9), [soon, deferred]);
-    assert_eq!(world.state.trash_ending_by(ALL_ENDED, 1), [soon]);
+    assert_eq!(world.state.namespace().trash_ending_by(TimeNs::from_raw(end.raw() - 1), 9), []);
+    assert_eq!(world.state.namespace().trash_ending_by(end, 9), [soon]);
+    assert_eq!(world.state.namespace().trash_ending_by(ALL_ENDED, 9), [soon, deferred]);
+    assert_eq!(world.state.namespace().trash_ending_by(ALL_ENDED, 1), [soon]);
 }
 
 #[test]
 fn trash_goal_needs_minimum_retention() {
     let mut world = world();
     let file = world.make(ROOT, "file", FILE);
-    let state = |world: &World| world.state.class_in_use(file, TimeNs::from_raw(0)).unwrap().1;
+    let state = |world: &World| world.state.goals().class_in_use(file, TimeNs::from_raw(0)).unwrap().1;
     assert_eq!(state(&world), ClassState::Keep);
     world.done(World::unlink(ROOT, "file"));
     assert_eq!(state(&world), ClassState::Trash);
@@ -156,5 +156,5 @@ fn trash_is_absent_below_its_format_version() {
     world.refused(FsError::NotSupported, ClassCommand::Change { id: ClassId::from_raw(3), class: keeping() });
     let file = world.make(ROOT, "file", FILE);
     world.done(World::unlink(ROOT, "file"));
-    assert!(world.state.is_orphan(file));
+    assert!(world.state.namespace().is_orphan(file));
 }

@@ -20,18 +20,21 @@ use super::pass::Run;
 use crate::crdt::VersionVector;
 use crate::key::install as keys;
 use crate::mirror::{InboundPhase, InboundRound, Pass, Source, SourceCut};
-use crate::tables::Tables;
+use crate::tables::{Imports, ImportsMut, Tables};
 
-impl Tables {
+impl Imports<'_> {
     /// Returns a member's known vector in its last round that was merged completely.
-    pub(crate) fn acknowledged(&self, source: CellId) -> Option<VersionVector> {
-        self.row(&keys::acknowledged(source))
+    #[must_use]
+    pub fn acknowledged(self, source: CellId) -> Option<VersionVector> {
+        self.tables.row(&keys::acknowledged(source))
     }
+}
 
+impl ImportsMut<'_> {
     /// Makes the next round from every member a full one. A round in progress ends without being acknowledged.
     pub(crate) fn void_merged_rounds(&mut self) {
-        if self.is_shared() {
-            for (source, Source { round, .. }) in self.sources() {
+        if self.tables.is_shared() {
+            for (source, Source { round, .. }) in self.tables.imports().sources() {
                 self.put_source(
                     source,
                     None,
@@ -49,25 +52,25 @@ pub(super) fn publish(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<
         other.is_installing()
             && (run.round.is_full() || other.round.as_ref().is_some_and(InboundRound::is_full))
     };
-    if run.t.sources().iter().any(excludes) {
+    if run.tables.imports().sources().iter().any(excludes) {
         return Err(FsError::InUse);
     }
-    Remote::of(run.t, run.source, &run.round).ok_or(FsError::Invalid)?;
+    Remote::of(run.tables, run.source, &run.round).ok_or(FsError::Invalid)?;
     if super::staging::check_extents(&mut run)? {
         run.round = super::enter(run.round, InboundPhase::Installing, Pass::Merge);
     }
-    run.t.put_source(run.source, installed, Some(run.round));
+    run.tables.imports_mut().put_source(run.source, installed, Some(run.round));
     Ok(())
 }
 
 /// Merges the next batch of paths, unless the map lags behind a rename.
 pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Result<(), FsError> {
-    if run.t.is_moving_paths() {
+    if run.tables.path_table().is_moving_paths() {
         return Ok(());
     }
-    let remote = Remote::of(run.t, run.source, &run.round).ok_or(FsError::Stale)?;
-    let batch = batch::next(run.t, &remote, &run.round, run.budget);
-    let leased = paths::leased_files(run.t);
+    let remote = Remote::of(run.tables, run.source, &run.round).ok_or(FsError::Stale)?;
+    let batch = batch::next(run.tables, &remote, &run.round, run.budget);
+    let leased = paths::leased_files(run.tables);
     let mut is_over = batch.next.is_none();
     for (key, is_addition) in &batch.paths {
         if run.round.has_conflict && !is_addition {
@@ -75,10 +78,10 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
             is_over = true;
             break;
         }
-        if run.round.omitted.any() && !is_addition && paths::awaits_rename(run.t, &remote, key) {
+        if run.round.omitted.any() && !is_addition && paths::awaits_rename(run.tables, &remote, key) {
             continue;
         }
-        if let Err(skip) = paths::merge(run.t, &remote, &leased, key)
+        if let Err(skip) = paths::merge(run.tables, &remote, &leased, key)
             && skip != Skip::Omitted
         {
             run.round.has_conflict = true;
@@ -88,7 +91,7 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
     if let Some((pass, resume)) = batch.next.filter(|_| !is_over) {
         run.round.pass = pass;
         run.round.resume = resume.into();
-        run.t.put_source(run.source, installed, Some(run.round));
+        run.tables.imports_mut().put_source(run.source, installed, Some(run.round));
         return Ok(());
     }
     run.round = super::enter(run.round, InboundPhase::Discarding, Pass::Clear);
@@ -96,19 +99,19 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
         super::omission::finish(&mut run, installed);
     } else if !run.round.has_conflict {
         installed = Some(run.round.cut);
-        complete(run.t, &remote);
+        complete(run.tables, &remote);
     }
     super::clear(run, installed)
 }
 
 /// Records that the map reflects everything that the source knew at its cut.
-fn complete(t: &mut Tables, remote: &Remote) {
-    let mut known = t.known_vector();
+fn complete(tables: &mut Tables, remote: &Remote) {
+    let mut known = tables.path_table().known_vector();
     // Writing an unchanged vector would cause a round to every member, for ever.
     if !known.includes(&remote.known) {
         known.join(&remote.known);
-        t.put_known_vector(&known);
+        tables.path_table_mut().put_known_vector(&known);
     }
-    t.rows.put(&keys::acknowledged(remote.source), remote.known.encode().into());
-    t.round_installed();
+    tables.rows.put(&keys::acknowledged(remote.source), remote.known.encode().into());
+    tables.cells_mut().round_installed();
 }

@@ -12,9 +12,9 @@ use crate::snapshot::Record;
 use crate::tables::Tables;
 
 /// Returns the directory, name and target of a staged name.
-fn parse(t: &Tables, record: Record) -> Option<(InodeId, FileName, Option<InodeId>)> {
+fn parse(tables: &Tables, record: Record) -> Option<(InodeId, FileName, Option<InodeId>)> {
     let Record::Name { parent, name, target } = record else { return None };
-    Some((parent.in_cell(t.cell), name, target.map(|(target, _)| target.in_cell(t.cell))))
+    Some((parent.in_cell(tables.cell), name, target.map(|(target, _)| target.in_cell(tables.cell))))
 }
 
 /// Continues a pass over the staged names.
@@ -23,7 +23,7 @@ fn each_name(
     mut visit: impl FnMut(&mut Run<'_>, InodeId, &FileName, Option<InodeId>),
 ) -> Progress {
     run.each(&key::install::names(run.source), |run, key, value| {
-        if let Some((parent, name, target)) = parse(run.t, decode(key, value)) {
+        if let Some((parent, name, target)) = parse(run.tables, decode(key, value)) {
             visit(run, parent, &name, target);
         }
         Ok(())
@@ -36,7 +36,7 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
     let is_due = |dentry: &Dentry| (dentry.kind == FileKind::Directory) == of_directories;
     if !run.round.is_full() {
         return each_name(run, |run, parent, name, target| {
-            if let Some(dentry) = run.t.dentry(parent, name).filter(is_due) {
+            if let Some(dentry) = run.tables.dentry(parent, name).filter(is_due) {
                 remove_unless(run, parent, name, dentry, target);
             }
         });
@@ -45,8 +45,8 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
         if let Some((parent, name, dentry)) =
             links::parse_entry(key, value).filter(|parse_entry| is_due(&parse_entry.2))
         {
-            let staged = run.t.row(&key::install::name(run.source, parent.count(), &name));
-            let target = staged.and_then(|record| parse(run.t, record)?.2);
+            let staged = run.tables.row(&key::install::name(run.source, parent.count(), &name));
+            let target = staged.and_then(|record| parse(run.tables, record)?.2);
             remove_unless(run, parent, &name, dentry, target);
         }
         Ok(())
@@ -65,59 +65,59 @@ fn remove_unless(
     if run.round.omitted.any()
         && run.omits(dentry.inode)
         && run.ships_named(dentry.inode)
-        && run.t.inode(dentry.inode).is_some_and(|row| row.nlink == 1)
+        && run.tables.inode(dentry.inode).is_some_and(|row| row.nlink == 1)
     {
         return;
     }
-    let t = &mut *run.t;
+    let tables = &mut *run.tables;
     let is_outdated =
         target.is_none_or(|target| dentry.kind == FileKind::Directory && target != dentry.inode);
-    if is_outdated && !local::is_local(t, parent) && !local::is_local(t, dentry.inode) {
-        links::unlink(t, parent, name, dentry.inode);
+    if is_outdated && !local::is_local(tables, parent) && !local::is_local(tables, dentry.inode) {
+        links::unlink(tables, parent, name, dentry.inode);
     }
 }
 
 pub(super) fn link_all(run: &mut Run<'_>) -> Progress {
     each_name(run, |run, parent, name, target| {
-        let old = run.t.dentry(parent, name).map(|dentry| dentry.inode);
+        let old = run.tables.dentry(parent, name).map(|dentry| dentry.inode);
         let Some(target) = target.filter(|target| Some(*target) != old) else { return };
         // A file that an omitted one has replaced is the last good version under this name.
         let is_gone = |old: InodeId| !run.ships_named(old);
         let is_omitted = run.omits(target);
-        if !may_link(run.t, parent, target) || (is_omitted && old.is_some_and(is_gone)) {
+        if !may_link(run.tables, parent, target) || (is_omitted && old.is_some_and(is_gone)) {
             run.round.has_conflict |= !is_omitted;
             return;
         }
         if let Some(old) = old {
-            links::unlink(run.t, parent, name, old);
+            links::unlink(run.tables, parent, name, old);
         }
-        links::link(run.t, parent, name, target);
+        links::link(run.tables, parent, name, target);
     })
 }
 
 /// Whether the namespace is still a tree of live objects with this link.
-fn may_link(t: &Tables, parent: InodeId, target: InodeId) -> bool {
-    let Ok(dir) = t.need_dir(parent) else { return false };
-    let Some(row) = t.inode(target) else { return false };
+fn may_link(tables: &Tables, parent: InodeId, target: InodeId) -> bool {
+    let Ok(dir) = tables.need_dir(parent) else { return false };
+    let Some(row) = tables.inode(target) else { return false };
     if dir.nlink == 0 {
         return false;
     }
     if !row.is_dir() {
-        return row.nlink > 0 || links::is_unnamed(t, target);
+        return row.nlink > 0 || links::is_unnamed(tables, target);
     }
-    let above = |at: &InodeId| t.inode(*at).map(|row| row.parent).filter(|above| above != at);
-    links::is_unnamed(t, target) && std::iter::successors(Some(parent), above).all(|at| at != target)
+    let above = |at: &InodeId| tables.inode(*at).map(|row| row.parent).filter(|above| above != at);
+    links::is_unnamed(tables, target) && std::iter::successors(Some(parent), above).all(|at| at != target)
 }
 
 /// Records the directory of each renamed file, which had two names for a while.
 pub(super) fn record_directories(run: &mut Run<'_>) -> Progress {
     each_name(run, |run, parent, name, target| {
         let is_linked =
-            |target: &InodeId| run.t.dentry(parent, name).is_some_and(|dentry| dentry.inode == *target);
+            |target: &InodeId| run.tables.dentry(parent, name).is_some_and(|dentry| dentry.inode == *target);
         if let Some(target) = target.filter(is_linked)
-            && let Some(row) = run.t.inode(target).filter(|row| row.nlink == 1 && row.parent != parent)
+            && let Some(row) = run.tables.inode(target).filter(|row| row.nlink == 1 && row.parent != parent)
         {
-            run.t.put_inode(target, &InodeRow { parent, ..row });
+            run.tables.put_inode(target, &InodeRow { parent, ..row });
         }
     })
 }
@@ -126,7 +126,10 @@ pub(super) fn record_directories(run: &mut Run<'_>) -> Progress {
 pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
     loop {
         let first = |from: &[u8]| {
-            run.t.rows.collect(key::install::UNNAMED, from, 1, |key, _| key::install::inode_at(key)).pop()
+            run.tables
+                .rows
+                .collect(key::install::UNNAMED, from, 1, |key, _| key::install::inode_at(key))
+                .pop()
         };
         // Emptying a directory may mark objects before the position.
         let Some(inode) = first(&run.round.resume).or_else(|| first(&[])) else { return true };
@@ -135,24 +138,24 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
         }
         run.spend(1);
         run.round.resume = Bytes::from(key::install::unnamed(inode));
-        let row = run.t.inode(inode);
+        let row = run.tables.inode(inode);
         if row.is_some_and(|row| row.is_dir()) {
-            let entries = links::entries(run.t, inode, run.budget + 1);
+            let entries = links::entries(run.tables, inode, run.budget + 1);
             if !entries.is_empty() {
-                if !local::relink(run.t, stamp, inode) {
+                if !local::relink(run.tables, stamp, inode) {
                     run.spend(entries.len());
                     for (name, entry) in &entries {
-                        links::unlink(run.t, inode, name, entry.inode);
+                        links::unlink(run.tables, inode, name, entry.inode);
                     }
                 }
                 continue;
             }
         }
-        run.t.rows.delete(&key::install::unnamed(inode));
+        run.tables.rows.delete(&key::install::unnamed(inode));
         if let Some(row) = row {
-            run.t.put_inode(inode, &InodeRow { nlink: 0, ..row });
+            run.tables.put_inode(inode, &InodeRow { nlink: 0, ..row });
             if !super::trash::take(run, stamp, inode) {
-                run.t.add_orphan(inode);
+                run.tables.add_orphan(inode);
             }
         }
     }

@@ -14,7 +14,7 @@ pub(super) type Progress = Result<bool, FsError>;
 
 /// One command's work on a round. The caller stores `round`.
 pub(super) struct Run<'a> {
-    pub(super) t: &'a mut Tables,
+    pub(super) tables: &'a mut Tables,
     pub(super) source: CellId,
     pub(super) round: InboundRound,
     /// The rows that the command may still handle.
@@ -48,7 +48,7 @@ impl Run<'_> {
         loop {
             let limit = self.budget.clamp(1, READ_AHEAD_MAX);
             let copy = |key: &[u8], value: &[u8]| (key.to_vec(), value.to_vec());
-            let rows = self.t.rows.collect(prefix, &self.round.resume, limit, copy);
+            let rows = self.tables.rows.collect(prefix, &self.round.resume, limit, copy);
             if rows.is_empty() {
                 return Ok(true);
             }

@@ -41,8 +41,10 @@ impl RowValue for Want {
     }
 }
 
-pub(super) fn put_want(t: &mut Tables, source: CellId, wanted: WantedExtent) {
-    t.rows.put(&key::install::want(source, wanted.inode.count(), wanted.index), Want(wanted).encode().into());
+pub(super) fn put_want(tables: &mut Tables, source: CellId, wanted: WantedExtent) {
+    tables
+        .rows
+        .put(&key::install::want(source, wanted.inode.count(), wanted.index), Want(wanted).encode().into());
 }
 
 pub(super) fn wanted(inode: InodeId, class: ClassId, extent: &Extent) -> WantedExtent {
@@ -50,10 +52,12 @@ pub(super) fn wanted(inode: InodeId, class: ClassId, extent: &Extent) -> WantedE
 }
 
 /// Returns the file's chunk, if it already holds the extent's bytes.
-pub(super) fn chunk_with(t: &Tables, inode: InodeId, extent: &Extent) -> Option<(ChunkId, ChunkRow)> {
-    t.chunk_at(inode, extent.index).filter(|(chunk, row)| {
+pub(super) fn chunk_with(tables: &Tables, inode: InodeId, extent: &Extent) -> Option<(ChunkId, ChunkRow)> {
+    tables.chunk_at(inode, extent.index).filter(|(chunk, row)| {
         let is_stable = !row.is_uncommitted() && row.lease.is_none();
-        is_stable && row.valid_length >= extent.valid_length && t.content_tag(*chunk, row) == extent.tag
+        is_stable
+            && row.valid_length >= extent.valid_length
+            && tables.cuts().content_tag(*chunk, row) == extent.tag
     })
 }
 
@@ -65,45 +69,48 @@ pub(super) fn record_key(source: CellId, record: &Record, number: u64) -> Vec<u8
 }
 
 /// Returns the type and class of a staged object.
-fn staged_object(t: &Tables, source: CellId, object: ObjectId) -> Option<(FileKind, ClassId)> {
-    match t.row(&key::install::object_record(source, object.count(), 0))? {
+fn staged_object(tables: &Tables, source: CellId, object: ObjectId) -> Option<(FileKind, ClassId)> {
+    match tables.row(&key::install::object_record(source, object.count(), 0))? {
         Record::Object(record) => Some((record.kind, record.class)),
         _ => None,
     }
 }
 
 /// Whether a round has staged this object. If it is an orphan, the round may rely on its chunks.
-pub(crate) fn is_expected(t: &Tables, inode: InodeId) -> bool {
+pub(crate) fn is_expected(tables: &Tables, inode: InodeId) -> bool {
     let is_staged = |source: CellId| {
-        if t.is_shared() {
-            t.rows.contains(&key::install::reserved(source, inode))
+        if tables.is_shared() {
+            tables.rows.contains(&key::install::reserved(source, inode))
         } else {
-            staged_object(t, source, ObjectId::of(inode)).is_some()
+            staged_object(tables, source, ObjectId::of(inode)).is_some()
         }
     };
-    t.cell != CellId::ROOT && t.sources().iter().any(|(source, _)| is_staged(*source))
+    tables.cell != CellId::ROOT && tables.imports().sources().iter().any(|(source, _)| is_staged(*source))
 }
 
 /// Checks a page, and returns the type and class of the objects that it describes.
 fn validate(
-    t: &Tables,
+    tables: &Tables,
     source: CellId,
     records: &[Record],
 ) -> Result<BTreeMap<ObjectId, (FileKind, ClassId)>, FsError> {
     let mut objects = BTreeMap::new();
     for record in records {
         let object = record.object();
-        let known = || objects.get(&object).copied().or_else(|| staged_object(t, source, object));
+        let known = || objects.get(&object).copied().or_else(|| staged_object(tables, source, object));
         let found = match record {
             Record::Object(staged) => {
-                let is_same_kind = t.inode(object.in_cell(t.cell)).is_none_or(|row| row.kind == staged.kind);
+                let is_same_kind =
+                    tables.inode(object.in_cell(tables.cell)).is_none_or(|row| row.kind == staged.kind);
                 (object.count() > 0 && is_same_kind && known().is_none())
                     .then_some((staged.kind, staged.class))
             }
             Record::Xattrs { .. } => known(),
             Record::Extents { .. } => known().filter(|(kind, _)| *kind == FileKind::File),
             // The page comes again once this cell has inherited the format version.
-            Record::Trashed(_) if !t.is_trash_mirrored() => return Err(FsError::NotSupported),
+            Record::Trashed(_) if !tables.namespace().is_trash_mirrored() => {
+                return Err(FsError::NotSupported);
+            }
             Record::Name { .. } | Record::Gone { .. } | Record::Trashed(_) => continue,
             Record::Known(_) | Record::Entry(_) => None,
         };
@@ -113,26 +120,34 @@ fn validate(
 }
 
 /// Stores a page whose first record has the number `first`.
-pub(super) fn store(t: &mut Tables, source: CellId, first: u64, records: &[Record]) -> Result<(), FsError> {
-    let objects = validate(t, source, records)?;
+pub(super) fn store(
+    tables: &mut Tables,
+    source: CellId,
+    first: u64,
+    records: &[Record],
+) -> Result<(), FsError> {
+    let objects = validate(tables, source, records)?;
     for (number, record) in (first..).zip(records) {
         let object = record.object();
         let count = record.object().count();
         let key = match record {
             // An object goes with its last name, which has a record of its own.
-            Record::Gone { .. } if !t.is_trash_mirrored() || t.trashed(object.in_cell(t.cell)).is_none() => {
+            Record::Gone { .. }
+                if !tables.namespace().is_trash_mirrored()
+                    || tables.trashed(object.in_cell(tables.cell)).is_none() =>
+            {
                 continue;
             }
             Record::Gone { .. } | Record::Trashed(_) => key::install::trashed(source, count),
             Record::Name { name, .. } => key::install::name(source, count, name),
             _ => record_key(source, record, number),
         };
-        t.rows.put(&key, record.encode().into());
+        tables.rows.put(&key, record.encode().into());
         if let (Record::Extents { extents, .. }, Some(&(_, class))) = (record, objects.get(&object)) {
-            let inode = object.in_cell(t.cell);
+            let inode = object.in_cell(tables.cell);
             for extent in extents {
-                if chunk_with(t, inode, extent).is_none() {
-                    put_want(t, source, wanted(inode, class, extent));
+                if chunk_with(tables, inode, extent).is_none() {
+                    put_want(tables, source, wanted(inode, class, extent));
                 }
             }
         }
@@ -142,7 +157,7 @@ pub(super) fn store(t: &mut Tables, source: CellId, first: u64, records: &[Recor
 
 /// Returns up to `limit` staged extents that follow `after` and whose files lack their data.
 pub(crate) fn wanted_extents(
-    t: &Tables,
+    tables: &Tables,
     source: CellId,
     after: Option<(InodeId, ChunkIndex)>,
     limit: usize,
@@ -150,20 +165,20 @@ pub(crate) fn wanted_extents(
     let from =
         after.map(|(inode, index)| [key::install::want(source, inode.count(), index), vec![0]].concat());
     let read = |key: &[u8], value: &[u8]| decode::<Want>(key, value).0;
-    t.rows.collect(&key::install::wants(source), &from.unwrap_or_default(), limit, read)
+    tables.rows.collect(&key::install::wants(source), &from.unwrap_or_default(), limit, read)
 }
 
 pub(super) fn check_extents(run: &mut Run<'_>) -> Progress {
     run.each(&key::install::wants(run.source), |run, key, value| {
         let Want(wanted) = decode(key, value);
-        let is_ready = run.t.is_staged(run.source, &wanted) || run.omits(wanted.inode);
+        let is_ready = run.tables.imports().is_staged(run.source, &wanted) || run.omits(wanted.inode);
         if is_ready { Ok(()) } else { Err(FsError::WouldBlock) }
     })
 }
 
 pub(super) fn check_names(run: &mut Run<'_>) -> Progress {
     // An empty full round would delete everything.
-    if run.round.is_full() && staged_object(run.t, run.source, ObjectId::ROOT).is_none() {
+    if run.round.is_full() && staged_object(run.tables, run.source, ObjectId::ROOT).is_none() {
         return Err(FsError::Invalid);
     }
     run.each(&key::install::names(run.source), |run, key, value| {
@@ -172,9 +187,11 @@ pub(super) fn check_names(run: &mut Run<'_>) -> Progress {
         };
         let kind_of = |object: ObjectId| {
             let live = || {
-                run.t.inode(object.in_cell(run.t.cell)).filter(|row| row.nlink > 0 && !run.round.is_full())
+                run.tables
+                    .inode(object.in_cell(run.tables.cell))
+                    .filter(|row| row.nlink > 0 && !run.round.is_full())
             };
-            staged_object(run.t, run.source, object).map(|(kind, _)| kind).or_else(|| Some(live()?.kind))
+            staged_object(run.tables, run.source, object).map(|(kind, _)| kind).or_else(|| Some(live()?.kind))
         };
         let fits = kind_of(parent) == Some(FileKind::Directory) && kind_of(target) == Some(kind);
         if fits { Ok(()) } else { Err(FsError::Invalid) }

@@ -18,20 +18,20 @@ pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) 
     if !run.round.resume.starts_with(&prefix) && !install(run)? {
         return Ok(false);
     }
-    if !run.t.is_trash_mirrored() {
+    if !run.tables.namespace().is_trash_mirrored() {
         return Ok(true);
     }
     run.each(&prefix, |run, key, value| {
         if run.round.is_full() {
             let inode = InodeId::from_raw(key::number_at(key, 1));
             // After a failback, the source may never have had the file. An outdated directory could form a cycle.
-            let is_kept = !run.t.role.is_complete && run.t.need_dir(inode).is_err();
+            let is_kept = !run.tables.role.is_complete && run.tables.need_dir(inode).is_err();
             if !is_kept && !run.omits(inode) && staged(run, inode).is_none() {
-                trash::purge(run.t, &[inode]);
+                trash::purge(run.tables, &[inode]);
             }
         } else if let Record::Gone { object } = decode(key, value) {
-            let inode = object.in_cell(run.t.cell);
-            trash::purge(run.t, &[inode]);
+            let inode = object.in_cell(run.tables.cell);
+            trash::purge(run.tables, &[inode]);
         }
         Ok(())
     })
@@ -44,11 +44,11 @@ pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
     let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = record else {
         return false;
     };
-    let due = run.t.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);
+    let due = run.tables.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);
     let offset_ns = end.raw().saturating_sub(due.raw());
-    let parent = parent.in_cell(run.t.cell);
+    let parent = parent.in_cell(run.tables.cell);
     trash::enter(
-        run.t,
+        run.tables,
         inode,
         &TrashRow { deleted, end, offset_ns, parent, name, deleter: Author::default() },
     );
@@ -56,7 +56,7 @@ pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
 }
 
 fn staged(run: &Run<'_>, inode: InodeId) -> Option<TrashRecord> {
-    match run.t.row(&key::install::trashed(run.source, inode.count()))? {
+    match run.tables.row(&key::install::trashed(run.source, inode.count()))? {
         Record::Trashed(record) => Some(*record),
         _ => None,
     }

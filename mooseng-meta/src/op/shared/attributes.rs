@@ -37,11 +37,12 @@ impl Extended {
         xattrs: Vec::new(),
     };
 
-    fn of(t: &Tables, inode: InodeId, row: &InodeRow) -> Self {
-        let acl = |kind: AclKind| row.flags.has(kind.flag()).then(|| t.rows.get(&key::acl(inode, kind)))?;
+    fn of(tables: &Tables, inode: InodeId, row: &InodeRow) -> Self {
+        let acl =
+            |kind: AclKind| row.flags.has(kind.flag()).then(|| tables.rows.get(&key::acl(inode, kind)))?;
         let class = row.class;
         let restrictions = row.flags.restrictions();
-        Self { class, restrictions, acls: ACL_KINDS.map(acl), xattrs: xattrs_of(t, inode, row) }
+        Self { class, restrictions, acls: ACL_KINDS.map(acl), xattrs: xattrs_of(tables, inode, row) }
     }
 
     fn encode(&self) -> Bytes {
@@ -80,25 +81,25 @@ impl Extended {
 }
 
 /// Returns an object's extended attributes, by name.
-pub(super) fn xattrs_of(t: &Tables, inode: InodeId, row: &InodeRow) -> Vec<(Bytes, Bytes)> {
+pub(super) fn xattrs_of(tables: &Tables, inode: InodeId, row: &InodeRow) -> Vec<(Bytes, Bytes)> {
     let prefix = key::xattrs(inode);
     let limit = if row.xattr_names == 0 { 0 } else { usize::MAX };
-    t.rows.collect(&prefix, &[], limit, |key, value| {
+    tables.rows.collect(&prefix, &[], limit, |key, value| {
         (Bytes::copy_from_slice(&key[prefix.len()..]), Bytes::copy_from_slice(value))
     })
 }
 
 /// Returns an object's replicated attributes.
-pub(crate) fn attributes_of(t: &Tables, inode: InodeId, row: &InodeRow) -> Attributes {
-    let extended = Extended::of(t, inode, row).encode();
+pub(crate) fn attributes_of(tables: &Tables, inode: InodeId, row: &InodeRow) -> Attributes {
+    let extended = Extended::of(tables, inode, row).encode();
     Attributes { mode: row.mode, uid: row.uid, gid: row.gid, mtime: row.mtime, extended }
 }
 
 /// Gives an object these attributes. It keeps its class if the cell lacks the wanted one, and its extended attributes,
 /// ACLs and flags if theirs are malformed.
-pub(crate) fn apply_attributes(t: &mut Tables, inode: InodeId, attributes: &Attributes) {
-    let Some(mut row) = t.inode(inode) else { return };
-    let old = Extended::of(t, inode, &row);
+pub(crate) fn apply_attributes(tables: &mut Tables, inode: InodeId, attributes: &Attributes) {
+    let Some(mut row) = tables.inode(inode) else { return };
+    let old = Extended::of(tables, inode, &row);
     let Attributes { mode, uid, gid, mtime, .. } = *attributes;
     let new = Extended::decode(&attributes.extended).ok().filter(|new| *new != old);
     if new.is_none() && (row.mode, row.uid, row.gid, row.mtime) == (mode, uid, gid, mtime) {
@@ -109,20 +110,20 @@ pub(crate) fn apply_attributes(t: &mut Tables, inode: InodeId, attributes: &Attr
     row.gid = gid;
     row.mtime = mtime;
     if let Some(new) = new {
-        set_extended(t, inode, &mut row, &old, new);
+        set_extended(tables, inode, &mut row, &old, new);
     }
-    row.ctime = t.context.stamp;
-    t.put_inode(inode, &row);
+    row.ctime = tables.context.stamp;
+    tables.put_inode(inode, &row);
 }
 
-fn set_extended(t: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &Extended, new: Extended) {
-    if new.class != row.class && t.rows.contains(&key::class(new.class)) {
-        t.leave_class(row.class);
-        t.join_class(new.class);
+fn set_extended(tables: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &Extended, new: Extended) {
+    if new.class != row.class && tables.rows.contains(&key::class(new.class)) {
+        tables.goals_mut().leave_class(row.class);
+        tables.goals_mut().join_class(new.class);
         row.class = new.class;
         // The goal of the chunks has changed.
-        let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
-        t.touched.chunks.extend(chunks.into_iter().map(|(_, chunk)| chunk));
+        let chunks = tables.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
+        tables.touched.chunks.extend(chunks.into_iter().map(|(_, chunk)| chunk));
     }
     row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false) | new.restrictions;
     for (kind, acl) in ACL_KINDS.into_iter().zip(new.acls) {
@@ -130,16 +131,16 @@ fn set_extended(t: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &Extend
         let had_acl = row.flags.has(kind.flag());
         row.flags = row.flags.with(kind.flag(), acl.is_some());
         match acl {
-            Some(acl) => t.rows.put(&key::acl(inode, kind), acl),
-            None if had_acl => t.rows.delete(&key::acl(inode, kind)),
+            Some(acl) => tables.rows.put(&key::acl(inode, kind), acl),
+            None if had_acl => tables.rows.delete(&key::acl(inode, kind)),
             None => {}
         }
     }
     for (name, _) in &old.xattrs {
-        t.rows.delete(&key::xattr(inode, name));
+        tables.rows.delete(&key::xattr(inode, name));
     }
     row.xattr_names = new.xattrs.iter().map(|(name, _)| xattr::listed(name)).sum();
     for (name, value) in new.xattrs {
-        t.rows.put(&key::xattr(inode, &name), value);
+        tables.rows.put(&key::xattr(inode, &name), value);
     }
 }

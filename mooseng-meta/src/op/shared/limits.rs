@@ -14,33 +14,33 @@ pub(crate) fn check_name(name: &FileName) -> Result<(), FsError> {
 }
 
 /// Refuses a second name for an object.
-pub(crate) fn check_link(t: &Tables, inode: InodeId) -> Result<(), FsError> {
-    if t.need(inode)?.nlink > 0 { Err(FsError::NotPermitted) } else { Ok(()) }
+pub(crate) fn check_link(tables: &Tables, inode: InodeId) -> Result<(), FsError> {
+    if tables.need(inode)?.nlink > 0 { Err(FsError::NotPermitted) } else { Ok(()) }
 }
 
 /// Whether both names are regular files. Such a rename makes no new name, so its target may be a conflict file.
-pub(crate) fn replaces_file(t: &Tables, from: (InodeId, &FileName), to: (InodeId, &FileName)) -> bool {
-    [from, to]
-        .iter()
-        .all(|(parent, name)| t.dentry(*parent, name).is_some_and(|dentry| dentry.kind == FileKind::File))
+pub(crate) fn replaces_file(tables: &Tables, from: (InodeId, &FileName), to: (InodeId, &FileName)) -> bool {
+    [from, to].iter().all(|(parent, name)| {
+        tables.dentry(*parent, name).is_some_and(|dentry| dentry.kind == FileKind::File)
+    })
 }
 
 /// Refuses to move an entry to a reserved name, or to move a large tree in one log entry.
 pub(crate) fn check_move(
-    t: &Tables,
+    tables: &Tables,
     (parent, name): (InodeId, &FileName),
     to: (InodeId, &FileName),
 ) -> Result<(), FsError> {
-    let moved = t.dentry(lost_found::resolve(t, parent), name);
+    let moved = tables.dentry(lost_found::resolve(tables, parent), name);
     let Some(moved) = moved.filter(|_| (parent, name) != to) else { return Ok(()) };
     check_name(to.1)?;
-    if t.moves_in_steps() {
+    if tables.path_table().moves_in_steps() {
         return Ok(());
     }
     let mut directories = Vec::from_iter((moved.kind == FileKind::Directory).then_some(moved.inode));
     let mut room = RENAMED_ENTRIES_MAX;
     while let Some(directory) = directories.pop() {
-        let entries = links::entries(t, directory, room + 1);
+        let entries = links::entries(tables, directory, room + 1);
         room = room.checked_sub(entries.len()).ok_or(FsError::CrossDevice)?;
         let subdirectories = entries.iter().filter(|(_, dentry)| dentry.kind == FileKind::Directory);
         directories.extend(subdirectories.map(|(_, dentry)| dentry.inode));
@@ -54,12 +54,13 @@ pub(crate) fn check_acl(value: &[u8]) -> Result<(), FsError> {
 }
 
 /// Refuses an extended attribute that does not fit into an entry together with the object's others.
-pub(crate) fn check_xattr(t: &Tables, inode: InodeId, name: &[u8], value: &[u8]) -> Result<(), FsError> {
-    if acl::kind_of(t, name).is_some() {
+pub(crate) fn check_xattr(tables: &Tables, inode: InodeId, name: &[u8], value: &[u8]) -> Result<(), FsError> {
+    if acl::kind_of(tables, name).is_some() {
         return check_acl(value);
     }
     let size = |name: &[u8], value: &[u8]| XATTR_OVERHEAD + name.len() + value.len();
-    let others = xattrs_of(t, inode, &t.need(inode)?).into_iter().filter(|(other, _)| other != name);
+    let others =
+        xattrs_of(tables, inode, &tables.need(inode)?).into_iter().filter(|(other, _)| other != name);
     let total = others.map(|(name, value)| size(&name, &value)).sum::<usize>() + size(name, value);
     if total > XATTR_BYTES_MAX { Err(FsError::NoSpace) } else { Ok(()) }
 }

@@ -29,7 +29,7 @@ fn member() -> World {
 fn member_of_format(level: FormatVersion) -> World {
     let mut world = World::of(CELL);
     world.done(ClusterCommand::RaiseLevel { level });
-    world.state.tables.put_members(Members::default());
+    world.state.tables.cells_mut().put_members(Members::default());
     world
 }
 
@@ -40,7 +40,7 @@ fn path(text: &str) -> PathKey {
 }
 
 fn row(world: &World, text: &str) -> PathRow {
-    world.state.path_row(&path(text))
+    world.state.path_table().path_row(&path(text))
 }
 
 fn write(inode: InodeId) -> ContentCommand {
@@ -61,7 +61,7 @@ fn rename(from: (InodeId, &str), to: (InodeId, &str), mode: RenameMode) -> NameC
 }
 
 fn finish_moves(world: &mut World) {
-    while world.state.is_moving_paths() {
+    while world.state.path_table().is_moving_paths() {
         world.done(crate::MergeCommand::MovePaths);
     }
 }
@@ -70,8 +70,8 @@ fn finish_moves(world: &mut World) {
 fn supersede(world: &mut World, inode: InodeId) {
     finish_moves(world);
     let t = &mut world.state.tables;
-    let key = t.path_of(inode).unwrap();
-    let (mut path, actor) = (t.path_row(&key), Actor { cell: CellId::from_raw(9), epoch: 1 });
+    let key = t.path_table().path_of(inode).unwrap();
+    let (mut path, actor) = (t.path_table().path_row(&key), Actor { cell: CellId::from_raw(9), epoch: 1 });
     let dot = Dot { actor, counter: path.entry.seen().get(actor) + 1 };
     let mut name = key.name.clone();
     if let Some(file) = path.held_by(inode).cloned() {
@@ -82,15 +82,15 @@ fn supersede(world: &mut World, inode: InodeId) {
         path.entry.remove_directory(dot);
         path.directory = None;
     }
-    links::unlink(t, t.directory_at(key.parent).unwrap(), &name, inode);
+    links::unlink(t, t.path_table().directory_at(key.parent).unwrap(), &name, inode);
     t.rows.delete(&crate::key::install::unnamed(inode));
     let row = crate::inode::InodeRow { nlink: 0, ..t.inode(inode).unwrap() };
     t.put_inode(inode, &row);
     t.add_orphan(inode);
     if row.is_file() {
-        t.displace(inode, &key);
+        t.path_table_mut().displace(inode, &key);
     }
-    t.put_path_row(&key, &path);
+    t.path_table_mut().put_path_row(&key, &path);
     crate::op::usage::settle(t);
 }
 
@@ -98,15 +98,16 @@ fn supersede(world: &mut World, inode: InodeId) {
 fn materialize(world: &mut World) {
     finish_moves(world);
     let t = &mut world.state.tables;
-    for key in t.paths_in(keys::PENDING, None, usize::MAX) {
-        let (mut path, parent) = (t.path_row(&key), t.directory_at(key.parent).unwrap());
+    for key in t.path_table().paths_in(keys::PENDING, None, usize::MAX) {
+        let (mut path, parent) =
+            (t.path_table().path_row(&key), t.path_table().directory_at(key.parent).unwrap());
         path.files.iter().for_each(|file| links::unlink(t, parent, file.name(&key), file.inode));
         for visible in path.entry.visible(&key.name, path.directory.is_some()).files {
             let file = path.files.iter_mut().find(|file| file.dot == visible.version.dot).unwrap();
             links::link(t, parent, &visible.name, file.inode);
             file.conflict_name = visible.is_conflict.then_some(visible.name);
         }
-        t.put_path_row(&key, &path);
+        t.path_table_mut().put_path_row(&key, &path);
     }
     crate::op::usage::settle(t);
 }
@@ -119,7 +120,7 @@ fn conflict(world: &mut World, directory: InodeId) -> (InodeId, InodeId, String)
     world.attr(write(winner));
     materialize(world);
     assert_eq!(world.lookup(directory, "f").unwrap().inode, winner);
-    let row = world.state.path_row(&world.state.path_of(loser).unwrap());
+    let row = world.state.path_table().path_row(&world.state.path_table().path_of(loser).unwrap());
     let name = row.held_by(loser).unwrap().conflict_name.clone().unwrap();
     (winner, loser, String::from_utf8(name.as_bytes().to_vec()).unwrap())
 }
@@ -142,12 +143,12 @@ fn edits_make_versions_and_attributes_do_not() {
     world.attr(write(file));
     assert!(row(&world, "f").entry.version(created).is_none());
     world.done(World::unlink(ROOT, "f"));
-    assert_eq!(world.state.tombstone_paths(None, 9), [path("f")]);
+    assert_eq!(world.state.path_table().tombstone_paths(None, 9), [path("f")]);
 
     // A file that this member has removed stays removed.
-    let known = world.state.known_vector();
+    let known = world.state.path_table().known_vector();
     assert_eq!(world.attr(write(file)).nlink, 0);
-    assert_eq!(world.state.known_vector(), known);
+    assert_eq!(world.state.path_table().known_vector(), known);
 }
 
 #[test]
@@ -155,13 +156,13 @@ fn access_times_make_no_change() {
     let mut world = member();
     let (directory, atime) = (world.make(ROOT, "d", FileKind::Directory), TimeNs::from_raw(99));
     let file = world.make(directory, "f", FileKind::File);
-    let known = world.state.known_vector();
+    let known = world.state.path_table().known_vector();
     for inode in [directory, file] {
-        let previous = world.state.attributes(inode).unwrap().atime;
+        let previous = world.state.namespace().attributes(inode).unwrap().atime;
         world.done(AttrCommand::SetAccessTime { inode, previous, atime });
         world.attr(set(inode, SetAttr { atime: Some(SetTime::Now), ..SetAttr::default() }));
     }
-    assert_eq!(world.state.known_vector(), known);
+    assert_eq!(world.state.path_table().known_vector(), known);
 }
 
 #[test]
@@ -220,15 +221,15 @@ fn conflict_files_change_alone() {
     let won = row(&world, "a/f").held_by(winner).cloned();
     world.attr(write(loser));
     assert_eq!(row(&world, "a/f").held_by(winner).cloned(), won);
-    assert_eq!(world.state.paths_to_materialize(None, 9), []);
-    assert_eq!(world.state.conflict_paths(None, 9), [path("a/f")]);
+    assert_eq!(world.state.path_table().paths_to_materialize(None, 9), []);
+    assert_eq!(world.state.path_table().conflict_paths(None, 9), [path("a/f")]);
 
     world.done(World::unlink(directory, "f"));
     assert_eq!(world.lookup(directory, &name).unwrap().inode, loser);
-    assert_eq!(world.state.paths_to_materialize(None, 9), [path("a/f")]);
+    assert_eq!(world.state.path_table().paths_to_materialize(None, 9), [path("a/f")]);
     world.done(rename((directory, &name), (directory, "f"), RenameMode::Replace));
-    assert_eq!(world.state.paths_to_materialize(None, 9), []);
-    assert_eq!(world.state.shared_counts(), SharedCounts::default());
+    assert_eq!(world.state.path_table().paths_to_materialize(None, 9), []);
+    assert_eq!(world.state.path_table().shared_counts(), SharedCounts::default());
     assert_eq!(check(&world.state), []);
 }
 
@@ -240,7 +241,7 @@ fn moved_conflict_keeps_its_winner() {
     world.done(rename((ROOT, "a"), (ROOT, "b"), RenameMode::Replace));
     materialize(&mut world);
     assert_eq!(world.lookup(directory, "f").unwrap().inode, winner);
-    assert_eq!(world.state.conflict_paths(None, 9), [path("b/f")]);
+    assert_eq!(world.state.path_table().conflict_paths(None, 9), [path("b/f")]);
 }
 
 #[test]
@@ -254,7 +255,7 @@ fn deferred_write_recreates_the_directories_of_a_displaced_file() {
         supersede(&mut world, inode);
     }
     for collected in ["a/b/f", "a/b", "a"] {
-        world.state.tables.put_path_row(&path(collected), &PathRow::default());
+        world.state.tables.path_table_mut().put_path_row(&path(collected), &PathRow::default());
     }
     let rival = world.make(ROOT, "a", FileKind::File);
     assert_eq!(world.attr(set(file, SetAttr { mode: Some(0o600), ..SetAttr::default() })).nlink, 0);
@@ -279,7 +280,7 @@ fn displaced_file_with_a_lease_outlasts_reaping_until_its_commit() {
     supersede(&mut world, file);
     supersede(&mut world, idle);
     world.done(RepairCommand::ReapOrphans { inodes: vec![file, idle] });
-    assert_eq!(world.state.attributes(idle), Err(FsError::NotFound));
+    assert_eq!(world.state.namespace().attributes(idle), Err(FsError::NotFound));
     assert_eq!(world.attr(world.commit(file, 9000, 0, &grant, true)).nlink, 1);
     assert_eq!(check(&world.state), []);
 }
@@ -288,13 +289,13 @@ fn displaced_file_with_a_lease_outlasts_reaping_until_its_commit() {
 fn only_displaced_files_from_before_an_election_may_have_unknown_writers() {
     let mut world = member();
     let [old, deleted] = ["f", "g"].map(|name| world.make(ROOT, name, FileKind::File));
-    let horizon = world.state.inode_horizon();
+    let horizon = world.state.path_table().inode_horizon();
     let new = world.make(ROOT, "h", FileKind::File);
     supersede(&mut world, old);
     supersede(&mut world, new);
     world.done(World::unlink(ROOT, "g"));
     assert_eq!(
-        [old, deleted, new].map(|it| world.state.is_displaced_below(it, horizon)),
+        [old, deleted, new].map(|it| world.state.path_table().is_displaced_below(it, horizon)),
         [true, false, false]
     );
 }
@@ -304,9 +305,9 @@ fn directory_without_a_version_outlasts_a_local_removal_of_its_last_child() {
     let mut world = member();
     let directory = world.make(ROOT, "a", FileKind::Directory);
     world.make(directory, "f", FileKind::File);
-    let (mut implicit, dot) = (row(&world, "a"), world.state.tables.next_change().dot);
+    let (mut implicit, dot) = (row(&world, "a"), world.state.tables.path_table_mut().next_change().dot);
     implicit.entry.remove_directory(dot);
-    world.state.tables.put_path_row(&path("a"), &implicit);
+    world.state.tables.path_table_mut().put_path_row(&path("a"), &implicit);
     world.done(World::unlink(directory, "f"));
     assert!(row(&world, "a").entry.has_directory());
 }
@@ -317,7 +318,8 @@ fn attributes_of_the_root_transfer_to_another_object() {
     let other = world.make(ROOT, "d", FileKind::Directory);
     world.done(set_xattr(other, "user.old", 1));
     world.done(set_xattr(ROOT, "user.new", 2));
-    let wanted = world.state.path_row(&shared::root_key()).entry.directory_attributes().cloned().unwrap();
+    let wanted =
+        world.state.path_table().path_row(&shared::root_key()).entry.directory_attributes().cloned().unwrap();
     let t = &mut world.state.tables;
     apply_attributes(t, other, &wanted);
     assert_eq!(attributes_of(t, other, &t.inode(other).unwrap()), wanted);
@@ -328,10 +330,10 @@ fn attributes_of_the_root_transfer_to_another_object() {
 #[test]
 fn check_finds_a_map_that_disagrees_with_the_tree() {
     let damages: [fn(&mut World, InodeId); 4] = [
-        |world, _| world.state.tables.put_path_row(&path("f"), &PathRow::default()),
+        |world, _| world.state.tables.path_table_mut().put_path_row(&path("f"), &PathRow::default()),
         |world, file| world.state.tables.rows.delete(&keys::binding(file)),
         |world, _| world.state.tables.rows.delete(keys::KNOWN),
-        |world, file| world.state.tables.displace(file, &path("f")),
+        |world, file| world.state.tables.path_table_mut().displace(file, &path("f")),
     ];
     for damage in damages {
         let mut world = member();

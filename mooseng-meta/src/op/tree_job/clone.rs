@@ -17,13 +17,19 @@ impl Walk<'_> {
     /// Returns the frame for a directory that exists on both sides, if the clone merges them.
     fn merged(&self, frame: &Frame, entry: &Entry) -> Result<Option<Frame>, FsError> {
         let merges = entry.is_dir() && self.existing() != Existing::Refuse;
-        let present =
-            self.t.dentry(frame.target, &entry.name).filter(|dentry| merges && dentry.kind == entry.kind);
+        let present = self
+            .tables
+            .dentry(frame.target, &entry.name)
+            .filter(|dentry| merges && dentry.kind == entry.kind);
         let Some(present) = present else { return Ok(None) };
         if self.has_flag(present.inode, InodeFlags::JUNCTION) {
             return Err(FsError::CrossDevice);
         }
-        self.t.check_user(&self.job.wanted.user, (present.inode, &self.t.need(present.inode)?), SEARCH)?;
+        self.tables.trees().check_user(
+            &self.job.wanted.user,
+            (present.inode, &self.tables.need(present.inode)?),
+            SEARCH,
+        )?;
         Ok(Some(Frame::new(FrameKind::Existing, entry.inode, present.inode)))
     }
 
@@ -31,11 +37,15 @@ impl Walk<'_> {
     pub(super) fn check_name(&self, frame: &Frame, name: &FileName, kind: FileKind) -> Result<(), FsError> {
         let is_own = self.is_restore() || matches!(frame.kind, FrameKind::Staged | FrameKind::Created);
         if !is_own {
-            let directory = self.t.need_live_dir(frame.target)?;
-            self.t.check_user(&self.job.wanted.user, (frame.target, &directory), WRITE | SEARCH)?;
+            let directory = self.tables.need_live_dir(frame.target)?;
+            self.tables.trees().check_user(
+                &self.job.wanted.user,
+                (frame.target, &directory),
+                WRITE | SEARCH,
+            )?;
             directory.flags.check_mutable()?;
         }
-        let Some(present) = self.t.dentry(frame.target, name) else { return Ok(()) };
+        let Some(present) = self.tables.dentry(frame.target, name) else { return Ok(()) };
         match self.existing() {
             Existing::Refuse => Err(FsError::Exists),
             _ if self.is_restore() && present.kind != FileKind::Directory => Ok(()),
@@ -49,13 +59,13 @@ impl Walk<'_> {
 
     fn check_readable(&self, entry: &Entry) -> Result<(), FsError> {
         let Some(actor) = self.job.wanted.user.actor() else { return Ok(()) };
-        let row = self.t.need(entry.inode)?;
+        let row = self.tables.need(entry.inode)?;
         let wanted = match row.kind {
             FileKind::Directory if row.size > 0 => READ | SEARCH,
             FileKind::Directory | FileKind::File => READ,
             _ => 0,
         };
-        self.t.check_user(&self.job.wanted.user, (entry.inode, &row), wanted)?;
+        self.tables.trees().check_user(&self.job.wanted.user, (entry.inode, &row), wanted)?;
         actor.check_kind(row.kind, row.rdev)
     }
 
@@ -74,7 +84,7 @@ impl Walk<'_> {
             return Ok(Some(merged));
         }
         let place = Place { dir: frame.target, name: &entry.name };
-        let original = Original::read(self.t, entry.inode)?;
+        let original = Original::read(self.tables, entry.inode)?;
         if entry.is_dir() {
             let wanted = self.adapt(original);
             if matches!(frame.kind, FrameKind::Top | FrameKind::Existing) {
@@ -86,7 +96,9 @@ impl Walk<'_> {
             return Ok(Some(Frame::new(FrameKind::Created, entry.inode, copy.inode)));
         }
         // In a merge, a name under another quota gets a file of its own.
-        let is_beside = |copy: &_| self.t.quotas_around(*copy) == self.t.quotas_around(frame.target);
+        let is_beside = |copy: &_| {
+            self.tables.accounts().quotas_around(*copy) == self.tables.accounts().quotas_around(frame.target)
+        };
         let earlier = (original.row.nlink > 1).then(|| self.earlier_copy(entry.inode)).flatten();
         let Some(copy) = earlier.filter(is_beside) else { return self.copy_leaf(place, original) };
         self.vacate(place);

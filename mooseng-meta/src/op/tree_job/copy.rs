@@ -31,29 +31,29 @@ impl Walk<'_> {
             return original;
         }
         let user = &self.job.wanted.user;
-        let directory = self.t.inode(self.job.wanted.directory).filter(|row| row.mode & SET_GID != 0);
+        let directory = self.tables.inode(self.job.wanted.directory).filter(|row| row.mode & SET_GID != 0);
         original.cloned(user, directory.map_or(user.gid, |row| row.gid), self.style(), self.stamp)
     }
 
     /// Returns the copy that another name of an object has got.
     pub(super) fn earlier_copy(&self, source: InodeId) -> Option<InodeId> {
         let Note::Copy(copy) = self.note(source)? else { return None };
-        self.t.inode(copy).filter(|row| (1..LINKS_MAX).contains(&row.nlink)).map(|_| copy)
+        self.tables.inode(copy).filter(|row| (1..LINKS_MAX).contains(&row.nlink)).map(|_| copy)
     }
 
     /// A restore is checked as a whole before it starts, because it needs more on the way than at the end.
     fn check_quotas(&mut self, directory: InodeId, row: &InodeRow) -> Result<(), Halt> {
-        if self.t.quotas.limits.is_empty() || self.is_restore() {
+        if self.tables.quotas.limits.is_empty() || self.is_restore() {
             return Ok(());
         }
-        let mut accounts = self.t.quotas_around(directory);
+        let mut accounts = self.tables.accounts().quotas_around(directory);
         accounts.extend([Account::User(row.uid), Account::Group(row.gid)]);
-        accounts.retain(|account| self.t.quotas.limits.contains_key(account));
+        accounts.retain(|account| self.tables.quotas.limits.contains_key(account));
         for account in accounts {
             self.spend(CHANGE_COST);
-            usage::settle(self.t);
-            let need = Usage::of(row).amount(self.t.quotas.counts(account));
-            match self.t.room(account, self.t.steady_now()) {
+            usage::settle(self.tables);
+            let need = Usage::of(row).amount(self.tables.quotas.counts(account));
+            match self.tables.accounts().room(account, self.tables.accounts().steady_now()) {
                 (room, _) if !need.fits(room) => return Err(FsError::QuotaExceeded.into()),
                 (_, unpromised) if !need.fits(unpromised) => return Err(Halt::Short(account)),
                 _ => {}
@@ -66,8 +66,8 @@ impl Walk<'_> {
     pub(super) fn create(&mut self, directory: InodeId, wanted: &Original) -> Result<Dentry, Halt> {
         let source = &wanted.row;
         self.check_quotas(directory, source)?;
-        let inode = self.t.new_inode()?;
-        let inline = source.is_file().then(|| self.t.inline(wanted.inode)).flatten();
+        let inode = self.tables.new_inode()?;
+        let inline = source.is_file().then(|| self.tables.inline(wanted.inode)).flatten();
         let inline_bytes = inline.as_ref().map_or(0, |data| data.len() as u64);
         let mut row = InodeRow {
             mode: if source.is_dir() { 0o700 } else { 0 },
@@ -84,17 +84,17 @@ impl Walk<'_> {
             ..*source
         };
         if source.is_file() {
-            self.t.set_size(&mut row, source.size);
+            self.tables.set_size(&mut row, source.size);
         }
-        self.t.join_class(row.class);
-        self.t.put_inode(inode, &row);
+        self.tables.goals_mut().join_class(row.class);
+        self.tables.put_inode(inode, &row);
         if let Some(data) = inline {
-            self.t.rows.put(&key::inline(inode), data);
+            self.tables.rows.put(&key::inline(inode), data);
         }
         if row.kind == FileKind::Symlink
-            && let Some(target) = self.t.rows.get(&key::target(wanted.inode))
+            && let Some(target) = self.tables.rows.get(&key::target(wanted.inode))
         {
-            self.t.rows.put(&key::target(inode), target);
+            self.tables.rows.put(&key::target(inode), target);
         }
         self.spend(CHANGE_COST + (inline_bytes >> 10) as usize);
         self.job.objects += 1;
@@ -108,7 +108,7 @@ impl Walk<'_> {
         if !wanted.row.is_dir() && wanted.row.nlink > 1 && !self.style().splits_links {
             self.put_note(wanted.inode, &Note::Copy(copy));
         }
-        wanted.apply_to(self.t, self.stamp, copy)
+        wanted.apply_to(self.tables, self.stamp, copy)
     }
 
     /// Removes what a copy replaces.
@@ -121,7 +121,7 @@ impl Walk<'_> {
         let has_data = original.row.is_file() && original.row.size > 0;
         let mut chunks = Vec::new();
         if has_data {
-            chunks = self.t.chunks_from(original.inode, FIRST, CHUNKS_MAX + 1);
+            chunks = self.tables.chunks_from(original.inode, FIRST, CHUNKS_MAX + 1);
             self.check_idle(original.inode, &chunks)?;
         }
         let wanted = self.adapt(original);
@@ -142,8 +142,9 @@ impl Walk<'_> {
         source: InodeId,
         chunks: &[(ChunkIndex, mooseng_types::ChunkId)],
     ) -> Result<(), FsError> {
-        let is_leased = |(_, chunk): &(_, _)| self.t.chunk(*chunk).is_some_and(|row| row.lease.is_some());
-        let is_written = !self.t.rows.trees.shows(source) && chunks.iter().any(is_leased);
+        let is_leased =
+            |(_, chunk): &(_, _)| self.tables.chunk(*chunk).is_some_and(|row| row.lease.is_some());
+        let is_written = !self.tables.rows.trees.shows(source) && chunks.iter().any(is_leased);
         if is_written { Err(FsError::NotSupported) } else { Ok(()) }
     }
 
@@ -157,30 +158,32 @@ impl Walk<'_> {
         if chunks.is_empty() {
             return Ok(());
         }
-        let mut file = self.t.need(copy)?;
+        let mut file = self.tables.need(copy)?;
         let is_free = |index: &ChunkIndex| {
-            index.start() < file.size && !self.t.rows.contains(&key::file_chunk(copy, *index))
+            index.start() < file.size && !self.tables.rows.contains(&key::file_chunk(copy, *index))
         };
         let indexes: Vec<ChunkIndex> = chunks.iter().map(|(index, _)| *index).filter(is_free).collect();
-        let recount = Recount::begin(self.t, (copy, &file), file.size, indexes.iter().copied());
+        let recount = Recount::begin(self.tables, (copy, &file), file.size, indexes.iter().copied());
         for index in indexes {
-            let found = self.t.chunk_at(source, index);
-            if let Some((chunk, view)) = found.and_then(|(chunk, row)| self.t.committed(chunk, &row)) {
-                self.spend(CHANGE_COST * self.t.stack_ids(chunk).len());
-                self.t.share_extent(chunk, view, (copy, index));
+            let found = self.tables.chunk_at(source, index);
+            if let Some((chunk, view)) =
+                found.and_then(|(chunk, row)| self.tables.cuts().committed(chunk, &row))
+            {
+                self.spend(CHANGE_COST * self.tables.shared_chunks().stack_ids(chunk).len());
+                self.tables.shared_chunks_mut().share_extent(chunk, view, (copy, index));
                 self.shared_chunks += 1;
             }
         }
-        Recount::finish(recount, self.t, &mut file);
+        Recount::finish(recount, self.tables, &mut file);
         file.count_change();
-        self.t.put_inode(copy, &file);
+        self.tables.put_inode(copy, &file);
         Ok(())
     }
 
     /// Creates an object under the job's temporary name.
     pub(super) fn create_staged(&mut self, directory: InodeId, wanted: &Original) -> Result<InodeId, Halt> {
         let name = self.temporary_name()?;
-        if self.t.dentry(directory, &name).is_some() {
+        if self.tables.dentry(directory, &name).is_some() {
             return Err(FsError::Exists.into());
         }
         let copy = self.create(directory, wanted)?;
@@ -191,8 +194,8 @@ impl Walk<'_> {
     /// The file is immutable until it is complete, because its owner could otherwise write to it.
     fn stage_file(&mut self, directory: InodeId, wanted: &Original) -> Result<Frame, Halt> {
         let copy = self.create_staged(directory, wanted)?;
-        let row = self.t.need(copy)?;
-        self.t.put_inode(copy, &InodeRow { flags: InodeFlags::IMMUTABLE, ..row });
+        let row = self.tables.need(copy)?;
+        self.tables.put_inode(copy, &InodeRow { flags: InodeFlags::IMMUTABLE, ..row });
         Ok(Frame::new(FrameKind::File { next: FIRST, content: wanted.row.content }, wanted.inode, copy))
     }
 
@@ -203,12 +206,12 @@ impl Walk<'_> {
         next: ChunkIndex,
         content: u64,
     ) -> Result<(), Halt> {
-        let source = self.t.need(frame.source)?;
-        let copy = self.t.need(frame.target)?;
+        let source = self.tables.need(frame.source)?;
+        let copy = self.tables.need(frame.target)?;
         if source.content != content || source.size != copy.size || !copy.flags.has(InodeFlags::IMMUTABLE) {
             return Err(FsError::Stale.into());
         }
-        let mut chunks = self.t.chunks_from(frame.source, next, CHUNKS_MAX + 1);
+        let mut chunks = self.tables.chunks_from(frame.source, next, CHUNKS_MAX + 1);
         let following = chunks.drain(chunks.len().min(CHUNKS_MAX)..).next();
         self.check_idle(frame.source, &chunks)?;
         self.share(frame.source, frame.target, &chunks)?;
@@ -224,8 +227,8 @@ impl Walk<'_> {
 
     /// Gives the copy in the innermost frame its attributes and its name.
     pub(super) fn complete_copy(&mut self, frame: &Frame) -> Result<(), Halt> {
-        let wanted = self.adapt(Original::read(self.t, frame.source)?);
-        if self.t.need(frame.target)?.size != wanted.row.size {
+        let wanted = self.adapt(Original::read(self.tables, frame.source)?);
+        if self.tables.need(frame.target)?.size != wanted.row.size {
             // Another program has changed the stage.
             return Err(FsError::Stale.into());
         }
@@ -233,7 +236,7 @@ impl Walk<'_> {
             let place = Place { dir: parent.target, name: &name };
             let stage = Place { dir: parent.target, name: &self.temporary_name()? };
             // The name may have got another object since the first step.
-            if self.is_restore() && !self.make_way(place, self.t.dentry(place.dir, place.name))? {
+            if self.is_restore() && !self.make_way(place, self.tables.dentry(place.dir, place.name))? {
                 self.drop_entry(stage, Disposal::Delete);
                 return Ok(());
             }

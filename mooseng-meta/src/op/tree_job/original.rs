@@ -35,14 +35,14 @@ pub(super) fn mark_for(inode: InodeId, row: &InodeRow) -> Vec<u8> {
 }
 
 impl Original {
-    pub(super) fn read(t: &Tables, inode: InodeId) -> Result<Self, FsError> {
-        let in_snapshot = t.rows.trees.original(inode);
+    pub(super) fn read(tables: &Tables, inode: InodeId) -> Result<Self, FsError> {
+        let in_snapshot = tables.rows.trees.original(inode);
         let mut row: InodeRow = match in_snapshot {
             Some((number, original)) => {
                 let key = key::inode(original);
-                decode(&key, &t.rows.get_in(number, &key).ok_or(FsError::NotFound)?)
+                decode(&key, &tables.rows.get_in(number, &key).ok_or(FsError::NotFound)?)
             }
-            None => t.need(inode)?,
+            None => tables.need(inode)?,
         };
         row.flags = InodeFlags::from_raw(row.flags.raw() & own_flags().raw());
         let mut xattrs = BTreeMap::new();
@@ -50,13 +50,15 @@ impl Original {
             let prefix = key::xattrs(inode);
             let read =
                 |key: &[u8], value: &[u8]| (key[prefix.len()..].to_vec(), Bytes::copy_from_slice(value));
-            xattrs.extend(t.rows.collect(&prefix, &[], usize::MAX, read));
-            let hidden = in_snapshot
-                .and_then(|(number, original)| t.rows.get_in(number, &key::xattr(original, CAPABILITIES)));
+            xattrs.extend(tables.rows.collect(&prefix, &[], usize::MAX, read));
+            let hidden = in_snapshot.and_then(|(number, original)| {
+                tables.rows.get_in(number, &key::xattr(original, CAPABILITIES))
+            });
             xattrs.extend(hidden.map(|value| (CAPABILITIES.to_vec(), value)));
         }
-        let acl =
-            |kind: AclKind| row.flags.has(kind.flag()).then(|| t.rows.get(&key::acl(inode, kind))).flatten();
+        let acl = |kind: AclKind| {
+            row.flags.has(kind.flag()).then(|| tables.rows.get(&key::acl(inode, kind))).flatten()
+        };
         Ok(Self { inode, row, xattrs, acls: AclKind::ALL.map(acl) })
     }
 
@@ -109,32 +111,37 @@ impl Original {
     }
 
     /// Gives a live object of the same type these attributes.
-    pub(super) fn apply_to(&self, t: &mut Tables, stamp: TimeNs, target: InodeId) -> Result<(), FsError> {
-        let present = Self::read(t, target)?;
-        let old = t.need(target)?;
+    pub(super) fn apply_to(
+        &self,
+        tables: &mut Tables,
+        stamp: TimeNs,
+        target: InodeId,
+    ) -> Result<(), FsError> {
+        let present = Self::read(tables, target)?;
+        let old = tables.need(target)?;
         for name in present.xattrs.keys().filter(|name| !self.xattrs.contains_key(*name)) {
-            t.rows.delete(&key::xattr(target, name));
+            tables.rows.delete(&key::xattr(target, name));
         }
         for (name, value) in
             self.xattrs.iter().filter(|(name, value)| present.xattrs.get(*name) != Some(value))
         {
-            t.rows.put(&key::xattr(target, name), value.clone());
+            tables.rows.put(&key::xattr(target, name), value.clone());
         }
         for (kind, (wanted, present)) in AclKind::ALL.into_iter().zip(self.acls.iter().zip(&present.acls)) {
             match wanted {
                 _ if wanted == present => {}
-                Some(value) => t.rows.put(&key::acl(target, kind), value.clone()),
-                None => t.rows.delete(&key::acl(target, kind)),
+                Some(value) => tables.rows.put(&key::acl(target, kind), value.clone()),
+                None => tables.rows.delete(&key::acl(target, kind)),
             }
         }
         let InodeRow { mode, uid, gid, atime, mtime, class, flags, .. } = self.row;
         if class != old.class {
-            t.leave_class(old.class);
-            t.join_class(class);
+            tables.goals_mut().leave_class(old.class);
+            tables.goals_mut().join_class(class);
         }
         let xattr_names = self.xattrs.keys().map(|name| name.len() as u32 + 1).sum();
         let flags = old.flags.with(own_flags(), false) | flags;
-        t.put_inode(
+        tables.put_inode(
             target,
             &InodeRow { mode, uid, gid, atime, mtime, ctime: stamp, class, flags, xattr_names, ..old },
         );

@@ -22,16 +22,17 @@ impl Walk<'_> {
     /// Makes the checks of `unlink(2)` and `rmdir(2)`, apart from the type and the entries.
     pub(super) fn check_unlink(&self, parent: InodeId, inode: InodeId) -> Result<(), FsError> {
         let user = &self.job.wanted.user;
-        let directory = self.t.need(parent)?;
-        let row = self.t.need(inode)?;
-        self.t.check_user(user, (parent, &directory), WRITE | SEARCH)?;
+        let directory = self.tables.need(parent)?;
+        let row = self.tables.need(inode)?;
+        self.tables.trees().check_user(user, (parent, &directory), WRITE | SEARCH)?;
         user.actor().map_or(Ok(()), |actor| actor.check_sticky(&directory.attr(parent), &row.attr(inode)))?;
         directory.flags.check_unrestricted().and(row.check_removable())
     }
 
     /// Returns an object's mark.
     fn mark(&self, inode: InodeId, row: &InodeRow) -> Option<bytes::Bytes> {
-        (row.xattr_names > 0).then(|| self.t.rows.get(&key::xattr(inode, mark::name(row.kind).as_bytes())))?
+        (row.xattr_names > 0)
+            .then(|| self.tables.rows.get(&key::xattr(inode, mark::name(row.kind).as_bytes())))?
     }
 
     /// Whether an object has not changed since it was marked.
@@ -44,10 +45,12 @@ impl Walk<'_> {
         let applies = self.style().marks || self.scope().is_some_and(|scope| scope != Scope::All);
         let keeps = applies
             && directory != self.job.wanted.directory
-            && self.t.inode(directory).is_some_and(|row| self.is_intact(directory, &row));
-        change(self.t);
-        if let Some(row) = keeps.then(|| self.t.inode(directory)).flatten() {
-            self.t.rows.put(&key::xattr(directory, mark::NAME.as_bytes()), mark_for(directory, &row).into());
+            && self.tables.inode(directory).is_some_and(|row| self.is_intact(directory, &row));
+        change(self.tables);
+        if let Some(row) = keeps.then(|| self.tables.inode(directory)).flatten() {
+            self.tables
+                .rows
+                .put(&key::xattr(directory, mark::NAME.as_bytes()), mark_for(directory, &row).into());
         }
     }
 
@@ -90,14 +93,14 @@ impl Walk<'_> {
             return Err(FsError::Exists);
         }
         if row.size > 0 && self.scope().is_some() {
-            self.t.check_user(&self.job.wanted.user, (entry.inode, row), READ | SEARCH)?;
+            self.tables.trees().check_user(&self.job.wanted.user, (entry.inode, row), READ | SEARCH)?;
         }
         let is_intact = self.is_intact(entry.inode, row);
         Ok(Frame::new(FrameKind::Removed { is_intact }, entry.inode, entry.inode))
     }
 
     pub(super) fn remove_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
-        let row = self.t.need(entry.inode)?;
+        let row = self.tables.need(entry.inode)?;
         self.spend(2);
         if self.job.phase == Phase::Check {
             self.check_removal(frame, entry, &row)?;
@@ -118,7 +121,7 @@ impl Walk<'_> {
         let Some((parent, name)) = self.place_of_frame() else {
             return;
         };
-        let Some(row) = self.t.inode(frame.target) else {
+        let Some(row) = self.tables.inode(frame.target) else {
             return;
         };
         if !row.is_dir() || row.size == 0 {

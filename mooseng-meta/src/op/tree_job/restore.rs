@@ -15,24 +15,29 @@ use crate::op::create::LINKS_MAX;
 use crate::op::quota;
 use crate::op::rename::Place;
 use crate::quota::Quota;
-use crate::tables::Tables;
+use crate::tables::Trees;
 use crate::tree_job::{Frame, FrameKind, Note, Task};
 
 /// The before-images that are read at a time.
 const IMAGES_MAX: usize = 128;
 
-impl Tables {
+impl Trees<'_> {
     /// Whether a directory's quota, if any, has room once a live tree is replaced by one of a snapshot.
     pub(crate) fn has_room_for_restore(
-        &self,
+        self,
         limited: InodeId,
         (live, shown): (InodeId, InodeId),
         now: TimeNs,
     ) -> bool {
         let account = Account::Directory(limited);
-        let amount = |inode| self.usage(Account::Directory(inode)).amount(self.quotas.counts(account));
+        let amount = |inode| {
+            self.tables
+                .accounts()
+                .account_usage(Account::Directory(inode))
+                .amount(self.tables.quotas.counts(account))
+        };
         // A tree that is over its limit may keep its size.
-        self.quota_status(account, now).is_none_or(|status| {
+        self.tables.accounts().quota(account, now).is_none_or(|status| {
             (status.used - amount(live) + amount(shown)).fits(status.limit.zip(status.used, u64::max))
         })
     }
@@ -41,36 +46,42 @@ impl Tables {
 impl Walk<'_> {
     /// Returns the number of the snapshot, and the original of an object in it.
     fn original(&self, shown: InodeId) -> Result<(u64, InodeId), FsError> {
-        self.t.rows.trees.original(shown).ok_or(FsError::Stale)
+        self.tables.rows.trees.original(shown).ok_or(FsError::Stale)
     }
 
     /// Returns a live directory's number in the snapshot, if it may have a name in the restored tree there. One that was
     /// moved in later can appear to.
     fn in_snapshot(&self, inode: InodeId) -> Option<InodeId> {
         let source = self.job.wanted.task.source()?;
-        let shown = self.t.rows.trees.snapshots.get(&self.original(source).ok()?.0)?.shown(inode)?;
-        self.t.is_within(source, shown, &mut self.in_snapshot.borrow_mut()).then_some(shown)
+        let shown = self.tables.rows.trees.snapshots.get(&self.original(source).ok()?.0)?.shown(inode)?;
+        self.tables.trees().is_within(source, shown, &mut self.in_snapshot.borrow_mut()).then_some(shown)
     }
 
     /// Returns an object's number in the safety snapshot, unless it is younger.
     fn in_safety(&self, inode: InodeId) -> Option<InodeId> {
         let Task::Restore { safety, .. } = self.job.wanted.task else { return None };
-        self.t.rows.trees.snapshots.get(&safety)?.shown(inode).filter(|shown| self.t.inode(*shown).is_some())
+        self.tables
+            .rows
+            .trees
+            .snapshots
+            .get(&safety)?
+            .shown(inode)
+            .filter(|shown| self.tables.inode(*shown).is_some())
     }
 
     /// Whether the safety snapshot has an entry, which may then be removed. Only the entry proves that: the object may have been
     /// moved in. For the same reason, no pass enters a directory that was.
     pub(super) fn is_kept_safe(&self, place: Place<'_>, inode: InodeId) -> bool {
-        let kept = self.in_safety(place.dir).and_then(|directory| self.t.dentry(directory, place.name));
+        let kept = self.in_safety(place.dir).and_then(|directory| self.tables.dentry(directory, place.name));
         kept.is_some_and(|dentry| Some(dentry.inode) == self.in_safety(inode))
-            || self.t.inode(inode).is_some_and(|row| row.is_dir())
+            || self.tables.inode(inode).is_some_and(|row| row.is_dir())
                 && matches!(self.note(inode), Some(Note::Name(_)))
     }
 
     /// Whether a live object has a name in the restored tree.
     fn is_in_tree(&mut self, inode: InodeId) -> bool {
         let mut passed = BTreeMap::new();
-        let is_within = self.t.is_within(self.job.wanted.directory, inode, &mut passed);
+        let is_within = self.tables.trees().is_within(self.job.wanted.directory, inode, &mut passed);
         self.spend(passed.len());
         is_within
     }
@@ -78,9 +89,10 @@ impl Walk<'_> {
     /// Notes some of the changes, and returns whether that was all.
     pub(super) fn find_changes(&mut self) -> Result<bool, FsError> {
         let sides = (self.job.wanted.task.source().ok_or(FsError::Invalid)?, self.job.wanted.directory);
-        let (found, next) = self
-            .t
-            .snapshot_changes(sides, &self.job.cursor, IMAGES_MAX, |inode| self.note(inode).is_some())?;
+        let (found, next) =
+            self.tables
+                .trees()
+                .changes_between(sides, &self.job.cursor, IMAGES_MAX, |inode| self.note(inode).is_some())?;
         for inode in found {
             self.put_note(inode, &Note::Changed);
         }
@@ -101,7 +113,7 @@ impl Walk<'_> {
         self.spend(CHANGE_COST);
         let enter = |source| Frame::new(FrameKind::Existing, source, entry.inode);
         let wanted = self
-            .t
+            .tables
             .dentry(frame.source, &entry.name)
             .filter(|dentry| frame.source != frame.target && dentry.kind == entry.kind);
         if let Some(shown) = self.in_snapshot(entry.inode) {
@@ -115,7 +127,11 @@ impl Walk<'_> {
             _ => return Ok(Some(enter(entry.inode))),
         };
         // The leader has checked the other quotas, but could not pair these two.
-        if !self.t.has_room_for_restore(entry.inode, (entry.inode, predecessor), self.t.steady_now()) {
+        if !self.tables.trees().has_room_for_restore(
+            entry.inode,
+            (entry.inode, predecessor),
+            self.tables.accounts().steady_now(),
+        ) {
             return Err(FsError::QuotaExceeded.into());
         }
         Ok(Some(enter(predecessor)))
@@ -123,7 +139,7 @@ impl Walk<'_> {
 
     pub(super) fn restore_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         let place = Place { dir: frame.target, name: &entry.name };
-        let present = self.t.dentry(frame.target, &entry.name);
+        let present = self.tables.dentry(frame.target, &entry.name);
         self.spend(2);
         if entry.is_dir() {
             return self.restore_directory(place, entry.inode, present);
@@ -134,7 +150,9 @@ impl Walk<'_> {
         {
             return Ok(None);
         }
-        let Some(usable) = usable else { return self.copy_leaf(place, Original::read(self.t, entry.inode)?) };
+        let Some(usable) = usable else {
+            return self.copy_leaf(place, Original::read(self.tables, entry.inode)?);
+        };
         self.vacate(place);
         self.add_link(place, usable);
         self.job.objects += 1;
@@ -148,14 +166,14 @@ impl Walk<'_> {
         }
         let (number, original) = self.original(shown)?;
         let is_here = present.is_some_and(|dentry| dentry.inode == original);
-        if is_here && self.t.rows.head(&key::inode(original)).as_of(number).is_none() {
+        if is_here && self.tables.rows.head(&key::inode(original)).as_of(number).is_none() {
             return Ok(Some(original));
         }
         self.spend(CHANGE_COST);
-        let may_link = self.t.inode(original).is_some_and(|row| (1..LINKS_MAX).contains(&row.nlink));
+        let may_link = self.tables.inode(original).is_some_and(|row| (1..LINKS_MAX).contains(&row.nlink));
         let is_in_tree = is_here || may_link && self.is_in_tree(original);
-        let is_usable =
-            is_in_tree && Original::read(self.t, original)?.is_like(&Original::read(self.t, shown)?);
+        let is_usable = is_in_tree
+            && Original::read(self.tables, original)?.is_like(&Original::read(self.tables, shown)?);
         Ok(is_usable.then_some(original))
     }
 
@@ -168,7 +186,7 @@ impl Walk<'_> {
             self.leave_alone(FsError::InUse);
             return Ok(false);
         }
-        if !self.is_kept_safe(place, inode) || self.t.dentry(place.dir, &aside).is_some() {
+        if !self.is_kept_safe(place, inode) || self.tables.dentry(place.dir, &aside).is_some() {
             self.leave_alone(FsError::Exists);
             return Ok(false);
         }
@@ -182,9 +200,10 @@ impl Walk<'_> {
     /// Returns the place of a renamed directory that can move into another.
     fn renamed(&mut self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
         let Note::Name(name) = self.note(directory)? else { return None };
-        let row = self.t.inode(directory)?;
-        let is_there = self.t.dentry(row.parent, &name).is_some_and(|dentry| dentry.inode == directory);
-        let can_move = !row.flags.has(InodeFlags::PINNED) && self.t.ancestors(into).all(|at| at != directory);
+        let row = self.tables.inode(directory)?;
+        let is_there = self.tables.dentry(row.parent, &name).is_some_and(|dentry| dentry.inode == directory);
+        let can_move = !row.flags.has(InodeFlags::PINNED)
+            && self.tables.accounts().ancestors(into).all(|at| at != directory);
         (is_there && can_move && self.is_in_tree(directory)).then_some((row.parent, name))
     }
 
@@ -218,7 +237,7 @@ impl Walk<'_> {
             self.job.objects += 1;
             return Ok(Some(enter(original)));
         }
-        let copy = self.create(place.dir, &Original::read(self.t, shown)?)?;
+        let copy = self.create(place.dir, &Original::read(self.tables, shown)?)?;
         self.add_first_name(place, copy);
         self.restore_quota((number, original), copy.inode);
         Ok(Some(enter(copy.inode)))
@@ -226,18 +245,22 @@ impl Walk<'_> {
 
     /// Gives a directory without a quota that of the one which it replaces.
     fn restore_quota(&mut self, (number, original): (u64, InodeId), directory: InodeId) {
-        let key = key::usage::quota(self.t.cell, Account::Directory(original));
+        let key = key::usage::quota(self.tables.cell, Account::Directory(original));
         let account = Account::Directory(directory);
-        if let Some(value) =
-            self.t.rows.get_in(number, &key).filter(|_| !self.t.quotas.limits.contains_key(&account))
+        if let Some(value) = self
+            .tables
+            .rows
+            .get_in(number, &key)
+            .filter(|_| !self.tables.quotas.limits.contains_key(&account))
         {
-            quota::put(self.t, account, Some(&decode::<Quota>(&key, &value)));
+            quota::put(self.tables, account, Some(&decode::<Quota>(&key, &value)));
         }
     }
 
     pub(super) fn prune_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
-        let wanted =
-            (frame.kind == FrameKind::Existing).then(|| self.t.dentry(frame.source, &entry.name)).flatten();
+        let wanted = (frame.kind == FrameKind::Existing)
+            .then(|| self.tables.dentry(frame.source, &entry.name))
+            .flatten();
         self.spend(2);
         let Some(wanted) = wanted else { return self.remove_entry(frame, entry) };
         if !entry.is_dir() || wanted.kind != entry.kind || self.has_flag(entry.inode, InodeFlags::JUNCTION) {
@@ -252,8 +275,8 @@ impl Walk<'_> {
 
     /// Gives a directory its attributes, once its entries no longer change.
     pub(super) fn restore_attributes(&mut self, frame: &Frame) -> Result<(), Halt> {
-        let wanted = Original::read(self.t, frame.source)?;
-        if !wanted.is_like(&Original::read(self.t, frame.target)?) {
+        let wanted = Original::read(self.tables, frame.source)?;
+        if !wanted.is_like(&Original::read(self.tables, frame.target)?) {
             self.spend(CHANGE_COST);
             self.finish(wanted, frame.target)?;
         }

@@ -12,7 +12,7 @@ use crate::codec::v1::row::tree::Fields as _;
 use crate::inode::InodeRow;
 use crate::key::{self, tree};
 use crate::op::{acl, links};
-use crate::tables::Tables;
+use crate::tables::{Tables, Trees};
 use crate::tree_job::{DEPTH_MAX, Frame, FrameKind, Job, Note, Outcome, Phase, Problem, Task, User};
 
 /// The work of one step, which bounds the delay of other commands. A unit is about one row that is read or written.
@@ -43,7 +43,7 @@ impl From<FsError> for Halt {
 pub(super) type Visited = Result<Option<Frame>, Halt>;
 
 pub(super) struct Walk<'a> {
-    pub(super) t: &'a mut Tables,
+    pub(super) tables: &'a mut Tables,
     pub(super) job: &'a mut Job,
     pub(super) stamp: TimeNs,
     pub(super) shared_chunks: u32,
@@ -58,24 +58,28 @@ impl User {
     }
 }
 
-impl Tables {
+impl Trees<'_> {
     /// Checks that mode and ACL grant a user the `wanted` permissions.
     pub(crate) fn check_user(
-        &self,
+        self,
         user: &User,
         (inode, row): (InodeId, &InodeRow),
         wanted: u16,
     ) -> Result<(), FsError> {
         let permits = |actor: Actor<'_>| {
-            actor.permits(&row.attr(inode), acl::get(self, (inode, row), AclKind::Access).as_ref(), wanted)
+            actor.permits(
+                &row.attr(inode),
+                acl::get(self.tables, (inode, row), AclKind::Access).as_ref(),
+                wanted,
+            )
         };
         if user.actor().is_none_or(permits) { Ok(()) } else { Err(FsError::AccessDenied) }
     }
 }
 
 impl<'a> Walk<'a> {
-    pub(super) fn new(t: &'a mut Tables, job: &'a mut Job, stamp: TimeNs) -> Self {
-        Self { t, job, stamp, shared_chunks: 0, in_snapshot: RefCell::default(), spent: 0 }
+    pub(super) fn new(tables: &'a mut Tables, job: &'a mut Job, stamp: TimeNs) -> Self {
+        Self { tables, job, stamp, shared_chunks: 0, in_snapshot: RefCell::default(), spent: 0 }
     }
 
     pub(super) fn spend(&mut self, units: usize) {
@@ -95,16 +99,16 @@ impl<'a> Walk<'a> {
     pub(super) fn is_stage(&self, name: &FileName) -> bool {
         let digits = str::from_utf8(name.as_bytes()).ok().and_then(|name| name.strip_prefix(STAGE_PREFIX));
         let token = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        token.is_some_and(|token| self.t.rows.trees.running_jobs.contains_key(&token))
+        token.is_some_and(|token| self.tables.rows.trees.running_jobs.contains_key(&token))
     }
 
     pub(super) fn note(&self, inode: InodeId) -> Option<Note> {
-        self.t.row(&tree::note(self.job.wanted.token, inode))
+        self.tables.row(&tree::note(self.job.wanted.token, inode))
     }
 
     pub(super) fn put_note(&mut self, inode: InodeId, note: &Note) {
         self.spend(1);
-        self.t.rows.put(&tree::note(self.job.wanted.token, inode), note.to_row());
+        self.tables.rows.put(&tree::note(self.job.wanted.token, inode), note.to_row());
     }
 
     pub(super) fn begin(&mut self, phase: Phase) {
@@ -132,8 +136,11 @@ impl<'a> Walk<'a> {
     /// Handles what has happened since the last step. A walk never goes on in a directory that has lost its place.
     pub(super) fn resume(&mut self) {
         let Some(bottom) = self.job.stack.first().map(|frame| frame.target) else { return };
-        let usable =
-            if self.t.is_read_only() { Err(FsError::ReadOnly) } else { self.t.need_live_dir(bottom) };
+        let usable = if self.tables.cells().is_read_only() {
+            Err(FsError::ReadOnly)
+        } else {
+            self.tables.need_live_dir(bottom)
+        };
         if let Err(error) = usable {
             self.stop_here(Some(error));
             return self.begin(Phase::Forget);
@@ -149,7 +156,7 @@ impl<'a> Walk<'a> {
         let parent = &self.job.stack[level - 1];
         let frame = &self.job.stack[level];
         let name = if frame.is_staged() { self.temporary_name().ok() } else { parent.last.clone() };
-        name.and_then(|name| self.t.dentry(parent.target, &name))
+        name.and_then(|name| self.tables.dentry(parent.target, &name))
             .is_some_and(|dentry| dentry.inode == frame.target)
     }
 
@@ -218,9 +225,9 @@ impl<'a> Walk<'a> {
     /// Deletes some notes, and returns whether none is left.
     fn forget(&mut self) -> bool {
         let prefix = tree::numbered(tree::NOTES, self.job.wanted.token);
-        let mut keys = self.t.rows.collect(&prefix, &self.job.cursor, LISTED_MAX, |key, _| key.to_vec());
+        let mut keys = self.tables.rows.collect(&prefix, &self.job.cursor, LISTED_MAX, |key, _| key.to_vec());
         for key in &keys {
-            self.t.rows.delete(key);
+            self.tables.rows.delete(key);
         }
         self.spend(keys.len());
         keys.pop().map(|last| self.job.cursor = last).is_none()
@@ -280,11 +287,15 @@ impl<'a> Walk<'a> {
         if frame.kind == FrameKind::Top {
             let name = self.job.wanted.task.name().filter(|_| frame.last.is_none());
             let inode = |name| {
-                if reads_source { Some(frame.source) } else { Some(self.t.dentry(frame.target, name)?.inode) }
+                if reads_source {
+                    Some(frame.source)
+                } else {
+                    Some(self.tables.dentry(frame.target, name)?.inode)
+                }
             };
             let entry = |name: &FileName, inode| {
                 // A source that is gone fails when it is read.
-                let kind = self.t.inode(inode).map_or(mooseng_types::FileKind::File, |row| row.kind);
+                let kind = self.tables.inode(inode).map_or(mooseng_types::FileKind::File, |row| row.kind);
                 Entry { name: name.clone(), inode, kind }
             };
             return name.and_then(|name| Some(entry(name, inode(name)?))).into_iter().collect();
@@ -293,7 +304,8 @@ impl<'a> Walk<'a> {
         let prefix = key::dentries(directory);
         let from =
             frame.last.as_ref().map_or(prefix.to_vec(), |last| key::after(&key::dentry(directory, last)));
-        let found = self.t.rows.collect(&prefix, &from, LISTED_MAX, links::parse_entry).into_iter().flatten();
+        let found =
+            self.tables.rows.collect(&prefix, &from, LISTED_MAX, links::parse_entry).into_iter().flatten();
         found.map(|(_, name, dentry)| Entry { name, inode: dentry.inode, kind: dentry.kind }).collect()
     }
 

@@ -12,7 +12,9 @@ use crate::snapshot::{EntryRecord, ExportCursor, ObjectId, Record};
 
 impl Export<'_> {
     pub(super) fn member(&mut self) -> Flow {
-        self.push(Record::Known(self.t.row_as_of(self.snapshot, keys::KNOWN).unwrap_or_default()));
+        self.push(Record::Known(
+            self.tables.cuts().row_as_of(self.snapshot, keys::KNOWN).unwrap_or_default(),
+        ));
         self.entries(&[])
     }
 

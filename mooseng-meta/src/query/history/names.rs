@@ -50,12 +50,12 @@ impl NameCache {
     /// Returns an object's name in a directory, if it has one. It may be the `likely` one.
     pub(super) fn find(
         &mut self,
-        t: &Tables,
+        tables: &Tables,
         (directory, object): (InodeId, InodeId),
         likely: Option<FileName>,
     ) -> Result<Option<FileName>, Unfinished> {
         let is_right =
-            |name: &FileName| t.dentry(directory, name).is_some_and(|dentry| dentry.inode == object);
+            |name: &FileName| tables.dentry(directory, name).is_some_and(|dentry| dentry.inode == object);
         if let Some(name) = likely.into_iter().chain(self.names.get(&object).cloned()).find(is_right) {
             return Ok(Some(name));
         }
@@ -63,7 +63,7 @@ impl NameCache {
         let mut search = self.searches.remove(&(directory, object)).unwrap_or_else(|| Search {
             from: if self.last_key.starts_with(&prefix) { self.last_key.clone() } else { Vec::new() },
             // The margin is for entries that are added meanwhile, and for the steps back to the start.
-            rows_left: t.inode(directory).map_or(0, |row| 2 * row.size + 2),
+            rows_left: tables.inode(directory).map_or(0, |row| 2 * row.size + 2),
         });
         while search.rows_left > 0 {
             if self.rows_left == 0 {
@@ -73,7 +73,7 @@ impl NameCache {
                 self.searches.insert((directory, object), search);
                 return Err(Unfinished);
             }
-            if let Some(name) = self.read_on(t, &prefix, &mut search, object) {
+            if let Some(name) = self.read_on(tables, &prefix, &mut search, object) {
                 self.last_key = search.from;
                 return Ok(Some(name));
             }
@@ -84,7 +84,7 @@ impl NameCache {
     /// Continues a search up to the object, the end of the directory or the limit of the request.
     fn read_on(
         &mut self,
-        t: &Tables,
+        tables: &Tables,
         prefix: &[u8],
         search: &mut Search,
         object: InodeId,
@@ -92,7 +92,7 @@ impl NameCache {
         let from = std::mem::take(&mut search.from);
         let mut found = None;
         let mut rows = 0;
-        t.rows.scan(prefix, &from, &mut |key, value| {
+        tables.rows.scan(prefix, &from, &mut |key, value| {
             let inode = decode::<Dentry>(key, value).inode;
             let name = FileName::parse(key::dentry_name(key)).ok();
             if let Some(name) = &name {

@@ -24,9 +24,9 @@ fn blocks(range: Range<u32>) -> ByteRanges {
 /// Returns the blocks that programs see as data, and how many the file counts as allocated.
 fn allocation(world: &World, file: InodeId) -> (Vec<Range<u64>>, u64) {
     assert_clean(world);
-    let map = world.state.map_data(file, FIRST).unwrap();
+    let map = world.state.namespace().map_data(file, FIRST).unwrap();
     let data = map.data.iter().map(|range| range.start / BLOCK_SIZE..range.end / BLOCK_SIZE).collect();
-    let attr = world.state.attributes(file).unwrap();
+    let attr = world.state.namespace().attributes(file).unwrap();
     (data, attr.allocated().unwrap_or(attr.size) / BLOCK_SIZE)
 }
 
@@ -102,7 +102,7 @@ impl Image {
     fn snapshot(&mut self) -> InodeId {
         let world = &mut self.pair.primary;
         world.done(create(PRIMARY.root(), &world.state.applied_index().to_string(), Origin::Manual));
-        let (_, snapshot) = world.state.tree_snapshots().last_key_value().unwrap();
+        let (_, snapshot) = world.state.trees().tree_snapshots().last_key_value().unwrap();
         snapshot.shown(self.file).unwrap()
     }
 
@@ -151,7 +151,7 @@ fn punch_keeps_a_chunk_that_may_have_data_elsewhere() {
         keep_size: true,
         punch: true,
     }));
-    assert!(!world.state.is_dead(chunk));
+    assert!(!world.state.chunk_table().is_dead(chunk));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn snapshot_past_a_dead_writer_stays_thin() {
     image.lapse();
     let at = (image.file, FIRST);
     image.pair.primary.done(TreeCommand::BeginStandIn(at, vec![ServerId::from_raw(1)]));
-    let stand_in = image.pair.primary.state.pending_stand_in(at).unwrap();
+    let stand_in = image.pair.primary.state.shared_chunks().pending_stand_in(at).unwrap();
     image.pair.primary.done(TreeCommand::EndStandIn(at, stand_in, true));
     let before = image.snapshot();
     assert_eq!(allocation(&image.pair.primary, before).0, everything());

@@ -23,8 +23,9 @@ fn renamed_file_leaves_no_back_reference_behind() {
     };
     pair.mirror.done(ClusterCommand::RaiseLevel { level: FormatVersion::SECURITY });
     pair.mirror.done(ConfineCommand::Session { session: pair.mirror.session, confinement });
-    let is_seen =
-        |pair: &Pair| pair.mirror.state.view(confinement, None).sees(ObjectId::of(file).in_cell(MIRROR));
+    let is_seen = |pair: &Pair| {
+        pair.mirror.state.session_table().view(confinement, None).sees(ObjectId::of(file).in_cell(MIRROR))
+    };
 
     rename(&mut pair.primary, inside, "a", inside, "b");
     pair.round(false);

@@ -96,7 +96,7 @@ pub(super) fn apply(world: &mut World, (kind, [a, b, c, d]): Change) {
             .into()
         }
         18 => {
-            let id = if b % 3 == 0 { ClassId::from_raw(0) } else { t.classes().last().unwrap().0 };
+            let id = if b % 3 == 0 { ClassId::from_raw(0) } else { t.goals().classes().last().unwrap().0 };
             ClassCommand::Set { id, inodes: vec![inode] }.into()
         }
         19 => TrashCommand::Restore { inode: pick(b, &|it| t.trashed(it).is_some()), parent, name }.into(),
@@ -151,8 +151,11 @@ fn run(pair: &mut Pair, round: &Round, must_be_full: &mut bool) {
     });
     *must_be_full = false;
     assert_eq!(tree(&pair.mirror), expected);
-    assert_eq!(pair.mirror.state.source(PRIMARY).unwrap().installed.unwrap().snapshot, snapshot.raw());
-    assert_eq!(pair.mirror.state.tables.staged_chunks(None, 1), []);
+    assert_eq!(
+        pair.mirror.state.imports().source(PRIMARY).unwrap().installed.unwrap().snapshot,
+        snapshot.raw()
+    );
+    assert_eq!(pair.mirror.state.tables.imports().staged_chunks(None, 1), []);
 }
 
 proptest! {

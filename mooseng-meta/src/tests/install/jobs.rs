@@ -46,7 +46,7 @@ fn user(uid: u32) -> User {
 /// Takes a snapshot, and returns its number and its root.
 fn snapshot(world: &mut World, root: InodeId) -> (u64, InodeId) {
     world.done(create(root, &world.state.applied_index().to_string(), Origin::Manual));
-    let (number, snapshot) = world.state.tree_snapshots().last_key_value().unwrap();
+    let (number, snapshot) = world.state.trees().tree_snapshots().last_key_value().unwrap();
     (*number, snapshot.shown(root).unwrap())
 }
 
@@ -65,12 +65,12 @@ fn complete(world: &mut World, token: u64) -> Job {
     for _ in 0..200 {
         restart(world);
         world.run(TreeCommand::AdvanceJob(token));
-        if let Some(job) = world.state.job(token).filter(|job| job.outcome().is_some()).cloned() {
+        if let Some(job) = world.state.trees().job(token).filter(|job| job.outcome().is_some()).cloned() {
             assert_clean(world);
             return job;
         }
     }
-    panic!("{:?} does not end", world.state.job(token));
+    panic!("{:?} does not end", world.state.trees().job(token));
 }
 
 fn run(world: &mut World, uid: u32, directory: InodeId, task: Task) -> Job {
@@ -92,30 +92,40 @@ fn describe(world: &World, root: InodeId) -> BTreeMap<String, String> {
     let (state, mut paths) = (&world.state, BTreeMap::new());
     let mut open = vec![(root, String::new())];
     while let Some((inode, path)) = open.pop() {
-        let entries = state.readdir(inode, 0, usize::MAX).map(|it| it.entries).unwrap_or_default();
+        let entries =
+            state.namespace().readdir(inode, 0, usize::MAX).map(|it| it.entries).unwrap_or_default();
         open.extend(entries.iter().map(|it| (it.inode, format!("{path}/{:?}", it.name))));
         paths.insert(path, inode);
     }
     let mut first_paths = BTreeMap::new();
     let described = paths.into_iter().map(|(path, inode)| {
-        let attr = state.attributes(inode).unwrap();
-        let extents = state.tables.extents_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
+        let attr = state.namespace().attributes(inode).unwrap();
+        let extents =
+            state.tables.shared_chunks().extents_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
         let extents: Vec<_> =
             extents.map(|(chunk, row)| (chunk, row.index, row.valid_length, row.holes)).collect();
         let xattrs: Vec<_> = state
+            .namespace()
             .listxattr(inode)
             .unwrap()
             .into_iter()
-            .map(|name| (state.getxattr(inode, &name), name))
+            .map(|name| (state.namespace().getxattr(inode, &name), name))
             .collect();
-        let facts =
-            (attr.kind, attr.mode, attr.uid, attr.size, attr.mtime, attr.allocated(), state.class_of(inode));
+        let facts = (
+            attr.kind,
+            attr.mode,
+            attr.uid,
+            attr.size,
+            attr.mtime,
+            attr.allocated(),
+            state.goals().class_of(inode),
+        );
         let first = first_paths.entry(inode).or_insert(path.clone());
         (
             path,
             format!(
                 "{first} {facts:?} {extents:?} {xattrs:?} {:?}",
-                (state.inline(inode), state.readlink(inode))
+                (state.namespace().inline(inode), state.namespace().readlink(inode))
             ),
         )
     });
@@ -123,7 +133,7 @@ fn describe(world: &World, root: InodeId) -> BTreeMap<String, String> {
 }
 
 fn names(world: &World, directory: InodeId) -> usize {
-    world.state.attributes(directory).unwrap().size as usize
+    world.state.namespace().attributes(directory).unwrap().size as usize
 }
 
 fn trashed(world: &World) -> usize {
@@ -208,7 +218,7 @@ fn clone_keeps_to_its_quota_and_waits_for_credit() {
     }));
     let token = start(world, 0, limited, cloning(source, "copy"));
     world.run(TreeCommand::AdvanceJob(token));
-    assert_eq!(world.state.job(token).unwrap().short_of, Some(account));
+    assert_eq!(world.state.trees().job(token).unwrap().short_of, Some(account));
     world.done(QuotaCommand::Return(session, account));
     assert_eq!(complete(world, token).objects, 100);
 }
@@ -346,7 +356,7 @@ fn restore_keeps_to_the_quota_of_a_successor_and_ignores_one_outside() {
     world.done(World::unlink(old, "a"));
     let new = world.make(top, "d", DIR);
     [old, new].into_iter().for_each(|it| world.done(QuotaCommand::Set(Account::Directory(it), hard(1, 0))));
-    assert_eq!(world.state.quota_in_way_of_restore(source, mooseng_types::TimeNs::from_raw(0)), None);
+    assert_eq!(world.state.trees().quota_in_way_of_restore(source, mooseng_types::TimeNs::from_raw(0)), None);
     assert_eq!((error(&restore(world, top, source)), names(world, new)), (Some(FsError::QuotaExceeded), 0));
     world.done(QuotaCommand::Set(Account::Directory(new), hard(2, 0)));
     assert_eq!((error(&restore(world, top, source)), names(world, new)), (None, 2));
@@ -374,7 +384,10 @@ fn restore_spares_what_is_moved_in_after_its_safety_snapshot() {
     assert_eq!(outside.map(|(name, _)| world.lookup(top, name).unwrap().inode), moved);
     assert_eq!([moved[0], moved[1]].map(|directory| names(world, directory)), [1, 1]);
     assert_eq!(
-        world.state.directory_in_snapshot(moved[1], &world.state.tree_snapshots()[&safety].wanted.name),
+        world
+            .state
+            .trees()
+            .directory_in_snapshot(moved[1], &world.state.trees().tree_snapshots()[&safety].wanted.name),
         None
     );
 }
@@ -414,7 +427,10 @@ fn restore_visits_only_what_has_changed() {
     let token = start(world, 0, top, Task::Restore { source, safety });
     world.run(TreeCommand::AdvanceJob(token));
     world.run(TreeCommand::AdvanceJob(token));
-    assert_eq!(world.state.job(token).map(|it| (it.outcome(), it.objects)), Some((Some(Outcome::Done), 1)));
+    assert_eq!(
+        world.state.trees().job(token).map(|it| (it.outcome(), it.objects)),
+        Some((Some(Outcome::Done), 1))
+    );
 }
 
 #[test]
@@ -426,10 +442,10 @@ fn restore_reaches_below_the_levels_that_snapshots_examine() {
     world.make(bottom, "added", FILE);
     let (safety, _) = snapshot(world, top);
     let token = start(world, 0, top, Task::Restore { source, safety });
-    while world.state.job(token).unwrap().outcome().is_none() {
+    while world.state.trees().job(token).unwrap().outcome().is_none() {
         world.run(TreeCommand::AdvanceJob(token));
     }
-    assert_eq!((error(world.state.job(token).unwrap()), names(world, bottom)), (None, 0));
+    assert_eq!((error(world.state.trees().job(token).unwrap()), names(world, bottom)), (None, 0));
 }
 
 #[test]
@@ -440,7 +456,7 @@ fn job_in_a_restored_backup_does_not_go_on() {
     world.state.tables.timeline.holds_deletions = true;
     world.run(TreeCommand::AdvanceJob(token));
     assert_eq!(
-        (world.state.job(token).and_then(Job::outcome), find(world, "top")),
+        (world.state.trees().job(token).and_then(Job::outcome), find(world, "top")),
         (Some(Outcome::Failed), Ok(top))
     );
 }

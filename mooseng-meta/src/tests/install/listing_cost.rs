@@ -39,7 +39,7 @@ fn fill(world: &mut World, directory: InodeId, count: usize) {
 /// Takes a snapshot, and returns its number.
 fn take(world: &mut World, directory: InodeId, name: &str) -> u64 {
     world.done(create(directory, name, Origin::Manual));
-    world.state.snapshot_named(directory, &World::name(name)).unwrap().0
+    world.state.trees().snapshot_named(directory, &World::name(name)).unwrap().0
 }
 
 /// Flushes the world, and returns the store from which it reads from now on.
@@ -58,12 +58,12 @@ fn listing_cost(
     directory: InodeId,
     count: usize,
 ) -> usize {
-    let shown = world.state.tree_snapshots()[&number].shown(directory).unwrap();
+    let shown = world.state.trees().tree_snapshots()[&number].shown(directory).unwrap();
     store.take_reads();
     let mut listed = 0;
     let mut cookie = 0;
     loop {
-        let page = world.state.readdir(shown, cookie, PAGE).unwrap();
+        let page = world.state.namespace().readdir(shown, cookie, PAGE).unwrap();
         listed += page.entries.len();
         if page.end {
             assert_eq!(listed, count);
@@ -102,7 +102,7 @@ fn listing_after_the_sweep_of_an_earlier_snapshot_is_linear() {
         let number = take(&mut world, directory, "full");
         let store = count_reads(&mut world);
         world.done(TreeCommand::Remove(earlier));
-        while !world.state.removed_snapshots().is_empty() {
+        while !world.state.trees().removed_snapshots().is_empty() {
             world.done(TreeCommand::Sweep(earlier));
         }
         listing_cost(&world, &store, number, directory, count)

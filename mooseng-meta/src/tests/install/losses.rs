@@ -17,7 +17,7 @@ pub(super) fn upgrade(world: &mut World) {
 
 /// Omits these files of the source from the staged round.
 pub(super) fn omit(world: &mut World, source: CellId, files: &[InodeId]) {
-    let mut wanted = world.state.wanted_extents(source, None, usize::MAX);
+    let mut wanted = world.state.imports().wanted_extents(source, None, usize::MAX);
     wanted.retain(|it| files.iter().any(|file| file.count() == it.inode.count()));
     let steps = wanted.iter().map(|it| StageStep::Omit(it.position(), OmitCause::Lost)).collect();
     world.done(StageCommand { source, steps });
@@ -51,12 +51,13 @@ fn round_without(pair: &mut Pair, is_full: bool, files: &[InodeId]) -> String {
 fn omitted_file_keeps_its_older_version_while_the_others_follow() {
     for is_full in [false, true] {
         let (mut pair, file, copy) = with_file();
-        let (old, base) = (chunks(&pair.mirror, copy), pair.mirror.state.source(PRIMARY).unwrap().installed);
+        let (old, base) =
+            (chunks(&pair.mirror, copy), pair.mirror.state.imports().source(PRIMARY).unwrap().installed);
         write(&mut pair.primary, file, 1, 200);
         rename(&mut pair.primary, ROOT, "f", ROOT, "g");
         let [new, _] = ["new", "other"].map(|name| add(&mut pair, name));
         assert_eq!(round_without(&mut pair, is_full, &[file, new]), "/g/other");
-        let source = pair.mirror.state.source(PRIMARY).unwrap();
+        let source = pair.mirror.state.imports().source(PRIMARY).unwrap();
         assert_eq!((source.omitted.lost, source.installed), (2, base.filter(|_| !is_full)));
         assert!(source.is_between_cuts());
 
@@ -66,10 +67,13 @@ fn omitted_file_keeps_its_older_version_while_the_others_follow() {
         }
         reap(&mut pair.primary);
         assert_eq!(round_without(&mut pair, false, &[file]), "/g");
-        assert_eq!((chunks(&pair.mirror, copy), pair.mirror.state.staged_chunks(None, 9).len()), (old, 1));
+        assert_eq!(
+            (chunks(&pair.mirror, copy), pair.mirror.state.imports().staged_chunks(None, 9).len()),
+            (old, 1)
+        );
 
         assert_eq!(pair.round(false), 0);
-        assert!(!pair.mirror.state.source(PRIMARY).unwrap().is_between_cuts());
+        assert!(!pair.mirror.state.imports().source(PRIMARY).unwrap().is_between_cuts());
         pair.assert_equal();
     }
 }
@@ -95,30 +99,30 @@ fn omitted_file_does_not_replace_another() {
 fn replace(world: &mut World, wanted: WantedExtent) -> bool {
     let (source, at, servers) = (world.state.cell(), wanted.position(), vec![ServerId::from_raw(1)]);
     world.done(StageCommand { source, steps: vec![StageStep::Allocate(wanted, servers.clone())] });
-    let chunk = world.state.staged_for(source, &wanted).unwrap().0;
+    let chunk = world.state.imports().staged_for(source, &wanted).unwrap().0;
     world.done(StageCommand {
         source,
         steps: vec![StageStep::Commit(at, chunk, servers), StageStep::Replace(at)],
     });
     assert_clean(world);
-    world.state.placed_chunk(at).unwrap().0 == chunk
+    world.state.imports().placed_chunk(at).unwrap().0 == chunk
 }
 
 #[test]
 fn lost_chunk_is_replaced_in_either_direction_unless_it_has_changed() {
     let (mut pair, file, copy) = with_file();
-    let wanted = pair.primary.state.extent_to_refetch((file, FIRST)).unwrap();
-    assert_eq!(pair.mirror.state.replacements(&wanted, &[])[0].0.cell(), MIRROR);
+    let wanted = pair.primary.state.imports().extent_to_refetch((file, FIRST)).unwrap();
+    assert_eq!(pair.mirror.state.imports().replacements(&wanted, &[])[0].0.cell(), MIRROR);
     assert!(replace(&mut pair.primary, wanted));
     assert_eq!(pair.round(false), 0, "the tag stays");
 
-    pair.mirror.state.tables.void_content_tags();
-    let mirrored = pair.mirror.state.extent_to_refetch((copy, FIRST)).unwrap();
-    assert_eq!(pair.primary.state.replacements(&mirrored, &[])[0].0.cell(), PRIMARY);
+    pair.mirror.state.tables.cuts_mut().void_content_tags();
+    let mirrored = pair.mirror.state.imports().extent_to_refetch((copy, FIRST)).unwrap();
+    assert_eq!(pair.primary.state.imports().replacements(&mirrored, &[])[0].0.cell(), PRIMARY);
     assert!(replace(&mut pair.mirror, mirrored));
 
     write(&mut pair.primary, file, 0, 100);
-    assert!(pair.primary.state.replacements(&wanted, &[]).is_empty());
+    assert!(pair.primary.state.imports().replacements(&wanted, &[]).is_empty());
     assert!(!replace(&mut pair.primary, wanted));
 }
 
@@ -128,10 +132,10 @@ fn lost_chunk_of_a_lapsed_writer_is_replaced_once_it_has_been_cut() {
     let session = pair.primary.session;
     pair.primary.grant(file, 0);
     pair.primary.done(ClusterCommand::LapseSession { session });
-    assert_eq!(pair.primary.state.extent_to_refetch((file, FIRST)), None);
+    assert_eq!(pair.primary.state.imports().extent_to_refetch((file, FIRST)), None);
     pair.round(false);
-    let wanted = pair.primary.state.extent_to_refetch((file, FIRST)).unwrap();
-    assert!(!pair.mirror.state.replacements(&wanted, &[]).is_empty());
+    let wanted = pair.primary.state.imports().extent_to_refetch((file, FIRST)).unwrap();
+    assert!(!pair.mirror.state.imports().replacements(&wanted, &[]).is_empty());
     assert!(replace(&mut pair.primary, wanted));
 }
 
@@ -146,5 +150,5 @@ fn older_version_of_an_omitted_file_stays_out_of_the_trash() {
     pair.primary.done(World::unlink(ROOT, "edited"));
     assert_eq!(round_without(&mut pair, false, &[file]), "/f");
     assert!(pair.mirror.state.tables.trashed(copy).is_none());
-    assert!(!pair.mirror.state.source(PRIMARY).unwrap().is_between_cuts());
+    assert!(!pair.mirror.state.imports().source(PRIMARY).unwrap().is_between_cuts());
 }

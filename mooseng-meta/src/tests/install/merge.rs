@@ -82,8 +82,11 @@ fn a_version_that_two_members_bring_at_once_is_stored_once() {
     trio.run_to((2, 1), Some(InboundPhase::Staged));
     trio.run_to((2, 0), None);
     let state = &trio.members[2].state;
-    let wanted = state.wanted_extents(id(1), None, usize::MAX);
-    assert_eq!(Vec::from_iter(wanted.iter().map(|it| state.unchanged_chunk(id(1), it).is_some())), [true; 3]);
+    let wanted = state.imports().wanted_extents(id(1), None, usize::MAX);
+    assert_eq!(
+        Vec::from_iter(wanted.iter().map(|it| state.imports().unchanged_chunk(id(1), it).is_some())),
+        [true; 3]
+    );
     assert_eq!(paths(&mut trio), ["", "/d", "/d/f", "/d/g"]);
 }
 
@@ -111,7 +114,7 @@ fn a_round_that_skips_a_version_is_not_acknowledged() {
     rename(&mut trio.members[0], "f", "h", RenameMode::Replace);
     let logged = |trio: &Trio| {
         let state = &trio.members[1].state;
-        (state.source(id(0)).unwrap().published(), state.acknowledged(id(0)))
+        (state.imports().source(id(0)).unwrap().published(), state.imports().acknowledged(id(0)))
     };
     trio.run_to((1, 0), Some(InboundPhase::Installing));
     let before = logged(&trio);
@@ -128,7 +131,7 @@ fn records_out_of_order_and_unknown_sources_are_refused() {
     let mut trio = Trio::new();
     trio.run_to((1, 0), Some(InboundPhase::Staging));
     let second = &mut trio.members[1];
-    let cut = second.state.source(id(0)).unwrap().round.unwrap().cut;
+    let cut = second.state.imports().source(id(0)).unwrap().round.unwrap().cut;
     let known = Record::Known(Default::default());
     let extents = Record::Extents { object: ObjectId::ROOT, extents: Vec::new() };
     for records in [vec![extents.clone()], vec![known.clone(), extents], vec![known.clone(), known]] {
@@ -187,9 +190,9 @@ proptest! {
         for world in &trio.members {
             let state = &world.state;
             // Only a directory that exists through its children keeps its tombstone.
-            let tombstones = state.tombstone_paths(None, usize::MAX);
-            prop_assert!(tombstones.iter().all(|key| state.path_row(key).directory.is_some()));
-            prop_assert_eq!(state.staged_chunks(None, 1), []);
+            let tombstones = state.path_table().tombstone_paths(None, usize::MAX);
+            prop_assert!(tombstones.iter().all(|key| state.path_table().path_row(key).directory.is_some()));
+            prop_assert_eq!(state.imports().staged_chunks(None, 1), []);
         }
     }
 }

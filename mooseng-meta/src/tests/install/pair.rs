@@ -33,12 +33,16 @@ pub(super) fn cell(id: CellId, slot: u8) -> World {
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CELLS });
     let class = StorageClass::new(ClassName::parse("kept").unwrap(), Goal::any(2));
     world.run(ClassCommand::Create { class: Box::new(StorageClass { trash_retention_s: 60, ..class }) });
-    world.state.tables.take_slot(slot);
+    world.state.tables.cells_mut().take_slot(slot);
     world
 }
 
 pub(super) fn set_primary(world: &mut World, primary: CellId) {
-    world.state.tables.put_role(RoleState { role: Role { generation: 1, primary }, ..RoleState::default() });
+    world
+        .state
+        .tables
+        .cells_mut()
+        .put_role(RoleState { role: Role { generation: 1, primary }, ..RoleState::default() });
 }
 
 pub(super) fn step(step: InstallStep) -> InstallCommand {
@@ -53,7 +57,7 @@ pub(super) fn restart(world: &mut World) {
 }
 
 pub(super) fn reap(world: &mut World) {
-    world.done(RepairCommand::ReapOrphans { inodes: world.state.orphans(usize::MAX) });
+    world.done(RepairCommand::ReapOrphans { inodes: world.state.namespace().orphans(usize::MAX) });
 }
 
 pub(super) fn assert_clean(world: &World) {
@@ -69,16 +73,17 @@ impl Pair {
     }
 
     pub(super) fn phase(&self) -> Option<InboundPhase> {
-        Some(self.mirror.state.source(PRIMARY)?.round?.phase)
+        Some(self.mirror.state.imports().source(PRIMARY)?.round?.phase)
     }
 
     /// Cuts a snapshot and begins its round.
     pub(super) fn begin(&mut self, is_full: bool) -> SnapshotId {
-        let installed = self.mirror.state.source(PRIMARY).and_then(|it| it.installed).filter(|_| !is_full);
+        let installed =
+            self.mirror.state.imports().source(PRIMARY).and_then(|it| it.installed).filter(|_| !is_full);
         let subscribers = vec![(MIRROR, installed.map(|cut| SnapshotId::from_raw(cut.snapshot)))];
         let response = self.primary.run(SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
         assert!(!matches!(response, Reply::Refused(_)), "{response:?}");
-        let subscriber = self.primary.state.snapshots().subscriber(MIRROR).unwrap();
+        let subscriber = self.primary.state.cuts().snapshots().subscriber(MIRROR).unwrap();
         let snapshot = subscriber.open.unwrap();
         let cut = SourceCut { epoch: 1, snapshot: snapshot.raw(), time: TimeNs::from_raw(5) };
         self.mirror.done(step(InstallStep::Begin { cut, base: subscriber.base.map(SnapshotId::raw) }));
@@ -86,7 +91,7 @@ impl Pair {
     }
 
     pub(super) fn page(&self, records: Vec<Record>, next: Option<&ExportCursor>) -> InstallCommand {
-        let round = self.mirror.state.source(PRIMARY).unwrap().round.unwrap();
+        let round = self.mirror.state.imports().source(PRIMARY).unwrap().round.unwrap();
         let records_before = round.position.records;
         let cursor = next.map(|it| Bytes::copy_from_slice(it.as_bytes())).unwrap_or_default();
         let position = StagePosition { cursor, records: records_before + records.len() as u64, hash: 0 };
@@ -97,10 +102,11 @@ impl Pair {
     /// Stages the remaining records in pages of about `bytes`.
     pub(super) fn stage(&mut self, bytes: usize) {
         while self.phase() == Some(InboundPhase::Staging) {
-            let logged = self.mirror.state.source(PRIMARY).unwrap().round.unwrap().position.cursor;
+            let logged = self.mirror.state.imports().source(PRIMARY).unwrap().round.unwrap().position.cursor;
             let page = self
                 .primary
                 .state
+                .cuts()
                 .export(MIRROR, &ExportCursor::from_bytes(&logged).unwrap(), bytes)
                 .unwrap();
             self.mirror.done(self.page(page.records, page.next.as_ref()));
@@ -110,12 +116,12 @@ impl Pair {
     /// Stages the missing chunks, and returns their number.
     pub(super) fn fetch(&mut self) -> usize {
         let (mut after, mut fetched, servers) = (None, 0, vec![ServerId::from_raw(1)]);
-        while let Some(wanted) = self.mirror.state.wanted_extents(PRIMARY, after, 1).pop() {
+        while let Some(wanted) = self.mirror.state.imports().wanted_extents(PRIMARY, after, 1).pop() {
             after = Some(wanted.position());
-            if !self.mirror.state.tables.is_staged(PRIMARY, &wanted) {
+            if !self.mirror.state.tables.imports().is_staged(PRIMARY, &wanted) {
                 let command = |step| StageCommand { source: PRIMARY, steps: vec![step] };
                 self.mirror.done(command(StageStep::Allocate(wanted, servers.clone())));
-                let chunk = self.mirror.state.tables.staged_for(PRIMARY, &wanted).unwrap().0;
+                let chunk = self.mirror.state.tables.imports().staged_for(PRIMARY, &wanted).unwrap().0;
                 self.mirror.done(command(StageStep::Commit(wanted.position(), chunk, servers.clone())));
                 fetched += 1;
             }
@@ -141,7 +147,7 @@ impl Pair {
             assert_clean(&self.mirror);
             between(&mut self.mirror);
         }
-        if self.mirror.state.source(PRIMARY).unwrap().omitted.any() {
+        if self.mirror.state.imports().source(PRIMARY).unwrap().omitted.any() {
             return self.abandon(snapshot);
         }
         self.primary.done(SnapshotCommand::Acknowledge { subscriber: MIRROR, snapshot });
@@ -158,7 +164,7 @@ impl Pair {
     }
 
     fn merge(&mut self) {
-        while self.primary.state.snapshots().needs_merge() {
+        while self.primary.state.cuts().snapshots().needs_merge() {
             self.primary.run(SnapshotCommand::Merge);
         }
     }
@@ -186,8 +192,8 @@ pub(super) fn find(world: &World, path: &str) -> Result<InodeId, FsError> {
 pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
     let (state, t) = (&world.state, &world.state.tables);
     let (mut seen, mut pending) = (BTreeMap::new(), vec![(String::new(), state.cell().root())]);
-    if t.is_trash_mirrored() {
-        for inode in state.trash_ending_by(TimeNs::from_raw(i64::MAX), usize::MAX) {
+    if t.namespace().is_trash_mirrored() {
+        for inode in state.namespace().trash_ending_by(TimeNs::from_raw(i64::MAX), usize::MAX) {
             let row = t.trashed(inode).unwrap();
             let place = (inode.count(), row.parent.count(), row.name, row.deleted, row.end);
             pending.push((format!("trash {place:?}"), inode));
@@ -202,16 +208,23 @@ pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
         }
         .attr(inode);
         let attr = attr.with(|it| (it.inode, it.content_version) = (InodeId::from_raw(inode.count()), 0));
-        let names = state.listxattr(inode).unwrap().into_iter();
-        let xattrs: Vec<_> = names.map(|name| (state.getxattr(inode, &name).unwrap(), name)).collect();
+        let names = state.namespace().listxattr(inode).unwrap().into_iter();
+        let xattrs: Vec<_> =
+            names.map(|name| (state.namespace().getxattr(inode, &name).unwrap(), name)).collect();
         let rows = t
+            .shared_chunks()
             .extents_from(inode, ChunkIndex::from_raw(0), usize::MAX)
             .into_iter()
             .filter(|(_, row)| !row.is_uncommitted());
-        let extents: Vec<_> = rows.map(|(chunk, row)| Extent::of(t.content_tag(chunk, &row), &row)).collect();
-        let data = (state.inline(inode), state.readlink(inode).ok(), t.inode(inode).unwrap().class);
+        let extents: Vec<_> =
+            rows.map(|(chunk, row)| Extent::of(t.cuts().content_tag(chunk, &row), &row)).collect();
+        let data = (
+            state.namespace().inline(inode),
+            state.namespace().readlink(inode).ok(),
+            t.inode(inode).unwrap().class,
+        );
         if attr.kind == FileKind::Directory && attr.nlink > 0 {
-            let entries = state.readdir(inode, 0, usize::MAX).unwrap().entries.into_iter();
+            let entries = state.namespace().readdir(inode, 0, usize::MAX).unwrap().entries.into_iter();
             pending.extend(
                 entries.map(|it| (format!("{path}/{}", it.name.as_bytes().escape_ascii()), it.inode)),
             );

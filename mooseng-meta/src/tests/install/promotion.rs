@@ -50,15 +50,15 @@ fn fail_back_to(world: &mut World, successor: CellId) -> (u64, usize) {
     }
     world.refused(FsError::Stale, RoleCommand::EndFailback);
     let mut steps = 0;
-    while !world.state.failback().unwrap().is_done() {
+    while !world.state.cells().failback().unwrap().is_done() {
         world.done(RoleCommand::Preserve);
         assert_clean(world);
         restart(world);
         steps += 1;
     }
-    let files = world.state.failback().unwrap().files;
+    let files = world.state.cells().failback().unwrap().files;
     world.done(RoleCommand::EndFailback);
-    assert!(world.state.is_read_only() && !world.state.role().is_complete);
+    assert!(world.state.cells().is_read_only() && !world.state.role().is_complete);
     (files, steps)
 }
 
@@ -78,12 +78,12 @@ fn handover_needs_every_change_and_cannot_be_aborted() {
     pair.round(false);
     pair.primary.done(RoleCommand::HandOver(2));
     pair.primary.refused(FsError::Stale, RoleCommand::Abort(2));
-    assert!(pair.primary.state.is_read_only() && pair.mirror.state.is_read_only());
+    assert!(pair.primary.state.cells().is_read_only() && pair.mirror.state.cells().is_read_only());
     pair.assert_equal();
 
     pair.mirror.done(RoleCommand::Follow(pair.primary.state.role().role));
     pair.mirror.done(RoleCommand::TakeOver { subscribers: vec![PRIMARY] });
-    assert!(pair.mirror.state.is_caught_up(PRIMARY));
+    assert!(pair.mirror.state.cells().is_caught_up(PRIMARY));
     pair.mirror.make(OWN_ROOT, "new", FILE);
 }
 
@@ -91,7 +91,7 @@ fn handover_needs_every_change_and_cannot_be_aborted() {
 fn forced_promotion_needs_a_complete_round_and_waits_for_the_end_of_another() {
     let mut pair = Pair::new();
     let role = pair.mirror.state.role();
-    pair.mirror.state.tables.put_role(crate::RoleState { is_complete: false, ..role });
+    pair.mirror.state.tables.cells_mut().put_role(crate::RoleState { is_complete: false, ..role });
     pair.mirror.refused(FsError::Stale, RoleCommand::Force { generation: 2 });
     pair.round(false);
     let snapshot = pair.begin(false);
@@ -126,14 +126,14 @@ fn failback_keeps_changed_files_with_their_paths_links_and_chunks() {
     old.make(dir, "empty", DIR);
     old.run(NameCommand::Link { inode: file, new_parent: dir, new_name: World::name("link") });
     (0..20).for_each(|number| _ = old.make(dir, &number.to_string(), FILE));
-    let (before, size) = (chunks(old, file), old.state.attributes(file).unwrap().size);
+    let (before, size) = (chunks(old, file), old.state.namespace().attributes(file).unwrap().size);
 
     let (files, steps) = fail_back(old);
     assert!(files == 21 && steps > 1, "{files} files in {steps} steps");
     pair.round(true);
     let (old, kept) =
         (&pair.mirror, |path: &str| find(&pair.mirror, &format!("lost+found/failback-3/{path}")));
-    let copy = old.state.attributes(kept("f").unwrap()).unwrap();
+    let copy = old.state.namespace().attributes(kept("f").unwrap()).unwrap();
     assert_eq!((chunks(old, copy.inode), copy.size, copy.nlink), (before, size, 2));
     assert_eq!((kept("d/link"), kept("unchanged")), (Ok(copy.inode), Err(FsError::NotFound)));
     assert!(kept("d/empty").is_ok() && kept("d/19").is_ok() && old.state.role().is_complete);
@@ -146,7 +146,7 @@ fn failback_keeps_changed_files_with_their_paths_links_and_chunks() {
 fn failback_keeps_nothing_without_changes_and_everything_without_a_base() {
     let mut pair = promoted();
     assert_eq!(fail_back(&mut pair.mirror).0, 0);
-    assert!(!pair.mirror.state.has_local_files());
+    assert!(!pair.mirror.state.cells().has_local_files());
     let mut pair = promoted();
     pair.mirror.done(SnapshotCommand::Unsubscribe { subscriber: PRIMARY });
     assert_eq!(fail_back(&mut pair.mirror).0, 2);
@@ -155,7 +155,7 @@ fn failback_keeps_nothing_without_changes_and_everything_without_a_base() {
 #[test]
 fn former_primary_that_is_forced_back_without_a_round_destroys_nothing() {
     let mut pair = forced();
-    assert!(!pair.mirror.state.is_caught_up(PRIMARY));
+    assert!(!pair.mirror.state.cells().is_caught_up(PRIMARY));
     // It was still cut off at this time.
     pair.primary.done(World::unlink(ROOT, "unchanged"));
     fail_back(&mut pair.mirror);
@@ -170,7 +170,7 @@ fn planned_successor_assumes_nothing_of_a_third_cell() {
         mirror.done(follow(2, MIRROR));
         mirror.done(RoleCommand::TakeOver { subscribers: vec![PRIMARY, THIRD] });
         restart(&mut mirror);
-        let is_caught_up = mirror.state.is_caught_up(successor);
+        let is_caught_up = mirror.state.cells().is_caught_up(successor);
         assert_eq!((fail_back_to(&mut mirror, successor).0, is_caught_up), (kept, kept == 0));
     }
 }
@@ -181,7 +181,7 @@ fn failback_ends_the_leases_of_kept_files() {
     let file = find(&old, "f").unwrap();
     let (committed, _) = (old.grant(file, 1), old.grant(file, 2));
     fail_back(&mut old);
-    assert_eq!(old.state.cut_blockers(1).len(), 0);
+    assert_eq!(old.state.cuts().cut_blockers(1).len(), 0);
     assert_eq!(chunks(&old, find(&old, "lost+found/failback-3/f").unwrap()).len(), 2);
     assert!(
         old.state.chunk(committed.chunk).unwrap().differs,
@@ -201,7 +201,7 @@ fn interrupted_adoption_loses_no_file() {
     world.done(RoleCommand::Force { generation: 2 });
     world.done(RoleCommand::TakeOver { subscribers: vec![PRIMARY] });
     world.done(follow(3, PRIMARY));
-    while !world.state.failback().unwrap().is_done() {
+    while !world.state.cells().failback().unwrap().is_done() {
         world.done(RoleCommand::Preserve);
     }
     world.done(RoleCommand::EndFailback);
@@ -221,7 +221,7 @@ fn installed_truncation_also_shortens_the_chunk_under_a_patch() {
     // The mirror's chunk becomes a patched one with the same tag, as in a cell that has handed over.
     let (world, copy) = (&mut pair.mirror, ObjectId::of(file).in_cell(MIRROR));
     let (chunk, row) = world.state.tables.chunk_at(copy, first).unwrap();
-    let tag = world.state.tables.content_tag(chunk, &row);
+    let tag = world.state.tables.cuts().content_tag(chunk, &row);
     let layout = Layout::Striped(Stripe::new(1, 1, [1, 2].map(ServerId::from_raw).into()).unwrap());
     world.done(RepairCommand::BeginSettle { chunk, granted: row.granted });
     world.done(RepairCommand::Reshape { chunk, version: row.granted.next(), layout });
@@ -229,7 +229,7 @@ fn installed_truncation_also_shortens_the_chunk_under_a_patch() {
     write(world, copy, 0, 9000);
     set_primary(world, PRIMARY);
     let (patch, row) = world.state.tables.chunk_at(copy, first).unwrap();
-    world.state.tables.set_content_tag(patch, &row, tag);
+    world.state.tables.cuts_mut().set_content_tag(patch, &row, tag);
 
     pair.primary.attr(World::truncate(file, 5000, None));
     assert_eq!(pair.round(false), 0);

@@ -26,7 +26,7 @@ fn rounds_carry_quotas_and_ignore_their_limits() {
         for account in [Account::Directory(mirrored), Account::User(1)] {
             assert_eq!(pair.mirror.state.tables.quotas.limits.get(&account), quota.as_ref());
         }
-        assert_eq!(pair.mirror.state.usage(mirrored).unwrap().files, 1);
+        assert_eq!(pair.mirror.state.accounts().usage(mirrored).unwrap().files, 1);
         assert_clean(&pair.mirror);
     }
 }

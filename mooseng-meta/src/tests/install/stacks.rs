@@ -78,8 +78,8 @@ impl Site {
     }
 
     fn read(&self, world: &World, file: InodeId) -> Content {
-        let (top, row) = world.state.placed_chunk((file, FIRST)).unwrap();
-        let mut stack = [vec![(top, row.clone())], world.state.bases_of(&row)].concat();
+        let (top, row) = world.state.imports().placed_chunk((file, FIRST)).unwrap();
+        let mut stack = [vec![(top, row.clone())], world.state.shared_chunks().bases_of(&row)].concat();
         assert!(stack.len() <= PATCHES_MAX + 1);
         stack.retain(|(_, row)| !row.is_uncommitted());
         self.read_stack(&stack)
@@ -98,14 +98,15 @@ impl Site {
         let (at, content) = (self.at(), self.read(&self.pair.primary, self.file));
         self.pair.primary.done(begin(at, servers()));
         let state = &self.pair.primary.state;
-        let ((copy, _), (_, row)) = (state.pending_copy(at).unwrap(), state.idle_patch(at).unwrap());
-        let only = state.merged_ranges(&row).filter(|_| !copy.merges);
+        let ((copy, _), (_, row)) =
+            (state.shared_chunks().pending_copy(at).unwrap(), state.shared_chunks().idle_patch(at).unwrap());
+        let only = state.shared_chunks().merged_ranges(&row).filter(|_| !copy.merges);
         self.store(copy.chunk, &content, only.as_ref());
         self.pair.primary.done(TreeCommand::EndCopy(at, copy.chunk, true));
     }
 
     fn lease(&mut self) -> WriteGrant {
-        if self.pair.primary.state.needs_copy(self.at()) {
+        if self.pair.primary.state.shared_chunks().needs_copy(self.at()) {
             self.copy(TreeCommand::BeginCopy);
         }
         let grant = self.pair.primary.grant(self.file, 0);
@@ -150,7 +151,7 @@ impl Site {
 
     /// Does what repair does after a lease has ended without a commit.
     fn reconcile(&mut self) {
-        let (chunk, row) = self.pair.primary.state.placed_chunk(self.at()).unwrap();
+        let (chunk, row) = self.pair.primary.state.imports().placed_chunk(self.at()).unwrap();
         if row.lease.is_none() && !row.is_quiet() {
             self.pair.primary.done(crate::RepairCommand::EndSettle { chunk, version: row.granted });
         }
@@ -159,7 +160,7 @@ impl Site {
     fn snapshot(&mut self) {
         let world = &mut self.pair.primary;
         world.done(create(PRIMARY.root(), &world.state.applied_index().to_string(), Origin::Manual));
-        let (number, snapshot) = world.state.tree_snapshots().last_key_value().unwrap();
+        let (number, snapshot) = world.state.trees().tree_snapshots().last_key_value().unwrap();
         self.snapshots.insert(*number, (snapshot.shown(self.file).unwrap(), self.expected.clone()));
     }
 
@@ -167,7 +168,7 @@ impl Site {
         let world = &mut self.pair.primary;
         self.snapshots.remove(&number);
         world.done(TreeCommand::Remove(number));
-        while world.state.removed_snapshots().contains(&number) {
+        while world.state.trees().removed_snapshots().contains(&number) {
             world.done(TreeCommand::Sweep(number));
         }
     }
@@ -180,10 +181,10 @@ impl Site {
         }
         let session = self.pair.primary.session;
         self.pair.primary.done(ClusterCommand::LapseSession { session });
-        if let Some((_, _, only)) = self.pair.primary.state.stand_in_source(at) {
+        if let Some((_, _, only)) = self.pair.primary.state.shared_chunks().stand_in_source(at) {
             self.pair.primary.refused(FsError::LeaseHeld, create(PRIMARY.root(), "early", Origin::Manual));
             self.pair.primary.done(TreeCommand::BeginStandIn(at, servers()));
-            let chunk = self.pair.primary.state.pending_stand_in(at).unwrap();
+            let chunk = self.pair.primary.state.shared_chunks().pending_stand_in(at).unwrap();
             self.store(chunk, &self.read(&self.pair.primary, self.file), only.as_ref());
             self.pair.primary.done(TreeCommand::EndStandIn(at, chunk, true));
         }
@@ -211,13 +212,18 @@ impl Site {
     }
 
     fn import(&mut self, round: SnapshotId, content: &Content) {
-        let Some(wanted) = self.pair.mirror.state.wanted_extents(PRIMARY, None, 1).pop() else { return };
+        let Some(wanted) = self.pair.mirror.state.imports().wanted_extents(PRIMARY, None, 1).pop() else {
+            return;
+        };
         let source = &self.pair.primary.state;
-        let pinned = source.pinned_extent(round, self.at()).unwrap();
-        assert_eq!(self.read_stack(&source.pinned_stack(Some(round), self.at(), &pinned).unwrap()), *content);
+        let pinned = source.cuts().pinned_extent(round, self.at()).unwrap();
+        assert_eq!(
+            self.read_stack(&source.cuts().pinned_stack(Some(round), self.at(), &pinned).unwrap()),
+            *content
+        );
 
         let mut steps = vec![StageStep::Allocate(wanted, servers())];
-        if let Some((top, row)) = self.pair.mirror.state.patch_base_for(PRIMARY, &wanted) {
+        if let Some((top, row)) = self.pair.mirror.state.imports().patch_base_for(PRIMARY, &wanted) {
             let old = self.read(&self.pair.mirror, self.mirrored());
             let changed =
                 (0..).zip(content).filter(|(unit, new)| old.get(*unit as usize).unwrap_or(&0) != *new);
@@ -227,7 +233,7 @@ impl Site {
         }
         self.pair.mirror.done(StageCommand { source: PRIMARY, steps });
         assert_clean(&self.pair.mirror);
-        let (chunk, row) = self.pair.mirror.state.staged_for(PRIMARY, &wanted).unwrap();
+        let (chunk, row) = self.pair.mirror.state.imports().staged_for(PRIMARY, &wanted).unwrap();
         self.store(chunk, content, row.below.as_ref().map(|it| &it.patched));
         let steps = vec![StageStep::Commit(wanted.position(), chunk, servers())];
         self.pair.mirror.done(StageCommand { source: PRIMARY, steps });
@@ -246,6 +252,7 @@ impl Site {
         self.pair
             .primary
             .state
+            .chunk_table()
             .chunks(ChunkId::from_raw(0), usize::MAX)
             .iter()
             .map(|it| it.1.own_bytes())
@@ -272,7 +279,7 @@ fn space_and_writes_follow_the_changes_and_held_is_what_removal_frees() {
     assert!(site.written < 3 * u64::from(ROUNDS), "{} units were written", site.written);
     assert!(stored - before < u64::from(3 * ROUNDS * UNIT), "{stored} bytes are stored");
 
-    let held: u64 = numbers.iter().map(|it| site.pair.primary.state.held_bytes(*it)).sum();
+    let held: u64 = numbers.iter().map(|it| site.pair.primary.state.shared_chunks().held_bytes(*it)).sum();
     numbers.into_iter().for_each(|number| site.remove(number));
     assert_eq!(stored - site.stored_bytes(), held);
     assert!(held > 0);
@@ -311,13 +318,13 @@ fn chunk_that_is_mostly_truncated_is_not_shared() {
     let mut site = Site::new();
     let round = site.pair.begin(false);
     site.pair.stage(4096);
-    let wanted = site.pair.mirror.state.wanted_extents(PRIMARY, None, 1).pop().unwrap();
+    let wanted = site.pair.mirror.state.imports().wanted_extents(PRIMARY, None, 1).pop().unwrap();
     site.import(round, &site.expected.clone());
     site.pair.install(round, 999, |_| ());
 
     let is_shared = |units: u32| {
         let wanted = WantedExtent { valid_length: units * UNIT, ..wanted };
-        site.pair.mirror.state.unchanged_chunk(PRIMARY, &wanted).is_some()
+        site.pair.mirror.state.imports().unchanged_chunk(PRIMARY, &wanted).is_some()
     };
     assert_eq!([UNITS + 1, UNITS, UNITS / 2, UNITS / 4].map(is_shared), [false, true, true, false]);
 }
@@ -329,16 +336,16 @@ fn stand_in_is_void_once_its_writer_has_returned() {
     let world = &mut site.pair.primary;
     world.done(ClusterCommand::LapseSession { session: world.session });
     world.done(TreeCommand::BeginStandIn(at, servers()));
-    let chunk = world.state.pending_stand_in(at).unwrap();
+    let chunk = world.state.shared_chunks().pending_stand_in(at).unwrap();
     world.open(9);
     world.done(ClusterCommand::LapseSession { session: world.session });
     world.refused(FsError::Stale, TreeCommand::EndStandIn(at, chunk, true));
 
     world.done(TreeCommand::BeginStandIn(at, servers()));
-    let chunk = world.state.pending_stand_in(at).unwrap();
+    let chunk = world.state.shared_chunks().pending_stand_in(at).unwrap();
     world.done(TreeCommand::EndStandIn(at, chunk, true));
     world.done(ClusterCommand::RevokeLease { inode: at.0, index: at.1 });
-    assert!(world.state.is_dead(chunk));
+    assert!(world.state.chunk_table().is_dead(chunk));
     assert_clean(world);
 }
 
@@ -367,7 +374,7 @@ proptest! {
                     let chosen = site.snapshots.keys().nth(from as usize % site.snapshots.len().max(1)).copied();
                     chosen.into_iter().for_each(|number| site.remove(number));
                 }
-                33 if site.pair.primary.state.tables.mergeable_patch(site.at()).is_some() => {
+                33 if site.pair.primary.state.tables.shared_chunks().mergeable_patch(site.at()).is_some() => {
                     site.copy(TreeCommand::BeginMerge);
                 }
                 _ => site.ship(),

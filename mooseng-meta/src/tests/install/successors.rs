@@ -48,7 +48,7 @@ fn with_mergeable_patch() -> (World, InodeId) {
 
 fn merge(world: &mut World, file: InodeId, is_complete: bool) {
     world.done(TreeCommand::BeginMerge((file, FIRST), servers()));
-    let chunk = world.state.pending_copy((file, FIRST)).unwrap().0.chunk;
+    let chunk = world.state.shared_chunks().pending_copy((file, FIRST)).unwrap().0.chunk;
     world.done(TreeCommand::EndCopy((file, FIRST), chunk, is_complete));
     assert_clean(world);
 }
@@ -70,18 +70,18 @@ fn restored_patch_follows_only_a_merge_from_after_its_backup() {
     let ((mut lost, file), (mut restored, _)) = (with_mergeable_patch(), with_mergeable_patch());
     let (patch, row) = placed(&lost, file);
     [&mut lost, &mut restored].into_iter().for_each(|world| merge(world, file, false));
-    let leftover = lost.state.tables.last_merge(patch).unwrap();
+    let leftover = lost.state.tables.shared_chunks().last_merge(patch).unwrap();
     merge(&mut lost, file, true);
     let (merged, merged_row) = placed(&lost, file);
 
     restored.state.restore_backup(9, Membership { epoch: 1, members: Vec::new() });
-    let (successor, versions) = restored.state.lost_merge(patch, &row).unwrap();
+    let (successor, versions) = restored.state.shared_chunks().lost_merge(patch, &row).unwrap();
     assert_eq!(
         (successor, versions.contains(&merged_row.committed), versions.contains(&leftover)),
         (merged, true, false)
     );
     restored.done(TreeCommand::FollowMerge(patch, servers()));
-    assert_eq!((placed(&restored, file).0, restored.state.is_changed_file(file)), (merged, true));
+    assert_eq!((placed(&restored, file).0, restored.state.timelines().is_changed_file(file)), (merged, true));
     assert_clean(&restored);
 }
 
@@ -101,8 +101,8 @@ fn snapshot_after_a_restore_has_no_inode_number_of_a_lost_one() {
     let [old, new] = [lost, restored].map(|mut world| {
         world.done(create(PRIMARY.root(), "s", Origin::Manual));
         assert_clean(&world);
-        let portal = world.state.snapshot_directory(PRIMARY.root(), false).unwrap().inode;
-        [portal, world.state.tree_snapshots()[&1].shown(file).unwrap()]
+        let portal = world.state.trees().snapshot_directory(PRIMARY.root(), false).unwrap().inode;
+        [portal, world.state.trees().tree_snapshots()[&1].shown(file).unwrap()]
     });
     assert!(old.iter().all(|inode| !new.contains(inode)), "{old:?} and {new:?}");
 }
@@ -111,8 +111,8 @@ fn snapshot_after_a_restore_has_no_inode_number_of_a_lost_one() {
 fn holders_are_listed_in_pages() {
     let (world, files) = with_clone(FormatVersion::INTEGRITY);
     let (chunk, _) = placed(&world, files[0]);
-    let (first, cursor) = world.state.holders_of(chunk, &[], 1);
-    let (rest, end) = world.state.holders_of(chunk, &cursor, 5);
+    let (first, cursor) = world.state.shared_chunks().holders_of(chunk, &[], 1);
+    let (rest, end) = world.state.shared_chunks().holders_of(chunk, &cursor, 5);
     assert_eq!(([first, rest].concat(), end), (files.to_vec(), Vec::new()));
 }
 
@@ -124,19 +124,19 @@ fn holders_include_every_snapshot_that_shows_the_chunk() {
     let snapshot = |world: &mut World, name| {
         world.done(create(elsewhere, name, Origin::Manual));
         world.done(create(PRIMARY.root(), name, Origin::Manual));
-        world.state.tree_snapshots().values().next_back().unwrap().shown(file).unwrap()
+        world.state.trees().tree_snapshots().values().next_back().unwrap().shown(file).unwrap()
     };
     snapshot(&mut world, "empty");
     write(&mut world, file, 0, LENGTH);
     let ((base, _), [first, second]) = (placed(&world, file), ["1", "2"].map(|it| snapshot(&mut world, it)));
-    assert_eq!(world.state.holders_of(base, &[], 9).0, [file, second, first]);
-    assert_eq!(world.state.dependent_versions(file), [second, first]);
+    assert_eq!(world.state.shared_chunks().holders_of(base, &[], 9).0, [file, second, first]);
+    assert_eq!(world.state.shared_chunks().dependent_versions(file), [second, first]);
 
     write(&mut world, file, 0, LENGTH);
     let ((patch, _), third) = (placed(&world, file), snapshot(&mut world, "3"));
-    assert_eq!(world.state.holders_of(base, &[], 9).0, [file, third, second, first]);
-    assert_eq!(world.state.holders_of(patch, &[], 9).0, [file, third]);
-    assert_eq!(world.state.dependent_versions(file), [third]);
+    assert_eq!(world.state.shared_chunks().holders_of(base, &[], 9).0, [file, third, second, first]);
+    assert_eq!(world.state.shared_chunks().holders_of(patch, &[], 9).0, [file, third]);
+    assert_eq!(world.state.shared_chunks().dependent_versions(file), [third]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn chunk_that_is_still_needed_is_not_deleted() {
         let row = world.state.chunk(chunk).unwrap();
         world.state.tables.kill_row(chunk, row.clone());
         crate::op::end_entry(&mut world.state.tables);
-        assert_eq!((world.state.chunk(chunk), world.state.is_dead(chunk)), (Some(row), false));
-        assert_eq!(world.state.spared_chunk(), Some(chunk));
+        assert_eq!((world.state.chunk(chunk), world.state.chunk_table().is_dead(chunk)), (Some(row), false));
+        assert_eq!(world.state.chunk_table().spared_chunk(), Some(chunk));
     }
 }

@@ -10,7 +10,7 @@ use crate::testing::World;
 
 /// Gives new objects a retention of 60 s.
 pub(super) fn enable(world: &mut World) {
-    let id = world.state.tables.classes().last().unwrap().0;
+    let id = world.state.tables.goals().classes().last().unwrap().0;
     world.run(ClassCommand::Set { id, inodes: vec![ROOT] });
 }
 
@@ -36,7 +36,8 @@ fn promoted_mirror_restores_a_file_that_it_never_had_by_name() {
     upgrade(&mut pair.mirror);
     assert_eq!(pair.round(false), 1);
     reap(&mut pair.mirror);
-    let expired = |ms| pair.mirror.state.trash_ending_by(TimeNs::from_raw(0).plus_ms(ms), 9).len();
+    let expired =
+        |ms| pair.mirror.state.namespace().trash_ending_by(TimeNs::from_raw(0).plus_ms(ms), 9).len();
     assert_eq!([30_000, 62_000].map(expired), [0, 1], "the mirror's own clock counts");
     pair.mirror.done(RoleCommand::Force { generation: 2 });
     pair.mirror.done(RoleCommand::TakeOver { subscribers: vec![PRIMARY] });
@@ -53,14 +54,14 @@ fn purge_after_a_cut_belongs_to_the_next_round() {
         let snapshot = pair.begin(false);
         pair.primary.run(TrashCommand::Purge { inodes: vec![file] });
         reap(&mut pair.primary);
-        assert_eq!(pair.primary.state.tables.preserved_bytes(snapshot), 9000);
+        assert_eq!(pair.primary.state.tables.cuts().preserved_bytes(snapshot), 9000);
         assert_clean(&pair.primary);
         pair.stage(1);
         pair.fetch();
         pair.install(snapshot, 1, reap);
         assert!(pair.mirror.state.tables.trashed(copy).is_some());
         pair.round(is_full);
-        assert!(pair.mirror.state.is_orphan(copy));
+        assert!(pair.mirror.state.namespace().is_orphan(copy));
     }
 }
 
@@ -68,7 +69,7 @@ fn purge_after_a_cut_belongs_to_the_next_round() {
 fn mirror_stages_no_trash_before_its_own_upgrade() {
     let (mut pair, ..) = with_deleted_file();
     pair.begin(false);
-    let page = pair.primary.state.export(MIRROR, &ExportCursor::default(), 4096).unwrap();
+    let page = pair.primary.state.cuts().export(MIRROR, &ExportCursor::default(), 4096).unwrap();
     let stage = pair.page(page.records, None);
     pair.mirror.refused(FsError::NotSupported, stage);
 }

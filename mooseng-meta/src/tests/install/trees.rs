@@ -28,25 +28,35 @@ pub(super) fn create(root: InodeId, name: &str, origin: Origin) -> TreeCommand {
 pub(super) fn walk(world: &World, root: InodeId) -> Vec<(InodeId, String)> {
     let (state, mut open, mut seen) = (&world.state, vec![(root, String::new())], Vec::new());
     while let Some((inode, path)) = open.pop() {
-        let attr = state.attributes(inode).unwrap();
+        let attr = state.namespace().attributes(inode).unwrap();
         if attr.kind == FileKind::Directory {
-            let entries = state.readdir(inode, 0, usize::MAX).unwrap().entries;
+            let entries = state.namespace().readdir(inode, 0, usize::MAX).unwrap().entries;
             open.extend(entries.iter().map(|it| (it.inode, format!("{path}/{:?}", it.name))));
         }
         let extent = |(chunk, row): (_, crate::ChunkRow)| {
             (
                 chunk,
-                state.base_of(&row).map(|it| it.1.valid_length),
+                state.shared_chunks().base_of(&row).map(|it| it.1.valid_length),
                 row.index,
                 row.granted,
                 row.valid_length,
                 row.below,
             )
         };
-        let extents: Vec<_> = state.tables.extents_from(inode, FIRST, 99).into_iter().map(extent).collect();
-        let xattrs: Vec<_> =
-            state.listxattr(inode).unwrap().iter().map(|name| state.getxattr(inode, name)).collect();
-        let data = (state.inline(inode), state.readlink(inode), state.usage(inode));
+        let extents: Vec<_> =
+            state.tables.shared_chunks().extents_from(inode, FIRST, 99).into_iter().map(extent).collect();
+        let xattrs: Vec<_> = state
+            .namespace()
+            .listxattr(inode)
+            .unwrap()
+            .iter()
+            .map(|name| state.namespace().getxattr(inode, name))
+            .collect();
+        let data = (
+            state.namespace().inline(inode),
+            state.namespace().readlink(inode),
+            state.accounts().usage(inode),
+        );
         seen.push((
             inode,
             format!(
@@ -77,7 +87,7 @@ fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4]
             walk(world, root)
                 .into_iter()
                 .map(|it| it.0)
-                .filter(|it| world.state.attributes(*it).unwrap().kind == kind),
+                .filter(|it| world.state.namespace().attributes(*it).unwrap().kind == kind),
             n,
         )
     };
@@ -86,15 +96,16 @@ fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4]
             let root = any(top, FileKind::Directory, a % 2 * b)?;
             let expected = describe(world, root);
             world.done(create(root, &world.state.applied_index().to_string(), Origin::Manual));
-            let (number, snapshot) = world.state.tree_snapshots().last_key_value().unwrap();
+            let (number, snapshot) = world.state.trees().tree_snapshots().last_key_value().unwrap();
             taken.insert(*number, (snapshot.shown(root).unwrap(), expected));
         }
         26..=27 => world.done(TreeCommand::Remove(taken.remove_entry(&pick(taken.keys().copied(), a)?)?.0)),
-        28..=29 => world.done(TreeCommand::Sweep(*pick(world.state.removed_snapshots(), a)?)),
+        28..=29 => world.done(TreeCommand::Sweep(*pick(world.state.trees().removed_snapshots(), a)?)),
         30..=33 => {
             let source = any(pick(taken.values().map(|it| it.0).chain([top]), a)?, FileKind::File, b)?;
             let to = (any(top, FileKind::File, c)?, ChunkIndex::from_raw((d % 2).into()));
-            let length = if d < 99 { CHUNK_SIZE } else { world.state.attributes(source).unwrap().size };
+            let length =
+                if d < 99 { CHUNK_SIZE } else { world.state.namespace().attributes(source).unwrap().size };
             world.run(ContentCommand::Share(ShareChunks { from: (source, FIRST), to, length }));
         }
         34..=35 => {
@@ -104,8 +115,12 @@ fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4]
             world.run(begin(at, vec![ServerId::from_raw(1)]));
         }
         36 => {
-            let at = pick(world.state.pending_copies(99), a)?;
-            world.done(TreeCommand::EndCopy(at, world.state.pending_copy(at)?.0.chunk, b % 4 > 0));
+            let at = pick(world.state.shared_chunks().pending_copies(99), a)?;
+            world.done(TreeCommand::EndCopy(
+                at,
+                world.state.shared_chunks().pending_copy(at)?.0.chunk,
+                b % 4 > 0,
+            ));
         }
         37 => restart(world),
         38.. => apply(world, (12, [a, b, c, d])),
@@ -129,7 +144,7 @@ fn snapshot_of_a_former_primary_outlives_its_directory() {
     let world = &mut pair.mirror;
     reap(world);
     assert!(find(world, "d").is_err());
-    let all = world.state.snapshot_directory(MIRROR.root(), false).unwrap().inode;
+    let all = world.state.trees().snapshot_directory(MIRROR.root(), false).unwrap().inode;
     let own = world.lookup(all, &format!("removed-{}", root.raw())).unwrap().inode;
     assert_eq!(describe(world, world.lookup(own, "s").unwrap().inode), expected);
     assert_clean(world);
@@ -145,8 +160,11 @@ fn chunk_of_a_deleted_file_is_shown_in_its_snapshot() {
     world.done(create(root, "s", Origin::Manual));
     world.done(World::unlink(root, "f"));
     reap(world);
-    let shown = world.state.tree_snapshots().values().next().unwrap().shown(file).unwrap();
-    assert_eq!(world.state.shown_position(chunk, &world.state.chunk(chunk).unwrap()), (shown, FIRST));
+    let shown = world.state.trees().tree_snapshots().values().next().unwrap().shown(file).unwrap();
+    assert_eq!(
+        world.state.shared_chunks().shown_position(chunk, &world.state.chunk(chunk).unwrap()),
+        (shown, FIRST)
+    );
 }
 
 #[test]
@@ -158,7 +176,7 @@ fn scheduled_snapshot_is_named_after_its_entry_and_taken_once() {
     world.done(TreeCommand::Schedule(root, Some(schedule)));
     world.done(create(root, "proposed", Origin::Scheduled));
     world.refused(FsError::Stale, create(root, "repeated", Origin::Scheduled));
-    let name = &world.state.tree_snapshots().values().next().unwrap().wanted.name;
+    let name = &world.state.trees().tree_snapshots().values().next().unwrap().wanted.name;
     assert!(name.as_bytes().starts_with(b"auto-1970"), "{name:?}");
 }
 
@@ -186,7 +204,7 @@ proptest! {
         }
         let world = &mut pair.primary;
         taken.keys().for_each(|number| world.done(TreeCommand::Remove(*number)));
-        while let Some(&number) = world.state.removed_snapshots().first() {
+        while let Some(&number) = world.state.trees().removed_snapshots().first() {
             world.done(TreeCommand::Sweep(number));
         }
         assert_clean(world);

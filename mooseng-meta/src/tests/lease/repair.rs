@@ -123,6 +123,6 @@ fn dead_stripe_lists_its_shards() {
         .into_iter()
         .map(|index| (ServerId::from_raw(index.into()), ReplicaId::new(chunk, index).unwrap()))
         .collect();
-    assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9), [(chunk, encoded)]);
+    assert_eq!(world.state.chunk_table().dead_chunks(ChunkId::from_raw(0), 9), [(chunk, encoded)]);
     assert_eq!(check(&world.state), []);
 }

@@ -34,8 +34,13 @@ fn truncate_removes_later_chunks_and_invalidates_tail() {
     assert_eq!(world.state.chunk(grants[1].chunk).unwrap().valid_length, 5);
     world.attr(World::truncate(file, CHUNK_SIZE, None));
     assert_eq!(world.state.chunk(grants[1].chunk), None);
-    let dead: Vec<_> =
-        world.state.dead_chunks(ChunkId::from_raw(0), 9).into_iter().map(|dead| dead.0).collect();
+    let dead: Vec<_> = world
+        .state
+        .chunk_table()
+        .dead_chunks(ChunkId::from_raw(0), 9)
+        .into_iter()
+        .map(|dead| dead.0)
+        .collect();
     assert_eq!(dead, [grants[1].chunk, grants[2].chunk]);
     assert_eq!(world.state.totals().used_bytes, CHUNK_SIZE);
     assert_eq!(check(&world.state), []);

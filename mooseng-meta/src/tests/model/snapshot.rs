@@ -90,7 +90,7 @@ impl Source {
     }
 
     fn cut(&mut self, set: u8) {
-        for (_, row) in self.world.state.leases_blocking_cut(usize::MAX) {
+        for (_, row) in self.world.state.cuts().leases_blocking_cut(usize::MAX) {
             let (session, indexes) = (row.lease.unwrap(), vec![row.index]);
             self.world.done(ContentCommand::ReleaseLease { session, inode: row.inode, indexes });
         }
@@ -99,10 +99,10 @@ impl Source {
         let asking: Vec<_> = idle.iter().map(|&who| (SUBSCRIBERS[who], self.mirrors[who].base)).collect();
         let state = &mut self.world.state;
         if snapshot::cut(&mut state.tables, TimeNs::from_raw(0), &asking, self.key_limit, &[]).is_err() {
-            return assert!(idle.is_empty() || state.snapshots().needs_merge());
+            return assert!(idle.is_empty() || state.cuts().snapshots().needs_merge());
         }
         for who in idle {
-            let subscriber = state.snapshots().subscriber(SUBSCRIBERS[who]).unwrap();
+            let subscriber = state.cuts().snapshots().subscriber(SUBSCRIBERS[who]).unwrap();
             let mirror = &mut self.mirrors[who];
             let received = if subscriber.base.is_some() { mirror.tree.clone() } else { Tree::default() };
             let (snapshot, cursor) = (subscriber.open.unwrap(), ExportCursor::default());
@@ -113,10 +113,12 @@ impl Source {
     fn export(&mut self, who: usize, budget: usize) {
         let (state, mirror) = (&mut self.world.state, &mut self.mirrors[who]);
         let Some(mut round) = mirror.round.take() else { return };
-        let page = state.export(SUBSCRIBERS[who], &round.cursor, budget).unwrap();
+        let page = state.cuts().export(SUBSCRIBERS[who], &round.cursor, budget).unwrap();
         for record in &page.records {
             if let crate::Record::Extents { object, .. } = record {
-                assert!(state.snapshots_shipping(object.in_cell(state.cell())).contains(&round.snapshot));
+                assert!(
+                    state.cuts().snapshots_shipping(object.in_cell(state.cell())).contains(&round.snapshot)
+                );
             }
         }
         round.received.apply(&page.records);
@@ -134,7 +136,7 @@ impl Source {
         let state = &self.world.state;
         assert_eq!(check(state), []);
         for mirror in
-            self.mirrors.iter().filter(|it| it.base.is_some_and(|base| !state.has_changes_since(base)))
+            self.mirrors.iter().filter(|it| it.base.is_some_and(|base| !state.cuts().has_changes_since(base)))
         {
             assert_eq!(mirror.tree, Tree::of(state));
         }
@@ -174,6 +176,6 @@ proptest! {
         }
         source.step(&Step::Merge(usize::MAX));
         source.check();
-        prop_assert!(source.world.state.snapshots().snapshots.is_empty());
+        prop_assert!(source.world.state.cuts().snapshots().snapshots.is_empty());
     }
 }

@@ -13,13 +13,13 @@ fn walked(state: &MetaState) -> BTreeMap<InodeId, (i128, i128)> {
     let mut totals = BTreeMap::new();
     while let Some(directory) = open.pop() {
         totals.insert(directory, (1, 0));
-        for entry in state.readdir(directory, 0, usize::MAX).unwrap().entries {
+        for entry in state.namespace().readdir(directory, 0, usize::MAX).unwrap().entries {
             homes.entry(entry.inode).and_modify(|it| *it = directory.min(*it)).or_insert(directory);
             open.extend((entry.kind == FileKind::Directory).then_some(entry.inode));
         }
     }
     for (inode, home) in &homes {
-        let attr = state.attributes(*inode).unwrap();
+        let attr = state.namespace().attributes(*inode).unwrap();
         for above in std::iter::successors(Some(home), |at| homes.get(at)) {
             let (objects, length) = totals.get_mut(above).unwrap();
             *objects += 1;
@@ -31,11 +31,11 @@ fn walked(state: &MetaState) -> BTreeMap<InodeId, (i128, i128)> {
 
 fn assert_totals(world: &mut World) {
     assert_eq!(check(&world.state), []);
-    while world.state.has_usage_work() {
+    while world.state.accounts().has_usage_work() {
         world.done(ClusterCommand::AdvanceUsage);
     }
     for (directory, expected) in walked(&world.state) {
-        let usage = world.state.usage(directory).unwrap();
+        let usage = world.state.accounts().usage(directory).unwrap();
         assert_eq!((usage.files + usage.directories + usage.others, usage.length), expected, "{directory}");
     }
     assert_eq!(check(&world.state), []);
@@ -78,7 +78,7 @@ fn changes_in_a_deep_tree_reach_the_root_after_a_restart() {
     let deepest = (0..200).fold(InodeId::ROOT, |parent, _| world.make(parent, "d", FileKind::Directory));
     let file = world.make(deepest, "f", FileKind::File);
     world.attr(World::truncate(file, 77, None));
-    assert_eq!(world.state.usage(InodeId::ROOT).unwrap().length, 0);
+    assert_eq!(world.state.accounts().usage(InodeId::ROOT).unwrap().length, 0);
     world.flush();
     world.state = MetaState::open(world.store.clone(), CellId::ROOT).unwrap();
     assert_totals(&mut world);

@@ -33,24 +33,33 @@ impl Tree {
     fn add(&mut self, state: &MetaState, inode: InodeId) {
         let (id, row) = (ObjectId::of(inode), state.tables.inode(inode).unwrap());
         let head = ObjectRecord {
-            inline: state.inline(inode),
-            target: state.readlink(inode).ok(),
+            inline: state.namespace().inline(inode),
+            target: state.namespace().readlink(inode).ok(),
             access_acl: state.tables.rows.get(&key::acl(inode, AclKind::Access)),
             default_acl: state.tables.rows.get(&key::acl(inode, AclKind::Default)),
             ..ObjectRecord::of(id, &row)
         };
-        let names =
-            state.listxattr(inode).unwrap().into_iter().filter(|it| AclKind::of_attribute(it).is_none());
-        let xattrs = names.map(|name| (name.clone(), state.getxattr(inode, &name).unwrap())).collect();
-        let located = state.locate(inode, ChunkIndex::from_raw(0), u32::MAX).unwrap_or_default();
+        let names = state
+            .namespace()
+            .listxattr(inode)
+            .unwrap()
+            .into_iter()
+            .filter(|it| AclKind::of_attribute(it).is_none());
+        let xattrs =
+            names.map(|name| (name.clone(), state.namespace().getxattr(inode, &name).unwrap())).collect();
+        let located =
+            state.chunk_table().locate(inode, ChunkIndex::from_raw(0), u32::MAX).unwrap_or_default();
         let committed = located.into_iter().filter_map(|(_, chunk, row)| match row.is_uncommitted() {
             false => Some((chunk, row)),
             true => row.below.map(|below| (below.chunk, state.chunk(below.chunk).unwrap())),
         });
-        let extents = committed.map(|(chunk, row)| Extent::of(state.tables.content_tag(chunk, &row), &row));
+        let extents =
+            committed.map(|(chunk, row)| Extent::of(state.tables.cuts().content_tag(chunk, &row), &row));
         self.objects.insert(id, Object { head, xattrs, extents: extents.collect() });
-        for entry in state.readdir(inode, 0, usize::MAX).map(|listing| listing.entries).unwrap_or_default() {
-            let kind = state.attributes(entry.inode).unwrap().kind;
+        for entry in
+            state.namespace().readdir(inode, 0, usize::MAX).map(|listing| listing.entries).unwrap_or_default()
+        {
+            let kind = state.namespace().attributes(entry.inode).unwrap().kind;
             self.names.insert((id, entry.name), (ObjectId::of(entry.inode), kind));
             self.add(state, entry.inode);
         }

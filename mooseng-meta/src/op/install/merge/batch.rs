@@ -25,29 +25,29 @@ pub(super) struct Batch {
     pub(super) next: Option<(Pass, Vec<u8>)>,
 }
 
-pub(super) fn next(t: &Tables, remote: &Remote, round: &InboundRound, mut budget: usize) -> Batch {
+pub(super) fn next(tables: &Tables, remote: &Remote, round: &InboundRound, mut budget: usize) -> Batch {
     let mut paths = Vec::new();
     let mut from = &round.resume[..];
     let copy = |key: &[u8], _: &[u8]| key.to_vec();
     if round.pass == Pass::Merge {
-        for row in t.rows.collect(&keys::queue(remote.source), from, budget / ROWS_PER_PATH + 2, copy) {
+        for row in tables.rows.collect(&keys::queue(remote.source), from, budget / ROWS_PER_PATH + 2, copy) {
             if budget == 0 {
                 return Batch { paths, next: Some((Pass::Merge, row)) };
             }
             let path = keys::parse_queued(&row);
-            let extents = path.as_ref().map_or(0, |(key, _)| extents_at_most(t, remote, key));
+            let extents = path.as_ref().map_or(0, |(key, _)| extents_at_most(tables, remote, key));
             budget = budget.saturating_sub(ROWS_PER_PATH).saturating_sub(extents);
             paths.extend(path);
         }
         from = &[];
     }
     if remote.is_full {
-        for row in t.rows.collect(map::PATHS, from, budget + 1, copy) {
+        for row in tables.rows.collect(map::PATHS, from, budget + 1, copy) {
             if budget == 0 {
                 return Batch { paths, next: Some((Pass::MergeOmitted, row)) };
             }
             let omitted =
-                map::parse_path(&row).filter(|key| !t.rows.contains(&keys::entry(remote.source, key)));
+                map::parse_path(&row).filter(|key| !tables.rows.contains(&keys::entry(remote.source, key)));
             budget = budget.saturating_sub(if omitted.is_some() { ROWS_PER_PATH } else { 1 });
             paths.extend(omitted.map(|key| (key, false)));
         }
@@ -55,10 +55,10 @@ pub(super) fn next(t: &Tables, remote: &Remote, round: &InboundRound, mut budget
     Batch { paths, next: None }
 }
 
-fn extents_at_most(t: &Tables, remote: &Remote, key: &PathKey) -> usize {
-    let objects = remote.entry(t, key).into_iter().flat_map(|record| record.objects);
+fn extents_at_most(tables: &Tables, remote: &Remote, key: &PathKey) -> usize {
+    let objects = remote.entry(tables, key).into_iter().flat_map(|record| record.objects);
     let heads =
-        objects.filter_map(|(_, object)| t.row(&keys::object_record(remote.source, object.count(), 0)));
+        objects.filter_map(|(_, object)| tables.row(&keys::object_record(remote.source, object.count(), 0)));
     heads.fold(0, |sum: usize, head| match head {
         Record::Object(object) => {
             sum.saturating_add(usize::try_from(object.size / CHUNK_SIZE).unwrap_or(usize::MAX))
@@ -68,16 +68,17 @@ fn extents_at_most(t: &Tables, remote: &Remote, key: &PathKey) -> usize {
 }
 
 /// Returns every existing inode that the next step may change, if the state stays as it is.
-pub(crate) fn touched_by_next(t: &Tables, source: CellId, budget: usize) -> Vec<InodeId> {
-    let round = t.source(source).filter(Source::is_installing).and_then(|source| source.round);
-    let Some((remote, round)) = round.and_then(|round| Some((Remote::of(t, source, &round)?, round))) else {
+pub(crate) fn touched_by_next(tables: &Tables, source: CellId, budget: usize) -> Vec<InodeId> {
+    let round = tables.imports().source(source).filter(Source::is_installing).and_then(|source| source.round);
+    let Some((remote, round)) = round.and_then(|round| Some((Remote::of(tables, source, &round)?, round)))
+    else {
         return Vec::new();
     };
     let mut pending: Vec<_> =
-        next(t, &remote, &round, budget).paths.into_iter().map(|(key, _)| key).collect();
+        next(tables, &remote, &round, budget).paths.into_iter().map(|(key, _)| key).collect();
     pending.retain(|key| {
-        let local = t.path_row(key).entry;
-        remote.merged(t, key, &local) != local
+        let local = tables.path_table().path_row(key).entry;
+        remote.merged(tables, key, &local) != local
     });
     let mut inodes = BTreeSet::new();
     let mut visited = BTreeSet::new();
@@ -86,19 +87,20 @@ pub(crate) fn touched_by_next(t: &Tables, source: CellId, budget: usize) -> Vec<
         if !visited.insert(key.clone()) {
             continue;
         }
-        inodes.extend(t.path_row(&key).inodes());
-        let objects = remote.entry(t, &key).into_iter().flat_map(|record| record.objects);
-        for inode in objects.filter_map(|(_, object)| remote.reusable(t, object)) {
+        inodes.extend(tables.path_table().path_row(&key).inodes());
+        let objects = remote.entry(tables, &key).into_iter().flat_map(|record| record.objects);
+        for inode in objects.filter_map(|(_, object)| remote.reusable(tables, object)) {
             inodes.insert(inode);
-            pending.extend(t.path_of(inode));
+            pending.extend(tables.path_table().path_of(inode));
         }
-        let Some(parent) = parents.insert(key.parent).then(|| remote.parent(t, &key)).flatten() else {
+        let Some(parent) = parents.insert(key.parent).then(|| remote.parent(tables, &key)).flatten() else {
             continue;
         };
-        let row = t.path_row(&parent);
+        let row = tables.path_table().path_row(&parent);
         inodes.extend(row.directory);
         // The step may create the directory, or remove it with its last entry.
-        let is_lasting = row.entry.has_directory() && remote.merged(t, &parent, &row.entry).has_directory();
+        let is_lasting =
+            row.entry.has_directory() && remote.merged(tables, &parent, &row.entry).has_directory();
         pending.extend((!is_lasting && !shared::is_root(&parent)).then_some(parent));
     }
     inodes.into_iter().collect()

@@ -23,16 +23,16 @@ pub(super) struct Content {
 }
 
 impl Content {
-    pub(super) fn staged(t: &Tables, source: CellId, object: ObjectId) -> Option<Self> {
+    pub(super) fn staged(tables: &Tables, source: CellId, object: ObjectId) -> Option<Self> {
         let count = object.count();
-        let Record::Object(record) = t.row(&key::install::object_record(source, count, 0))? else {
+        let Record::Object(record) = tables.row(&key::install::object_record(source, count, 0))? else {
             return None;
         };
         // A scan costs many times as much as a read, and most files are small.
-        let has_extents = t.rows.get(&key::install::needed(source, count)) == Some(HAS_EXTENTS);
+        let has_extents = tables.rows.get(&key::install::needed(source, count)) == Some(HAS_EXTENTS);
         let prefix = key::install::object(source, count);
         let first = key::install::object_record(source, count, 1);
-        let records = t.rows.collect(&prefix, &first, if has_extents { usize::MAX } else { 0 }, decode);
+        let records = tables.rows.collect(&prefix, &first, if has_extents { usize::MAX } else { 0 }, decode);
         let extents = records.into_iter().flat_map(|record| match record {
             Record::Extents { extents, .. } => extents,
             _ => Vec::new(),
@@ -52,60 +52,61 @@ impl Content {
     }
 
     /// Whether an inode has exactly this content, and no writer may be changing it.
-    pub(super) fn is_held_by(&self, t: &Tables, inode: InodeId) -> bool {
+    pub(super) fn is_held_by(&self, tables: &Tables, inode: InodeId) -> bool {
         let staged = &self.record;
         let has = |extent: &Extent| {
-            chunk_with(t, inode, extent).is_some_and(|(_, row)| row.valid_length == extent.valid_length)
+            chunk_with(tables, inode, extent).is_some_and(|(_, row)| row.valid_length == extent.valid_length)
         };
-        t.inode(inode)
+        tables
+            .inode(inode)
             .is_some_and(|row| (row.kind, row.size, row.rdev) == (staged.kind, staged.size, staged.rdev))
-            && (t.inline(inode), t.rows.get(&key::target(inode)))
+            && (tables.inline(inode), tables.rows.get(&key::target(inode)))
                 == (staged.inline.clone(), staged.target.clone())
-            && t.chunks_from(inode, ChunkIndex::from_raw(0), self.extents.len() + 1).len()
+            && tables.chunks_from(inode, ChunkIndex::from_raw(0), self.extents.len() + 1).len()
                 == self.extents.len()
             && self.extents.iter().all(has)
     }
 
     /// Fills a new inode, which awaits its attributes and its name. All extents must be staged.
-    pub(super) fn create(&self, t: &mut Tables, source: CellId, inode: InodeId) {
+    pub(super) fn create(&self, tables: &mut Tables, source: CellId, inode: InodeId) {
         let mut row = InodeRow {
             nlink: 0,
             parent: InodeId::from_raw(0),
             xattr_names: 0,
             class: class::DEFAULT,
             flags: InodeFlags::NONE,
-            ..self.record.row(t.cell)
+            ..self.record.row(tables.cell)
         };
-        t.join_class(row.class);
+        tables.goals_mut().join_class(row.class);
         if row.is_file() {
-            t.counters.totals.used_bytes = t.counters.totals.used_bytes.saturating_add(row.size);
+            tables.counters.totals.used_bytes = tables.counters.totals.used_bytes.saturating_add(row.size);
         }
-        links::mark_unnamed(t, inode, &mut row);
-        t.put_inode(inode, &row);
+        links::mark_unnamed(tables, inode, &mut row);
+        tables.put_inode(inode, &row);
         for (key, value) in
             [(key::inline(inode), &self.record.inline), (key::target(inode), &self.record.target)]
         {
             if let Some(value) = value {
-                t.rows.put(&key, value.clone());
+                tables.rows.put(&key, value.clone());
             }
         }
-        for (wanted, extent) in self.wanted(t.cell).zip(&self.extents) {
-            t.attach_staged_to(inode, source, &wanted, extent.holes.clone());
+        for (wanted, extent) in self.wanted(tables.cell).zip(&self.extents) {
+            tables.imports_mut().attach_staged_to(inode, source, &wanted, extent.holes.clone());
         }
         let shipped = row.allocated;
-        allocation::count_shipped_data(t, inode, &mut row);
+        allocation::count_shipped_data(tables, inode, &mut row);
         if row.allocated != shipped {
-            t.put_inode(inode, &row);
+            tables.put_inode(inode, &row);
         }
     }
 }
 
 /// Returns the value that [`Content::fingerprint`] has for this object in any member, under any name.
-pub(super) fn fingerprint_of(t: &Tables, inode: InodeId) -> Option<u64> {
-    let data = t.inline(inode).or_else(|| t.rows.get(&key::target(inode)));
-    let first = t.chunks_from(inode, ChunkIndex::from_raw(0), 1).pop();
-    let tag = first.and_then(|(_, chunk)| Some(t.content_tag(chunk, &t.chunk(chunk)?)));
-    Some(fingerprint(&t.inode(inode)?, data.as_ref(), tag))
+pub(super) fn fingerprint_of(tables: &Tables, inode: InodeId) -> Option<u64> {
+    let data = tables.inline(inode).or_else(|| tables.rows.get(&key::target(inode)));
+    let first = tables.chunks_from(inode, ChunkIndex::from_raw(0), 1).pop();
+    let tag = first.and_then(|(_, chunk)| Some(tables.cuts().content_tag(chunk, &tables.chunk(chunk)?)));
+    Some(fingerprint(&tables.inode(inode)?, data.as_ref(), tag))
 }
 
 /// The creation time tells apart the objects that have equal content.

@@ -42,49 +42,54 @@ struct Planned {
 
 /// Returns the files that have an active write lease. A lapsed writer's file is displaced instead, and its next write
 /// links it back. Otherwise a dead client would undo every remote removal until its session ends.
-pub(super) fn leased_files(t: &Tables) -> BTreeSet<InodeId> {
-    t.active_leases().map(|(_, row)| row.inode).collect()
+pub(super) fn leased_files(tables: &Tables) -> BTreeSet<InodeId> {
+    tables.session_table().active_leases().map(|(_, row)| row.inode).collect()
 }
 
 /// Whether a path still has a file that the round should have moved to another path.
-pub(super) fn awaits_rename(t: &Tables, remote: &Remote, key: &PathKey) -> bool {
-    t.path_row(key).files.iter().any(|file| t.rows.contains(&keys::reserved(remote.source, file.inode)))
+pub(super) fn awaits_rename(tables: &Tables, remote: &Remote, key: &PathKey) -> bool {
+    tables
+        .path_table()
+        .path_row(key)
+        .files
+        .iter()
+        .any(|file| tables.rows.contains(&keys::reserved(remote.source, file.inode)))
 }
 
 /// Whether a merge would remove an older version of an omitted file, which the source may have renamed.
-fn drops_omitted(t: &Tables, remote: &Remote, row: &PathRow, merged: &Entry) -> bool {
+fn drops_omitted(tables: &Tables, remote: &Remote, row: &PathRow, merged: &Entry) -> bool {
     let dropped = row.files.iter().filter(|file| merged.version(file.dot).is_none());
     dropped
-        .filter_map(|file| t.inode(file.inode))
-        .any(|row| t.rows.contains(&keys::omitted_birth(remote.source, row.btime)))
+        .filter_map(|file| tables.inode(file.inode))
+        .any(|row| tables.rows.contains(&keys::omitted_birth(remote.source, row.btime)))
 }
 
 pub(super) fn merge(
-    t: &mut Tables,
+    tables: &mut Tables,
     remote: &Remote,
     leased: &BTreeSet<InodeId>,
     key: &PathKey,
 ) -> Result<(), Skip> {
-    let mut group = plan(t, remote, leased, key)?;
+    let mut group = plan(tables, remote, leased, key)?;
     // Renames can form cycles, so all inodes are released before any is taken.
     for (key, Planned { row, merged, .. }) in &mut group {
         for file in row.files.extract_if(.., |file| merged.version(file.dot).is_none()) {
-            tree::displace(t, key, &file);
+            tree::displace(tables, key, &file);
         }
     }
     let paths: Vec<_> = group.keys().cloned().collect();
     for (key, planned) in group {
-        store(t, remote, &key, planned);
+        store(tables, remote, &key, planned);
     }
     for key in &paths {
-        tree::materialize(t, key);
+        tree::materialize(tables, key);
     }
     Ok(())
 }
 
 /// Changes nothing, except that it records pending writes.
 fn plan(
-    t: &mut Tables,
+    tables: &mut Tables,
     remote: &Remote,
     leased: &BTreeSet<InodeId>,
     first: &PathKey,
@@ -96,19 +101,19 @@ fn plan(
         if group.contains_key(&key) {
             continue;
         }
-        let (row, merged) = merge_entry(t, remote, leased, &key);
+        let (row, merged) = merge_entry(tables, remote, leased, &key);
         let is_collected = row == PathRow::default()
-            && merged.is_collectable(&t.known_vector())
-            && !t.has_rows_below(key.path_hash());
+            && merged.is_collectable(&tables.path_table().known_vector())
+            && !tables.path_table().has_rows_below(key.path_hash());
         if !is_ancestor && (merged == row.entry || is_collected) {
             continue;
         }
-        if drops_omitted(t, remote, &row, &merged) {
+        if drops_omitted(tables, remote, &row, &merged) {
             return Err(Skip::Omitted);
         }
         let mut at = key.clone();
-        while !shared::is_root(&at) && t.directory_at(at.parent).is_none() {
-            at = match remote.parent(t, &at) {
+        while !shared::is_root(&at) && tables.path_table().directory_at(at.parent).is_none() {
+            at = match remote.parent(tables, &at) {
                 Some(parent) => parent,
                 None if merged.is_tombstone() => break,
                 None => return Err(Skip::NoRecord),
@@ -125,9 +130,9 @@ fn plan(
             .iter()
             .filter(|version| !version.is_directory() && row.placed(version.dot).is_none())
         {
-            let holder = find_holder(t, remote, &key, version)?;
+            let holder = find_holder(tables, remote, &key, version)?;
             if let Holder::Reused(inode) = holder {
-                pending.extend(t.path_of(inode).map(|from| (from, false)));
+                pending.extend(tables.path_table().path_of(inode).map(|from| (from, false)));
             }
             added.push((version.dot, holder));
         }
@@ -135,7 +140,7 @@ fn plan(
         group.insert(key, Planned { row, merged, added });
     }
     if new_inodes > 0 {
-        t.own_inode(t.counters.next_inode + new_inodes).map_err(|_| Skip::NoData)?;
+        tables.cells().own_inode(tables.counters.next_inode + new_inodes).map_err(|_| Skip::NoData)?;
     }
     let mut taken = BTreeSet::new();
     let holders = group.values().flat_map(|planned| &planned.added);
@@ -149,76 +154,78 @@ fn plan(
 
 /// Returns a path's row and its merged entry. A version with a write lease survives, as a concurrent edit.
 fn merge_entry(
-    t: &mut Tables,
+    tables: &mut Tables,
     remote: &Remote,
     leased: &BTreeSet<InodeId>,
     key: &PathKey,
 ) -> (PathRow, Entry) {
-    let row = t.path_row(key);
-    let merged = remote.merged(t, key, &row.entry);
+    let row = tables.path_table().path_row(key);
+    let merged = remote.merged(tables, key, &row.entry);
     let is_lost = |file: &&PlacedVersion| leased.contains(&file.inode) && merged.version(file.dot).is_none();
     if !row.files.iter().any(|file| is_lost(&file)) {
         return (row, merged);
     }
     for file in row.files.iter().filter(is_lost) {
-        record_edit(t, file.inode);
+        record_edit(tables, file.inode);
     }
-    let row = t.path_row(key);
-    let merged = remote.merged(t, key, &row.entry);
+    let row = tables.path_table().path_row(key);
+    let merged = remote.merged(tables, key, &row.entry);
     (row, merged)
 }
 
-fn find_holder(t: &Tables, remote: &Remote, key: &PathKey, version: &Version) -> Result<Holder, Skip> {
-    let objects = remote.entry(t, key).map(|record| record.objects).unwrap_or_default();
+fn find_holder(tables: &Tables, remote: &Remote, key: &PathKey, version: &Version) -> Result<Holder, Skip> {
+    let objects = remote.entry(tables, key).map(|record| record.objects).unwrap_or_default();
     let (_, object) = objects.into_iter().find(|(dot, _)| *dot == version.dot).ok_or(Skip::NoRecord)?;
-    if !t.rows.contains(&keys::needed(remote.source, object.count())) {
+    if !tables.rows.contains(&keys::needed(remote.source, object.count())) {
         return Err(Skip::NoData);
     }
     let content =
-        Content::staged(t, remote.source, object).filter(|staged| staged.record.kind == version.kind);
+        Content::staged(tables, remote.source, object).filter(|staged| staged.record.kind == version.kind);
     let content = content.ok_or(Skip::NoRecord)?;
-    let is_usable =
-        |inode: &InodeId| content.is_held_by(t, *inode) && is_released(t, remote, *inode, version.kind);
-    if let Some(inode) = remote.reusable(t, object).filter(is_usable) {
+    let is_usable = |inode: &InodeId| {
+        content.is_held_by(tables, *inode) && is_released(tables, remote, *inode, version.kind)
+    };
+    if let Some(inode) = remote.reusable(tables, object).filter(is_usable) {
         return Ok(Holder::Reused(inode));
     }
-    if t.is_omitted(remote.source, object.in_cell(t.cell)) {
+    if tables.imports().is_file_omitted(remote.source, object.in_cell(tables.cell)) {
         return Err(Skip::Omitted);
     }
-    let is_fetched = content.wanted(t.cell).all(|wanted| t.is_staged(remote.source, &wanted));
+    let is_fetched =
+        content.wanted(tables.cell).all(|wanted| tables.imports().is_staged(remote.source, &wanted));
     if is_fetched { Ok(Holder::New(content)) } else { Err(Skip::NoData) }
 }
 
 /// Whether a merge has taken the inode's version away, or this round will.
-fn is_released(t: &Tables, remote: &Remote, inode: InodeId, kind: FileKind) -> bool {
-    let Some(key) = t.path_of(inode) else {
+fn is_released(tables: &Tables, remote: &Remote, inode: InodeId, kind: FileKind) -> bool {
+    let Some(key) = tables.path_table().path_of(inode) else {
         // A file that a local user has deleted may still be written, and those writes must not appear anywhere.
         return if kind == FileKind::File {
-            t.is_displaced(inode)
+            tables.path_table().is_displaced(inode)
         } else {
-            t.rows.contains(&key::orphan(inode))
+            tables.rows.contains(&key::orphan(inode))
         };
     };
-    let row = t.path_row(&key);
-    row.held_by(inode).is_some_and(|file| remote.merged(t, &key, &row.entry).version(file.dot).is_none())
+    let row = tables.path_table().path_row(&key);
+    row.held_by(inode).is_some_and(|file| remote.merged(tables, &key, &row.entry).version(file.dot).is_none())
 }
 
 /// Stores the merged entry, and gives its versions their inodes and attributes.
-fn store(t: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row, merged, added }: Planned) {
+fn store(tables: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row, merged, added }: Planned) {
     for (dot, holder) in added {
         let inode = match holder {
             Holder::Reused(inode) => {
-                let Some(mut orphan) = t.inode(inode) else { continue };
-                t.undisplace(inode);
-                links::revive(t, inode, &mut orphan);
-                t.put_inode(inode, &orphan);
+                let Some(mut orphan) = tables.inode(inode) else { continue };
+                tables.path_table_mut().undisplace(inode);
+                links::revive(tables, inode, &mut orphan);
+                tables.put_inode(inode, &orphan);
                 inode
             }
             Holder::New(content) => {
                 // The plan has checked that there is a number.
-                let Ok(inode) = t.new_inode() else { continue };
-                content.create(t, remote.source, inode);
-                staging::rebase_rivals(t, remote, key, inode);
+                let Ok(inode) = tables.new_inode() else { continue };
+                content.create(tables, remote.source, inode);
+                staging::rebase_rivals(tables, remote, key, inode);
                 inode
             }
         };
@@ -227,11 +234,11 @@ fn store(t: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row, merg
     for file in &row.files {
         merged
             .version(file.dot)
-            .inspect(|version| apply_attributes(t, file.inode, &merged.attributes(version)));
+            .inspect(|version| apply_attributes(tables, file.inode, &merged.attributes(version)));
     }
     let changed = merged.directory_attributes().filter(|new| Some(*new) != row.entry.directory_attributes());
     if let Some((directory, attributes)) = row.directory.zip(changed) {
-        apply_attributes(t, directory, attributes);
+        apply_attributes(tables, directory, attributes);
     }
-    t.put_path_row(key, &PathRow { entry: merged, ..row });
+    tables.path_table_mut().put_path_row(key, &PathRow { entry: merged, ..row });
 }

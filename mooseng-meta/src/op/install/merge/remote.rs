@@ -22,10 +22,13 @@ pub(super) struct Remote {
 
 impl Remote {
     /// Returns `None` until the first record is staged.
-    pub(super) fn of(t: &Tables, source: CellId, round: &InboundRound) -> Option<Self> {
-        let Record::Known(known) = t.row(&keys::known(source))? else { return None };
-        let rivals =
-            t.sources().into_iter().filter(|(other, state)| *other != source && state.round.is_some());
+    pub(super) fn of(tables: &Tables, source: CellId, round: &InboundRound) -> Option<Self> {
+        let Record::Known(known) = tables.row(&keys::known(source))? else { return None };
+        let rivals = tables
+            .imports()
+            .sources()
+            .into_iter()
+            .filter(|(other, state)| *other != source && state.round.is_some());
         Some(Self {
             source,
             known,
@@ -34,28 +37,31 @@ impl Remote {
         })
     }
 
-    pub(super) fn entry(&self, t: &Tables, key: &PathKey) -> Option<Box<EntryRecord>> {
-        let Record::Entry(record) = t.row(&keys::entry(self.source, key))? else { return None };
+    pub(super) fn entry(&self, tables: &Tables, key: &PathKey) -> Option<Box<EntryRecord>> {
+        let Record::Entry(record) = tables.row(&keys::entry(self.source, key))? else { return None };
         Some(record)
     }
 
     /// Returns what the round makes of a path's local entry.
-    pub(super) fn merged(&self, t: &Tables, key: &PathKey, local: &Entry) -> Entry {
+    pub(super) fn merged(&self, tables: &Tables, key: &PathKey, local: &Entry) -> Entry {
         let mut merged = local.clone();
-        let theirs = self.entry(t, key).map(|record| record.entry);
+        let theirs = self.entry(tables, key).map(|record| record.entry);
         if let Some(theirs) = theirs.or_else(|| self.is_full.then(Entry::default)) {
-            merged.merge_round(&t.known_vector(), &theirs, &self.known);
+            merged.merge_round(&tables.path_table().known_vector(), &theirs, &self.known);
         }
         merged
     }
 
     /// Returns the path of a path's directory, if the local map or the round has it.
-    pub(super) fn parent(&self, t: &Tables, key: &PathKey) -> Option<PathKey> {
-        t.path_by_hash(key.parent).or_else(|| t.row(&keys::directory(self.source, key.parent)))
+    pub(super) fn parent(&self, tables: &Tables, key: &PathKey) -> Option<PathKey> {
+        tables
+            .path_table()
+            .path_by_hash(key.parent)
+            .or_else(|| tables.row(&keys::directory(self.source, key.parent)))
     }
 
     /// Returns the local inode that had an object's content when it was staged.
-    pub(super) fn reusable(&self, t: &Tables, object: ObjectId) -> Option<InodeId> {
-        t.row(&keys::reusable(self.source, object.count())).map(|Number(raw)| InodeId::from_raw(raw))
+    pub(super) fn reusable(&self, tables: &Tables, object: ObjectId) -> Option<InodeId> {
+        tables.row(&keys::reusable(self.source, object.count())).map(|Number(raw)| InodeId::from_raw(raw))
     }
 }

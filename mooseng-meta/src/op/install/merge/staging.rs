@@ -66,7 +66,7 @@ fn is_valid(EntryRecord { key, entry, objects }: &EntryRecord) -> bool {
 
 /// Stores a page that continues the round. Gives `Invalid`, and changes nothing, if its records are out of order.
 pub(in crate::op::install) fn store(
-    t: &mut Tables,
+    tables: &mut Tables,
     source: CellId,
     round: &mut InboundRound,
     records: &[Record],
@@ -80,28 +80,28 @@ pub(in crate::op::install) fn store(
     };
     let end = rest.iter().try_fold(Current::of(round), Current::after).ok_or(FsError::Invalid)?;
 
-    known.inspect(|known| t.rows.put(&keys::known(source), known.encode().into()));
-    let Some(remote) = Remote::of(t, source, round) else { return Ok(()) };
+    known.inspect(|known| tables.rows.put(&keys::known(source), known.encode().into()));
+    let Some(remote) = Remote::of(tables, source, round) else { return Ok(()) };
     let mut current = Current::of(round).count;
     for (number, record) in (first..).zip(records) {
         let count = record.object().count();
         match record {
             Record::Known(_) => {}
             Record::Entry(entry) => {
-                t.rows.put(&keys::entry(source, &entry.key), record.encode().into());
-                note_entry(t, &remote, entry);
+                tables.rows.put(&keys::entry(source, &entry.key), record.encode().into());
+                note_entry(tables, &remote, entry);
             }
             _ => {
                 if count != current {
-                    end_object(t, source, std::mem::replace(&mut current, count));
+                    end_object(tables, source, std::mem::replace(&mut current, count));
                 }
-                if t.rows.contains(&keys::needed(source, count)) {
-                    t.rows.put(
+                if tables.rows.contains(&keys::needed(source, count)) {
+                    tables.rows.put(
                         &crate::op::install::staging::record_key(source, record, number),
                         record.encode().into(),
                     );
                     if matches!(record, Record::Extents { .. }) {
-                        t.rows.put(&keys::needed(source, count), HAS_EXTENTS);
+                        tables.rows.put(&keys::needed(source, count), HAS_EXTENTS);
                     }
                 }
             }
@@ -109,53 +109,58 @@ pub(in crate::op::install) fn store(
     }
     round.resume = [end.count.to_be_bytes(), end.next_index.to_be_bytes()].concat().into();
     if is_last {
-        end_object(t, source, current);
+        end_object(tables, source, current);
         round.resume = Bytes::new();
     }
     Ok(())
 }
 
 /// Queues a staged entry, and records the objects that it needs and the inodes that it releases.
-fn note_entry(t: &mut Tables, remote: &Remote, EntryRecord { key, entry, objects }: &EntryRecord) {
+fn note_entry(tables: &mut Tables, remote: &Remote, EntryRecord { key, entry, objects }: &EntryRecord) {
     let source = remote.source;
-    let row = t.path_row(key);
-    let merged = remote.merged(t, key, &row.entry);
+    let row = tables.path_table().path_row(key);
+    let merged = remote.merged(tables, key, &row.entry);
     let is_new = |dot| merged.version(dot).is_some() && row.entry.version(dot).is_none();
     let is_addition = merged.versions().iter().any(|version| is_new(version.dot));
-    t.rows.put(&keys::queued(source, is_addition, key), PRESENT);
+    tables.rows.put(&keys::queued(source, is_addition, key), PRESENT);
     if entry.directory_attributes().is_some() && !shared::is_root(key) {
-        t.rows.put(&keys::directory(source, key.path_hash()), key.encode_row().into());
+        tables.rows.put(&keys::directory(source, key.path_hash()), key.encode_row().into());
     }
     // A new version most resembles the one that it supersedes.
     let base = row.files.iter().min_by_key(|file| merged.version(file.dot).is_some());
-    let base = base.filter(|_| t.format_version >= FormatVersion::RESILIENCE);
+    let base = base.filter(|_| tables.format_version >= FormatVersion::RESILIENCE);
     for (_, object) in objects.iter().filter(|(dot, _)| is_new(*dot)) {
-        t.rows.put(&keys::needed(source, object.count()), PRESENT);
+        tables.rows.put(&keys::needed(source, object.count()), PRESENT);
         if let Some(base) = base {
-            t.rows.put(&keys::base(source, object.in_cell(t.cell)), Number(base.inode.raw()).encode().into());
+            tables.rows.put(
+                &keys::base(source, object.in_cell(tables.cell)),
+                Number(base.inode.raw()).encode().into(),
+            );
         }
     }
     for file in row.files.iter().filter(|file| merged.version(file.dot).is_none()) {
-        if let Some(fingerprint) = fingerprint_of(t, file.inode) {
+        if let Some(fingerprint) = fingerprint_of(tables, file.inode) {
             let key = keys::released(source, fingerprint);
-            let inode = if t.rows.contains(&key) { AMBIGUOUS } else { file.inode.raw() };
-            t.rows.put(&key, Number(inode).encode().into());
+            let inode = if tables.rows.contains(&key) { AMBIGUOUS } else { file.inode.raw() };
+            tables.rows.put(&key, Number(inode).encode().into());
         }
     }
 }
 
 /// Makes a file that was just installed the base of what other rounds bring for its path. They often bring the same
 /// version, and then share its chunks instead of copying them.
-pub(super) fn rebase_rivals(t: &mut Tables, remote: &Remote, key: &PathKey, installed: InodeId) {
-    if !t.supports_integrity() {
+pub(super) fn rebase_rivals(tables: &mut Tables, remote: &Remote, key: &PathKey, installed: InodeId) {
+    if !tables.shared_chunks().supports_integrity() {
         return;
     }
     for &rival in &remote.rivals {
-        let Some(Record::Entry(record)) = t.row(&keys::entry(rival, key)) else { continue };
+        let Some(Record::Entry(record)) = tables.row(&keys::entry(rival, key)) else { continue };
         for (_, object) in &record.objects {
-            if t.rows.contains(&keys::needed(rival, object.count())) {
-                t.rows
-                    .put(&keys::base(rival, object.in_cell(t.cell)), Number(installed.raw()).encode().into());
+            if tables.rows.contains(&keys::needed(rival, object.count())) {
+                tables.rows.put(
+                    &keys::base(rival, object.in_cell(tables.cell)),
+                    Number(installed.raw()).encode().into(),
+                );
             }
         }
     }
@@ -163,19 +168,20 @@ pub(super) fn rebase_rivals(t: &mut Tables, remote: &Remote, key: &PathKey, inst
 
 /// Assigns a released inode to an object whose records are complete, or else asks for all its extents. The importer
 /// clones those that this cell has.
-fn end_object(t: &mut Tables, source: CellId, count: u64) {
-    let Some(content) = ObjectId::new(count).and_then(|object| Content::staged(t, source, object)) else {
+fn end_object(tables: &mut Tables, source: CellId, count: u64) {
+    let Some(content) = ObjectId::new(count).and_then(|object| Content::staged(tables, source, object))
+    else {
         return;
     };
-    let key = keys::released(source, content.fingerprint(t.cell));
-    let released = t.row(&key).map(|Number(raw)| InodeId::from_raw(raw));
-    if let Some(inode) = released.filter(|inode| content.is_held_by(t, *inode)) {
-        t.rows.delete(&key);
-        t.rows.put(&keys::reusable(source, count), Number(inode.raw()).encode().into());
-        t.rows.put(&keys::reserved(source, inode), PRESENT);
+    let key = keys::released(source, content.fingerprint(tables.cell));
+    let released = tables.row(&key).map(|Number(raw)| InodeId::from_raw(raw));
+    if let Some(inode) = released.filter(|inode| content.is_held_by(tables, *inode)) {
+        tables.rows.delete(&key);
+        tables.rows.put(&keys::reusable(source, count), Number(inode.raw()).encode().into());
+        tables.rows.put(&keys::reserved(source, inode), PRESENT);
     } else {
-        for wanted in content.wanted(t.cell) {
-            put_want(t, source, wanted);
+        for wanted in content.wanted(tables.cell) {
+            put_want(tables, source, wanted);
         }
     }
 }

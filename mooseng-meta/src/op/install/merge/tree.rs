@@ -12,135 +12,141 @@ use crate::tables::Tables;
 
 /// Gives a path's inodes the names that its entry implies. Creates the missing directories above it, and removes those
 /// that existed only for it. The map must have the rows above a path that has a version.
-pub(crate) fn materialize(t: &mut Tables, key: &PathKey) {
-    let above =
-        |t: &Tables, key: &PathKey| t.path_by_hash(key.parent).filter(|parent| !shared::is_root(parent));
+pub(crate) fn materialize(tables: &mut Tables, key: &PathKey) {
+    let above = |tables: &Tables, key: &PathKey| {
+        tables.path_table().path_by_hash(key.parent).filter(|parent| !shared::is_root(parent))
+    };
     if shared::is_root(key) {
         return;
     }
-    let has_version = !t.path_row(key).entry.is_tombstone();
+    let has_version = !tables.path_table().path_row(key).entry.is_tombstone();
     if has_version {
-        let missing = std::iter::successors(above(t, key), |at| above(t, at));
-        let missing: Vec<_> = missing.take_while(|at| t.path_row(at).directory.is_none()).collect();
+        let missing = std::iter::successors(above(tables, key), |at| above(tables, at));
+        let missing: Vec<_> =
+            missing.take_while(|at| tables.path_table().path_row(at).directory.is_none()).collect();
         for at in missing.iter().rev() {
-            arrange(t, at, true);
+            arrange(tables, at, true);
         }
     }
-    arrange(t, key, false);
+    arrange(tables, key, false);
     if has_version {
         // It keeps the directories above it.
         return;
     }
     let mut at = key.clone();
-    while let Some(parent) = above(t, &at) {
-        let row = t.path_row(&parent);
-        if row.directory.is_none() || is_directory(t, &row) {
+    while let Some(parent) = above(tables, &at) {
+        let row = tables.path_table().path_row(&parent);
+        if row.directory.is_none() || is_directory(tables, &row) {
             break;
         }
-        arrange(t, &parent, false);
+        arrange(tables, &parent, false);
         at = parent;
     }
 }
 
 /// Returns the inodes that [`materialize`] may change for a path that has all its inodes.
-pub(crate) fn touched_by(t: &Tables, key: &PathKey) -> Vec<InodeId> {
-    let mut inodes = t.path_row(key).inodes().collect::<Vec<_>>();
+pub(crate) fn touched_by(tables: &Tables, key: &PathKey) -> Vec<InodeId> {
+    let mut inodes = tables.path_table().path_row(key).inodes().collect::<Vec<_>>();
     let mut at = key.clone();
     // Only a path without versions can leave its directory empty.
-    while let Some(parent) = t.path_by_hash(at.parent) {
-        inodes.extend(t.path_row(&parent).directory);
-        if !t.path_row(&at).entry.is_tombstone() || t.path_row(&parent).entry.has_directory() {
+    while let Some(parent) = tables.path_table().path_by_hash(at.parent) {
+        inodes.extend(tables.path_table().path_row(&parent).directory);
+        if !tables.path_table().path_row(&at).entry.is_tombstone()
+            || tables.path_table().path_row(&parent).entry.has_directory()
+        {
             break;
         }
-        inodes.extend(t.path_row(&parent).inodes());
+        inodes.extend(tables.path_table().path_row(&parent).inodes());
         at = parent;
     }
     inodes
 }
 
 /// Whether the path has a directory version, or a version below it.
-fn is_directory(t: &Tables, row: &PathRow) -> bool {
+fn is_directory(tables: &Tables, row: &PathRow) -> bool {
     row.entry.has_directory()
-        || row.directory.and_then(|directory| t.inode(directory)).is_some_and(|row| row.size > 0)
+        || row.directory.and_then(|directory| tables.inode(directory)).is_some_and(|row| row.size > 0)
 }
 
 /// Changes the names of one path, within one log entry, so that a replaced file is never absent.
-fn arrange(t: &mut Tables, key: &PathKey, gets_child: bool) {
-    let Some(parent) = t.directory_at(key.parent) else { return };
-    let mut row = t.path_row(key);
-    let visible = row.entry.visible(&key.name, gets_child || is_directory(t, &row));
+fn arrange(tables: &mut Tables, key: &PathKey, gets_child: bool) {
+    let Some(parent) = tables.path_table().directory_at(key.parent) else { return };
+    let mut row = tables.path_table().path_row(key);
+    let visible = row.entry.visible(&key.name, gets_child || is_directory(tables, &row));
     let mut moves = Vec::new();
     for (at, file) in row.files.iter().enumerate() {
         let Some(wanted) = visible.files.iter().find(|shown| shown.version.dot == file.dot) else { continue };
-        if !links::is_unnamed(t, file.inode) {
+        if !links::is_unnamed(tables, file.inode) {
             if *file.name(key) == wanted.name {
                 continue;
             }
-            links::unlink(t, parent, file.name(key), file.inode);
+            links::unlink(tables, parent, file.name(key), file.inode);
         }
         moves.push((at, wanted.name.clone()));
     }
     match (row.directory, visible.is_directory) {
         (Some(directory), false) => {
-            remove(t, parent, &key.name, directory);
+            remove(tables, parent, &key.name, directory);
             row.directory = None;
         }
         (None, true) => {
             let attributes = row.entry.directory_attributes().cloned().unwrap_or_default();
-            row.directory = make_directory(t, parent, &key.name, &attributes).ok();
+            row.directory = make_directory(tables, parent, &key.name, &attributes).ok();
         }
         _ if moves.is_empty() => return,
         _ => {}
     }
     for (at, name) in moves {
         // Only a damaged source sends one tag for two paths.
-        let name = local::free_name(t, parent, &name);
+        let name = local::free_name(tables, parent, &name);
         let file = &mut row.files[at];
-        links::link(t, parent, &name, file.inode);
+        links::link(tables, parent, &name, file.inode);
         file.conflict_name = Some(name).filter(|name| *name != key.name);
     }
-    touch(t, parent);
-    t.put_path_row(key, &row);
+    touch(tables, parent);
+    tables.path_table_mut().put_path_row(key, &row);
 }
 
 /// Makes an orphan of a superseded version. Its bytes stay as they are for the clients that have it open.
-pub(super) fn displace(t: &mut Tables, key: &PathKey, file: &PlacedVersion) {
-    let Some(parent) = t.directory_at(key.parent) else { return };
-    remove(t, parent, file.name(key), file.inode);
-    touch(t, parent);
-    if t.inode(file.inode).is_some_and(|row| row.is_file()) {
-        t.displace(file.inode, key);
+pub(super) fn displace(tables: &mut Tables, key: &PathKey, file: &PlacedVersion) {
+    let Some(parent) = tables.path_table().directory_at(key.parent) else { return };
+    remove(tables, parent, file.name(key), file.inode);
+    touch(tables, parent);
+    if tables.inode(file.inode).is_some_and(|row| row.is_file()) {
+        tables.path_table_mut().displace(file.inode, key);
     }
 }
 
-fn remove(t: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
-    links::unlink(t, parent, name, inode);
-    t.rows.delete(&key::install::unnamed(inode));
-    if let Some(row) = t.inode(inode) {
-        t.put_inode(inode, &InodeRow { nlink: 0, ctime: t.context.stamp, ..row });
-        t.add_orphan(inode);
+fn remove(tables: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
+    links::unlink(tables, parent, name, inode);
+    tables.rows.delete(&key::install::unnamed(inode));
+    if let Some(row) = tables.inode(inode) {
+        tables.put_inode(inode, &InodeRow { nlink: 0, ctime: tables.context.stamp, ..row });
+        tables.add_orphan(inode);
     }
 }
 
 /// Dates a change of a directory's entries, for programs that cache listings.
-fn touch(t: &mut Tables, directory: InodeId) {
-    if let Some(mut row) = t.inode(directory) {
-        row.touch(t.context.stamp);
-        t.put_inode(directory, &row);
+fn touch(tables: &mut Tables, directory: InodeId) {
+    if let Some(mut row) = tables.inode(directory) {
+        row.touch(tables.context.stamp);
+        tables.put_inode(directory, &row);
     }
 }
 
 /// Deletes a tombstone that `stable` covers and that has no row below it, and then such tombstones above it.
-pub(crate) fn collect(t: &mut Tables, stable: &VersionVector, key: &PathKey) {
-    let stable = stable.meet(&t.known_vector());
+pub(crate) fn collect(tables: &mut Tables, stable: &VersionVector, key: &PathKey) {
+    let stable = stable.meet(&tables.path_table().known_vector());
     let mut next = Some(key.clone());
     while let Some(key) = next {
-        let row = t.path_row(&key);
-        if row.directory.is_some() || !row.entry.is_collectable(&stable) || t.has_rows_below(key.path_hash())
+        let row = tables.path_table().path_row(&key);
+        if row.directory.is_some()
+            || !row.entry.is_collectable(&stable)
+            || tables.path_table().has_rows_below(key.path_hash())
         {
             return;
         }
-        t.put_path_row(&key, &PathRow::default());
-        next = t.path_by_hash(key.parent);
+        tables.path_table_mut().put_path_row(&key, &PathRow::default());
+        next = tables.path_table().path_by_hash(key.parent);
     }
 }

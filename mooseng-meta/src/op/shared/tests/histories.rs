@@ -28,7 +28,7 @@ impl History {
     fn new(format: FormatVersion) -> Self {
         let mut world = member_of_format(format);
         world.state.limit_moved_paths(1);
-        let default = world.state.tables.classes().remove(0).1;
+        let default = world.state.tables.goals().classes().remove(0).1;
         let class = StorageClass { name: ClassName::parse("kept").unwrap(), trash_retention_s: 9, ..default };
         assert!(!matches!(world.run(ClassCommand::Create { class: Box::new(class) }), Reply::Refused(_)));
         let first = crate::op::reserve::reserve(&mut world.state.tables, TimeNs::from_raw(0));
@@ -123,7 +123,7 @@ impl History {
                 AttrCommand::SetFlags { inode: any, flags }.into()
             }
             21 => {
-                let kept = self.world.state.tables.classes().pop().unwrap().0;
+                let kept = self.world.state.tables.goals().classes().pop().unwrap().0;
                 ClassCommand::Set { id: [kept, kept, class::DEFAULT][z % 3], inodes: vec![any, directory] }
                     .into()
             }
@@ -168,7 +168,12 @@ impl History {
     /// Checks that a dot identifies one content, and that the entries have the inodes' attributes.
     fn check_versions(&mut self) {
         let t = &self.world.state.tables;
-        for path in t.paths_in(keys::PATHS, None, usize::MAX).iter().map(|key| t.path_row(key)) {
+        for path in t
+            .path_table()
+            .paths_in(keys::PATHS, None, usize::MAX)
+            .iter()
+            .map(|key| t.path_table().path_row(key))
+        {
             for file in &path.files {
                 let row = t.inode(file.inode).unwrap();
                 let chunk =
@@ -191,8 +196,13 @@ impl History {
     /// Compares a directory with the names that the entries alone give it. Returns the number of versions in it.
     fn check_tree(&self, directory: InodeId, hash: PathHash) -> usize {
         let (t, mut wanted, mut versions) = (&self.world.state.tables, BTreeSet::new(), 0);
-        for key in t.paths_in(keys::PATHS, None, usize::MAX).into_iter().filter(|key| key.parent == hash) {
-            let entry = t.path_row(&key).entry;
+        for key in t
+            .path_table()
+            .paths_in(keys::PATHS, None, usize::MAX)
+            .into_iter()
+            .filter(|key| key.parent == hash)
+        {
+            let entry = t.path_table().path_row(&key).entry;
             let inode = t.dentry(directory, &key.name).map_or(InodeId::from_raw(0), |dentry| dentry.inode);
             let below = self.check_tree(inode, key.path_hash());
             let visible = entry.visible(&key.name, below > 0);

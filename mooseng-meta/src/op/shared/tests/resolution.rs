@@ -25,12 +25,15 @@ fn conflict_is_found_by_its_path_or_its_conflict_file() {
     let directory = world.make(ROOT, "a", FileKind::Directory);
     let (winner, loser, name) = conflict(&mut world, directory);
     for typed in ["/a/f".to_owned(), format!("a//{name}")] {
-        assert_eq!(world.state.key_at(typed.as_bytes()), Some(path("a/f")));
+        assert_eq!(world.state.path_table().key_at(typed.as_bytes()), Some(path("a/f")));
     }
-    let found = world.state.conflict(&path("a/f")).unwrap();
+    let found = world.state.path_table().conflict(&path("a/f")).unwrap();
     assert_eq!((&found.path[..], found.parent), (&b"/a/f"[..], directory));
     assert_eq!(found.versions.iter().map(|it| it.2.inode).collect::<Vec<_>>(), [winner, loser]);
-    assert_eq!((world.state.conflict(&path("a")), world.state.key_at(b"/")), (None, None));
+    assert_eq!(
+        (world.state.path_table().conflict(&path("a")), world.state.path_table().key_at(b"/")),
+        (None, None)
+    );
 }
 
 #[test]
@@ -39,12 +42,15 @@ fn regions_that_keep_different_versions_lose_neither() {
         let mut world = member();
         let (winner, loser, _) = conflict(&mut world, ROOT);
         let (keep, discard) = if keeps_winner { (winner, loser) } else { (loser, winner) };
-        let before = world.state.known_vector();
+        let before = world.state.path_table().known_vector();
         world.done(keeping(&world, keep, &[discard]));
         assert_eq!(world.lookup(ROOT, "f").unwrap().inode, keep);
-        assert!(world.state.is_orphan(discard));
+        assert!(world.state.namespace().is_orphan(discard));
         assert_eq!(
-            (world.state.shared_counts().conflicts, world.state.paths_to_materialize(None, 9)),
+            (
+                world.state.path_table().shared_counts().conflicts,
+                world.state.path_table().paths_to_materialize(None, 9)
+            ),
             (0, vec![])
         );
         assert_eq!(check(&world.state), []);
@@ -64,7 +70,10 @@ fn rename_over_a_conflict_file_edits_only_that_version() {
     assert_eq!(after.held_by(winner), before.held_by(winner));
     assert!(after.entry.version(before.held_by(loser).unwrap().dot).is_none());
     assert_eq!(after.held_by(saved).unwrap().name(&path("f")), &World::name(&name));
-    assert!(row(&world, "tmp").entry.is_tombstone() && world.state.paths_to_materialize(None, 9).is_empty());
+    assert!(
+        row(&world, "tmp").entry.is_tombstone()
+            && world.state.path_table().paths_to_materialize(None, 9).is_empty()
+    );
     assert_eq!(check(&world.state), []);
 
     world.done(rename((ROOT, "f"), (ROOT, &name), RenameMode::Replace));

@@ -25,7 +25,7 @@ proptest! {
         let mut pair = pair();
         change(&mut pair.primary, &before);
         let all = walk(&pair.primary, ROOT).into_iter().map(|it| it.0);
-        let directories = all.filter(|it| pair.primary.state.attributes(*it).unwrap().kind == DIR);
+        let directories = all.filter(|it| pair.primary.state.namespace().attributes(*it).unwrap().kind == DIR);
         let top = pick(directories, which % 2 * which / 2).unwrap();
         let (expected, (_, source)) = (describe(&pair.primary, top), snapshot(&mut pair.primary, top));
         for (number, round) in rounds.iter().enumerate() {

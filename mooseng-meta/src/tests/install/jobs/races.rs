@@ -7,8 +7,8 @@ use crate::tree_job::{FrameKind, Phase};
 fn restore_until(world: &mut World, (top, source): (InodeId, InodeId), is_there: fn(&Job) -> bool) -> u64 {
     let (safety, _) = snapshot(world, top);
     let token = start(world, 0, top, Task::Restore { source, safety });
-    while !is_there(world.state.job(token).unwrap()) {
-        assert_eq!(world.state.job(token).unwrap().outcome(), None);
+    while !is_there(world.state.trees().job(token).unwrap()) {
+        assert_eq!(world.state.trees().job(token).unwrap().outcome(), None);
         world.run(TreeCommand::AdvanceJob(token));
     }
     token

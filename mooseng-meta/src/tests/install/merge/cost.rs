@@ -65,13 +65,13 @@ fn cost_of(files: usize) -> (usize, usize) {
     let store = Arc::new(CountingStore { inner: Arc::clone(&second.store), rows: 0.into(), scans: 0.into() });
     second.state = MetaState::open(Arc::clone(&store) as Arc<dyn MetaStore>, id(1)).unwrap();
     let before = (store.rows.load(Relaxed), store.scans.load(Relaxed));
-    while second.state.source(id(0)).unwrap().is_installing() {
-        assert!(second.state.merge_touches(id(0)).len() <= 1, "only the directory exists");
+    while second.state.imports().source(id(0)).unwrap().is_installing() {
+        assert!(second.state.imports().merge_touches(id(0)).len() <= 1, "only the directory exists");
         second.done(InstallCommand { source: id(0), step: InstallStep::Install });
         second.flush();
     }
     let cost = (store.rows.load(Relaxed) - before.0, store.scans.load(Relaxed) - before.1);
-    assert_eq!(second.state.attributes(find(second, "d").unwrap()).unwrap().size, files as u64);
+    assert_eq!(second.state.namespace().attributes(find(second, "d").unwrap()).unwrap().size, files as u64);
     cost
 }
 

@@ -28,21 +28,21 @@ fn omitted_file_keeps_its_older_version_and_holds_up_no_other_change() {
     // The source must not take the omission for a removal.
     trio.run_to((0, 1), None);
     assert_eq!(paths(&mut trio), ["", "/d", "/d/moved", "/d/new"]);
-    assert!(!trio.members[1].state.source(id(0)).unwrap().omitted.any());
+    assert!(!trio.members[1].state.imports().source(id(0)).unwrap().omitted.any());
 }
 
 #[test]
 fn version_of_a_file_finds_a_lost_chunk_after_the_tags_have_changed() {
     let (mut trio, files) = with_files();
     let [source, member, _] = &mut trio.members;
-    source.state.tables.void_content_tags();
-    let lost = member.state.extent_to_refetch((files[1], ChunkIndex::from_raw(1))).unwrap();
-    let version = member.state.file_version(files[1]).unwrap();
-    assert!(source.state.replacements(&lost, &[]).is_empty());
+    source.state.tables.cuts_mut().void_content_tags();
+    let lost = member.state.imports().extent_to_refetch((files[1], ChunkIndex::from_raw(1))).unwrap();
+    let version = member.state.imports().file_version(files[1]).unwrap();
+    assert!(source.state.imports().replacements(&lost, &[]).is_empty());
     assert_eq!(
-        source.state.replacements(&lost, &version).pop(),
-        source.state.placed_chunk((files[0], lost.index))
+        source.state.imports().replacements(&lost, &version).pop(),
+        source.state.imports().placed_chunk((files[0], lost.index))
     );
     write(source, files[0], 1, 100);
-    assert!(source.state.replacements(&lost, &version).is_empty());
+    assert!(source.state.imports().replacements(&lost, &version).is_empty());
 }

@@ -11,7 +11,7 @@ use crate::shared::{MOVED_PATHS_MAX, RENAMED_ENTRIES_MAX};
 use crate::testing::World;
 
 fn size(world: &World, path: &str) -> u64 {
-    world.state.attributes(find(world, path).unwrap()).unwrap().size
+    world.state.namespace().attributes(find(world, path).unwrap()).unwrap().size
 }
 
 /// Makes `d/NAME` in the first member, with files that are named by their numbers.
@@ -29,13 +29,13 @@ fn a_large_rename_takes_bounded_steps_and_survives_restarts() {
     rename(first, "old", "new", RenameMode::Replace);
     assert_eq!(find(first, "d/old"), Err(FsError::NotFound));
     for step in 1..=RENAMED_ENTRIES_MAX / MOVED_PATHS_MAX {
-        assert_eq!(first.state.shared_counts().tombstones, (step * MOVED_PATHS_MAX + 1) as u64);
+        assert_eq!(first.state.path_table().shared_counts().tombstones, (step * MOVED_PATHS_MAX + 1) as u64);
         restart(first);
         let cut = SnapshotCommand::Cut { subscribers: vec![(id(1), None)], key_limit: u64::MAX };
         first.refused(FsError::WouldBlock, cut);
         first.done(MergeCommand::MovePaths);
     }
-    assert!(!first.state.is_moving_paths());
+    assert!(!first.state.path_table().is_moving_paths());
     assert_clean(first);
 }
 
@@ -74,8 +74,8 @@ fn exchanged_trees_show_no_conflict_and_move_no_chunk() {
     let first = &mut trio.members[0];
     first.state.limit_moved_paths(1);
     rename(first, "a", "b", RenameMode::Exchange);
-    while first.state.is_moving_paths() {
-        assert_eq!(first.state.shared_counts().conflicts, 0);
+    while first.state.path_table().is_moving_paths() {
+        assert_eq!(first.state.path_table().shared_counts().conflicts, 0);
         assert_clean(first);
         first.done(MergeCommand::MovePaths);
     }
@@ -91,7 +91,8 @@ fn regions_that_remove_different_versions_keep_what_they_chose() {
         (0..2).for_each(|member| write(&mut trio.members[member], files[member], 0, 200));
         trio.settle();
         for (world, own) in trio.members.iter_mut().zip(files).take(2) {
-            let conflict = world.state.conflict(&world.state.key_at(b"d/f").unwrap()).unwrap();
+            let conflict =
+                world.state.path_table().conflict(&world.state.path_table().key_at(b"d/f").unwrap()).unwrap();
             let mut name = conflict.versions.into_iter().find(|it| it.2.inode != own).unwrap().1;
             if moves_aside {
                 rename(world, str::from_utf8(name.as_bytes()).unwrap(), "aside", RenameMode::Replace);

@@ -25,7 +25,7 @@ fn append(inode: InodeId) -> ContentCommand {
 
 fn remove_all(world: &mut World) {
     let (root, directory) = (world.state.cell().root(), find(world, "d").unwrap());
-    for entry in world.state.readdir(directory, 0, usize::MAX).unwrap().entries {
+    for entry in world.state.namespace().readdir(directory, 0, usize::MAX).unwrap().entries {
         world.done(NameCommand::Unlink { parent: directory, name: entry.name });
     }
     world.done(World::rmdir(root, "d"));
@@ -43,7 +43,7 @@ fn backup_of(world: &mut World) -> World {
 fn collect_all(trio: &mut Trio) {
     trio.settle();
     (0..3).for_each(|member| trio.collect(member));
-    assert!(trio.members.iter().all(|it| it.state.shared_counts().tombstones == 0));
+    assert!(trio.members.iter().all(|it| it.state.path_table().shared_counts().tombstones == 0));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_remote_immutable_flag_lets_the_holder_of_a_lease_commit() {
     second.refused(FsError::NotPermitted, World::grant_by(second.session, files[1], 2, &[]));
     assert_eq!(paths(&mut trio), ["", "/d", "/d/f", "/d/g"]);
     let first = &trio.members[0];
-    let attr = first.state.attributes(find(first, "d/f").unwrap()).unwrap();
+    let attr = first.state.namespace().attributes(find(first, "d/f").unwrap()).unwrap();
     assert_eq!((attr.size, attr.flags().restrictions()), (size, InodeFlags::IMMUTABLE));
 }
 
@@ -111,11 +111,11 @@ fn a_second_commit_of_one_lease_is_shipped() {
         let first = &mut trio.members[0];
         first.attr(first.commit(files[0], start + length, 3, &grant, release));
         // Otherwise a round could ship bytes that change under their tag.
-        assert_eq!(first.state.cut_blockers(1).is_empty(), release);
+        assert_eq!(first.state.cuts().cut_blockers(1).is_empty(), release);
     }
     assert_eq!(paths(&mut trio), ["", "/d", "/d/f", "/d/g"]);
     let third = &trio.members[2];
-    assert_eq!(third.state.attributes(find(third, "d/f").unwrap()).unwrap().size, start + 20);
+    assert_eq!(third.state.namespace().attributes(find(third, "d/f").unwrap()).unwrap().size, start + 20);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_missing_directory_record_causes_one_full_round() {
     let second = &mut trio.members[1];
     write(second, find(second, "d/g").unwrap(), 0, 200);
     trio.run_to((0, 1), None);
-    assert_eq!(trio.members[0].state.source(id(1)).unwrap().installed, None);
+    assert_eq!(trio.members[0].state.imports().source(id(1)).unwrap().installed, None);
     trio.run_to((0, 1), None);
     assert!(find(&trio.members[0], "d/g").is_ok());
     assert_eq!(paths(&mut trio), ["", "/d", "/d/g"]);
@@ -225,21 +225,22 @@ fn an_oversized_entry_is_named_and_ships_after_its_resolution() {
     assert_clean(&trio.members[0]);
 
     trio.run_to((1, 0), Some(InboundPhase::Staging));
-    let page = trio.members[0].state.export(id(1), &ExportCursor::default(), 1 << 16).unwrap();
+    let page = trio.members[0].state.cuts().export(id(1), &ExportCursor::default(), 1 << 16).unwrap();
     let sent: Vec<_> = page.records.iter().map(Record::encode_to_ship).collect();
     assert!(sent.iter().all(|bytes| bytes.len() <= RECORD_BYTES_MAX + 1));
     let named = |member: &World| -> Vec<_> {
         let refused = sent.iter().filter(|bytes| Record::decode(bytes).is_err());
-        refused.map(|bytes| member.state.oversized_path(bytes)).collect()
+        refused.map(|bytes| member.state.path_table().oversized_path(bytes)).collect()
     };
     assert_eq!(named(&trio.members[1]), [Some(b"d/big".to_vec())]);
     assert_eq!(named(&World::new()), [Some(b".../big".to_vec())]);
-    assert_eq!(trio.members[1].state.oversized_path(&sent[0]), None);
+    assert_eq!(trio.members[1].state.path_table().oversized_path(&sent[0]), None);
 
     let discard = crate::InstallCommand { source: id(0), step: crate::InstallStep::Discard };
     assert_eq!(trio.members[1].run(discard), Reply::Done);
     let first = &mut trio.members[0];
-    let conflict = first.state.conflict(&first.state.key_at(b"d/big").unwrap()).unwrap();
+    let conflict =
+        first.state.path_table().conflict(&first.state.path_table().key_at(b"d/big").unwrap()).unwrap();
     let mut discard: Vec<_> = conflict.versions.iter().map(|(dot, _, attr)| (*dot, attr.inode)).collect();
     let (name, keep) = (World::name("big"), discard.pop());
     first.done(NameCommand::Resolve(Box::new(crate::conflict::Resolution {

@@ -68,24 +68,26 @@ impl Trio {
     }
 
     pub(super) fn phase(&self, (to, from): Link) -> Option<InboundPhase> {
-        Some(self.members[to].state.source(id(from))?.round?.phase)
+        Some(self.members[to].state.imports().source(id(from))?.round?.phase)
     }
 
     /// Does the next step of a link. Returns `false` if it has nothing to do.
     pub(super) fn step(&mut self, link @ (to, from): Link, budget: usize, is_full: bool) -> bool {
         let [member, source] = self.members.get_disjoint_mut([to, from]).unwrap();
-        if let Some(world) = [&mut *member, &mut *source].into_iter().find(|it| it.state.is_moving_paths()) {
+        if let Some(world) =
+            [&mut *member, &mut *source].into_iter().find(|it| it.state.path_table().is_moving_paths())
+        {
             within(world, &[], |world| world.done(MergeCommand::MovePaths));
             return true;
         }
         let command = |step| InstallCommand { source: id(from), step };
-        let logged = member.state.source(id(from)).unwrap_or_default();
+        let logged = member.state.imports().source(id(from)).unwrap_or_default();
         let Some(round) = logged.round else { return self.ask(link, logged.installed, is_full) };
         let snapshot = round.cut.snapshot;
         match round.phase {
             InboundPhase::Staging => {
                 let cursor = ExportCursor::from_bytes(&round.position.cursor).unwrap();
-                let page = source.state.export(id(to), &cursor, budget * 16).unwrap();
+                let page = source.state.cuts().export(id(to), &cursor, budget * 16).unwrap();
                 let cursor = page.next.iter().flat_map(ExportCursor::as_bytes).copied().collect::<Bytes>();
                 let (records_before, records, is_last) =
                     (round.position.records, page.records, page.next.is_none());
@@ -100,21 +102,21 @@ impl Trio {
                 }));
             }
             InboundPhase::Staged => {
-                for wanted in member.state.wanted_extents(id(from), None, usize::MAX) {
-                    if member.state.tables.is_staged(id(from), &wanted) {
+                for wanted in member.state.imports().wanted_extents(id(from), None, usize::MAX) {
+                    if member.state.tables.imports().is_staged(id(from), &wanted) {
                         continue;
                     }
                     let at = (ObjectId::of(wanted.inode).in_cell(id(from)), wanted.index);
                     assert!(
-                        source.state.pinned_extent(SnapshotId::from_raw(snapshot), at).is_some(),
+                        source.state.cuts().pinned_extent(SnapshotId::from_raw(snapshot), at).is_some(),
                         "{at:?}"
                     );
-                    let is_remote = member.state.chunks_with(&wanted).is_empty();
+                    let is_remote = member.state.imports().chunks_with(&wanted).is_empty();
                     *(if is_remote { &mut self.transfers.0 } else { &mut self.transfers.1 }) += 1;
                     let stage = |step| StageCommand { source: id(from), steps: vec![step] };
                     let servers = vec![ServerId::from_raw(1)];
                     member.done(stage(StageStep::Allocate(wanted, servers.clone())));
-                    let chunk = member.state.staged_for(id(from), &wanted).unwrap().0;
+                    let chunk = member.state.imports().staged_for(id(from), &wanted).unwrap().0;
                     member.done(stage(StageStep::Commit(wanted.position(), chunk, servers)));
                 }
                 let response = member.run(command(InstallStep::Publish { snapshot }));
@@ -136,25 +138,25 @@ impl Trio {
     fn ask(&mut self, (to, from): Link, installed: Option<SourceCut>, is_full: bool) -> bool {
         let [member, source] = self.members.get_disjoint_mut([to, from]).unwrap();
         let base = installed.map(|cut| SnapshotId::from_raw(cut.snapshot));
-        if let Some(snapshot) = source.state.snapshots().subscriber(id(to)).and_then(|it| it.open) {
+        if let Some(snapshot) = source.state.cuts().snapshots().subscriber(id(to)).and_then(|it| it.open) {
             if base == Some(snapshot) {
                 source.done(SnapshotCommand::Acknowledge { subscriber: id(to), snapshot });
             } else {
                 source.done(SnapshotCommand::Abandon { subscriber: Some(id(to)), snapshot });
                 self.repeated += 1;
             }
-            while source.state.snapshots().needs_merge() {
+            while source.state.cuts().snapshots().needs_merge() {
                 source.run(SnapshotCommand::Merge);
             }
         }
         let base = base.filter(|_| !is_full);
-        if base.is_some_and(|base| !source.state.has_changes_since(base)) {
+        if base.is_some_and(|base| !source.state.cuts().has_changes_since(base)) {
             return false;
         }
         let response = source
             .run(SnapshotCommand::Cut { subscribers: vec![(id(to), base)], key_limit: KEY_LIMIT_DEFAULT });
         assert!(!matches!(response, Reply::Refused(_)), "{response:?}");
-        let subscriber = source.state.snapshots().subscriber(id(to)).unwrap();
+        let subscriber = source.state.cuts().snapshots().subscriber(id(to)).unwrap();
         let cut = SourceCut { epoch: 1, snapshot: subscriber.open.unwrap().raw(), time: TimeNs::from_raw(5) };
         let step = InstallStep::Begin { cut, base: subscriber.base.map(SnapshotId::raw) };
         member.done(InstallCommand { source: id(from), step });
@@ -175,8 +177,8 @@ impl Trio {
 
     pub(super) fn materialize(&mut self, member: usize) -> bool {
         let world = &mut self.members[member];
-        let paths = world.state.paths_to_materialize(None, MERGE_PATHS_MAX);
-        let (scope, is_due) = (world.state.materialize_touches(&paths), !paths.is_empty());
+        let paths = world.state.path_table().paths_to_materialize(None, MERGE_PATHS_MAX);
+        let (scope, is_due) = (world.state.imports().materialize_touches(&paths), !paths.is_empty());
         if is_due {
             within(world, &scope, |world| world.done(MergeCommand::Materialize { paths }));
         }
@@ -186,10 +188,10 @@ impl Trio {
     pub(super) fn collect(&mut self, member: usize) {
         let world = &mut self.members[member];
         let peers = (0..3).filter(|peer| *peer != member);
-        let stable = peers.fold(world.state.known_vector(), |stable, peer| {
-            stable.meet(&world.state.acknowledged(id(peer)).unwrap_or_default())
+        let stable = peers.fold(world.state.path_table().known_vector(), |stable, peer| {
+            stable.meet(&world.state.imports().acknowledged(id(peer)).unwrap_or_default())
         });
-        let paths = world.state.tombstone_paths(None, MERGE_PATHS_MAX);
+        let paths = world.state.path_table().tombstone_paths(None, MERGE_PATHS_MAX);
         within(world, &[], |world| world.done(MergeCommand::Collect { stable, paths }));
     }
 
@@ -216,15 +218,17 @@ fn tree(world: &World) -> BTreeMap<String, String> {
         let mut attributes = attributes_of(t, inode, &row);
         if row.is_dir() {
             attributes.mtime = TimeNs::from_raw(0);
-            let entries = state.readdir(inode, 0, usize::MAX).unwrap().entries.into_iter();
+            let entries = state.namespace().readdir(inode, 0, usize::MAX).unwrap().entries.into_iter();
             pending.extend(
                 entries.map(|it| (format!("{path}/{}", it.name.as_bytes().escape_ascii()), it.inode)),
             );
         }
-        let rows = t.extents_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
-        let extents: Vec<_> =
-            rows.map(|(chunk, row)| (row.index, t.content_tag(chunk, &row), row.valid_length)).collect();
-        let data = (row.kind, row.size, state.inline(inode), state.readlink(inode).ok());
+        let rows = t.shared_chunks().extents_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
+        let extents: Vec<_> = rows
+            .map(|(chunk, row)| (row.index, t.cuts().content_tag(chunk, &row), row.valid_length))
+            .collect();
+        let data =
+            (row.kind, row.size, state.namespace().inline(inode), state.namespace().readlink(inode).ok());
         seen.insert(path, format!("{attributes:?} {data:?} {extents:?}"));
     }
     seen

@@ -1,0 +1,1030 @@
+//! The released queries of [`MetaState`]. Each forwards to the view of its subject.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mooseng_types::{
+    Attr, Attributes, CellId, ChunkId, ChunkIndex, ClassId, ClassName, ClassState, Export, ExportId,
+    FileName, FsError, Goal, InodeId, ReplicaId, RequestId, ServerId, SessionId, StorageClass, Strictness,
+    TimeNs,
+};
+
+use crate::cells::CellState;
+use crate::chunk::ChunkRow;
+use crate::chunk_reservation::ChunkReservation;
+use crate::command::Command;
+use crate::confinement::Confinement;
+use crate::conflict::{Conflict, Resolution};
+use crate::crdt::{PathHash, PathKey, VersionVector};
+use crate::event::EventRow;
+use crate::inheritance::{InheritedRow, RootDirectory, RootPosition};
+use crate::join_token::JoinToken;
+use crate::lease_conflict::LeaseConflict;
+use crate::locks::Locks;
+use crate::mirror::Source;
+use crate::op::view::View;
+use crate::pin::{CutBlocker, ExtentId, PendingClone, PinnedExtent};
+use crate::query::{DataMap, Listing};
+use crate::response::Response;
+use crate::role::Failback;
+use crate::security::{NodeCertificate, NodeId, Security};
+use crate::session::SessionRow;
+use crate::shared::{PathRow, SharedCounts};
+use crate::snapshot::{ContentTag, ExportCursor, ExportPage, SnapshotId, Snapshots};
+use crate::staged_chunks::{Position, StagedChunk, WantedExtent};
+use crate::state::MetaState;
+
+impl MetaState {
+    #[cfg_attr(any(), deprecated(note = "use `access().join_token`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn join_token(&self, id: u64) -> Option<JoinToken> {
+        self.access().join_token(id)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().join_tokens`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn join_tokens(&self) -> Vec<JoinToken> {
+        self.access().join_tokens()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().has_open_s3_secrets`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_open_s3_secrets(&self) -> bool {
+        self.access().has_open_s3_secrets()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().security`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn security(&self) -> &Security {
+        self.access().security()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().node_certificates`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn node_certificates(&self) -> &BTreeMap<NodeId, NodeCertificate> {
+        self.access().node_certificates()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().has_forgettable_nodes`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_forgettable_nodes(&self, expired_before: TimeNs) -> bool {
+        self.access().has_forgettable_nodes(expired_before)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().export_by_id`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn export_by_id(&self, id: ExportId) -> Option<&Arc<Export>> {
+        self.access().export_by_id(id)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().export_by_name`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn export_by_name(&self, name: &str) -> Option<&Arc<Export>> {
+        self.access().export_by_name(name)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().exports`"))]
+    #[doc(hidden)]
+    pub fn exports(&self) -> impl Iterator<Item = &Arc<Export>> {
+        self.access().exports()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `access().plan_export`"))]
+    #[doc(hidden)]
+    pub fn plan_export(&self, wanted: &Export) -> Result<Export, FsError> {
+        self.access().plan_export(wanted)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().home_region`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn home_region(&self) -> &str {
+        self.cells().home_region()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().stores_in`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stores_in(&self, region: &str) -> bool {
+        self.cells().stores_in(region)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().inherited`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn inherited(&self) -> Option<RootPosition> {
+        self.cells().inherited()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().admits`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admits(&self, server: ServerId) -> bool {
+        self.cells().admits(server)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().rows_to_inherit`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rows_to_inherit(&self, root: &Self) -> Vec<InheritedRow> {
+        self.cells().rows_to_inherit(root)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().awaits_class`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_class(&self, root: &Self, id: ClassId) -> bool {
+        self.cells().awaits_class(root, id)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().root_directory_from`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn root_directory_from(&self, junction: InodeId) -> Option<RootDirectory> {
+        self.cells().root_directory_from(junction)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().is_caught_up`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_caught_up(&self, subscriber: CellId) -> bool {
+        self.cells().is_caught_up(subscriber)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().subscriber_bases`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subscriber_bases(&self) -> Vec<(CellId, u64)> {
+        self.cells().subscriber_bases()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().handed_over_at`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn handed_over_at(&self) -> Option<TimeNs> {
+        self.cells().handed_over_at()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().failback`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failback(&self) -> Option<Failback> {
+        self.cells().failback()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().has_local_files`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_local_files(&self) -> bool {
+        self.cells().has_local_files()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().has_nothing_unique`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_nothing_unique(&self) -> bool {
+        self.cells().has_nothing_unique()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().is_read_only`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.cells().is_read_only()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cells().cell_state`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cell_state(&self) -> CellState {
+        self.cells().cell_state()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().locate`"))]
+    #[doc(hidden)]
+    pub fn locate(
+        &self,
+        inode: InodeId,
+        first: ChunkIndex,
+        count: u32,
+    ) -> Result<Vec<(ChunkIndex, ChunkId, ChunkRow)>, FsError> {
+        self.chunk_table().locate(inode, first, count)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().patch_over`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn patch_over(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+        self.chunk_table().patch_over(chunk, row)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().chunks_of`"))]
+    #[doc(hidden)]
+    pub fn chunks_of(
+        &self,
+        inode: InodeId,
+        first: ChunkIndex,
+        limit: usize,
+    ) -> Result<Vec<ChunkId>, FsError> {
+        self.chunk_table().chunks_of(inode, first, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().chunks`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
+        self.chunk_table().chunks(from, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().dead_chunks`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dead_chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Vec<(ServerId, ReplicaId)>)> {
+        self.chunk_table().dead_chunks(from, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_in_use`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_in_use(&self, chunk: ChunkId) -> bool {
+        self.chunk_table().is_in_use(chunk)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().spared_chunk`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spared_chunk(&self) -> Option<ChunkId> {
+        self.chunk_table().spared_chunk()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_dead`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_dead(&self, chunk: ChunkId) -> bool {
+        self.chunk_table().is_dead(chunk)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().chunk_reservation`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunk_reservation(&self, first: ChunkId) -> Option<ChunkReservation> {
+        self.chunk_table().chunk_reservation(first)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_reserved`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reserved(&self, chunk: ChunkId) -> bool {
+        self.chunk_table().is_reserved(chunk)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().has_issued`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_issued(&self, chunk: ChunkId) -> bool {
+        self.chunk_table().has_issued(chunk)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().copy_length`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copy_length(&self, row: &ChunkRow) -> u64 {
+        self.chunk_table().copy_length(row)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().next_to_index`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_to_index(&self) -> Option<ChunkId> {
+        self.chunk_table().next_to_index()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().is_indexed`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_indexed(&self) -> bool {
+        self.chunk_table().is_indexed()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `chunk_table().replicas_on`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replicas_on(
+        &self,
+        server: ServerId,
+        after: Option<ReplicaId>,
+        limit: usize,
+    ) -> Option<Vec<ReplicaId>> {
+        self.chunk_table().replicas_on(server, after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().export`"))]
+    #[doc(hidden)]
+    pub fn export(
+        &self,
+        subscriber: CellId,
+        cursor: &ExportCursor,
+        budget: usize,
+    ) -> Result<ExportPage, FsError> {
+        self.cuts().export(subscriber, cursor, budget)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().content_tag`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn content_tag(&self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
+        self.cuts().content_tag(chunk, row)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().cut_blockers`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cut_blockers(&self, limit: usize) -> Vec<CutBlocker> {
+        self.cuts().cut_blockers(limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().pinned_extent`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned_extent(&self, snapshot: SnapshotId, at: ExtentId) -> Option<PinnedExtent> {
+        self.cuts().pinned_extent(snapshot, at)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().extent_to_clone`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extent_to_clone(&self, at: ExtentId) -> Option<PinnedExtent> {
+        self.cuts().extent_to_clone(at)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().snapshots_pinning`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshots_pinning(&self, at: ExtentId) -> Vec<SnapshotId> {
+        self.cuts().snapshots_pinning(at)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().is_layout_pinned`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_layout_pinned(&self, row: &ChunkRow) -> bool {
+        self.cuts().is_layout_pinned(row)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().pending_clone`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_clone(&self, at: ExtentId) -> Option<PendingClone> {
+        self.cuts().pending_clone(at)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().pending_clones`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_clones(&self, limit: usize) -> Vec<(ExtentId, PendingClone)> {
+        self.cuts().pending_clones(limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().preserved_bytes`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn preserved_bytes(&self, snapshot: SnapshotId) -> u64 {
+        self.cuts().preserved_bytes(snapshot)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().has_pins_to_sweep`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_pins_to_sweep(&self) -> bool {
+        self.cuts().has_pins_to_sweep()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().snapshots`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshots(&self) -> &Snapshots {
+        self.cuts().snapshots()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().has_changes_since`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_changes_since(&self, base: SnapshotId) -> bool {
+        self.cuts().has_changes_since(base)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().objects_changed_since`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn objects_changed_since(
+        &self,
+        since: SnapshotId,
+        from: InodeId,
+        limit: usize,
+    ) -> Option<Vec<InodeId>> {
+        self.cuts().objects_changed_since(since, from, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().is_created_since`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_created_since(&self, since: SnapshotId, inode: InodeId) -> bool {
+        self.cuts().is_created_since(since, inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().leases_blocking_cut`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
+        self.cuts().leases_blocking_cut(limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().snapshots_shipping`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshots_shipping(&self, inode: InodeId) -> Vec<SnapshotId> {
+        self.cuts().snapshots_shipping(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `cuts().extent_as_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extent_as_of(
+        &self,
+        snapshot: SnapshotId,
+        inode: InodeId,
+        index: ChunkIndex,
+    ) -> Option<(ChunkId, ChunkRow)> {
+        self.cuts().extent_as_of(snapshot, inode, index)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `event_log().last_event`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_event(&self) -> u64 {
+        self.event_log().last_event()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `event_log().first_event`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_event(&self) -> u64 {
+        self.event_log().first_event()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `event_log().events`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn events(&self, after: u64, limit: usize) -> Vec<EventRow> {
+        self.event_log().events(after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `event_log().event_subject`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event_subject(&self, subject: &str) -> Option<String> {
+        self.event_log().event_subject(subject)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `event_log().event_subjects`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event_subjects(&self) -> BTreeMap<String, String> {
+        self.event_log().event_subjects()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().classes`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn classes(&self) -> Vec<(ClassId, StorageClass)> {
+        self.goals().classes()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn class(&self, id: ClassId) -> Option<StorageClass> {
+        self.goals().class(id)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class_named`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn class_named(&self, name: &ClassName) -> Option<(ClassId, StorageClass)> {
+        self.goals().class_named(name)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().objects_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn objects_of(&self, class: ClassId) -> Option<u64> {
+        self.goals().objects_of(class)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class_objects`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn class_objects(&self) -> Vec<(ClassId, u64)> {
+        self.goals().class_objects()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class_of`"))]
+    #[doc(hidden)]
+    pub fn class_of(&self, inode: InodeId) -> Result<ClassId, FsError> {
+        self.goals().class_of(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class_for`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn class_for(&self, inode: InodeId) -> Option<StorageClass> {
+        self.goals().class_for(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class_or_default`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn class_or_default(&self, class: ClassId) -> Option<StorageClass> {
+        self.goals().class_or_default(class)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().at_home`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_home(&self, class: StorageClass) -> StorageClass {
+        self.goals().at_home(class)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().class_in_use`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn class_in_use(&self, inode: InodeId, now: TimeNs) -> Option<(StorageClass, ClassState)> {
+        self.goals().class_in_use(inode, now)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().goal_for`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn goal_for(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
+        self.goals().goal_for(row, now)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().across_regions`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn across_regions(&self, goal: Goal) -> Goal {
+        self.goals().across_regions(goal)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `goals().is_idle`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_idle(&self, inode: InodeId, now: TimeNs) -> bool {
+        self.goals().is_idle(inode, now)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().source`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn source(&self, source: CellId) -> Option<Source> {
+        self.imports().source(source)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().sources`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sources(&self) -> Vec<(CellId, Source)> {
+        self.imports().sources()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().wanted_extents`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wanted_extents(&self, source: CellId, after: Option<Position>, limit: usize) -> Vec<WantedExtent> {
+        self.imports().wanted_extents(source, after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().merge_touches`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn merge_touches(&self, source: CellId) -> Vec<InodeId> {
+        self.imports().merge_touches(source)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().materialize_touches`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn materialize_touches(&self, paths: &[PathKey]) -> Vec<InodeId> {
+        self.imports().materialize_touches(paths)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().acknowledged`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn acknowledged(&self, source: CellId) -> Option<VersionVector> {
+        self.imports().acknowledged(source)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().is_expected_by_round`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_expected_by_round(&self, inode: InodeId) -> bool {
+        self.imports().is_expected_by_round(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().is_local_only`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_local_only(&self, directory: InodeId) -> bool {
+        self.imports().is_local_only(directory)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().staged_for`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn staged_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        self.imports().staged_for(source, wanted)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().staged_chunks`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
+        self.imports().staged_chunks(from, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `imports().chunks_with`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        self.imports().chunks_with(wanted)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().map_data`"))]
+    #[doc(hidden)]
+    pub fn map_data(&self, inode: InodeId, first: ChunkIndex) -> Result<DataMap, FsError> {
+        self.namespace().map_data(inode, first)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().readdir`"))]
+    #[doc(hidden)]
+    pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: usize) -> Result<Listing, FsError> {
+        self.namespace().readdir(inode, cookie, entries_max)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().attributes_at`"))]
+    #[doc(hidden)]
+    pub fn attributes_at(&self, parent: InodeId, name: &FileName) -> Result<Attributes, FsError> {
+        self.namespace().attributes_at(parent, name)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().attributes`"))]
+    #[doc(hidden)]
+    pub fn attributes(&self, inode: InodeId) -> Result<Attributes, FsError> {
+        self.namespace().attributes(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().lookup`"))]
+    #[doc(hidden)]
+    pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr, FsError> {
+        self.namespace().lookup(parent, name)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().getattr`"))]
+    #[doc(hidden)]
+    pub fn getattr(&self, inode: InodeId) -> Result<Attr, FsError> {
+        self.namespace().getattr(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().parent_of`"))]
+    #[doc(hidden)]
+    pub fn parent_of(&self, dir: InodeId) -> Result<InodeId, FsError> {
+        self.namespace().parent_of(dir)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().directory_of`"))]
+    #[doc(hidden)]
+    pub fn directory_of(&self, inode: InodeId) -> Result<Option<InodeId>, FsError> {
+        self.namespace().directory_of(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().readlink`"))]
+    #[doc(hidden)]
+    pub fn readlink(&self, inode: InodeId) -> Result<Bytes, FsError> {
+        self.namespace().readlink(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().getxattr`"))]
+    #[doc(hidden)]
+    pub fn getxattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes, FsError> {
+        self.namespace().getxattr(inode, name)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().listxattr`"))]
+    #[doc(hidden)]
+    pub fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>, FsError> {
+        self.namespace().listxattr(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().inline`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn inline(&self, inode: InodeId) -> Option<Bytes> {
+        self.namespace().inline(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().is_orphan`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_orphan(&self, inode: InodeId) -> bool {
+        self.namespace().is_orphan(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().orphans`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn orphans(&self, limit: usize) -> Vec<InodeId> {
+        self.namespace().orphans(limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().orphans_from`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn orphans_from(&self, from: InodeId, limit: usize) -> Vec<InodeId> {
+        self.namespace().orphans_from(from, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().lost_and_found_entries`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_and_found_entries(&self) -> u64 {
+        self.namespace().lost_and_found_entries()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `namespace().trash_ending_by`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trash_ending_by(&self, time: TimeNs, limit: usize) -> Vec<InodeId> {
+        self.namespace().trash_ending_by(time, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().conflict`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn conflict(&self, key: &PathKey) -> Option<Conflict> {
+        self.path_table().conflict(key)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().oversized_path`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oversized_path(&self, record: &[u8]) -> Option<Vec<u8>> {
+        self.path_table().oversized_path(record)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().key_at`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_at(&self, path: &[u8]) -> Option<PathKey> {
+        self.path_table().key_at(path)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().check_resolution`"))]
+    #[doc(hidden)]
+    pub fn check_resolution(&self, resolution: &Resolution) -> Result<(), FsError> {
+        self.path_table().check_resolution(resolution)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().path_row`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn path_row(&self, key: &PathKey) -> PathRow {
+        self.path_table().path_row(key)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().has_paths_below`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_paths_below(&self, key: &PathKey) -> bool {
+        self.path_table().has_paths_below(key)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().path_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn path_of(&self, inode: InodeId) -> Option<PathKey> {
+        self.path_table().path_of(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().path_by_hash`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn path_by_hash(&self, hash: PathHash) -> Option<PathKey> {
+        self.path_table().path_by_hash(hash)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().directory_at`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn directory_at(&self, hash: PathHash) -> Option<InodeId> {
+        self.path_table().directory_at(hash)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().is_displaced`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_displaced(&self, inode: InodeId) -> bool {
+        self.path_table().is_displaced(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().awaits_commit`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_commit(&self, inode: InodeId) -> bool {
+        self.path_table().awaits_commit(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().known_vector`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_vector(&self) -> VersionVector {
+        self.path_table().known_vector()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().shared_counts`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_counts(&self) -> SharedCounts {
+        self.path_table().shared_counts()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().shared_paths`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_paths(&self, after: Option<&PathKey>, limit: usize) -> Vec<PathKey> {
+        self.path_table().shared_paths(after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().conflict_paths`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn conflict_paths(&self, after: Option<&PathKey>, limit: usize) -> Vec<PathKey> {
+        self.path_table().conflict_paths(after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().tombstone_paths`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tombstone_paths(&self, after: Option<&PathKey>, limit: usize) -> Vec<PathKey> {
+        self.path_table().tombstone_paths(after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `path_table().paths_to_materialize`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn paths_to_materialize(&self, after: Option<&PathKey>, limit: usize) -> Vec<PathKey> {
+        self.path_table().paths_to_materialize(after, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().sessions`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sessions(&self) -> Vec<SessionRow> {
+        self.session_table().sessions()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().session_exists`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_exists(&self, session: SessionId) -> bool {
+        self.session_table().session_exists(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().write_leases_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn write_leases_of(&self, session: SessionId, limit: usize) -> Vec<ChunkId> {
+        self.session_table().write_leases_of(session, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().session_lapsed_at`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_lapsed_at(&self, session: SessionId) -> Option<TimeNs> {
+        self.session_table().session_lapsed_at(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().session_is_active`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_is_active(&self, session: SessionId) -> bool {
+        self.session_table().session_is_active(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().session_has_ended`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_has_ended(&self, session: SessionId) -> bool {
+        self.session_table().session_has_ended(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().acked_below`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn acked_below(&self, session: SessionId) -> Option<u64> {
+        self.session_table().acked_below(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().stored_response`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_response(&self, id: RequestId) -> Option<Response> {
+        self.session_table().stored_response(id)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().confinement`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn confinement(&self, session: SessionId) -> Option<Confinement> {
+        self.session_table().confinement(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().view`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn view(&self, confinement: Confinement, session: Option<SessionId>) -> View<'_> {
+        self.session_table().view(confinement, session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().is_kept_for`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_kept_for(&self, inode: InodeId, export: ExportId, session: SessionId) -> bool {
+        self.session_table().is_kept_for(inode, export, session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().session_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_of(&self, client: &[u8; 16]) -> Option<SessionId> {
+        self.session_table().session_of(client)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().client_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_of(&self, session: SessionId) -> Option<[u8; 16]> {
+        self.session_table().client_of(session)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().lease_conflict`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lease_conflict(&self, command: &Command) -> Option<LeaseConflict> {
+        self.session_table().lease_conflict(command)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().locks`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn locks(&self) -> &Locks {
+        self.session_table().locks()
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().is_unfenced`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unfenced(&self, chunk: ChunkId) -> bool {
+        self.session_table().is_unfenced(chunk)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `session_table().has_unfenced_chunks`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unfenced_chunks(&self, inode: InodeId) -> bool {
+        self.session_table().has_unfenced_chunks(inode)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `shared_chunks().holders_of`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holders_of(&self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
+        self.shared_chunks().holders_of(chunk, cursor, limit)
+    }
+
+    #[cfg_attr(any(), deprecated(note = "use `shared_chunks().dependent_versions`"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dependent_versions(&self, file: InodeId) -> Vec<InodeId> {
+        self.shared_chunks().dependent_versions(file)
+    }
+}
