@@ -1,4 +1,5 @@
-//! The JavaScript tools, pinned in `testing/js`: ESLint and the TypeScript compiler for `verify`, and the browser driver.
+//! The JavaScript tools, pinned in `testing/js`: ESLint and the TypeScript compiler for `verify`, the browser driver,
+//! and Mermaid for the diagrams of the manual.
 
 use std::fs;
 use std::path::Path;
@@ -33,6 +34,13 @@ pub(crate) fn install(root: &Path) -> Result<Option<String>> {
     Ok(None)
 }
 
+/// Returns a command for one of the installed tools.
+pub(crate) fn tool(root: &Path, name: &str) -> Command {
+    let mut command = Command::new(root.join(DIRECTORY).join("node_modules/.bin").join(name));
+    command.current_dir(root);
+    command
+}
+
 /// Lints all JavaScript, and checks the types of the web view.
 pub(crate) fn check(root: &Path) -> Result<()> {
     if let Some(reason) = install(root)? {
@@ -40,10 +48,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
         println!("javascript: SKIPPED: {reason}");
         return Ok(());
     }
-    let run = |tool: &str, args: &[&str]| {
-        let mut command = Command::new(root.join(DIRECTORY).join("node_modules/.bin").join(tool));
-        shell::visible(command.args(args).current_dir(root), LIMIT)
-    };
+    let run = |name: &str, args: &[&str]| shell::visible(tool(root, name).args(args), LIMIT);
     run("eslint", &["--config", "testing/js/eslint.config.js", "--max-warnings", "0", "."])?;
     run("tsc", &["--project", DIRECTORY])
 }

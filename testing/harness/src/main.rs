@@ -1,4 +1,4 @@
-//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench`, `fuzz`, `dist` and `publish`.
+//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `docs`, `bench`, `dist` and others.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod api;
@@ -17,6 +17,7 @@ mod fixture;
 mod fuzz;
 mod javascript;
 mod licences;
+mod manual;
 mod metrics;
 mod mounts;
 mod network;
@@ -55,12 +56,16 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Check formatting, clippy, tidy and licences without changing files.
+    /// Check formatting, clippy, tidy, licences and the manual without changing files.
     Verify,
     /// Format the code and apply clippy's fixes.
     Fix,
     /// Check only the repository's file rules.
     Tidy,
+    /// Rewrite the manual's references of commands, settings, metrics and health conditions from the code.
+    References,
+    /// Build the manual as a web site in target/site, and check its links.
+    Docs(manual::site::SiteArgs),
     /// Run the unit tests, each simulated shape, and the main features on a real cluster.
     Test(test::TestArgs),
     /// Benchmark MooseNG, a directory, or a peer alongside MooseNG.
@@ -124,6 +129,8 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Verify => verify::verify(&root()?)?,
         Task::Fix => verify::fix(&root()?)?,
         Task::Tidy => tidy::run(&root()?)?,
+        Task::References => manual::references::write(&root()?)?,
+        Task::Docs(args) => manual::site::build(&root()?, &args)?,
         Task::LockAgent => suite::locks::agent::serve()?,
         Task::Test(args) => test::run(&root()?, &args)?,
         Task::Bench(args) => bench::run(&root()?, &args, test::run_timed)?,

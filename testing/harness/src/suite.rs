@@ -7,7 +7,7 @@ mod bad_start;
 mod bit_rot;
 mod cells;
 mod classes;
-mod cli;
+pub(crate) mod cli;
 mod copy_range;
 mod counts;
 mod csi;

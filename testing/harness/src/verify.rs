@@ -1,4 +1,4 @@
-//! `verify` runs all quick checks without changing files; `fix` applies automatic fixes.
+//! `verify` runs all static checks without changing files; `fix` applies automatic fixes.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use crate::architecture::Architecture;
 use crate::cargo::{self, BUILD_LIMIT};
-use crate::{javascript, licences, shell, skip, tidy};
+use crate::{javascript, licences, manual, shell, skip, tidy};
 
 pub(crate) fn verify(root: &Path) -> Result<()> {
     let start = Instant::now();
@@ -21,8 +21,12 @@ pub(crate) fn verify(root: &Path) -> Result<()> {
     lint_with(root, "cargo-deny", &["--locked", "check", "bans", "licenses", "sources"])?;
     // All Python programs are tests.
     lint_with(root, "flake8", &["--max-line-length=120", "testing/harness/src"])?;
-    lint_with(root, "actionlint", &[".github/workflows/ci.yml", ".github/workflows/release.yml"])?;
+    let workflows =
+        [".github/workflows/ci.yml", ".github/workflows/docs.yml", ".github/workflows/release.yml"];
+    lint_with(root, "actionlint", &workflows)?;
+    manual::site::check(root)?;
     shell::visible(clippy(root).args(["--", "-D", "warnings"]), BUILD_LIMIT)?;
+    manual::references::check(root)?;
     println!("verify: all good in {} s", start.elapsed().as_secs());
     Ok(())
 }
@@ -47,5 +51,6 @@ fn clippy(root: &Path) -> Command {
 pub(crate) fn fix(root: &Path) -> Result<()> {
     shell::visible(clippy(root).args(["--fix", "--allow-dirty", "--allow-staged"]), BUILD_LIMIT)?;
     cargo::run(root, &["fmt", "--all"])?;
+    manual::references::write(root)?;
     tidy::run(root)
 }

@@ -58,7 +58,7 @@ fn mooseng(cluster: &Cluster, words: &str) -> Result<Ran> {
 }
 
 /// Returns the commands that a help text lists, under one heading or several.
-pub(super) fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn subcommands(help: &str) -> impl Iterator<Item = &str> {
     let body = help.lines().skip_while(|line| !line.starts_with("Usage:"));
     let lists = body.take_while(|line| !["Arguments:", "Options:", "Global options:"].contains(line));
     lists

@@ -148,6 +148,7 @@ pub(crate) struct Tool {
 }
 
 pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2", opt_level: "1" };
+pub(crate) const MDBOOK: Tool = Tool { name: "mdbook", version: "0.5.4", opt_level: "0" };
 pub(crate) const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", opt_level: "0" };
 pub(crate) const SEMVER_CHECKS: Tool =
     Tool { name: "cargo-semver-checks", version: "0.52.0", opt_level: "0" };

@@ -190,7 +190,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
 pub(super) struct Commands(Vec<(Vec<String>, Needs, i32)>);
 
 impl Commands {
-    /// Checks that [`COMMANDS`] and `docs/cli.md` name exactly the commands that exist.
+    /// Checks that [`COMMANDS`] names exactly the commands that exist.
     pub(super) fn find(context: &Context, cluster: &Cluster) -> Result<Self> {
         let mut found = BTreeSet::new();
         list(cluster, "", &mut found)?;
@@ -202,13 +202,6 @@ impl Commands {
             "{} and --help differ in (command, has --json): {differing:?}",
             file!()
         );
-        let manual = fs::read_to_string(context.root.join("docs/cli.md"))?;
-        for (name, _) in &found {
-            let (noun, verb) = name.split_once(' ').unwrap_or((name, name));
-            let is_row =
-                |line: &str| line.starts_with(&format!("| `{noun}`")) && line.contains(&format!("`{verb}`"));
-            ensure!(manual.lines().any(is_row), "docs/cli.md does not list {name}");
-        }
         let values = variables(context, cluster)?;
         let fill = |word: &str| {
             let value =
