@@ -1,21 +1,29 @@
-//! The FUSE file system, and the state of one cell in a mount.
+//! The FUSE file system: the state of a mount, and that of each of its cells.
+//!
+//! Each module imports only from those above it.
 //!
 //! | module | content |
 //! |---|---|
-//! | `serving` | reads the kernel's requests, and runs each in its cell |
-//! | `requests` | the handlers |
+//! | `convert` | conversions between fuser's types and ours |
+//! | `serving` | the threads that run the kernel's requests, and the table of those in progress |
 //! | `caches` | keeps the kernel's pages, lengths and attributes coherent |
+//! | `features` | the negotiation with the kernel |
 //! | `cells` | junctions and mirrors |
+//! | `requests` | the handlers |
 //! | `succession` | the hand-over to a new worker |
+//! | `router` | passes each request to its cell |
 
 mod caches;
 mod cells;
+mod convert;
+mod features;
 mod requests;
+mod router;
 mod serving;
 pub(crate) mod succession;
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::INodeNo;
@@ -27,6 +35,8 @@ use self::caches::Kernel;
 use self::caches::followers::Followers;
 use self::caches::state::bypass::Bypass;
 use self::cells::junctions::Junctions;
+pub(crate) use self::features::BACKGROUND_MAX;
+use self::features::Features;
 pub(crate) use self::requests::adapter::Adapter;
 pub(crate) use self::requests::control;
 use self::requests::dir::OpenDir;
@@ -35,18 +45,45 @@ use self::requests::listings::Listings;
 use self::requests::locks::LockUsers;
 use self::requests::stale::StaleRetries;
 use self::requests::{backup, export, killable, rollback, sparse};
+pub(crate) use self::router::Mounted;
 use self::serving::calls::{Call, Request};
 pub(crate) use self::serving::calls::{Calls, Phase};
-pub(crate) use self::serving::features::BACKGROUND_MAX;
-use self::serving::features::Features;
+use self::serving::dispatch::Dispatcher;
 use self::serving::reply::Reply;
-pub(crate) use self::serving::router::{Mounted, Router};
-use self::succession::Succession;
+use self::succession::{Protocol, Succession};
+use crate::Namespace;
 use crate::library::operations::Client;
 use crate::library::operations::inode::OpenFile;
-use crate::library::posix::{CellFs, Duties, FrontEnd, Ids, Root};
+use crate::library::posix::{CellFs, Cells, Duties, FrontEnd, Ids, Outage, Root};
 pub(crate) use crate::library::posix::{Scope, Unreported};
 use crate::runtime::recording::Trace;
+
+/// A mounted namespace. It passes each request to the [`FuseFs`] of its cell.
+#[derive(Debug)]
+pub(crate) struct Router {
+    pub(crate) namespace: Arc<Namespace>,
+    /// As it was when it was mounted; see [`Router::current_root`].
+    pub(crate) root: Root,
+    pub(crate) cell_of_root: AtomicU16,
+    /// See [`Root::junction_to_follow`].
+    pub(crate) junction_of_root: Option<u32>,
+    /// Whether the kernel checks permissions (`default_permissions`). Only a new mount changes that.
+    pub(crate) kernel_checks: bool,
+    pub(crate) junctions: Arc<Junctions>,
+    pub(crate) outage: Outage,
+    /// Opening a directory needs no client, so all cells share these.
+    pub(crate) dirs: Arc<Handles<Mutex<OpenDir>>>,
+    pub(crate) kernel: Arc<Kernel>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) trace: Arc<Trace>,
+    pub(crate) unreported: Arc<Unreported>,
+    features: OnceLock<Features>,
+    /// What the kernel has offered.
+    pub(crate) offer: OnceLock<Protocol>,
+    pub(crate) succession: Arc<Succession>,
+    pub(crate) cells: Cells<FuseFs>,
+}
 
 /// The state that the requests for one cell share.
 #[derive(Debug)]

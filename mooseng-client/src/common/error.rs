@@ -152,6 +152,11 @@ impl From<BadMessage> for ClientError {
     }
 }
 
+/// Converts a failure to start a thread.
+pub(crate) fn no_thread(error: std::io::Error) -> ClientError {
+    ClientError::Rejected { what: "start a thread", message: error.to_string() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,7 @@
 //! Argument and result types of the file system operations.
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, InodeId};
+use mooseng_types::{Attr, FileKind, FileName, InodeId};
 
 /// The credentials for creating an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -116,4 +116,9 @@ pub struct FsStats {
     pub used_bytes: u64,
     /// The number of inodes.
     pub inodes: u64,
+}
+
+/// Whether a name may exist although its directory does not list it.
+pub(crate) fn is_unlisted(name: &FileName) -> bool {
+    name.as_bytes() == mooseng_types::snapshot::DIRECTORY.as_bytes()
 }

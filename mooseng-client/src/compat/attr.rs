@@ -12,6 +12,7 @@ use crate::pure::cache::{
     AttrReply, CachedAttr, Dentry, KernelLease, LookupResult, MetaCache, OpTime, PostOpAttrs, RequestStamp,
 };
 use crate::pure::chunk::Opened;
+use crate::pure::file::write::{packed, punch};
 use crate::pure::file::{DataMap, Event, EventTime, File, PackedJob, SmallOutcome};
 use crate::pure::writeback::OpQueue;
 use crate::{ClientError, DirPage};
@@ -183,7 +184,7 @@ impl File {
 
     /// Applies the outcome of a packed write. Unless it was saved, the data is dirty again.
     pub fn end_packed(&mut self, job: PackedJob, outcome: SmallOutcome, at: EventTime) {
-        self.finish_packed(job, outcome.convert(), at)
+        packed::finish(self, job, outcome.convert(), at)
     }
 
     /// Applies the masters' reply to the request that followed `PauseWrites`, which made `hole` a hole.
@@ -193,7 +194,7 @@ impl File {
         hole: Range<u64>,
         at: EventTime,
     ) -> Result<(), ClientError> {
-        self.apply_fallocate(result.map(Into::into), hole, at)
+        punch::apply_fallocate(self, result.map(Into::into), hole, at)
     }
 }
 

@@ -31,9 +31,9 @@ pub(crate) use self::stand_in::{StandIn, fail_requests_while};
 use self::upgrades::Upgrades;
 pub(crate) use self::waiting::WaitingRoom;
 use super::Router;
+use super::serving::failed_writes::FailedWrites;
 use crate::common::interrupt::{self, POLL_INTERVAL};
 use crate::common::ledger::{Handle, Ledger, Log, Record, Records, Slot, Topic};
-use crate::fuse::requests::rollback::FailedWrites;
 use crate::fuse::serving::calls::{Kind, Request};
 use crate::{ClientError, Loss, Result};
 

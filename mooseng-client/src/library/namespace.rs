@@ -116,7 +116,7 @@ impl Namespace {
                 Err(error) => return Err(error),
             }
         }
-        self.start_threads(home).map_err(crate::library::operations::no_thread)?;
+        self.start_threads(home).map_err(crate::common::error::no_thread)?;
         match interrupt::within(ROOT_WAIT, || self.await_open(home)) {
             Err(ClientError::Interrupted) => {
                 tracing::warn!(

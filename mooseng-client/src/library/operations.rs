@@ -7,6 +7,7 @@ mod attr_reader;
 mod attr_sender;
 mod attr_writer;
 mod background;
+mod base;
 mod client;
 mod closed_files;
 mod data_sync;
@@ -16,7 +17,7 @@ mod file_requests;
 mod handles;
 pub(crate) mod inode;
 mod inode_table;
-mod keepalive;
+mod keepalive_events;
 pub(crate) mod locks;
 mod names;
 mod quotas;
@@ -30,7 +31,7 @@ mod writer;
 
 pub(crate) use self::admission::export::root_in;
 pub use self::client::Client;
-pub(crate) use self::client::{START_TIMEOUT, no_thread};
+
 #[cfg(feature = "fuse")]
 pub(crate) use self::dirs::FetchedPage;
-pub(crate) use self::resources::Resources;
+pub(crate) use self::resources::{Resources, START_TIMEOUT};

@@ -76,8 +76,12 @@ impl Source {
 
 /// Two snapshots in one backup mount would have the same inode numbers.
 fn require_snapshot(namespace: &Namespace, directory: InodeId) -> anyhow::Result<()> {
-    let original =
-        namespace.client_of(directory)?.masters.original(directory).context("ask for the snapshot")?;
+    let original = namespace
+        .client_of(directory)?
+        .masters
+        .admin()
+        .original(directory)
+        .context("ask for the snapshot")?;
     ensure!(
         original.inode != 0,
         "the option backup needs masters of this release, and a directory in a snapshot: MASTERS:/DIR/.snapshots/NAME"

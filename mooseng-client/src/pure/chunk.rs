@@ -14,6 +14,9 @@ use mooseng_types::{
 #[expect(deprecated, reason = "released names")]
 pub use crate::compat::aliases::{Below, GrantedParts};
 
+/// The maximum size of one chunkserver request, and the boundary at which buffered extents are split.
+pub(crate) const PIECE_SIZE: u64 = 1 << 20;
+
 /// A chunkserver and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {

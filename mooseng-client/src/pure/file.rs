@@ -24,6 +24,8 @@ pub(crate) mod erasure;
 mod event;
 mod open;
 pub(crate) mod page_version;
+pub(crate) mod piece;
+pub(crate) mod plan;
 pub(crate) mod read;
 pub(crate) mod seek;
 pub(crate) mod write;
@@ -43,40 +45,44 @@ use mooseng_types::{Attributes, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, Tim
 #[doc(hidden)]
 pub use self::action::Payload;
 pub use self::action::{
-    Action, CommitJob, Event, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob,
+    Action, CommitJob, Event, EventTime, GrantParams, InlineJob, LeaseKey, LocateJob, Prepare, ReleaseJob,
+    SyncJob, WriteJob,
 };
 use self::content::Content;
 pub use self::content::{Layout, Pages};
 pub use self::erasure::split::Split;
-pub use self::event::EventTime;
+use self::write::buffer::{Take, WriteBuffer};
+use self::write::failures::FailureHistory;
+use self::write::fence::Fence;
+use self::write::lease::WriteLease;
+use self::write::losses::Losses;
+use self::write::overwrite::Overwrites;
+use self::write::steps::{Progress, send};
+use crate::ClientError;
+use crate::pure::rpc::Timers;
+
 pub use self::open::AwaitChange;
+pub use self::piece::Piece;
+pub use self::plan::Plan;
+pub use self::plan::Source;
+pub use self::plan::Span;
+pub use self::read::ReadStep;
 pub use self::read::hedge::HedgePolicy;
 pub use self::read::range::{RangeRead, RangeStep};
 pub use self::read::request::{ReadReply, ReadRequest};
-pub use self::read::{Plan, ReadStep, Source, Span};
 pub use self::seek::DataMap;
 pub use self::write::append::{Append, Appended};
-pub use self::write::buffer::Piece;
-use self::write::buffer::{Take, WriteBuffer};
 pub use self::write::expiry::WriteBack;
-use self::write::failures::FailureHistory;
-use self::write::fence::Fence;
 pub(crate) use self::write::flush::SendAhead;
 pub use self::write::flush::{Flush, SendFull};
-use self::write::lease::WriteLease;
-pub use self::write::lease::{ChainReport, GrantParams, Prepare};
-use self::write::losses::Losses;
+pub use self::write::lease::ChainReport;
 pub use self::write::losses::{ErrorCursor, KeptLosses, Syscall};
-use self::write::overwrite::Overwrites;
 pub use self::write::packed::{PackedJob, SmallKind, SmallOutcome};
 pub use self::write::punch::{PauseWrites, Punch};
 pub use self::write::release::LeaseRelease;
 #[doc(hidden)]
 pub use self::write::small::{STORE_TRIES, SmallContent};
-use self::write::steps::Progress;
 pub use self::write::truncate::Truncate;
-use crate::ClientError;
-use crate::pure::rpc::Timers;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
@@ -410,7 +416,7 @@ impl File {
     /// Takes the dirty data as an [`Action::WriteInline`] job if it fits inline, to be saved in a batch with other
     /// files.
     pub fn begin_inline(&mut self) -> Option<InlineJob> {
-        match self.inline_step(self.buffer.last_write()) {
+        match send::inline_step(self, self.buffer.last_write()) {
             Progress::Do(Action::WriteInline(job)) => Some(job),
             _ => None,
         }
@@ -422,10 +428,19 @@ impl File {
         !self.buffer.is_empty() && self.is_small()
     }
 
+    /// Returns this lease, unless it has ended.
     fn lease(&mut self, key: LeaseKey) -> Option<&mut WriteLease> {
         self.leases.get_mut(&key.index).filter(|lease| lease.number == key.number)
     }
 
+    /// Records the end of a request under a lease.
+    fn end_request(&mut self, key: LeaseKey) -> Option<&mut WriteLease> {
+        let lease = self.lease(key)?;
+        lease.requests_in_flight = lease.requests_in_flight.saturating_sub(1);
+        Some(lease)
+    }
+
+    /// Returns the lease of a chunk, which is created without a grant if there is none.
     fn lease_of(&mut self, index: ChunkIndex) -> &mut WriteLease {
         let number = &mut self.lease_count;
         let timers = self.timers;

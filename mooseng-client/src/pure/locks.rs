@@ -3,6 +3,7 @@
 //! Calls, replies and the time go in, and [`Effect`]s come out. A file has at most one [`Job`] in progress. See
 //! docs/design/locks.md for the protocol.
 
+mod fencing;
 mod file;
 mod job;
 mod programs;

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 
 use crate::Result;
 use crate::common::interrupt::{self, POLL_INTERVAL};
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::read::ahead::{IDLE, Position};
-use crate::pure::file::write::buffer::PIECE_SIZE;
 
 /// The cache keeps this much for repeated reads and resting streams. Only active streams use more of its size.
 pub(crate) const RESIDENT_BYTES: usize = 64 << 20;

@@ -112,7 +112,7 @@ impl JobOffers {
         let JobUser { uid, gid, groups, is_privileged } = user;
         let request = self.0.lock().request((token, uid), directory).ok_or(FsError::NoAttribute)?;
         let user = Some(schema::TreeJobUser { uid, gid, groups, is_privileged });
-        masters.tree_job(&schema::TreeJobRequest { user, ..request })
+        masters.admin().tree_job(&schema::TreeJobRequest { user, ..request })
     }
 }
 

@@ -1,5 +1,7 @@
 //! The metadata cache of names and attributes, shared by all threads.
 
+pub(crate) mod kernel_leases;
+
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -9,7 +11,7 @@ use mooseng_env::{Clock, Condvar};
 use mooseng_types::{Attributes, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::kernel_leases::KernelLeases;
+use self::kernel_leases::KernelLeases;
 use super::kernel_log::KernelLog;
 use crate::common::ledger::Ledger;
 use crate::pure::cache::{AttrReply, EndedLease, KernelLease, MetaCache, NameChange, RequestStamp};

@@ -11,9 +11,9 @@ use mooseng_types::{Attributes, FileName, InodeId, SetAttr};
 use parking_lot::Mutex;
 
 use super::Ack;
+use super::held_slot::SmallFile;
 use super::incidents::Incidents;
 use super::meta_cache::SharedCache;
-use super::reservations::SmallFile;
 use super::revocations::Revocations;
 use crate::common::ledger::{Record, Risks, Slot};
 use crate::common::program::Program;

@@ -19,10 +19,10 @@ use prost::Message as _;
 
 use super::deferred_commits::SharedCommits;
 use super::dirty_files::DirtyFileQueue;
-use super::kernel_leases::RecalledInodes;
 use super::master::MasterClient;
 use super::messages::names::{acknowledge_recall, invalidations};
 use super::meta_cache::SharedCache;
+use super::meta_cache::kernel_leases::RecalledInodes;
 use super::op_queue::SharedOpQueue;
 use super::stale_pages::Written;
 use super::{Ack, AckChannel};

@@ -1,17 +1,17 @@
 //! The lock around the client's chunk reservations, and the requests that renew them.
 
-use std::borrow::Borrow;
 use std::sync::Arc;
 
 use mooseng_env::Condvar;
-use mooseng_types::{ChunkId, ClassId};
+use mooseng_types::ClassId;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::held_slot::HeldSlot;
 use super::master::MasterClient;
 use super::workers::Workers;
 use crate::common::interrupt::POLL_INTERVAL;
 use crate::pure::chunk::Fault;
-use crate::pure::writeback::reservations::{Reservation, Reservations, Slot};
+use crate::pure::writeback::reservations::{Reservation, Reservations};
 
 /// Packed writes in flight, besides those of the threads that store files.
 const WRITERS: usize = 8;
@@ -30,45 +30,6 @@ pub(crate) struct SharedReservations {
     replied: Condvar,
     /// Sends packed writes and requests for reservations. No job waits for delegated operations.
     pub(crate) workers: Workers,
-}
-
-/// A reserved chunk id in use. Its reservation is not returned before it is dropped.
-#[derive(Debug)]
-pub(crate) struct HeldSlot {
-    slot: Option<Slot>,
-    pool: Arc<Mutex<Reservations>>,
-}
-
-impl HeldSlot {
-    pub(crate) fn slot(&self) -> &Slot {
-        self.slot.as_ref().unwrap_or_else(|| unreachable!("only a drop takes the slot"))
-    }
-
-    pub(crate) fn chunk(&self) -> ChunkId {
-        self.slot().chunk
-    }
-
-    /// Stops using the reservation, because the masters have refused this id.
-    pub(crate) fn retire(&self) {
-        self.pool.lock().retire(&self.slot().reservation);
-    }
-}
-
-/// A pending write of a small file, which holds its reserved id.
-pub(crate) type SmallFile = super::messages::small_file::SmallFile<HeldSlot>;
-
-impl Borrow<Slot> for HeldSlot {
-    fn borrow(&self) -> &Slot {
-        self.slot()
-    }
-}
-
-impl Drop for HeldSlot {
-    fn drop(&mut self) {
-        if let Some(slot) = self.slot.take() {
-            self.pool.lock().done(slot);
-        }
-    }
 }
 
 impl SharedReservations {
@@ -97,7 +58,7 @@ impl SharedReservations {
                 return None;
             }
             if let Some(slot) = pool.take(class, bytes, now) {
-                return Some(HeldSlot { slot: Some(slot), pool: Arc::clone(&self.pool) });
+                return Some(HeldSlot::new(slot, Arc::clone(&self.pool)));
             }
             if pool.is_requesting() {
                 let replies = pool.replies();

@@ -4,30 +4,59 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
+use std::time::Duration;
 
 use fuser::{Errno, ReplyData};
 use mooseng_env::disk::page_size;
 use mooseng_types::{Attributes, FileKind, InodeId};
+use parking_lot::Mutex;
 
+use super::Kernel;
+use super::state::bypass::Bypass;
 use super::state::{JUST_CHANGED, PageRead, ReadReply, Reception};
 use crate::fuse::FuseFs;
 use crate::fuse::serving::calls::Call;
 use crate::pure::file::Pages;
-use crate::{OpenFile, Result};
+use crate::{Client, OpenFile, Result};
+
+/// Keeps the kernel's pages and length of a file right while requests read and change it.
+pub(crate) struct Coherence<'a> {
+    pub(super) client: &'a Arc<Client>,
+    pub(super) kernel: &'a Arc<Kernel>,
+    pub(super) bypass: &'a Mutex<Bypass>,
+    pub(super) skips_revalidation_until: &'a Mutex<Duration>,
+    /// Whether the kernel caches writes.
+    pub(super) writes_back: bool,
+    /// Whether the kernel's length of a file can be raised.
+    raises_length: bool,
+}
 
 impl FuseFs {
+    pub(crate) fn coherence(&self) -> Coherence<'_> {
+        Coherence {
+            client: &self.client,
+            kernel: &self.kernel,
+            bypass: &self.bypass,
+            skips_revalidation_until: &self.skips_revalidation_until,
+            writes_back: self.features.writes_back,
+            raises_length: self.features.raises_length,
+        }
+    }
+}
+
+impl Coherence<'_> {
     /// Brings the kernel's length and pages of a file that is being opened up to date. Returns whether the new handle may
     /// rely on them.
     pub(crate) fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
         let inode = attr.inode;
-        let now = self.now();
+        let now = self.client.clock.monotonic();
         // In this order, a drop that ends meanwhile shows in the state.
         let is_dropping = self.client.stale_pages.is_noted(inode) || self.kernel.pending.is_deferred(inode);
         let opening = self.kernel.state(inode).open(attr, pages, is_dropping, now);
         if opening.invalidates_attributes {
             self.kernel.invalidate_own_change(inode);
         }
-        if self.features.writes_back {
+        if self.writes_back {
             return true;
         }
         if opening.needs_refresh && !self.refresh(file, attr, pages) {
@@ -55,18 +84,22 @@ impl FuseFs {
         if self.kernel.state(inode).needs_raise_at_open(attr.size) {
             leases.raise_length(inode, attr.size, || file.inode.lock().file.size());
         }
-        self.features.raises_length && !self.kernel.state(inode).length.may_exceed(attr.size)
+        self.raises_length && !self.kernel.state(inode).length.may_exceed(attr.size)
     }
 
     /// Raises the kernel's length before it gets these attributes. By itself it would raise the length first, and show the
     /// padding of the old last page. If it discarded the reply, a program would get a length that it cannot map.
     pub(crate) fn prepare_length(&self, attr: &Attributes, reception: Reception) {
-        if attr.kind != FileKind::File || self.features.writes_back {
+        if attr.kind != FileKind::File || self.writes_back {
             return;
         }
         let inode = attr.inode;
         self.publish_writes(inode, attr.size);
-        let Some(old_end) = self.kernel.state(inode).plan_reply(attr, reception, self.now()) else { return };
+        let Some(old_end) =
+            self.kernel.state(inode).plan_reply(attr, reception, self.client.clock.monotonic())
+        else {
+            return;
+        };
         let pages_follow = self.client.inodes.pages_follow(attr);
         if !pages_follow && !self.client.inodes.opens().is_open(inode) {
             return;
@@ -102,7 +135,7 @@ impl FuseFs {
             self.kernel.await_applied(inode, |state| state.read_waits_until(read.range.start));
         }
         // A drop that waits for this call must find the pages recorded.
-        let answer = self.kernel.state(inode).read(&read, size, self.now());
+        let answer = self.kernel.state(inode).read(&read, size, self.client.clock.monotonic());
         let Some(reply) = call.take() else { return };
         match answer {
             ReadReply::Data => reply.data(data),
@@ -126,13 +159,13 @@ impl FuseFs {
         let size = file.inode.lock().file.size();
         let in_gap = self.kernel.state(inode).take_bytes_in_gap(range.start);
         let extends = self.kernel.update(inode, |state| {
-            if !self.features.writes_back {
+            if !self.writes_back {
                 state.length.note_size(size);
             }
             state.begin_write(range.end)
         });
         if is_direct {
-            let growing_until = extends.then(|| self.now() + JUST_CHANGED);
+            let growing_until = extends.then(|| self.client.clock.monotonic() + JUST_CHANGED);
             self.bypass.lock().begin_write(inode, range.clone(), growing_until);
         }
         let written = write();
@@ -161,7 +194,7 @@ impl FuseFs {
 
     /// Drops pages on another thread, because one may stay locked until this request's reply. Such a page has no content.
     pub(crate) fn drop_during_write(&self, inode: InodeId, pages: Range<u64>) {
-        let kernel = Arc::clone(&self.kernel);
+        let kernel = Arc::clone(self.kernel);
         let (working, ended) = sync_channel::<()>(0);
         let started = self.client.masters.failure().threads().spawn("invalidate", move || {
             kernel.invalidate_pages(inode, pages);

@@ -73,7 +73,7 @@ impl FuseFs {
             let recent_attr =
                 |file: Arc<OpenFile>| interrupt::within(LENGTH_WAIT, || fs.client.attrs.file_attr(&file));
             for attr in files.map(recent_attr).filter_map(Result::ok) {
-                fs.prepare_length(&attr, Reception::NeedsLength);
+                fs.coherence().prepare_length(&attr, Reception::NeedsLength);
             }
             fs.followers.end_round();
         };

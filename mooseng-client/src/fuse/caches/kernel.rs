@@ -15,7 +15,7 @@ use super::state::table::Table;
 use super::state::{Notice, ObjectState};
 use super::{notify, probe};
 use crate::fuse::Root;
-use crate::runtime::kernel_leases::KernelCache;
+use crate::runtime::meta_cache::kernel_leases::KernelCache;
 
 const SHARDS: usize = 16;
 

@@ -3,15 +3,20 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
+use mooseng_types::{Attributes, FsError, InodeFlags};
+
+use super::coherence::Coherence;
 use crate::common::interrupt;
-use crate::fuse::FuseFs;
+use crate::pure::file::Piece;
+use crate::runtime::flusher::Rescue;
 use crate::{ClientError, OpenFile, Result};
 
 /// How long a write-back waits to learn of a truncation, and for how long none does after a wait in vain.
 const REVALIDATION_WAIT: Duration = Duration::from_secs(1);
 const REVALIDATION_PAUSE: Duration = Duration::from_secs(4);
 
-impl FuseFs {
+impl Coherence<'_> {
     /// Writes back pages of a mapping, except for the bytes of a direct write in flight, which they may predate.
     pub(crate) fn write_back_coherently(
         &self,
@@ -19,17 +24,40 @@ impl FuseFs {
         range: Range<u64>,
         data: &[u8],
     ) -> Result<()> {
-        let range = if self.features.writes_back { range } else { self.clip_to_length(file, range)? };
+        let range = if self.writes_back { range } else { self.clip_to_length(file, range)? };
         let mut newer: rangemap::RangeSet<u64> =
             self.bypass.lock().overtaken(file.inode(), range.end).into_iter().collect();
         newer.extend(self.kernel.state(file.inode()).take_zeroed(&range));
         newer.gaps(&range).try_for_each(|part| {
-            self.write_back(
+            self.write_pages(
                 file,
                 part.start,
                 &data[(part.start - range.start) as usize..(part.end - range.start) as usize],
             )
         })
+    }
+
+    /// Writes pages back. To a restricted file they may only add, and repeat what it has. Other pages may have been
+    /// dirtied before the flag was set, so they go to `lost+found`.
+    fn write_pages(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
+        let is_restricted = |attr: &Attributes| attr.flags().has(InodeFlags::RESTRICTIONS);
+        let known = file.inode.lock().visible();
+        // Another client may have cleared the flag.
+        let current = known.filter(is_restricted).map(|_| self.client.attrs.file_attr(file)).transpose()?;
+        let Some(attr) = current.filter(is_restricted) else {
+            return self.client.writer.write_accepted(file, offset, data);
+        };
+        let (existing, added) =
+            data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
+        if (added.is_empty() || attr.flags().check_mutable().is_ok())
+            && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
+        {
+            return self.client.writer.write_accepted(file, offset + existing.len() as u64, added);
+        }
+        let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
+        self.client.queues.write_back.rescue(Rescue { attr, pieces });
+        self.client.stale_pages.note(attr.inode);
+        Err(FsError::NotPermitted.into())
     }
 
     /// A mapping never extends a file, but the kernel writes back up to a length that may predate a truncation.
@@ -46,12 +74,12 @@ impl FuseFs {
 
     /// Write-back that waited out an outage would fill the kernel's background queue, which other files' reads need.
     fn revalidate_briefly(&self, file: &OpenFile) {
-        if self.now() < *self.skips_revalidation_until.lock() {
+        if self.client.clock.monotonic() < *self.skips_revalidation_until.lock() {
             return;
         }
         let result = interrupt::within(REVALIDATION_WAIT, || self.client.attrs.try_revalidate(&file.inode));
         if matches!(result, Err(ClientError::Interrupted)) {
-            *self.skips_revalidation_until.lock() = self.now() + REVALIDATION_PAUSE;
+            *self.skips_revalidation_until.lock() = self.client.clock.monotonic() + REVALIDATION_PAUSE;
         }
     }
 }

@@ -12,6 +12,7 @@ use mooseng_types::{Attributes, CellId, FsError, InodeFlags, InodeId};
 use parking_lot::Mutex;
 
 use crate::fuse::Root;
+use crate::fuse::convert::is_cell_root;
 use crate::pure::cell_map::{CellMap, PinnedDirectory};
 use crate::{Namespace, Result};
 
@@ -183,11 +184,6 @@ impl Junctions {
         }
         links
     }
-}
-
-/// Whether an inode is the root of a cell behind a junction.
-pub(crate) fn is_cell_root(inode: InodeId) -> bool {
-    inode == inode.cell().root() && inode != InodeId::ROOT
 }
 
 /// Returns the junctions whose link differs, and their parents.

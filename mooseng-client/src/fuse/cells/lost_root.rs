@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags};
 
-use super::junctions::is_cell_root;
 use crate::Result;
+use crate::fuse::convert::is_cell_root;
 use crate::fuse::serving::calls::{Kind, Request};
 use crate::fuse::{FuseFs, Router};
 use crate::pure::cell_map::{CellMap, PinnedDirectory};

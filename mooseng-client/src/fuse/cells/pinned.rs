@@ -8,12 +8,13 @@ use bytes::Bytes;
 use fuser::{INodeNo, ReplyAttr, ReplyEntry, ReplyStatx};
 use mooseng_types::{AclKind, Attributes, CellId, FsError, InodeFlags};
 
-use super::junctions::{JUNCTION_TTL, is_cell_root};
+use super::junctions::JUNCTION_TTL;
 use crate::Result;
 use crate::fuse::caches::state::Reception;
-use crate::fuse::requests::convert::{file_attr, generation, unlabelled};
-use crate::fuse::requests::entry::statx_attr;
-use crate::fuse::requests::export::reply_handle;
+use crate::fuse::convert::is_cell_root;
+use crate::fuse::convert::reply_handle;
+use crate::fuse::convert::statx_attr;
+use crate::fuse::convert::{file_attr, generation, unlabelled};
 use crate::fuse::serving::calls::{Call, Request};
 use crate::fuse::serving::reply::Reply;
 use crate::fuse::{FuseFs, Router};

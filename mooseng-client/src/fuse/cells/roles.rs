@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use mooseng_types::CellId;
 
 use crate::fuse::{FuseFs, Root, Router};
-use crate::runtime::kernel_leases::KernelCache as _;
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 
 impl Router {
     /// Returns the mount's root in the cell that serves it now.

@@ -38,7 +38,7 @@ impl FuseFs {
     pub(crate) fn set_acl(&self, inode: InodeId, kind: AclKind, value: &[u8], ids: Ids) -> Result<()> {
         let changed = self.posix.set_acl(ids, inode, kind, value);
         self.kernel.state(inode).sent.distrust();
-        self.revoke_names(inode);
+        self.cache_policy().revoke_names(inode);
         changed
     }
 }

@@ -25,22 +25,21 @@ use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{CellId, FileKind, NAME_MAX, SetAttr};
 
 use self::read::Read;
-use super::convert::{self, file_kind, file_name, set_time};
 use super::copy::CopyRange;
 use super::files::Write;
 use super::flags::Ioctl;
 use super::locks::{self, LockRequest};
 use super::space::Space;
+use super::timeouts::Timeouts;
 use crate::Result;
 use crate::common::types::{Caller, NewNode, RenameMode};
-use crate::fuse::cells::junctions::is_cell_root;
 use crate::fuse::cells::pinned;
+use crate::fuse::convert::{self, file_kind, file_name, is_cell_root, set_time};
 use crate::fuse::serving::caller;
 use crate::fuse::serving::calls::{self, Call, Kind};
 use crate::fuse::serving::pacing::Cost;
 use crate::fuse::{FuseFs, Router};
-use crate::library::posix::Scope;
-use crate::library::posix::{OpenMode, check_same_cell};
+use crate::library::posix::{OpenMode, Scope, check_same_cell};
 use crate::runtime::recording::Operation::{self, OnNames, OnRange, Plain};
 
 /// The file system as fuser calls it.
@@ -183,7 +182,7 @@ impl Filesystem for Adapter {
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, Plain("setattr"), kind, ino), reply, [], move |fs, call, []| {
             let inode = fs.id(ino);
-            let change = match fs.recheck_change(ids, inode, change, fh) {
+            let change = match fs.recheck().change(ids, inode, change, fh) {
                 Ok(change) => change,
                 Err(error) => return call.fail(error),
             };
@@ -193,13 +192,13 @@ impl Filesystem for Adapter {
                 _ if is_write_back => fs.write_back_time(inode, change),
                 // A rollback sets no mode.
                 Some((handle, size)) if mode.is_none() => {
-                    fs.truncate(ids, handle, size, kill_suid_gid, apply)
+                    fs.rollback_guard().truncate(ids, handle, size, kill_suid_gid, apply)
                 }
                 _ => apply(),
             };
             let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
             if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {
-                fs.revoke_names(fs.id(ino));
+                fs.cache_policy().revoke_names(fs.id(ino));
             }
             let result = if is_write_back { result } else { fs.stale_if_gone(ids.thread, result) };
             call.finish(result, |reply, attr| fs.reply_changed_attr(reply, ids.thread, attr, &change));
@@ -333,7 +332,7 @@ impl Filesystem for Adapter {
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
                     for (to, _) in moved.iter().filter(|_| parent != newparent) {
-                        fs.revoke_names(*to);
+                        fs.cache_policy().revoke_names(*to);
                     }
                 }
                 empty(result, call);
@@ -392,8 +391,8 @@ impl Filesystem for Adapter {
                 fs.names_changed(parent);
                 let late = call.deliver(created, |reply, (attr, handle, how)| {
                     // The kernel takes one timeout for both.
-                    let (of_attributes, of_name) =
-                        fs.timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
+                    let Timeouts { attributes: of_attributes, name: of_name } =
+                        fs.cache_policy().timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
                     let generation = fs.generation(&attr);
                     reply.created(
                         &of_attributes.min(of_name),
@@ -561,7 +560,7 @@ impl Filesystem for Adapter {
             reply,
             [],
             move |fs, call, []| {
-                empty(fs.fallocate(fh, offset, length, mode, ids), call);
+                empty(fs.sparse_files().fallocate(fh, offset, length, mode, ids), call);
             },
         );
     }
@@ -576,7 +575,7 @@ impl Filesystem for Adapter {
         reply: fuser::ReplyLseek,
     ) {
         self.0.serve(self.on(req, Plain("lseek"), Kind::Query, ino), reply, [], move |fs, call, []| {
-            call.finish(fs.lseek(fh, offset, whence), |reply, found| match found {
+            call.finish(fs.sparse_files().lseek(fh, offset, whence), |reply, found| match found {
                 Some(offset) => reply.offset(offset),
                 None => reply.error(Errno::ENXIO),
             });
@@ -661,7 +660,13 @@ impl Filesystem for Adapter {
                 let attr =
                     if is_cell_root(attr.inode) { convert::file_attr(attr) } else { fs.record_attr(attr) };
                 let add = |reply: &mut ReplyDirectoryPlus| {
-                    reply.add(entry.offset, name, &fs.attribute_timeout(entry.ttl), &attr, generation)
+                    reply.add(
+                        entry.offset,
+                        name,
+                        &fs.cache_policy().attribute_timeout(entry.ttl),
+                        &attr,
+                        generation,
+                    )
                 };
                 call.fill(!entry.is_dot(), add).unwrap_or(true)
             });

@@ -9,7 +9,7 @@ use mooseng_env::waits;
 
 use super::files::Write;
 use crate::fuse::FuseFs;
-use crate::runtime::kernel_leases::KernelCache as _;
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 use crate::{OpenFile, Result};
 
 /// How long a reply waits for the removal of a page, which the kernel may keep locked until that reply.
@@ -59,7 +59,7 @@ impl FuseFs {
         if is_cached && !part.is_within_page() {
             // Readers would find the data there as soon as the length rises. Before the append, a reader could refill the
             // old last page with its padding.
-            self.drop_during_write(inode, part.completed_pages());
+            self.coherence().drop_during_write(inode, part.completed_pages());
         }
         self.kernel.invalidate_attributes(inode);
         self.client.stale_pages.note(inode);

@@ -12,8 +12,8 @@ use mooseng_types::snapshot::PAGE_BITS;
 use mooseng_types::{Attributes, FileKind, FsError, InodeId};
 use parking_lot::Mutex;
 
-use crate::Result;
 use crate::fuse::FuseFs;
+use crate::{Client, Result};
 
 const PAGE_MASK: u64 = (1 << PAGE_BITS) - 1;
 
@@ -46,16 +46,28 @@ fn may_have_privileges(attr: &Attributes) -> bool {
     !attr.no_xattrs && attr.kind != FileKind::Directory
 }
 
+/// Supplies what a backup mount shows beyond its snapshot. Other mounts get nothing from it.
+pub(crate) struct Originals<'a> {
+    client: &'a Client,
+    backup: Option<&'a Backup>,
+}
+
 impl FuseFs {
+    pub(crate) fn originals(&self) -> Originals<'_> {
+        Originals { client: &self.client, backup: self.backup.as_ref() }
+    }
+}
+
+impl Originals<'_> {
     /// Returns `None` unless this is a backup mount.
     pub(crate) fn original(&self, attr: &Attributes) -> Result<Option<Original>> {
-        let Some(backup) = &self.backup else { return Ok(None) };
+        let Some(backup) = self.backup else { return Ok(None) };
         let shown = attr.inode.raw();
         let page = backup.pages.lock().get(&(shown >> PAGE_BITS)).copied();
         if let Some(page) = page.filter(|_| !may_have_privileges(attr)) {
             return Ok(Some(Original { inode: page << PAGE_BITS | shown & PAGE_MASK, mode: attr.mode }));
         }
-        let reply = self.client.masters.original(attr.inode)?;
+        let reply = self.client.masters.admin().original(attr.inode)?;
         if reply.inode == 0 {
             // The leader is from an earlier release.
             return Err(FsError::NotSupported.into());
@@ -71,13 +83,13 @@ impl FuseFs {
 
     pub(crate) fn capabilities(&self, inode: InodeId) -> Result<Bytes> {
         let asks = !self.client.attrs.current_attr(inode)?.no_xattrs;
-        let found = asks.then(|| self.client.masters.original(inode)).transpose()?;
+        let found = asks.then(|| self.client.masters.admin().original(inode)).transpose()?;
         Ok(found.and_then(|attributes| attributes.capabilities).ok_or(FsError::NoAttribute)?)
     }
 
     /// Completes the names of an object's extended attributes.
     pub(crate) fn with_capabilities(&self, inode: InodeId, mut names: Vec<Bytes>) -> Result<Vec<Bytes>> {
-        match self.backup.as_ref().map(|_| self.capabilities(inode)) {
+        match self.backup.map(|_| self.capabilities(inode)) {
             Some(Ok(_)) => names.push(Bytes::from_static(CAPABILITIES)),
             Some(Err(error)) if !error.is(FsError::NoAttribute) => return Err(error),
             Some(Err(_)) | None => {}

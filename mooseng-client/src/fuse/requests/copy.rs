@@ -9,9 +9,10 @@ use crate::fuse::serving::caller::Ids;
 use crate::fuse::serving::calls::Call;
 use crate::library::operations::inode::OpenFile;
 use crate::library::posix::Cause;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::Pages;
-use crate::pure::file::write::buffer::PIECE_SIZE;
-use crate::runtime::kernel_leases::KernelCache as _;
+use crate::pure::file::write::copy;
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 
 /// Before Linux 6.18 the reply counts bytes in 32 bits, and the system call ends below 2 GiB anyway.
 const LENGTH_MAX: u64 = 1 << 31;
@@ -43,7 +44,7 @@ impl FuseFs {
         if let Ok(copied @ 1..) = copied {
             let end = to.1.saturating_add(copied);
             let in_gap = self.kernel.state(target.inode()).take_bytes_in_gap(to.1);
-            self.drop_gap(target.inode(), in_gap);
+            self.coherence().drop_gap(target.inode(), in_gap);
             let mut state = self.kernel.state(target.inode());
             state.begin_write(end);
             state.length.end_write(end);
@@ -70,6 +71,6 @@ impl FuseFs {
         let may_be_cached = source.at_open().is_none_or(|(_, pages)| pages == Pages::Right);
         let is_dense =
             core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
-        length < PIECE_SIZE && may_be_cached && is_dense && !core.file.is_in_memory(offset, length)
+        length < PIECE_SIZE && may_be_cached && is_dense && !copy::is_in_memory(&core.file, offset, length)
     }
 }

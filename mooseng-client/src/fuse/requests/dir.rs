@@ -13,12 +13,13 @@ use mooseng_types::permission::READ;
 use mooseng_types::{Attributes, FileKind, InodeFlags, InodeId, snapshot};
 use parking_lot::Mutex;
 
-use super::entry::{KERNEL_LEASE_TTL, SHORT_TTL};
 use super::offsets::{self, DOT, DOT_DOT};
+use super::timeouts::KERNEL_LEASE_TTL;
+use super::timeouts::SHORT_TTL;
 use crate::Result;
 use crate::common::types::DirPage;
 use crate::fuse::FuseFs;
-use crate::fuse::cells::junctions::is_cell_root;
+use crate::fuse::convert::is_cell_root;
 use crate::fuse::serving::caller::Ids;
 use crate::library::operations::{Client, FetchedPage};
 use crate::library::posix::blank_directory;
@@ -223,7 +224,7 @@ impl FuseFs {
         let (page, from) = self.page(dir, offset, plus)?;
         let until = page.follower_until.unwrap_or(page.requested_at.at + self.client.config().cache_ttl());
         let ttl = until.saturating_sub(self.client.meta_cache.now());
-        let may_cache = !plus || self.may_cache_names(directory);
+        let may_cache = !plus || self.cache_policy().may_cache_names(directory);
         for position in from..page.ready() {
             let entry = &page.page.entries[position];
             // The page already includes local writes, but more may have followed it.
@@ -238,7 +239,7 @@ impl FuseFs {
                 // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
                 let changed = [directory, entry.inode];
                 let is_old = || self.client.meta_cache.is_any_changed_since(&changed, page.requested_at);
-                match self.kernel_lease(&attr, Some((directory, &entry.name))) {
+                match self.cache_policy().kernel_lease(&attr, Some((directory, &entry.name))) {
                     KernelLease { attributes: true, name: true, .. } => KERNEL_LEASE_TTL,
                     _ if is_old() => Duration::ZERO,
                     _ if page.follower_until.is_some() => self.unless_open(&attr, ttl),

@@ -3,38 +3,29 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use fuser::{Errno, FileHandle, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
+use fuser::{Errno, FileHandle, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx};
 use mooseng_types::permission::SEARCH;
-use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId, SetAttr};
+use mooseng_types::{Attributes, FileKind, FsError, InodeId, SetAttr};
 
 use super::backup::Original;
-use super::convert::{file_attr, file_name};
 use super::stale::RetryPath;
+use super::timeouts::{KERNEL_LEASE_TTL, Timeouts};
 use crate::Result;
 use crate::common::interrupt;
 use crate::fuse::FuseFs;
 use crate::fuse::caches::state::{ObjectState, Reception};
 use crate::fuse::cells::pinned::reply_cell_root;
+use crate::fuse::convert::{file_attr, file_name, statx_attr};
 use crate::fuse::serving::caller::{self, Ids};
 use crate::fuse::serving::calls::Call;
 use crate::library::posix::blank_directory;
 use crate::library::posix::time::system_time;
-use crate::pure::cache::KernelLease;
 
 /// The minimum timeout of attributes that come with a name, whatever is configured: one kernel clock tick. A program
 /// that has looked up a file gets these, instead of an error because another file has replaced it since.
 const ENTRY_ATTR_TTL_MIN: Duration = Duration::from_nanos(1);
-/// The timeout under a kernel lease, which is invalidated explicitly when it ends.
-pub(crate) const KERNEL_LEASE_TTL: Duration = Duration::from_secs(3600);
-/// The kernel lease timeout for attributes that local programs are changing.
-pub(crate) const SHORT_TTL: Duration = Duration::from_secs(1);
 /// How long `umount(8)` waits for the attributes of the mount's root.
 const UMOUNT_PATIENCE: Duration = Duration::from_millis(500);
-
-/// Adds the birth time to attributes.
-pub(crate) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
-    StatxAttr { btime: Some(attr.crtime), ..attr.into() }
-}
 
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
@@ -47,7 +38,7 @@ impl FuseFs {
 
     fn record_reply(&self, attr: &Attributes, reception: Reception, thread: u32) -> fuser::FileAttr {
         self.note_shrinking(attr);
-        self.prepare_length(attr, reception);
+        self.coherence().prepare_length(attr, reception);
         self.record_prepared_attr(attr, reception, thread)
     }
 
@@ -69,10 +60,10 @@ impl FuseFs {
             if let Some(latest) = self.client.inodes.loaded_attr(attr.inode) {
                 attr.size = attr.size.max(latest.size);
             }
-            self.prepare_length(&attr, Reception::Applies);
+            self.coherence().prepare_length(&attr, Reception::Applies);
         }
         let converted = self.record_prepared_attr(&attr, Reception::Applies, thread);
-        reply.attr(&self.timeouts(&attr, None, Duration::MAX).0, &converted);
+        reply.attr(&self.cache_policy().timeouts(&attr, None, Duration::MAX).attributes, &converted);
     }
 
     fn record_prepared_attr(&self, attr: &Attributes, reception: Reception, thread: u32) -> fuser::FileAttr {
@@ -81,7 +72,7 @@ impl FuseFs {
         self.kernel.update(attr.inode, |state| state.record_reply(attr, reception, thread, now, until));
         self.junctions.record_attr(attr);
         let atime = system_time(self.client.access_times.access_time(attr));
-        fuser::FileAttr { blocks: self.blocks(attr), atime, ..file_attr(attr) }
+        fuser::FileAttr { blocks: self.sparse_files().blocks(attr), atime, ..file_attr(attr) }
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -111,8 +102,9 @@ impl FuseFs {
             return call.finish(found, |reply, (attr, ttl)| {
                 let file_attr = self.record_attr(&attr);
                 let generation = self.generation(&attr);
-                let of_name = if self.may_cache_names(self.id(parent)) { ttl } else { Duration::ZERO };
-                let of_attributes = self.attribute_timeout(ttl.max(ENTRY_ATTR_TTL_MIN));
+                let of_name =
+                    if self.cache_policy().may_cache_names(self.id(parent)) { ttl } else { Duration::ZERO };
+                let of_attributes = self.cache_policy().attribute_timeout(ttl.max(ENTRY_ATTR_TTL_MIN));
                 reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);
             });
         }
@@ -188,13 +180,8 @@ impl FuseFs {
     ) -> Result<(Attributes, Duration, Option<Original>)> {
         let (attr, ttl) = self.stat(inode, thread)?;
         // The root of a removed snapshot must stay usable, for the unmount.
-        let original = if attr.nlink == 0 { None } else { self.original(&attr)? };
-        Ok((attr, self.attribute_timeout(ttl), original))
-    }
-
-    /// Limits the time for which the kernel keeps attributes.
-    pub(crate) fn attribute_timeout(&self, ttl: Duration) -> Duration {
-        if self.backup.is_some() { Duration::ZERO } else { ttl }
+        let original = if attr.nlink == 0 { None } else { self.originals().original(&attr)? };
+        Ok((attr, self.cache_policy().attribute_timeout(ttl), original))
     }
 
     /// Returns an object's attributes and their timeout in the kernel.
@@ -221,7 +208,7 @@ impl FuseFs {
             let (attr, ttl) = self.attributes(inode, thread)?;
             // The end of a kernel lease is an invalidation, which could make the kernel miss the lower length.
             let ttl = if self.note_shrinking(&attr) { Duration::ZERO } else { ttl };
-            Ok((attr, self.timeouts(&attr, None, ttl).0))
+            Ok((attr, self.cache_policy().timeouts(&attr, None, ttl).attributes))
         })?;
         self.junctions.notice(&attr);
         self.junctions.check_uncovered(&attr)?;
@@ -264,16 +251,10 @@ impl FuseFs {
         }
     }
 
-    /// Whether the object has no links, but may still have a dentry in the kernel.
-    fn may_have_stale_name(&self, attr: &Attributes) -> bool {
-        let cache = &self.client.meta_cache;
-        attr.nlink == 0 && cache.kernel_leases().is_some_and(|leases| leases.may_have_stale_names(cache))
-    }
-
     /// Whether the request must have come through such a dentry. `stat` and `fstat` send the same request, but the kernel
     /// retries only the former after `ESTALE`. Only a closed file is certain to have no descriptor.
     fn has_used_stale_name(&self, attr: &Attributes) -> bool {
-        self.may_have_stale_name(attr)
+        self.cache_policy().may_have_stale_name(attr)
             && attr.kind == FileKind::File
             && !self.client.inodes.opens().is_open(attr.inode)
     }
@@ -288,32 +269,6 @@ impl FuseFs {
         Err(FsError::Stale.into())
     }
 
-    /// Returns the kernel's timeouts for attributes and for the name that led to them. `ttl` is their remaining
-    /// validity without a lease.
-    pub(crate) fn timeouts(
-        &self,
-        attr: &Attributes,
-        name: Option<(InodeId, &[u8])>,
-        ttl: Duration,
-    ) -> (Duration, Duration) {
-        if attr.flags().has(InodeFlags::JUNCTION) {
-            return (Duration::ZERO, Duration::ZERO);
-        }
-        if name.is_some_and(|(directory, _)| !self.may_cache_names(directory)) {
-            return (self.timeouts(attr, None, ttl).0, Duration::ZERO);
-        }
-        let kernel_lease = if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(attr, name) };
-        let choose = |is_kernel_leased, timeout: Duration| {
-            if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
-        };
-        let at_least = if kernel_lease.attributes_briefly { SHORT_TTL } else { Duration::ZERO };
-        let attr_ttl = match self.has_estimated_blocks(attr) {
-            true => Duration::ZERO,
-            false => choose(kernel_lease.attributes, self.attr_timeout),
-        };
-        (attr_ttl.max(at_least), choose(kernel_lease.name, self.entry_timeout))
-    }
-
     /// Records that the kernel may take an open file for longer than these attributes say, if so, and returns whether it may.
     fn note_shrinking(&self, attr: &Attributes) -> bool {
         if attr.kind != FileKind::File || self.features.writes_back {
@@ -322,17 +277,6 @@ impl FuseFs {
         let mut state = self.kernel.state(attr.inode);
         state.length.note_size(attr.size);
         state.is_open() && state.length.is_too_long()
-    }
-
-    pub(crate) fn kernel_lease(&self, attr: &Attributes, name: Option<(InodeId, &[u8])>) -> KernelLease {
-        // With cached attributes, a `stat` through a stale name would cause no request.
-        if self.features.kernel_leases && !self.may_have_stale_name(attr) {
-            // With a cached name, a thread's later call would pass for its retry.
-            let name = name.filter(|_| !self.stale_retries.accepts(attr.inode, self.now()));
-            self.client.meta_cache.kernel_lease(attr, name)
-        } else {
-            KernelLease::default()
-        }
     }
 
     /// Handles a change of names in a directory, before the program gets the reply.
@@ -358,7 +302,7 @@ impl FuseFs {
     pub(crate) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
         call.note_error(Errno::ENOENT);
-        if !self.may_cache_names(self.id(parent))
+        if !self.cache_policy().may_cache_names(self.id(parent))
             || name == mooseng_types::snapshot::DIRECTORY.as_bytes()
             || !self.client.meta_cache.kernel_lease_negative(self.id(parent), name)
         {
@@ -378,13 +322,14 @@ impl FuseFs {
         call: &Call<'_, ReplyEntry>,
     ) {
         call.finish(result, |reply, (attr, ttl)| {
-            let (of_attributes, of_name) = self.timeouts(&attr, Some((self.id(parent), name)), ttl);
+            let Timeouts { attributes: of_attributes, name: of_name } =
+                self.cache_policy().timeouts(&attr, Some((self.id(parent), name)), ttl);
             let of_attributes = if self.may_cache_old_acl(&attr) { Duration::ZERO } else { of_attributes };
             let file_attr = self.record_attr(&attr);
             let generation = self.generation(&attr);
             // A cached name would expose these attributes to the next program too.
             let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
-            let of_attributes = self.attribute_timeout(of_attributes.max(at_least));
+            let of_attributes = self.cache_policy().attribute_timeout(of_attributes.max(at_least));
             reply.entry_with_ttls(&of_attributes, &of_name, &file_attr, generation);
         });
     }

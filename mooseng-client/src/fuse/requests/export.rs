@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use fuser::{FileAttr, Generation, INodeNo, ReplyEntry};
+use fuser::{INodeNo, ReplyEntry};
 use mooseng_types::{Attributes, FsError, InodeId, snapshot};
 use parking_lot::Mutex;
 
 use crate::Result;
-use crate::fuse::cells::junctions::is_cell_root;
+use crate::fuse::FuseFs;
+use crate::fuse::convert::{is_cell_root, reply_handle};
 use crate::fuse::serving::calls::Call;
-use crate::fuse::{FuseFs, Root};
-use crate::runtime::kernel_leases::KernelCache as _;
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 
 /// How long after a lookup of `..` the kernel may list that directory.
 const SEARCH_DELAY_MAX: Duration = Duration::from_secs(10);
@@ -40,21 +40,6 @@ impl Unlisted {
         let mut searches = self.0.lock();
         let mut own = searches.extract_if(.., |search| (search.thread, search.parent) == (thread, parent));
         own.next().filter(|search| now < search.until).map(|search| search.snapshots)
-    }
-}
-
-/// Replies to a lookup of `.` or `..`. The attributes get no time in the kernel's cache, so they need no kernel lease.
-pub(crate) fn reply_handle(
-    reply: ReplyEntry,
-    root: Root,
-    attr: &Attributes,
-    converted: FileAttr,
-    generation: Generation,
-) {
-    match attr.inode == root.0 {
-        // fuser takes the node id from `ino`. The next `stat` fetches the real number.
-        true => reply.entry(&Duration::ZERO, &FileAttr { ino: INodeNo::ROOT, ..converted }, Generation(0)),
-        false => reply.entry(&Duration::ZERO, &converted, generation),
     }
 }
 

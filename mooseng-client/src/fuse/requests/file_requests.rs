@@ -4,11 +4,10 @@ use mooseng_types::{FsError, InodeId, Squash};
 
 use super::control::is_operator;
 use crate::common::file_request::REPLY;
-use crate::fuse::FuseFs;
 use crate::fuse::serving::caller::{self, Ids};
 use crate::library::posix::Privilege;
 use crate::runtime::job_offers::JobUser;
-use crate::{FileRequest, Result};
+use crate::{Client, FileRequest, Result};
 
 fn uid(ids: Ids) -> Result<u32> {
     Ok(ids.uid.ok_or(FsError::NotPermitted)?)
@@ -23,43 +22,36 @@ fn job_user(ids: Ids) -> Result<JobUser> {
     Ok(JobUser { uid, gid, groups: ids.groups(), is_privileged })
 }
 
-impl FuseFs {
-    /// Handles `getxattr(2)`.
-    pub(crate) fn ask_file_request(
-        &self,
-        inode: InodeId,
-        ids: Ids,
-        request: &FileRequest,
-    ) -> Result<Vec<u8>> {
-        let requests = &self.client.file_requests;
-        match *request {
-            FileRequest::JobSource(token) => {
-                requests.offers.name_source(inode, (token, uid(ids)?));
-                Ok(vec![REPLY])
-            }
-            FileRequest::Job(token) => requests.relay_job(inode, token, job_user(ids)?),
-            FileRequest::History { .. } if is_operator(ids.unsquashed().uid) => {
-                requests.relay_query(inode, request)
-            }
-            FileRequest::History { .. } => Err(FsError::NotPermitted.into()),
-            _ => requests.ask_about(inode, ids.uid, || ids.groups(), request),
+/// Handles `getxattr(2)`.
+pub(crate) fn ask(client: &Client, inode: InodeId, ids: Ids, request: &FileRequest) -> Result<Vec<u8>> {
+    let requests = &client.file_requests;
+    match *request {
+        FileRequest::JobSource(token) => {
+            requests.offers.name_source(inode, (token, uid(ids)?));
+            Ok(vec![REPLY])
         }
+        FileRequest::Job(token) => requests.relay_job(inode, token, job_user(ids)?),
+        FileRequest::History { .. } if is_operator(ids.unsquashed().uid) => {
+            requests.relay_query(inode, request)
+        }
+        FileRequest::History { .. } => Err(FsError::NotPermitted.into()),
+        _ => requests.ask_about(inode, ids.uid, || ids.groups(), request),
     }
+}
 
-    /// Handles `setxattr(2)`.
-    pub(crate) fn apply_file_request(
-        &self,
-        inode: InodeId,
-        ids: Ids,
-        request: &FileRequest,
-        value: &[u8],
-    ) -> Result<()> {
-        let requests = &self.client.file_requests;
-        match *request {
-            FileRequest::Job(token) => requests.offers.offer(inode, (token, uid(ids)?), value, |name| {
-                caller::may_have_mount_below(ids.thread, name)
-            }),
-            _ => requests.apply_to(inode, ids.uid, request),
-        }
+/// Handles `setxattr(2)`.
+pub(crate) fn apply(
+    client: &Client,
+    inode: InodeId,
+    ids: Ids,
+    request: &FileRequest,
+    value: &[u8],
+) -> Result<()> {
+    let requests = &client.file_requests;
+    match *request {
+        FileRequest::Job(token) => requests
+            .offers
+            .offer(inode, (token, uid(ids)?), value, |name| caller::may_have_mount_below(ids.thread, name)),
+        _ => requests.apply_to(inode, ids.uid, request),
     }
 }

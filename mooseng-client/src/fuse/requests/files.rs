@@ -9,7 +9,6 @@ use mooseng_env::disk::page_size;
 use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
 
-use super::rollback::WatchedReply;
 use super::sparse::Caching;
 use super::stale::RetryPath;
 use crate::common::interrupt;
@@ -18,11 +17,12 @@ use crate::common::types::NewNode;
 use crate::fuse::FuseFs;
 use crate::fuse::serving::caller::Ids;
 use crate::fuse::serving::calls::Call;
+use crate::fuse::serving::failed_writes::WatchedReply;
 use crate::library::operations::inode::OpenFile;
 use crate::library::posix::Scope;
 use crate::library::posix::{Cause, Name, OpenMode};
 use crate::pure::file::{Pages, Syscall};
-use crate::runtime::kernel_leases::KernelCache as _;
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 use crate::{Loss, Result};
 
 /// A write request without its data.
@@ -65,7 +65,7 @@ impl FuseFs {
         self.kernel.update(self.id(ino), |state| state.note_request(ids.thread));
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
-        self.recheck_access(ids, self.id(ino), OpenMode(flags.0).wanted())?;
+        self.recheck().access(ids, self.id(ino), OpenMode(flags.0).wanted())?;
         let open = || self.open_current(ino, only_reads, ids.thread);
         let file = self.posix.open(ids, self.id(ino), OpenMode(flags.0), open)?;
         let mut open_flags =
@@ -75,7 +75,11 @@ impl FuseFs {
                 // The kernel would keep `st_blocks` at 0 while it has dirty pages.
                 self.kernel.invalidate_own_change(attr.inode);
             }
-            let is_cacheable = self.prepare_cache(&file, &attr, self.pages_for_open(&attr, pages, flags));
+            let is_cacheable = self.coherence().prepare_cache(
+                &file,
+                &attr,
+                self.rollback_guard().pages_for_open(&attr, pages, flags),
+            );
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
                 // Reads of cached pages cause no request, so the open stands for them.
@@ -114,7 +118,7 @@ impl FuseFs {
             (attr, handle, how)
         });
         let late = call.deliver(opened, |reply, (attr, handle, how)| {
-            let ttl = self.timeouts(&attr, None, Duration::MAX).0;
+            let ttl = self.cache_policy().timeouts(&attr, None, Duration::MAX).attributes;
             reply.created(&ttl, &self.record_attr(&attr), self.generation(&attr), handle, how);
         });
         if let Some(Ok((attr, handle, _))) = late {
@@ -147,7 +151,7 @@ impl FuseFs {
         let handle = self.succession.new_handle();
         let inode = file.inode();
         if flags.acc_mode() != OpenAccMode::O_RDONLY {
-            self.add_writer(handle, &file, flags);
+            self.rollback_guard().add_writer(handle, &file, flags);
         }
         self.kernel.state(inode).add_handle();
         self.files.insert(handle, file);
@@ -184,7 +188,11 @@ impl FuseFs {
             self.unreported.keep(Scope::Handle(handle.number), Loss::Restarted.into());
         }
         let access = OpenFlags(handle.flags).acc_mode();
-        self.add_page_writer(handle.inode, access, if bypasses { Caching::Direct } else { Caching::Cached });
+        self.sparse_files().add_page_writer(
+            handle.inode,
+            access,
+            if bypasses { Caching::Direct } else { Caching::Cached },
+        );
         if !self.features.writes_back {
             self.bypass.lock().open(handle.inode, bypasses && access == OpenAccMode::O_WRONLY);
         }
@@ -219,12 +227,12 @@ impl FuseFs {
                 flags.acc_mode() != OpenAccMode::O_RDONLY && self.may_refuse_writes(inode, existing);
             let wanted = if is_checked { Caching::Direct } else { Caching::Cached };
             // A direct read would miss another handle's dirty pages behind its range, and report the end of the file.
-            return match self.add_page_writer(inode, flags.acc_mode(), wanted) {
+            return match self.sparse_files().add_page_writer(inode, flags.acc_mode(), wanted) {
                 Caching::Direct => FopenFlags::FOPEN_DIRECT_IO,
                 Caching::Cached => FopenFlags::empty(),
             };
         }
-        self.add_page_writer(inode, flags.acc_mode(), Caching::Cached);
+        self.sparse_files().add_page_writer(inode, flags.acc_mode(), Caching::Cached);
         let bypasses =
             self.bypass.lock().open(inode, self.may_bypass() && flags.acc_mode() == OpenAccMode::O_WRONLY);
         let appends_directly = match flags.acc_mode() {
@@ -272,7 +280,7 @@ impl FuseFs {
                 if !self.features.writes_back && self.client.handles.written_by_mapping(file.inode()) {
                     self.kernel.invalidate_own_change(file.inode());
                 }
-                return self.write_back_coherently(&file, range, data);
+                return self.coherence().write_back_coherently(&file, range, data);
             }
             let is_unprivileged =
                 write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) || write.ids.is_mapped;
@@ -285,7 +293,7 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                self.write_coherently(&file, range, || self.append(&file, &write, data))?;
+                self.coherence().write_coherently(&file, range, || self.append(&file, &write, data))?;
                 return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
@@ -293,7 +301,8 @@ impl FuseFs {
                 self.client.attrs.revalidate(&file.inode);
             }
             interrupt::check()?;
-            self.write_coherently(&file, range, || self.client.write(&file, write.offset, data))?;
+            self.coherence()
+                .write_coherently(&file, range, || self.client.write(&file, write.offset, data))?;
             self.sync_written(&file, write.flags)
         });
         if is_write_back && let Err(error) = &written {
@@ -319,7 +328,7 @@ impl FuseFs {
         }
         file.check_fence()?;
         if only_data { self.client.fdatasync(file) } else { self.client.fsync(file) }?;
-        self.refresh_blocks(file);
+        self.sparse_files().refresh_blocks(file);
         Ok(())
     }
 
@@ -338,7 +347,7 @@ impl FuseFs {
         if let Some(file) = self.files.remove(handle) {
             self.kernel.state(file.inode()).remove_handle();
             self.bypass.lock().close(file.inode());
-            self.remove_page_writer(file.inode(), flags.acc_mode());
+            self.sparse_files().remove_page_writer(file.inode(), flags.acc_mode());
             self.unreported.release(handle.0);
             // A cancelled request also releases its handle.
             interrupt::masked(|| self.client.release(&file));

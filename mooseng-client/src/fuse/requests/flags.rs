@@ -1,15 +1,11 @@
 //! The immutable and append-only flags: the ioctls of `chattr(1)` and `lsattr(1)`, and the kernel's write-back.
 
-use bytes::Bytes;
 use fuser::Errno;
-use mooseng_types::{Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+use mooseng_types::{Attributes, InodeFlags, InodeId, SetAttr, SetTime};
 
 use crate::Result;
 use crate::fuse::FuseFs;
 use crate::fuse::serving::caller::Ids;
-use crate::library::operations::inode::OpenFile;
-use crate::pure::file::Piece;
-use crate::runtime::flusher::Rescue;
 
 /// The size of `struct fsxattr`.
 const FSXATTR_BYTES: usize = 28;
@@ -103,29 +99,6 @@ impl FuseFs {
             true => SetAttr { mtime: change.atime, ..change },
             false => change,
         }
-    }
-
-    /// Writes pages back. To a restricted file they may only add, and repeat what it has. Other pages may have been
-    /// dirtied before the flag was set, so they go to `lost+found`.
-    pub(crate) fn write_back(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
-        let is_restricted = |attr: &Attributes| attr.flags().has(InodeFlags::RESTRICTIONS);
-        let known = file.inode.lock().visible();
-        // Another client may have cleared the flag.
-        let current = known.filter(is_restricted).map(|_| self.client.attrs.file_attr(file)).transpose()?;
-        let Some(attr) = current.filter(is_restricted) else {
-            return self.client.writer.write_accepted(file, offset, data);
-        };
-        let (existing, added) =
-            data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
-        if (added.is_empty() || attr.flags().check_mutable().is_ok())
-            && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
-        {
-            return self.client.writer.write_accepted(file, offset + existing.len() as u64, added);
-        }
-        let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
-        self.client.queues.write_back.rescue(Rescue { attr, pieces });
-        self.client.stale_pages.note(attr.inode);
-        Err(FsError::NotPermitted.into())
     }
 }
 

@@ -22,11 +22,11 @@ use parking_lot::Mutex;
 
 use self::descriptor::Descriptor;
 use self::processes::Processes;
-use super::convert::errno;
 use crate::common::interrupt::{self, POLL_INTERVAL};
 use crate::common::ledger::{Ledger, Records};
 use crate::common::program::Program;
 use crate::fuse::FuseFs;
+use crate::fuse::convert::errno;
 use crate::fuse::serving::calls::Request;
 use crate::fuse::serving::inspections::Inspections;
 use crate::library::operations::inode::OpenFile;

@@ -6,16 +6,32 @@ use mooseng_types::{Attributes, FileKind, InodeId, SetAttr, SetTime};
 
 use crate::Result;
 use crate::fuse::FuseFs;
+use crate::fuse::caches::Kernel;
+use crate::fuse::features::Features;
 use crate::fuse::serving::caller::Ids;
+use crate::library::posix::CellFs;
+
+/// Checks permissions again where the kernel may have used outdated attributes.
+pub(crate) struct PermissionRecheck<'a> {
+    posix: &'a CellFs,
+    kernel: &'a Kernel,
+    features: Features,
+}
 
 impl FuseFs {
-    pub(crate) fn recheck_access(&self, ids: Ids, inode: InodeId, wanted: u16) -> Result<()> {
+    pub(crate) fn recheck(&self) -> PermissionRecheck<'_> {
+        PermissionRecheck { posix: &self.posix, kernel: &self.kernel, features: self.features }
+    }
+}
+
+impl PermissionRecheck<'_> {
+    pub(crate) fn access(&self, ids: Ids, inode: InodeId, wanted: u16) -> Result<()> {
         let may_be_old = self.kernel.state(inode).sent.may_have_old_access();
         if may_be_old { self.posix.confirm_access(ids, inode, wanted) } else { Ok(()) }
     }
 
     /// Returns the change that the caller may make.
-    pub(crate) fn recheck_change(
+    pub(crate) fn change(
         &self,
         ids: Ids,
         inode: InodeId,
@@ -24,7 +40,7 @@ impl FuseFs {
     ) -> Result<SetAttr> {
         if change.size.is_some() {
             if handle.is_none() {
-                self.recheck_access(ids, inode, WRITE)?;
+                self.access(ids, inode, WRITE)?;
             }
             return Ok(change);
         }
@@ -46,7 +62,7 @@ impl FuseFs {
             || [change.atime, change.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))))
     }
 
-    pub(crate) fn recheck_owner(
+    pub(crate) fn owner(
         &self,
         ids: Ids,
         inode: InodeId,

@@ -2,66 +2,22 @@
 //!
 //! The kernel truncates to its own length, which another mount may have outdated.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::HashMap;
 
-use fuser::{Errno, FileHandle, OpenAccMode, OpenFlags, ReplyWrite, WriteFlags};
+use fuser::{FileHandle, OpenAccMode, OpenFlags};
 use mooseng_types::Attributes;
 use parking_lot::Mutex;
 
+use super::handles::Handles;
 use crate::fuse::FuseFs;
+use crate::fuse::caches::Kernel;
+use crate::fuse::caches::followers::Followers;
+use crate::fuse::features::Features;
 use crate::fuse::serving::caller::{self, Ids};
+use crate::fuse::serving::failed_writes::FailedWrites;
+use crate::library::posix::CellFs;
 use crate::pure::file::Pages;
-use crate::{ClientError, OpenFile, Result};
-
-/// The handles through which a direct write has failed since their last truncation.
-#[derive(Debug, Default)]
-pub(crate) struct FailedWrites(Mutex<HashSet<FileHandle>>);
-
-impl FailedWrites {
-    pub(crate) fn note(&self, handle: FileHandle) {
-        self.0.lock().insert(handle);
-    }
-
-    pub(crate) fn contains(&self, handle: FileHandle) -> bool {
-        self.0.lock().contains(&handle)
-    }
-
-    pub(crate) fn take(&self, handle: FileHandle) -> bool {
-        self.0.lock().remove(&handle)
-    }
-
-    /// Wraps the reply to a write. Only a write that bypasses the page cache names a lock owner.
-    pub(crate) fn watch(
-        self: &Arc<Self>,
-        reply: ReplyWrite,
-        handle: FileHandle,
-        flags: WriteFlags,
-    ) -> WatchedReply {
-        let is_direct = flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER);
-        WatchedReply { reply, direct: is_direct.then(|| (Arc::clone(self), handle)) }
-    }
-}
-
-/// The reply to a write. It notes a failure before the kernel learns of it, wherever the request fails.
-#[derive(Debug)]
-pub(crate) struct WatchedReply {
-    reply: ReplyWrite,
-    direct: Option<(Arc<FailedWrites>, FileHandle)>,
-}
-
-impl WatchedReply {
-    pub(crate) fn written(self, length: u32) {
-        self.reply.written(length);
-    }
-
-    pub(crate) fn error(self, error: Errno) {
-        if let Some((failed, handle)) = self.direct {
-            failed.note(handle);
-        }
-        self.reply.error(error);
-    }
-}
+use crate::{Client, ClientError, OpenFile, Result};
 
 /// What tells a program's truncation through a handle from a rollback.
 #[derive(Debug, Clone, Copy, Default)]
@@ -118,7 +74,34 @@ enum Truncation {
     OnlyExtend,
 }
 
+/// Tells a program's truncation from the kernel's rollback of a failed direct write.
+pub(crate) struct RollbackGuard<'a> {
+    posix: &'a CellFs,
+    client: &'a Client,
+    kernel: &'a Kernel,
+    files: &'a Handles<OpenFile>,
+    writers: &'a Writers,
+    failed_writes: &'a FailedWrites,
+    followers: &'a Followers,
+    features: Features,
+}
+
 impl FuseFs {
+    pub(crate) fn rollback_guard(&self) -> RollbackGuard<'_> {
+        RollbackGuard {
+            posix: &self.posix,
+            client: &self.client,
+            kernel: &self.kernel,
+            files: &self.files,
+            writers: &self.writers,
+            failed_writes: &self.succession.failed_writes,
+            followers: &self.followers,
+            features: self.features,
+        }
+    }
+}
+
+impl RollbackGuard<'_> {
     /// Returns how an open must treat the kernel's pages. A direct writer needs a length that is certain, which current pages
     /// do not prove: the open that has made them current may have trusted the length, or may not have raised it yet.
     pub(crate) fn pages_for_open(&self, attr: &Attributes, pages: Pages, flags: OpenFlags) -> Pages {
@@ -172,7 +155,7 @@ impl FuseFs {
     }
 
     fn screen(&self, handle: FileHandle, file: &OpenFile, length: u64, thread: u32) -> Result<Truncation> {
-        let has_failed = self.succession.failed_writes.take(handle);
+        let has_failed = self.failed_writes.take(handle);
         if self.features.writes_back {
             return Ok(Truncation::Apply);
         }

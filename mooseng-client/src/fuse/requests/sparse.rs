@@ -11,12 +11,15 @@ use fuser::{FallocateFlags, FileHandle, OpenAccMode, Whence};
 use mooseng_types::{Attributes, FileKind, FsError, InodeId};
 use parking_lot::Mutex;
 
-use crate::Result;
+use super::handles::Handles;
 use crate::fuse::FuseFs;
+use crate::fuse::caches::Kernel;
+use crate::fuse::caches::coherence::Coherence;
 use crate::fuse::caches::state::Reception;
 use crate::fuse::serving::caller::Ids;
 use crate::library::operations::inode::OpenFile;
-use crate::library::posix::Allocation;
+use crate::library::posix::{Allocation, CellFs};
+use crate::{Client, Result};
 
 /// After this many holes that turn out to be dirty pages, a search has the rest of the file written back.
 const FALSE_HOLES_MAX: usize = 64;
@@ -45,9 +48,35 @@ impl PageWriters {
     }
 }
 
+/// Serves the requests about holes and allocated blocks, and tracks the handles that can dirty pages.
+pub(crate) struct SparseFiles<'a> {
+    posix: &'a CellFs,
+    client: &'a Client,
+    kernel: &'a Kernel,
+    files: &'a Handles<OpenFile>,
+    page_writers: &'a PageWriters,
+    coherence: Coherence<'a>,
+    /// Whether the kernel caches writes.
+    writes_back: bool,
+}
+
 impl FuseFs {
+    pub(crate) fn sparse_files(&self) -> SparseFiles<'_> {
+        SparseFiles {
+            posix: &self.posix,
+            client: &self.client,
+            kernel: &self.kernel,
+            files: &self.files,
+            page_writers: &self.page_writers,
+            coherence: self.coherence(),
+            writes_back: self.features.writes_back,
+        }
+    }
+}
+
+impl SparseFiles<'_> {
     fn dirties_pages(&self, access: OpenAccMode) -> bool {
-        access == OpenAccMode::O_RDWR || (self.features.writes_back && access == OpenAccMode::O_WRONLY)
+        access == OpenAccMode::O_RDWR || (self.writes_back && access == OpenAccMode::O_WRONLY)
     }
 
     /// Registers a new handle. Returns the caching of the file's page writers, which is `wanted` if it is the first.
@@ -77,22 +106,15 @@ impl FuseFs {
         self.page_writers.0.lock().contains_key(&inode)
     }
 
-    /// Whether `st_blocks` is the estimate for a dirty sparse file. The kernel must not cache that, because a write-back
-    /// that ends after the last `close` does not invalidate it.
-    pub(crate) fn has_estimated_blocks(&self, attr: &Attributes) -> bool {
-        attr.allocated().is_some()
-            && self.client.inodes.get(attr.inode).is_some_and(|open| !open.lock().file.is_clean())
-    }
-
     /// Returns `st_blocks`. It is not 0 if the kernel may have dirty pages, because `tar` would then read nothing.
     pub(crate) fn blocks(&self, attr: &Attributes) -> u64 {
         let was_read =
             || self.client.inodes.get(attr.inode).is_some_and(|open| open.was_read.load(Ordering::Relaxed));
         let may_be_dirty = attr.blocks() == 0
             && attr.kind == FileKind::File
-            && (self.features.writes_back || attr.size > 0)
+            && (self.writes_back || attr.size > 0)
             && self.has_page_writer(attr.inode)
-            && (self.features.writes_back || was_read());
+            && (self.writes_back || was_read());
         attr.blocks().max(may_be_dirty.into())
     }
 
@@ -127,12 +149,12 @@ impl FuseFs {
             // After the reply the kernel zeroes its last page from its own length on, where another client may have appended.
             self.client.attrs.revalidate(&file.inode);
             if let Some(attr) = self.client.inodes.loaded_attr(file.inode()) {
-                self.prepare_length(&attr, Reception::Applies);
+                self.coherence.prepare_length(&attr, Reception::Applies);
             }
         }
         self.kernel.state(file.inode()).begin_write(end);
         let allocated = self.posix.allocate(ids, &file, offset, length, allocation);
-        self.drop_gap(file.inode(), in_gap);
+        self.coherence.drop_gap(file.inode(), in_gap);
         match allocated {
             Ok(()) => self.kernel.state(file.inode()).length.end_write(end),
             Err(_) => self.kernel.state(file.inode()).length.doubt(),
@@ -156,7 +178,7 @@ impl FuseFs {
         match self.client.seek_data(file, offset)? {
             Some(data) if data == offset => Ok(Some(data)),
             // Only a kernel that caches writes has data beyond the size that is known here.
-            None if !self.features.writes_back && offset >= self.size(file) => Ok(None),
+            None if !self.writes_back && offset >= size_of_file(file) => Ok(None),
             data => {
                 self.kernel.invalidate_pages(file.inode(), offset..data.unwrap_or(u64::MAX));
                 self.client.seek_data(file, offset)
@@ -175,8 +197,15 @@ impl FuseFs {
         self.kernel.invalidate_pages(file.inode(), offset..u64::MAX);
         self.client.seek_hole(file, offset)
     }
+}
 
-    fn size(&self, file: &OpenFile) -> u64 {
-        file.inode.lock().file.size()
-    }
+/// Whether `st_blocks` is the estimate for a dirty sparse file. The kernel must not cache that, because a write-back
+/// that ends after the last `close` does not invalidate it.
+pub(crate) fn has_estimated_blocks(client: &Client, attr: &Attributes) -> bool {
+    attr.allocated().is_some()
+        && client.inodes.get(attr.inode).is_some_and(|open| !open.lock().file.is_clean())
+}
+
+fn size_of_file(file: &OpenFile) -> u64 {
+    file.inode.lock().file.size()
 }

@@ -27,7 +27,7 @@ use super::caller;
 use super::inspections::{Inspections, Subject};
 use super::reply::{AnyReply, Reply};
 use crate::common::interrupt::{self, Interrupt, POLL_INTERVAL};
-use crate::fuse::requests::convert::errno;
+use crate::fuse::convert::errno;
 use crate::runtime::thread_pool::{JobQueue, ThreadPool};
 use crate::{ClientError, Result};
 

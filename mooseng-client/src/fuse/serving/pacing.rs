@@ -8,6 +8,7 @@ use super::calls::{Call, Kind, Phase, Request};
 use super::reply::Reply;
 use crate::Result;
 use crate::fuse::Router;
+use crate::pure::file::write::append;
 use crate::runtime::recording::Operation::{OnNames, Plain};
 use crate::runtime::throttle::{Patience, Throttle};
 
@@ -84,7 +85,7 @@ impl Router {
             return false;
         }
         let Some(fs) = self.cells.get(inode.cell()) else { return false };
-        fs.client.inodes.get(inode).is_some_and(|inode| inode.lock().file.awaits_rest(fs.now()))
+        fs.client.inodes.get(inode).is_some_and(|inode| append::awaits_rest(&inode.lock().file, fs.now()))
     }
 
     /// Waits until the limits allow a request.

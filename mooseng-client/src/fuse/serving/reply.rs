@@ -5,6 +5,8 @@ use fuser::{
     ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyXattr,
 };
 
+use super::failed_writes::WatchedReply;
+
 /// Converts to and from [`AnyReply`].
 pub(crate) trait Reply: Sized + 'static {
     fn into_any(self) -> AnyReply;
@@ -67,7 +69,7 @@ replies!(
     Sent(Sent),
     Statfs(ReplyStatfs),
     Statx(fuser::ReplyStatx),
-    Write(crate::fuse::requests::rollback::WatchedReply),
+    Write(WatchedReply),
     Copy(fuser::ReplyCopyFileRange),
     Xattr(ReplyXattr),
 );

@@ -15,10 +15,10 @@ use mooseng_types::{Attributes, InodeId};
 use super::RESENT;
 use crate::common::ledger::{Ledger, Record, Risks, Slot, Topic};
 use crate::fuse::caches::Kernel;
-use crate::fuse::requests::convert;
+use crate::fuse::convert;
 use crate::fuse::{FuseFs, Root};
 use crate::pure::cache::IN_FLIGHT;
-use crate::runtime::kernel_leases::KernelCache as _;
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 
 /// How long to wait for names and pages. A program may hold their locks until this process answers it.
 const WAIT_MAX: Duration = Duration::from_millis(50);

@@ -14,7 +14,7 @@ use fuser::{Config, Filesystem, InitFlags, KernelConfig, Request, Session};
 use super::closer;
 use crate::common::config::ClientOptions;
 use crate::fuse::caches::notify;
-use crate::fuse::serving::features::Features;
+use crate::fuse::features::Features;
 
 const FUSE_INIT: u32 = 26;
 const FUSE_DEV_IOC_CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::common::interrupt;
 use crate::common::ledger::{Handle, LockUse, Record, Risks};
-use crate::fuse::serving::router::start_locks;
+use crate::fuse::caches::threads::start_locks;
 use crate::fuse::{FuseFs, Router, Scope};
 use crate::pure::locks::Fate;
 use crate::runtime::parallel;
@@ -206,9 +206,7 @@ impl Router {
         for handle in inheritance.handles.into_values() {
             fs.inherit_handle(handle);
         }
-        self.retry(cell, || {
-            start_locks(&fs.client, &self.kernel).map_err(crate::library::operations::no_thread)
-        });
+        self.retry(cell, || start_locks(&fs.client, &self.kernel).map_err(crate::common::error::no_thread));
         // The masters may have revoked locks while no process was listening.
         fs.client.masters.revocations.heard();
         fs.client.locks.tick();

@@ -17,8 +17,8 @@ use super::{RESENT, locked_files};
 use crate::ClientError;
 use crate::common::ledger::{Ledger, Record, Risks};
 use crate::fuse::Root;
+use crate::fuse::features::REQUEST_MAX;
 use crate::fuse::requests::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, VALUE_MAX};
-use crate::fuse::serving::features::REQUEST_MAX;
 
 pub(super) const FUSE_FORGET: u32 = 2;
 const FUSE_WRITE: u32 = 16;

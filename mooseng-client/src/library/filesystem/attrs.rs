@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use mooseng_types::permission::{READ, SEARCH, WRITE};
-use mooseng_types::{FILE_SIZE_MAX, FileKind, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+use mooseng_types::{FileKind, FsError, InodeFlags, SetAttr, SetTime};
 
 use super::error::ensure;
 use super::{FileSystem, Metadata, Target};
+use crate::library::posix::require;
 use crate::library::posix::time::time_ns;
-use crate::library::posix::{CellFs, require};
-use crate::{ClientError, FileRequest, Result};
+use crate::{ClientError, FileRequest};
 
 impl FileSystem {
     /// Returns an object's attributes.
@@ -58,13 +58,13 @@ impl FileSystem {
 
     /// Sets the permission bits, like `chmod(2)`.
     pub fn set_mode(&self, target: impl Into<Target>, mode: u16) -> io::Result<()> {
-        self.set_attr("set_mode", target.into(), SetAttr { mode: Some(mode & 0o7777), ..SetAttr::default() })
+        set_attr(self, "set_mode", target.into(), SetAttr { mode: Some(mode & 0o7777), ..SetAttr::default() })
     }
 
     /// Sets the owner, the group or both, like `chown(2)`.
     pub fn set_owner(&self, target: impl Into<Target>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
         let [uid, gid] = [uid, gid].map(|id| id.filter(|id| *id != u32::MAX));
-        self.set_attr("set_owner", target.into(), SetAttr { uid, gid, ..SetAttr::default() })
+        set_attr(self, "set_owner", target.into(), SetAttr { uid, gid, ..SetAttr::default() })
     }
 
     /// Sets the access time, the modification time or both. Only the owner may.
@@ -77,7 +77,7 @@ impl FileSystem {
         match [accessed, modified].map(|time| time.map(time_ns).map(SetTime::At)) {
             [None, None] => Ok(()),
             [atime, mtime] => {
-                self.set_attr("set_times", target.into(), SetAttr { atime, mtime, ..SetAttr::default() })
+                set_attr(self, "set_times", target.into(), SetAttr { atime, mtime, ..SetAttr::default() })
             }
         }
     }
@@ -85,7 +85,7 @@ impl FileSystem {
     /// Sets both times to the present. Write permission suffices.
     pub fn touch(&self, target: impl Into<Target>) -> io::Result<()> {
         let now = Some(SetTime::Now);
-        self.set_attr("touch", target.into(), SetAttr { atime: now, mtime: now, ..SetAttr::default() })
+        set_attr(self, "touch", target.into(), SetAttr { atime: now, mtime: now, ..SetAttr::default() })
     }
 
     /// Shortens or extends a file, like `truncate(2)`.
@@ -93,7 +93,7 @@ impl FileSystem {
         self.update("set_len", path.into(), move |fs, cell, object| {
             require(object.kind != FileKind::Directory, FsError::IsDirectory)?;
             require(object.kind == FileKind::File, FsError::Invalid)?;
-            fs.resize(cell, object.inode, length, false)
+            cell.resize(fs.ids(), object.inode, length, false)
         })
     }
 
@@ -121,18 +121,11 @@ impl FileSystem {
             cell.client.file_requests.apply_to(object.inode, fs.ids().uid, &request)
         })
     }
+}
 
-    fn set_attr(&self, name: &'static str, target: Target, change: SetAttr) -> io::Result<()> {
-        self.update(name, target, move |fs, cell, object| {
-            require(change.mode.is_none() || object.kind != FileKind::Symlink, FsError::NotSupported)?;
-            cell.set_attr(fs.ids(), object.inode, change, false, false).map(drop)
-        })
-    }
-
-    pub(super) fn resize(&self, cell: &CellFs, file: InodeId, length: u64, is_open: bool) -> Result<()> {
-        require(length <= FILE_SIZE_MAX, FsError::FileTooLarge)?;
-        let ids = self.ids();
-        let change = SetAttr { size: Some(length), ..SetAttr::default() };
-        cell.set_attr(ids, file, change, is_open, ids.needs_checks()).map(drop)
-    }
+fn set_attr(fs: &FileSystem, name: &'static str, target: Target, change: SetAttr) -> io::Result<()> {
+    fs.update(name, target, move |fs, cell, object| {
+        require(change.mode.is_none() || object.kind != FileKind::Symlink, FsError::NotSupported)?;
+        cell.set_attr(fs.ids(), object.inode, change, false, false).map(drop)
+    })
 }

@@ -15,6 +15,7 @@ use crate::common::config::{ClientOptions, discovery};
 use crate::common::interrupt::{self, POLL_INTERVAL};
 use crate::common::program::Program;
 use crate::library::posix::{CellFs, Cells, Duties, FrontEnd, Name, Outage, Scope, Unreported};
+use crate::runtime::throttle::Throttle;
 use crate::runtime::workers::Workers;
 use crate::{ClientError, Namespace, Result};
 
@@ -85,6 +86,10 @@ impl Connection {
     /// Runs a call, whose result counts only if no thread of the connection has panicked by its end.
     pub(super) fn guarded<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
         self.namespace.resources().failure.call(|| Ok(call()))
+    }
+
+    pub(super) fn throttle(&self) -> &Throttle {
+        &self.namespace.resources().identity.throttle
     }
 
     pub(super) fn check_open(&self) -> Result<()> {

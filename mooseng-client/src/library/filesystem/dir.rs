@@ -140,42 +140,48 @@ impl FileSystem {
             let top = place.existing()?;
             ensure(matches!(top.kind, FileKind::Directory | FileKind::Symlink), libc::ENOTDIR)?;
             ensure(top.inode.cell() == parent.cell(), libc::EBUSY)?;
-            walk.fs.remove_tree(parent, name.clone(), top.inode, top.kind)
+            remove_tree(walk.fs, parent, name.clone(), top.inode, top.kind)
         })
-    }
-
-    /// Works by inode numbers, so that a directory which is replaced by a link meanwhile leads nowhere else.
-    fn remove_tree(&self, parent: InodeId, name: FileName, top: InodeId, kind: FileKind) -> io::Result<()> {
-        let mut next = Some((parent, name, top, kind));
-        let mut open = Vec::new();
-        loop {
-            match next.take() {
-                Some((parent, name, directory, FileKind::Directory)) => {
-                    let cell = self.connection.cell(directory)?;
-                    cell.check_access(self.ids(), parent, SEARCH)?;
-                    unless_gone(cell.check_access(self.ids(), directory, READ))?;
-                    open.push((parent, name, Listing::new(directory)));
-                }
-                Some((parent, name, ..)) => unless_gone(self.remove((parent, &name), false))?,
-                None => {}
-            }
-            let Some((parent, name, listing)) = open.last_mut() else { return Ok(()) };
-            match listing.next(self) {
-                Ok(Some(entry)) => {
-                    let name = FileName::parse(&entry.name).map_err(ClientError::from)?;
-                    next = Some((listing.directory, name, entry.inode, entry.kind));
-                }
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {
-                    unless_gone(self.remove((*parent, name), true))?;
-                    open.pop();
-                }
-            }
-        }
     }
 }
 
 /// Ignores that another client has removed the object first.
 fn unless_gone(result: Result<()>) -> Result<()> {
     result.or_else(|error| if error.is(FsError::NotFound) { Ok(()) } else { Err(error) })
+}
+
+/// Works by inode numbers, so that a directory which is replaced by a link meanwhile leads nowhere else.
+fn remove_tree(
+    fs: &FileSystem,
+    parent: InodeId,
+    name: FileName,
+    top: InodeId,
+    kind: FileKind,
+) -> io::Result<()> {
+    let mut next = Some((parent, name, top, kind));
+    let mut open = Vec::new();
+    loop {
+        match next.take() {
+            Some((parent, name, directory, FileKind::Directory)) => {
+                let cell = fs.connection.cell(directory)?;
+                cell.check_access(fs.ids(), parent, SEARCH)?;
+                unless_gone(cell.check_access(fs.ids(), directory, READ))?;
+                open.push((parent, name, Listing::new(directory)));
+            }
+            Some((parent, name, ..)) => unless_gone(fs.remove((parent, &name), false))?,
+            None => {}
+        }
+        let Some((parent, name, listing)) = open.last_mut() else { return Ok(()) };
+        match listing.next(fs) {
+            Ok(Some(entry)) => {
+                let name = FileName::parse(&entry.name).map_err(ClientError::from)?;
+                next = Some((listing.directory, name, entry.inode, entry.kind));
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {
+                unless_gone(fs.remove((*parent, name), true))?;
+                open.pop();
+            }
+        }
+    }
 }

@@ -15,7 +15,7 @@ use super::{FileSystem, Metadata};
 use crate::Result;
 use crate::library::operations::inode::OpenFile;
 use crate::library::posix::{Allocation, Cause, CellFs, Scope, check_same_cell, require};
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 
 /// The most that one read or write transfers. A failed write is then no partial one.
 pub(super) const TRANSFER_MAX: usize = PIECE_SIZE as usize;
@@ -65,7 +65,7 @@ impl File {
     /// Shortens or extends the file.
     pub fn set_len(&self, length: u64) -> io::Result<()> {
         ensure(self.handle().mode.writes(), libc::EINVAL)?;
-        self.change("set_len", move |fs, cell, file| fs.resize(cell, file.inode(), length, true))
+        self.change("set_len", move |fs, cell, file| cell.resize(fs.ids(), file.inode(), length, true))
     }
 
     /// Allocates, zeroes or frees a range, like `fallocate(2)`.
@@ -191,7 +191,7 @@ impl File {
             fs.pace(Resource::Read, length)?;
             let cell = handle.enter()?;
             let data = cell.client.read(&handle.file, offset, length)?;
-            fs.throttle().refund(Resource::Read, length.saturating_sub(data.len() as u64));
+            fs.connection.throttle().refund(Resource::Read, length.saturating_sub(data.len() as u64));
             cell.client.access_times.record_read(handle.file.inode());
             Ok(data)
         })

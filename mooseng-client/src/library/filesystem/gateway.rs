@@ -32,7 +32,7 @@ impl FileSystem {
         request: R,
     ) -> io::Result<R::Reply> {
         self.run_unpaced("ask_leader", move |fs| {
-            Ok(fs.connection.cell(InodeId::ROOT)?.client.masters.ask_leader(&request)?)
+            Ok(fs.connection.cell(InodeId::ROOT)?.client.masters.gateway().ask_leader(&request)?)
         })
     }
 
@@ -74,7 +74,7 @@ impl FileSystem {
     pub fn changed_names(&self, since: Option<NameCursor>) -> io::Result<Option<ChangedNames>> {
         self.query("changed_names", "/".into(), move |fs, cell, directory| {
             cell.check_access_to(fs.ids(), directory, READ)?;
-            Ok(cell.client.masters.changed_names(directory.inode, since)?)
+            Ok(cell.client.masters.gateway().changed_names(directory.inode, since)?)
         })
     }
 
@@ -86,6 +86,7 @@ impl FileSystem {
                 .cell(inode)?
                 .client
                 .masters
+                .gateway()
                 .growing_since(inode)?
                 .is_some_and(|since| since <= version))
         })
@@ -114,6 +115,7 @@ impl FileSystem {
             Ok(cell
                 .client
                 .masters
+                .gateway()
                 .describe_names(directory.inode, &names, xattr)?
                 .into_iter()
                 .map(|described| described.map(screen))

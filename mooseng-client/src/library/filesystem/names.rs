@@ -52,7 +52,8 @@ impl FileSystem {
     ) -> io::Result<()> {
         ensure(kind != FileKind::Symlink, libc::EINVAL)?;
         let mode = if kind == FileKind::Directory { mode & !(SET_UID | SET_GID) } else { mode };
-        self.make(
+        make_node(
+            self,
             path.as_ref(),
             NewNode { rdev: device, ..self.credentials.node(kind, mode) },
             self.credentials.umask,
@@ -62,17 +63,12 @@ impl FileSystem {
     /// Creates the symbolic link `link`, which points to `original`.
     pub fn symlink(&self, original: impl AsRef<Path>, link: impl AsRef<Path>) -> io::Result<()> {
         let target = path_bytes(original.as_ref())?.to_vec();
-        self.make(link.as_ref(), NewNode { target, ..self.credentials.node(FileKind::Symlink, 0o777) }, 0)
-    }
-
-    fn make(&self, path: &Path, node: NewNode, umask: u16) -> io::Result<()> {
-        let path = path.to_owned();
-        self.walk("create_node", move |walk| {
-            let fs = walk.fs;
-            let place = walk.resolve(&path, LastLink::Keep)?;
-            let name = place.vacant(node.kind)?;
-            Ok(fs.change([name.0; 2], |cell| cell.make(fs.ids(), name, node.clone(), umask).map(drop))?)
-        })
+        make_node(
+            self,
+            link.as_ref(),
+            NewNode { target, ..self.credentials.node(FileKind::Symlink, 0o777) },
+            0,
+        )
     }
 
     /// Returns the target of a symbolic link.
@@ -173,4 +169,14 @@ fn check_rename(from: &Place, to: &Place, mode: RenameMode) -> io::Result<()> {
     ensure(!to.is_below(&source), libc::EINVAL)?;
     let Some(target) = to.object else { return Ok(()) };
     ensure(!from.is_below(&target), if mode == RenameMode::Exchange { libc::EINVAL } else { libc::ENOTEMPTY })
+}
+
+fn make_node(fs: &FileSystem, path: &Path, node: NewNode, umask: u16) -> io::Result<()> {
+    let path = path.to_owned();
+    fs.walk("create_node", move |walk| {
+        let fs = walk.fs;
+        let place = walk.resolve(&path, LastLink::Keep)?;
+        let name = place.vacant(node.kind)?;
+        Ok(fs.change([name.0; 2], |cell| cell.make(fs.ids(), name, node.clone(), umask).map(drop))?)
+    })
 }

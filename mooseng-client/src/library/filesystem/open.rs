@@ -164,7 +164,7 @@ fn open_existing(
     let handle = Handle::new(fs, &cell, cell.open(ids, inode, how, open)?, how);
     drop(admitted);
     if how.has(libc::O_TRUNC) {
-        fs.change([inode; 2], |cell| fs.resize(cell, inode, 0, true))?;
+        fs.change([inode; 2], |cell| cell.resize(fs.ids(), inode, 0, true))?;
     }
     Ok(handle)
 }

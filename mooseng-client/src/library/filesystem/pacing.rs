@@ -6,7 +6,7 @@ use mooseng_protocol::rate_limit::Resource;
 use mooseng_types::ExportId;
 
 use super::FileSystem;
-use crate::runtime::throttle::{Patience, Payer, Throttle};
+use crate::runtime::throttle::{Patience, Payer};
 
 impl FileSystem {
     /// Returns a view whose calls also count towards the rate limit of an export.
@@ -29,15 +29,14 @@ impl FileSystem {
     #[doc(hidden)]
     #[must_use]
     pub fn read_rate(&self) -> Option<f64> {
-        self.payer.run(|| self.throttle().rate(Resource::Read))
-    }
-
-    pub(super) fn throttle(&self) -> &Throttle {
-        &self.connection.namespace.resources().identity.throttle
+        self.payer.run(|| self.connection.throttle().rate(Resource::Read))
     }
 
     /// Waits until a limit allows a call. The caller must not have begun it.
     pub(super) fn pace(&self, resource: Resource, cost: u64) -> io::Result<()> {
-        Ok(self.throttle().wait(resource, cost, || self.connection.check_open().map(|()| Patience::Wait))?)
+        Ok(self
+            .connection
+            .throttle()
+            .wait(resource, cost, || self.connection.check_open().map(|()| Patience::Wait))?)
     }
 }

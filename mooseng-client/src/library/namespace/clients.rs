@@ -11,8 +11,9 @@ use mooseng_types::CellId;
 use parking_lot::{Mutex, RwLock};
 
 use super::{Namespace, OpenHook};
+use crate::common::error::no_thread;
 use crate::common::interrupt::{self, POLL_INTERVAL};
-use crate::library::operations::{Client, START_TIMEOUT, no_thread};
+use crate::library::operations::{Client, START_TIMEOUT};
 use crate::pure::cell_map::{Cell, CellMap};
 use crate::runtime::cell_link::CellLink;
 use crate::{ClientError, Result};

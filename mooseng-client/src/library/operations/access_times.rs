@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
+use super::base::Base;
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::pure::writeback::access_times::AccessTimes;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
@@ -140,7 +140,7 @@ impl AccessTimeWriter {
             let batch = relatime.times.lock().batch(from, LARGE_BATCH_MAX);
             let Some((last, _)) = batch.last() else { return Ok(()) };
             from = InodeId::from_raw(last.raw() + 1);
-            let sent = self.masters.set_access_times(&batch);
+            let sent = self.masters.namespace().set_access_times(&batch);
             self.meta_cache.invalidate(batch.iter().map(|(inode, _)| *inode));
             match sent {
                 Err(error)

@@ -122,7 +122,7 @@ impl Admission {
             if self.clock.monotonic() >= prompt_at {
                 prompt_at = self.clock.monotonic() + PROMPT_INTERVAL;
                 // Without a prompt the next round only comes later.
-                drop(interrupt::within(PROMPT_INTERVAL, || self.masters.prompt_round()));
+                drop(interrupt::within(PROMPT_INTERVAL, || self.masters.admin().prompt_round()));
             }
             self.clock.sleep(POLL_INTERVAL / 2);
             cell.refresh();

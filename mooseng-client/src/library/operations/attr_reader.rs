@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
-use super::executor::WAIT_MAX;
+use super::base::Base;
+use super::inode::WAIT_MAX;
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::common::config::ClientConfig;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
@@ -38,16 +38,16 @@ impl AttrReader {
 
     /// Implements [`Client::readlink`](crate::Client::readlink).
     pub(crate) fn readlink(&self, inode: InodeId) -> Result<Bytes> {
-        match self.ask_follower(inode, || self.masters.follower_readlink(inode))? {
+        match self.ask_follower(inode, || self.masters.followers().readlink(inode))? {
             Some(found) => Ok(found.value),
-            None => self.masters.readlink(inode),
+            None => self.masters.namespace().readlink(inode),
         }
     }
 
     /// Fetches an object's attributes from the leader, and adds this client's uncommitted writes.
     pub(crate) fn fetch_attr(&self, inode: InodeId) -> Result<Attributes> {
         let requested_at = self.meta_cache.stamp();
-        let reply = self.masters.get_attr(inode)?;
+        let reply = self.masters.namespace().get_attr(inode)?;
         self.meta_cache.insert_attr(&reply, requested_at);
         Ok(self.inodes.visible(reply.attr, requested_at.stamp))
     }
@@ -56,7 +56,7 @@ impl AttrReader {
     /// revalidated before its next read.
     pub(crate) fn fetch_committed_attr(&self, inode: InodeId) -> Result<Attributes> {
         let requested_at = self.meta_cache.stamp();
-        let attr = self.masters.get_attr_without_session(inode)?.attr;
+        let attr = self.masters.namespace().get_attr_without_session(inode)?.attr;
         self.inodes.opens().mark_stale(inode);
         Ok(self.inodes.visible(attr, requested_at.stamp))
     }
@@ -86,9 +86,9 @@ impl AttrReader {
         if self.has_no_xattrs(inode, acl) {
             return Err(FsError::NoAttribute.into());
         }
-        match self.ask_follower(inode, || self.masters.follower_get_xattr(inode, name))? {
+        match self.ask_follower(inode, || self.masters.followers().get_xattr(inode, name))? {
             Some(found) => Ok(found.value),
-            None => self.masters.get_xattr(inode, name),
+            None => self.masters.namespace().get_xattr(inode, name),
         }
     }
 
@@ -104,9 +104,9 @@ impl AttrReader {
         if self.has_no_xattrs(inode, InodeFlags::ACLS) {
             return Ok(Vec::new());
         }
-        match self.ask_follower(inode, || self.masters.follower_list_xattr(inode))? {
+        match self.ask_follower(inode, || self.masters.followers().list_xattr(inode))? {
             Some(found) => Ok(found.value),
-            None => self.masters.list_xattr(inode),
+            None => self.masters.namespace().list_xattr(inode),
         }
     }
 
@@ -210,12 +210,13 @@ impl AttrReader {
         let name = kind.attribute();
         // Under a read lease the kernel keeps the reply, so it must be the leader's.
         if !self.meta_cache.is_leased(inode)
-            && let Some(found) = self.ask_follower(inode, || self.masters.follower_get_xattr(inode, name))?
+            && let Some(found) =
+                self.ask_follower(inode, || self.masters.followers().get_xattr(inode, name))?
         {
             return Ok(Acl::parse(&found.value)?.map(Arc::new));
         }
         let requested_at = self.meta_cache.stamp();
-        let acl = Acl::parse(&self.masters.get_xattr(inode, name)?)?.map(Arc::new);
+        let acl = Acl::parse(&self.masters.namespace().get_xattr(inode, name)?)?.map(Arc::new);
         if let Some(acl) = acl.clone() {
             self.meta_cache.enter().insert_acl(inode, kind, acl, requested_at, self.meta_cache.now());
         }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use mooseng_types::{Attributes, FsError, InodeId, SetAttr};
 
 use super::admission::Admission;
-use super::executor::WAIT_MAX;
+use super::base::Base;
 use super::inode::Inode;
+use super::inode::WAIT_MAX;
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::pure::writeback::Needs;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
@@ -84,7 +84,7 @@ impl AttrSender {
             return Ok(changed);
         }
         let begun = self.meta_cache.stamp();
-        let changed = self.masters.set_attr(inode, change);
+        let changed = self.masters.namespace().set_attr(inode, change);
         self.meta_cache.changed(inode, changed.as_ref().ok(), begun);
         Ok((changed?.attr, begun.stamp))
     }
@@ -96,7 +96,7 @@ impl AttrSender {
         if !self.masters.op_queue().wants_delegation(object, requested_at.at) {
             return Ok(false);
         }
-        let reply = self.masters.get_attr_delegated(object)?;
+        let reply = self.masters.namespace().get_attr_delegated(object)?;
         self.meta_cache.apply_delegation(&reply, requested_at);
         Ok(reply.delegated)
     }

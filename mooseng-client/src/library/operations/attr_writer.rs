@@ -12,16 +12,16 @@ use super::access_times::AccessTimeWriter;
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::executor::Executor;
 use super::inode::Inode;
 use super::inode_table::InodeTable;
 use super::quotas::Quotas;
-use super::services::Base;
 use crate::Result;
 use crate::common::types::XattrMode;
 use crate::pure::cache::AttrReply;
-use crate::pure::file::Truncate;
+use crate::pure::file::{Truncate, seek};
 use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
@@ -97,7 +97,7 @@ impl AttrWriter {
         }
         if let Some(size) = change.size {
             // The truncation would discard the buffered data that gives such a lease its commit.
-            if size > 0 && loaded.lock().file.has_holes_under_lease() {
+            if size > 0 && seek::has_holes_under_lease(&loaded.lock().file) {
                 self.executor.flush_and_commit(&loaded, false)?;
             }
             let truncate = Truncate::new(&mut loaded.lock().file, change, self.clock.monotonic());
@@ -166,7 +166,7 @@ impl AttrWriter {
         if value.len() > XATTR_VALUE_MAX {
             return Err(FsError::AttributeTooBig.into());
         }
-        let changed = self.masters.set_xattr(inode, name, value, mode);
+        let changed = self.masters.namespace().set_xattr(inode, name, value, mode);
         self.meta_cache.invalidate([inode]);
         if let Some(loaded) = self.inodes.get(inode).filter(|_| name == CAPABILITIES) {
             loaded.may_be_capable.store(true, Ordering::Release);
@@ -177,7 +177,7 @@ impl AttrWriter {
     /// Implements [`Client::removexattr`](crate::Client::removexattr).
     pub(crate) fn removexattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
         let _change = self.admission.writable()?;
-        let changed = self.masters.remove_xattr(inode, name);
+        let changed = self.masters.namespace().remove_xattr(inode, name);
         self.meta_cache.invalidate([inode]);
         changed
     }
@@ -211,7 +211,9 @@ impl AttrWriter {
         if let Some(loaded) = self.inodes.get(inode).filter(|loaded| !loaded.lock().attrs.is_sent()) {
             self.executor.flush_and_commit(&loaded, false)?;
         }
-        self.change_at_masters(inode, || self.masters.set_acl(inode, kind, acl.as_ref(), clears_set_gid))
+        self.change_at_masters(inode, || {
+            self.masters.namespace().set_acl(inode, kind, acl.as_ref(), clears_set_gid)
+        })
     }
 
     /// Replaces an object's immutable and append-only flags, after storing what has been written to it.
@@ -222,7 +224,7 @@ impl AttrWriter {
             self.executor.flush_and_commit(&loaded, true)?;
             self.executor.release_leases(&loaded)?;
         }
-        self.change_at_masters(inode, || self.masters.set_flags(inode, flags))
+        self.change_at_masters(inode, || self.masters.namespace().set_flags(inode, flags))
     }
 
     fn change_at_masters(

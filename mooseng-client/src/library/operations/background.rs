@@ -7,16 +7,17 @@ use mooseng_env::Clock;
 
 use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::executor::{Executor, WaitLimit};
 use super::handles::Handles;
 use super::inode::Inode;
 use super::inode_table::InodeTable;
-use super::services::Base;
 use super::syncer::Syncer;
 use crate::Result;
 use crate::common::interrupt;
 use crate::pure::file::WriteBack;
+use crate::pure::file::write::discard;
 use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::flusher::{Job, Lane, RETRY_PAUSE, WriteBackQueue};
 use crate::runtime::master::MasterClient;
@@ -165,7 +166,7 @@ impl BackgroundWriter {
         }
         let opens = self.inodes.opens();
         if !opens.is_open(inode.id) {
-            inode.lock().file.discard();
+            discard::all(&mut inode.lock().file);
             tracing::warn!(inode = %inode.id, "dropped the stalled writes of a deleted file");
         }
     }

@@ -1,5 +1,6 @@
 //! The client: its parts, startup and shutdown.
 
+mod keepalive;
 mod operations;
 mod pacing;
 
@@ -18,6 +19,7 @@ use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
 use super::attr_writer::AttrWriter;
 use super::background::BackgroundWriter;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::data_sync::DataSync;
 use super::dirs::Directories;
@@ -25,19 +27,20 @@ use super::executor::Executor;
 use super::file_requests::FileRequests;
 use super::handles::Handles;
 use super::inode_table::InodeTable;
-use super::keepalive::{EventReceiver, Events};
+use super::keepalive_events::{EventReceiver, Events};
 use super::locks::LockService;
 use super::locks::caches::LockCaches;
 use super::names::Names;
 use super::quotas::Quotas;
 use super::ranges::Ranges;
 use super::reader::Reader;
-use super::services::{Base, Services};
+use super::services::Services;
 use super::small_files::SmallFiles;
 use super::syncer::Syncer;
 use super::writer::Writer;
-use super::{Resources, keepalive};
+use super::{Resources, START_TIMEOUT};
 use crate::common::config::{ClientConfig, ClientOptions};
+use crate::common::error::no_thread;
 use crate::pure::rpc::Timers;
 use crate::pure::writeback::Needs;
 use crate::runtime::cell_link::CellLink;
@@ -47,9 +50,6 @@ use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::queues::Queues;
 use crate::runtime::stale_pages::StalePages;
 use crate::{ClientError, Result};
-
-/// How long to look for a leader at the start.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client of a MooseNG file system. All methods are thread-safe and block until there is a reply; on a soft mount at
 /// most for about `retry_ms`.
@@ -96,10 +96,6 @@ impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Client").field("cell", &self.cell()).finish_non_exhaustive()
     }
-}
-
-pub(crate) fn no_thread(error: std::io::Error) -> ClientError {
-    ClientError::Rejected { what: "start a thread", message: error.to_string() }
 }
 
 impl Client {
@@ -186,9 +182,11 @@ impl Client {
         let syncer = Syncer::new(&base, &access_times, &executor, &closed_files, &writer, &handles);
         let background =
             BackgroundWriter::new(&base, &attrs, &attr_sender, &executor, &closed_files, &syncer, &handles);
-        let lock_caches = LockCaches::new(&base, &attrs, &executor, &closed_files);
+        let Services { masters, clock, config, .. } = &base.services;
+        let locks = LockService::new(Arc::clone(masters), Arc::clone(clock), config.retry_ms);
+        let lock_caches = LockCaches::new(&base, &locks, &attrs, &executor, &closed_files);
         let Base { services, admission, inodes, .. } = base;
-        let Services { config, clock, masters, chunks, meta_cache, stale_pages, locks, queues } = services;
+        let Services { config, clock, masters, chunks, meta_cache, stale_pages, queues } = services;
         Self {
             config,
             clock,
@@ -242,7 +240,7 @@ impl Client {
         let masters = Arc::clone(&self.masters);
         let weak = Arc::downgrade(self);
         let is_alive = move || weak.strong_count() > 0;
-        self.threads.spawn("flush-ops", move || masters.run_op_flusher(is_alive))
+        self.threads.spawn("flush-ops", move || masters.op_sender().run_op_flusher(is_alive))
     }
 
     /// Adapts to the round-trip time that the leader has reported, if it has changed.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use mooseng_types::{FsError, InodeId};
 
+use super::base::Base;
 use super::executor::{Executor, WaitLimit};
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
-use super::services::Base;
 use super::small_files::SmallFiles;
 use crate::Result;
 use crate::common::interrupt;
@@ -18,9 +18,9 @@ use crate::pure::cache::RequestStamp;
 use crate::pure::file::{File, SmallOutcome};
 use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::flusher::WriteBackQueue;
+use crate::runtime::held_slot::SmallFile;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
-use crate::runtime::reservations::SmallFile;
 use crate::runtime::revocations::{Revocations, Subject};
 
 /// Files per request; the masters limit the size of a log entry.
@@ -201,7 +201,7 @@ impl ClosedFiles {
             if waiting.is_empty() {
                 return;
             }
-            let save = || self.masters.save_small(waiting.iter().map(|(.., file)| file));
+            let save = || self.masters.files().save_small(waiting.iter().map(|(.., file)| file));
             let results = match Revocations::scope_since(Subject::Batch, since, save) {
                 Ok(results) => results,
                 Err(error)

@@ -6,10 +6,10 @@ use std::time::Duration;
 use mooseng_env::Clock;
 use mooseng_types::InodeId;
 
+use super::base::Base;
 use super::executor::{Executor, WaitLimit};
 use super::inode::Inode;
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::Result;
 use crate::common::config::ClientConfig;
 use crate::pure::file::Flush;
@@ -85,7 +85,9 @@ impl DataSync {
         self.cleaners.try_submit(move || {
             let requested_at = this.meta_cache.stamp();
             // A refusal is not recorded, because it would suspend the requests for all other files.
-            if let Some(reply) = this.masters.get_attr_delegated(inode).ok().filter(|reply| reply.delegated) {
+            if let Some(reply) =
+                this.masters.namespace().get_attr_delegated(inode).ok().filter(|reply| reply.delegated)
+            {
                 this.meta_cache.apply_delegation(&reply, requested_at);
             }
         });

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use super::attr_reader::AttrReader;
 use super::attr_reader::followers::Answered;
+use super::base::Base;
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::Result;
 use crate::common::config::ClientConfig;
 use crate::common::types::DirPage;
@@ -108,7 +108,7 @@ impl Directories {
         let requested_at = self.meta_cache.stamp();
         match self
             .attrs
-            .ask_follower(inode, || self.masters.follower_readdir(inode, cookie, entries_max, plus))?
+            .ask_follower(inode, || self.masters.followers().readdir(inode, cookie, entries_max, plus))?
         {
             Some(Answered { value: page, until }) => {
                 Ok(FetchedPage { page, requested_at, origin: Origin::Follower(until) })
@@ -128,6 +128,7 @@ impl Directories {
         // The C library takes `ENOENT` for the end of the listing.
         let page = self
             .masters
+            .namespace()
             .readdir(inode, cookie, entries_max, plus)
             .map_err(|error| error.stale_in_snapshot(inode))?;
         Ok(FetchedPage { page, requested_at, origin: Origin::Leader(cookie) })

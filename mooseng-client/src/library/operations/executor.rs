@@ -10,11 +10,12 @@ use mooseng_protocol::recall::Recalled;
 use mooseng_types::{Attributes, ChunkIndex, FsError, InodeId};
 
 use super::attr_sender::AttrSender;
-use super::inode::{Inode, InodeGuard};
+use super::base::Base;
+use super::inode::{Inode, InodeGuard, WAIT_MAX};
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::common::interrupt;
 use crate::pure::cache::inline::Content;
+use crate::pure::file::write::append;
 use crate::pure::file::{
     Action, CommitJob, Event, EventTime, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob, Operation,
     Payload, Prepare, SmallContent, Step, SyncJob,
@@ -22,16 +23,14 @@ use crate::pure::file::{
 use crate::pure::writeback::Needs;
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::dirty_files::DirtyFileQueue;
+use crate::runtime::held_slot::SmallFile;
 use crate::runtime::master::MasterClient;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::meta_cache::SharedCache;
-use crate::runtime::reservations::SmallFile;
 use crate::runtime::revocations::Subject;
 use crate::runtime::transfers::Transfers;
 use crate::{ClientError, Result};
 
-/// Longest wait before the core is polled again, in case a change is not signalled.
-pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
 /// How long a background thread works on a file whose servers do not reply.
 const SLICE: Duration = Duration::from_secs(1);
 /// How often the release of a lease checks whether a split append has ended.
@@ -177,7 +176,7 @@ impl Executor {
             Action::Grant(key, params) => {
                 let report = self.inodes.get(inode).map(|open| open.lock().file.chain_report(key));
                 let report = report.unwrap_or_default();
-                let mut granted = self.masters.grant_write(inode, key.index, &params, &report);
+                let mut granted = self.masters.files().grant_write(inode, key.index, &params, &report);
                 if let Ok(granted) = &mut granted {
                     self.chunks.order_chain(&mut granted.grant);
                 }
@@ -217,15 +216,16 @@ impl Executor {
             }
             Action::ReleaseLeases(job) => {
                 let indexes = job.indexes();
-                Event::Released(job, self.masters.release_leases(inode, &indexes))
+                Event::Released(job, self.masters.files().release_leases(inode, &indexes))
             }
             Action::Locate(job) => {
-                let found =
-                    self.prefetched_content(inode, &job).map_or_else(|| self.masters.locate(inode, &job), Ok);
+                let found = self
+                    .prefetched_content(inode, &job)
+                    .map_or_else(|| self.masters.files().locate(inode, &job), Ok);
                 Event::Located(job, found)
             }
             Action::SetSize(change) => {
-                Event::SizeSet(self.masters.set_attr(inode, change).map(|reply| reply.attr))
+                Event::SizeSet(self.masters.namespace().set_attr(inode, change).map(|reply| reply.attr))
             }
         }
     }
@@ -240,7 +240,7 @@ impl Executor {
     /// Writes inline, together with any attributes that wait for the content.
     fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event<Attributes> {
         let Some(loaded) = self.inodes.get(inode) else {
-            let done = self.masters.write_inline(inode, &job, None, || None);
+            let done = self.masters.files().write_inline(inode, &job, None, || None);
             return Event::WroteInline(job, done);
         };
         let change = loaded.lock().attrs.begin();
@@ -254,17 +254,17 @@ impl Executor {
                 let content = SmallContent::Inline(InlineJob { piece: job.piece.clone(), append: None });
                 let file =
                     SmallFile { change, fences: loaded.fences(), ..SmallFile::new(inode, content, visible) };
-                let saved = self.masters.save_small(std::iter::once(&file));
+                let saved = self.masters.files().save_small(std::iter::once(&file));
                 match saved.and_then(|mut results| results.swap_remove(0)) {
                     // Another client wrote first. A program is still waiting for this write, so it is ordered after
                     // that one.
                     Err(error) if error.is(FsError::Stale) && !self.dirty_files.holds(inode) => {
-                        self.masters.write_inline(inode, &job, change, expected)
+                        self.masters.files().write_inline(inode, &job, change, expected)
                     }
                     done => done,
                 }
             }
-            _ => self.masters.write_inline(inode, &job, change, expected),
+            _ => self.masters.files().write_inline(inode, &job, change, expected),
         };
         if change.is_some() {
             loaded.lock().attrs.end(done.is_ok());
@@ -276,7 +276,7 @@ impl Executor {
     /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
     fn commit(&self, inode: InodeId, job: &mut CommitJob) -> Result<Attributes> {
         let Some(loaded) = self.inodes.get(inode) else {
-            return self.masters.commit_write(inode, job);
+            return self.masters.files().commit_write(inode, job);
         };
         let together = {
             let mut core = loaded.lock();
@@ -286,10 +286,10 @@ impl Executor {
         };
         let Some((ctime, change)) = together else {
             self.attr_sender.send_attributes_once(&loaded)?;
-            return self.masters.commit_write(inode, job);
+            return self.masters.files().commit_write(inode, job);
         };
         let begun = self.meta_cache.stamp();
-        let done = self.masters.commit_new(inode, job, ctime, change);
+        let done = self.masters.files().commit_new(inode, job, ctime, change);
         if let Some(attr) = done.as_ref().ok().filter(|_| self.masters.supports_packed()) {
             // A delegated unlink or rename needs the current attributes.
             self.meta_cache.saved(*attr, begun);
@@ -388,7 +388,7 @@ impl Executor {
     fn lock_between_records<'a>(&self, inode: &'a Inode) -> InodeGuard<'a> {
         loop {
             let core = inode.lock();
-            if !core.file.awaits_rest(self.clock.monotonic()) {
+            if !append::awaits_rest(&core.file, self.clock.monotonic()) {
                 return core;
             }
             drop(core);
@@ -402,7 +402,7 @@ impl Executor {
         let Recalled::Chunk { inode, index } = what;
         let Some(inode) = self.inodes.get(inode) else {
             // The masters record a lease that this client does not hold.
-            drop(self.masters.release_leases(inode, &[index]));
+            drop(self.masters.files().release_leases(inode, &[index]));
             return true;
         };
         self.release_recalled(&inode, index).unwrap_or_else(|error| {

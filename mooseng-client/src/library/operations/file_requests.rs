@@ -7,7 +7,7 @@ use mooseng_types::{Accessor, Acl, AclKind, FsError, InodeId, Squash};
 
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
-use super::services::Base;
+use super::base::Base;
 use crate::common::file_request::{CONFINED, ERROR, FORBIDDEN, FileRequest, REPLY};
 use crate::runtime::job_offers::{JobOffers, JobUser};
 use crate::runtime::master::MasterClient;
@@ -70,7 +70,7 @@ impl FileRequests {
 
     /// Like `ask_about`, for a caller that is permitted.
     pub(crate) fn relay_query(&self, inode: InodeId, request: &FileRequest) -> Result<Vec<u8>> {
-        self.as_value(self.masters.relay(inode, request, true))
+        self.as_value(self.masters.admin().relay(inode, request, true))
     }
 
     /// Sends the request for a job that a user has offered, and returns the value of its attribute.
@@ -103,11 +103,11 @@ impl FileRequests {
         if !self.is_owner(inode, uid)? {
             return Err(FsError::NotPermitted.into());
         }
-        self.masters.relay(inode, request, false).map(drop)
+        self.masters.admin().relay(inode, request, false).map(drop)
     }
 
     pub(crate) fn class_of(&self, inode: InodeId) -> Result<String> {
-        self.masters.class_of(inode)
+        self.masters.admin().class_of(inode)
     }
 
     fn is_owner(&self, inode: InodeId, uid: Option<u32>) -> Result<bool> {

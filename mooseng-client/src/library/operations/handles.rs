@@ -15,13 +15,13 @@ use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeFlags, InodeId
 use parking_lot::Mutex;
 
 use super::admission::Admission;
+use super::base::Base;
 use super::dirs::Directories;
 use super::executor::Executor;
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
-use super::keepalive::Events;
+use super::keepalive_events::Events;
 use super::names::Names;
-use super::services::Base;
 use crate::common::types::NewNode;
 use crate::pure::file::AwaitChange;
 use crate::pure::writeback::deferred_attrs::DeferredAttrs;
@@ -184,7 +184,7 @@ impl Handles {
         let number = self.inodes.opens().begin(inode);
         let requested_at = self.meta_cache.next_stamp();
         let had_expired = self.have_leases_expired();
-        let opened = self.masters.open(inode, number);
+        let opened = self.masters.files().open(inode, number);
         let held = self.inodes.load(inode);
         self.inodes.opens().end(inode, opened.is_ok());
         let opened = opened?;

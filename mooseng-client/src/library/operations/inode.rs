@@ -12,8 +12,7 @@ use mooseng_types::{Attributes, FsError, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::services::Services;
-use crate::Loss;
-use crate::Result;
+use crate::common::interrupt;
 use crate::common::ledger::{Ledger, Risks, Slot};
 use crate::pure::file::read::ahead::ReadAhead;
 use crate::pure::file::{ErrorCursor, File, Pages, Syscall};
@@ -24,6 +23,10 @@ use crate::runtime::flusher::{Rescue, WriteBackQueue};
 use crate::runtime::master::MasterClient;
 use crate::runtime::revocations::Revocations;
 use crate::runtime::stale_pages::StalePages;
+use crate::{Loss, Result};
+
+/// Longest wait before the core is polled again, in case a change is not signalled.
+pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
 
 /// What a file consults when it is locked, and notifies when it is unlocked.
 pub(crate) struct InodeContext {

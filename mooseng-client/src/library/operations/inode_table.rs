@@ -13,9 +13,9 @@ use super::inode::{Inode, InodeContext};
 use super::services::Services;
 use crate::common::config::{ClientConfig, FsyncMode};
 use crate::common::ledger::Record;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::eviction::Sieve;
 use crate::pure::file::page_version::{Outdated, PageVersion};
-use crate::pure::file::write::buffer::PIECE_SIZE;
 use crate::pure::file::{File, FileOptions, KeptLosses};
 use crate::pure::lease::{OpenFiles, OpenList};
 use crate::runtime::budget::SharedBudget;
@@ -156,7 +156,7 @@ impl InodeTable {
         };
         let Some(closed) = self.opens().take_closed(may_go) else { return };
         if let Some((number, reported)) = closed.release
-            && let Err(error) = self.masters.release(&reported, number)
+            && let Err(error) = self.masters.files().release(&reported, number)
         {
             // The complete list sent to a new leader makes up for this.
             tracing::debug!(%error, "failed to report closed files; the next full list corrects this");

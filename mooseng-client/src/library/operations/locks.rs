@@ -211,7 +211,7 @@ impl LockService {
             let used = locks.delegated().filter(|(_, held, waiting)| !held.is_empty() || !waiting.is_empty());
             used.map(|(inode, held, waiting)| file_locks(inode, &held, &waiting)).collect()
         });
-        if let Err(error) = self.masters.report_locks(survey, &files) {
+        if let Err(error) = self.masters.locks().report_locks(survey, &files) {
             tracing::debug!(%error, "failed to report the locks under delegations");
         }
     }

@@ -10,12 +10,12 @@ use mooseng_types::{Accessor, AclKind, Attributes, FileKind, FileName, FsError, 
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::dirs::Directories;
 use super::executor::Executor;
 use super::inode_table::InodeTable;
 use super::quotas::Quotas;
-use super::services::Base;
 use crate::common::types::{Caller, NewNode, RenameMode};
 use crate::pure::cache::{AttrReply, LookupResult, NameChange, OldName, PostOpAttrs};
 use crate::pure::writeback::name_order::{RemoveOrder, RemoveStep, RenameOrder, RenameStep};
@@ -126,8 +126,9 @@ impl Names {
         {
             created
         } else {
-            let created =
-                self.change_name(parent, name, || self.masters.create(parent, name, node, open, umasked))?;
+            let created = self.change_name(parent, name, || {
+                self.masters.namespace().create(parent, name, node, open, umasked)
+            })?;
             if created.kind == FileKind::Directory {
                 self.meta_cache.enter().mark_empty(created.inode);
             }
@@ -144,7 +145,7 @@ impl Names {
         self.complete_unnamed(inode)?;
         let _spent = self.quotas.for_link(inode, parent)?;
         let stamp = self.meta_cache.next_stamp();
-        let linked = self.change_name(parent, name, || self.masters.link(inode, parent, name))?;
+        let linked = self.change_name(parent, name, || self.masters.namespace().link(inode, parent, name))?;
         Ok(self.inodes.visible(linked, stamp))
     }
 
@@ -152,14 +153,16 @@ impl Names {
     pub(crate) fn unlink(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let change = self.admission.removable()?;
         let order = RemoveOrder::File { is_ordered: self.closed_files.are_closed_ordered() };
-        self.remove(parent, name, order, remover, change, || self.masters.unlink(parent, name, remover))
+        self.remove(parent, name, order, remover, change, || {
+            self.masters.namespace().unlink(parent, name, remover)
+        })
     }
 
     /// Removes an empty directory, with the check of `unlink`.
     pub(crate) fn rmdir(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let change = self.admission.removable()?;
         self.remove(parent, name, RemoveOrder::Directory, remover, change, || {
-            self.masters.rmdir(parent, name, remover)
+            self.masters.namespace().rmdir(parent, name, remover)
         })
     }
 
@@ -251,7 +254,7 @@ impl Names {
         let removal = Removal(&self.inodes);
         for inode in unreported {
             let number = self.inodes.opens().begin(inode);
-            let reply = self.masters.report_open(inode, number);
+            let reply = self.masters.files().report_open(inode, number);
             self.inodes.opens().end_report(inode, reply)?;
         }
         Ok(removal)
@@ -314,8 +317,8 @@ impl Names {
         }
         let renamed = self.change_names([from.0, to.0], || {
             let post_op = match whiteout {
-                Some(owner) => self.masters.whiteout(from, to, mode, owner, remover)?,
-                None => self.masters.rename(from, to, mode, remover)?,
+                Some(owner) => self.masters.namespace().whiteout(from, to, mode, owner, remover)?,
+                None => self.masters.namespace().rename(from, to, mode, remover)?,
             };
             let old_name = match mode {
                 RenameMode::Exchange => OldName::Exchanged(there),

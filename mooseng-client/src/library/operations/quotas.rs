@@ -9,12 +9,12 @@ use mooseng_types::quota::{Account, Amount, PREPAID, UNLIMITED};
 use mooseng_types::{Attributes, BLOCK_SIZE, FileKind, FsError, InodeId, SetAttr};
 
 use super::attr_reader::AttrReader;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::executor::Executor;
 use super::inode::Inode;
 use super::inode_table::InodeTable;
 use super::reader::Reader;
-use super::services::Base;
 use crate::Result;
 use crate::common::interrupt;
 use crate::common::types::{Caller, FsStats};
@@ -102,7 +102,8 @@ impl Quotas {
         if let Some(tree) = self.masters.credits.lock().tree(inode) {
             return Ok(tree);
         }
-        let tree: Tree = self.masters.directory_quotas(inode)?.iter().map(|quota| quota.account).collect();
+        let tree: Tree =
+            self.masters.quotas().directory_quotas(inode)?.iter().map(|quota| quota.account).collect();
         self.masters.credits.lock().set_tree(inode, Arc::clone(&tree), summary);
         Ok(tree)
     }
@@ -282,7 +283,7 @@ impl Quotas {
         returned: &mut Vec<Account>,
     ) -> Result<bool> {
         let summary = self.masters.credits.lock().summary();
-        let granted = self.masters.take_credit(account, inode, lack);
+        let granted = self.masters.quotas().take_credit(account, inode, lack);
         let is_short = matches!(granted, Ok((Some(Amount::ZERO), None)));
         if is_short && !returned.contains(&account) {
             returned.push(account);
@@ -308,7 +309,7 @@ impl Quotas {
 
     /// Writes back what was spent from a busy account, returns its credit, and releases it.
     fn give_back(&self, account: Account) -> Result<()> {
-        let result = self.write_back(account).and_then(|()| self.masters.return_credit(account));
+        let result = self.write_back(account).and_then(|()| self.masters.quotas().return_credit(account));
         self.masters.credits.lock().release(account, result.is_ok());
         result
     }
@@ -357,9 +358,9 @@ impl Quotas {
 
     /// Returns the statistics as the tightest quotas around an object limit them, and the free inodes if those are limited.
     pub(crate) fn stat_fs(&self, inode: InodeId) -> Result<(FsStats, Option<u64>)> {
-        let mut stats = self.masters.stat_fs(Some(inode))?;
+        let mut stats = self.masters.namespace().stat_fs(Some(inode))?;
         let has_directories = self.masters.credits.lock().summary().has_directories;
-        let quotas = match has_directories.then(|| self.masters.directory_quotas(inode)) {
+        let quotas = match has_directories.then(|| self.masters.quotas().directory_quotas(inode)) {
             Some(Err(error)) if error.is(FsError::NotFound) => Vec::new(),
             quotas => quotas.transpose()?.unwrap_or_default(),
         };

@@ -11,13 +11,14 @@ use mooseng_types::{Attributes, FILE_SIZE_MAX, FsError, SetAttr, SetTime};
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
 use super::attr_writer::AttrWriter;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::executor::Executor;
 use super::inode::{Inode, OpenFile};
 use super::reader::Reader;
-use super::services::Base;
 use super::writer::Writer;
 use crate::common::interrupt;
+use crate::pure::file::write::punch;
 use crate::pure::file::{EventTime, File, PauseWrites, Punch, Syscall};
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::flusher::WriteBackQueue;
@@ -148,7 +149,7 @@ impl Ranges {
         if attr.is_some_and(|attr| attr.allocated().is_none() && end <= attr.size) {
             return Ok(());
         }
-        self.masters.check_space(file.inode(), offset, length).map_err(unsupported)
+        self.masters.files().check_space(file.inode(), offset, length).map_err(unsupported)
     }
 
     /// Implements [`Client::punch_hole`](crate::Client::punch_hole).
@@ -193,9 +194,11 @@ impl Ranges {
     ) -> Result<()> {
         let size = if keep_size { 0 } else { range.end };
         let hole = if punch { range.clone() } else { 0..0 };
-        let request = || self.masters.fallocate(inode.id, &range, keep_size, punch);
+        let request = || self.masters.files().fallocate(inode.id, &range, keep_size, punch);
         let _spent = self.writer.quotas.for_extension(inode, size)?;
-        self.change_at_masters(inode, request, |file, result, at| file.apply_fallocate(result, hole, at))
+        self.change_at_masters(inode, request, |file, result, at| {
+            punch::apply_fallocate(file, result, hole, at)
+        })
     }
 
     /// Pauses the writes for a request that changes the file. The caller has spent the credit for it.

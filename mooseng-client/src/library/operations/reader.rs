@@ -16,17 +16,17 @@ use mooseng_types::{ChunkId, ChunkIndex, FsError, snapshot};
 use smallvec::SmallVec;
 
 use super::attr_reader::AttrReader;
+use super::base::Base;
 use super::executor::Executor;
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
-use super::services::Base;
 use crate::common::config::ClientConfig;
 use crate::common::interrupt::{self, POLL_INTERVAL};
 use crate::pure::cache::neighbours::SMALL_BYTES;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::read::ahead::{Position, Timing};
 use crate::pure::file::read::gather::gathered;
-use crate::pure::file::write::buffer::{self, PIECE_SIZE};
-use crate::pure::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span};
+use crate::pure::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span, piece};
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::chunkserver::read::{PendingReads, READ_TIMEOUT};
 use crate::runtime::data_cache::{DataCache, Loading, PieceKey, RESIDENT_BYTES, Refusal};
@@ -300,7 +300,7 @@ impl Reader {
         let Err(ClientError::Unreadable(Unreadable::NoWholeCopy)) = result else { return result };
         let Some(pause) = pauses.next() else { return result };
         self.back_off(pause)?;
-        let found = match self.masters.locate_unreadable(inode.id, range.index) {
+        let found = match self.masters.files().locate_unreadable(inode.id, range.index) {
             // The mount's time limit has ended the search.
             Err(error) if error.is(FsError::LeaseHeld) => return result,
             found => found?,
@@ -397,7 +397,7 @@ fn assemble(
                 while at < end {
                     let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
                     let range = ChunkExtent { index: extent.index, offset: at, length };
-                    let bytes = match buffer::covers(&plan.over, range.index.start() + at, length) {
+                    let bytes = match piece::covers(&plan.over, range.index.start() + at, length) {
                         true => Some(zeros(length)),
                         false => read(range, source, &plan.base[number + 1..])?,
                     };

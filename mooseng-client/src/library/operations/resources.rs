@@ -1,13 +1,14 @@
 //! What the clients of one namespace share: their identity, their memory limits and their metrics.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use mooseng_env::{BufferPool, Clock, Entropy, known_masters};
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::transport::prefer_responding;
 
-use super::START_TIMEOUT;
 use crate::common::config::{ClientOptions, WRITE_BUFFER_MIN};
+use crate::common::error::no_thread;
 use crate::common::ledger::Ledger;
 use crate::pure::rpc::window::SPAN_MIN;
 use crate::runtime::budget::SharedBudget;
@@ -19,6 +20,8 @@ use crate::runtime::metrics::RpcMetrics;
 use crate::runtime::wire::Identity;
 use crate::{ClientError, Result};
 
+/// How long to look for a leader at the start.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each storage class of a cell can always use this fraction of the smallest span, even if stalled files have filled the buffer.
 const GUARANTEED_SHARE: usize = 8;
 /// Bytes of read buffers kept for reuse, in addition to read-ahead data.
@@ -79,7 +82,7 @@ impl Resources {
         identity
             .credentials
             .start_agent(identity.caller_of_masters(0, 0), &identity.failure)
-            .map_err(super::no_thread)?;
+            .map_err(no_thread)?;
         Ok(Self {
             failure: Arc::clone(&identity.failure),
             identity,

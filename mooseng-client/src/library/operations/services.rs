@@ -1,4 +1,4 @@
-//! What the parts of a client are built from. Each part keeps only what it uses.
+//! The runtime that the parts of a client are built from. Each part keeps only what it uses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,6 @@ use std::time::Duration;
 use mooseng_env::Clock;
 
 use super::Resources;
-use super::admission::Admission;
-use super::inode_table::InodeTable;
-use super::locks::LockService;
 use crate::Result;
 use crate::common::config::ClientConfig;
 use crate::runtime::cell_link::CellLink;
@@ -28,16 +25,7 @@ pub(super) struct Services {
     pub(super) chunks: Arc<ChunkClient>,
     pub(super) meta_cache: Arc<SharedCache>,
     pub(super) stale_pages: Arc<StalePages>,
-    pub(super) locks: Arc<LockService>,
     pub(super) queues: Queues,
-}
-
-/// The runtime, and the two parts that nearly all others use.
-pub(crate) struct Base<'a> {
-    pub(super) shared: &'a Resources,
-    pub(super) services: Services,
-    pub(super) admission: Arc<Admission>,
-    pub(super) inodes: Arc<InodeTable>,
 }
 
 impl Services {
@@ -79,7 +67,6 @@ impl Services {
         Ok(Self {
             chunks: Arc::new(chunks),
             stale_pages: Arc::default(),
-            locks: LockService::new(Arc::clone(&masters), Arc::clone(&clock), config.retry_ms),
             queues: Queues::new(&options, &masters, &clock),
             config: Arc::new(config),
             clock,

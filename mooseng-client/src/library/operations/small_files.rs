@@ -8,14 +8,16 @@ use bytes::Bytes;
 use mooseng_env::Clock;
 use mooseng_types::{Attributes, ChunkId};
 
+use super::base::Base;
 use super::inode::{Core, Inode};
-use super::services::Base;
 use crate::pure::cache::RequestStamp;
 use crate::pure::file::{EventTime, STORE_TRIES, SmallContent, SmallKind, SmallOutcome};
 use crate::pure::writeback::reservations::{Reservation, packed_writes};
 use crate::runtime::chunkserver::ChunkClient;
+use crate::runtime::held_slot::HeldSlot;
+use crate::runtime::held_slot::SmallFile;
 use crate::runtime::meta_cache::SharedCache;
-use crate::runtime::reservations::{HeldSlot, SharedReservations, SmallFile};
+use crate::runtime::reservations::SharedReservations;
 
 /// One request to a chain.
 #[derive(Clone)]

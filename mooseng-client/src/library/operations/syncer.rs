@@ -8,11 +8,11 @@ use mooseng_env::Clock;
 
 use super::access_times::AccessTimeWriter;
 use super::admission::Admission;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::executor::Executor;
 use super::handles::Handles;
 use super::inode_table::InodeTable;
-use super::services::Base;
 use super::writer::Writer;
 use crate::Result;
 use crate::runtime::flusher::WriteBackQueue;

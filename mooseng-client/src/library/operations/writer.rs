@@ -11,6 +11,7 @@ use mooseng_env::Clock;
 use mooseng_types::{FILE_SIZE_MAX, FsError};
 
 use super::admission::Admission;
+use super::base::Base;
 use super::closed_files::ClosedFiles;
 use super::data_sync::DataSync;
 use super::executor::Executor;
@@ -18,8 +19,7 @@ use super::inode::OpenFile;
 use super::inode_table::InodeTable;
 use super::quotas::Quotas;
 use super::reader::Reader;
-use super::services::Base;
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::{Append, Syscall};
 use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;

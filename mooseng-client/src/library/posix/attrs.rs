@@ -3,7 +3,7 @@
 //! No kernel enforces these flags here. The masters do, but would refuse buffered changes only after the program has
 //! seen them succeed.
 
-use mooseng_types::{Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+use mooseng_types::{Attributes, FILE_SIZE_MAX, FsError, InodeFlags, InodeId, SetAttr, SetTime};
 
 use super::{Cause, CellFs, Ids, require};
 use crate::{OpenFile, Result};
@@ -47,6 +47,13 @@ impl CellFs {
         } else {
             self.client.attr_writer.setattr(inode, change)
         }
+    }
+
+    /// Sets a file's length for a program that calls the library. `is_open` is as for [`Self::set_attr`].
+    pub(crate) fn resize(&self, ids: Ids<'_>, file: InodeId, length: u64, is_open: bool) -> Result<()> {
+        require(length <= FILE_SIZE_MAX, FsError::FileTooLarge)?;
+        let change = SetAttr { size: Some(length), ..SetAttr::default() };
+        self.set_attr(ids, file, change, is_open, ids.needs_checks()).map(drop)
     }
 
     /// Like a truncation through a handle, but leaves a longer file as it is.

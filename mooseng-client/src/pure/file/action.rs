@@ -3,13 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_types::allocation::BlockChanges;
-use mooseng_types::{Attr, ByteRanges, ChunkIndex, SetAttr};
+use mooseng_types::{Attr, ByteRanges, ChunkIndex, ServerId, SetAttr};
 
-use super::{GrantParams, Piece, Prepare};
+use super::File;
+use super::piece::Piece;
 use crate::ClientError;
 use crate::pure::chunk::{Commit, Fault, Grant, Granted, Located, Opened};
 use crate::pure::lease::DelegationId;
+
+/// Chunks that are located with one request: 1 GiB of the file.
+const LOCATE_WINDOW: u32 = 16;
 
 /// Identifies the lease of an action: the chunk and the lease number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +47,28 @@ pub enum Action {
     Locate(LocateJob),
     /// Change the file's length and any accompanying attributes.
     SetSize(SetAttr),
+}
+
+/// Parameters of the next grant request.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GrantParams {
+    /// Servers to exclude, provided that a live copy remains.
+    pub failed: Vec<ServerId>,
+    /// Request a new version even though no server is excluded.
+    pub renew: bool,
+    /// No write was acknowledged under the lease, so the chunk may be recreated elsewhere.
+    pub nothing_written: bool,
+    /// If not 0, the chunk is new and written sequentially in pieces of this size, so it may be erasure-coded directly.
+    pub piece: u32,
+}
+
+/// A step that prepares the copies for a new lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Prepare {
+    /// Truncate every copy to this length; data that an earlier writer left beyond it was never part of the file.
+    Cut(u64),
+    /// Write the content that was stored inline so far.
+    Fill(Bytes),
 }
 
 /// Leases to release.
@@ -84,14 +111,14 @@ pub struct WriteJob {
     /// The bytes.
     pub piece: Piece,
     /// Further pieces of the chunk for the same request, ascending. Only after
-    /// [`File::gather_writes`](super::File::gather_writes).
+    /// [`File::gather_writes`].
     pub more: Vec<Piece>,
     /// Data acknowledged under an earlier version is not yet synced.
     pub continues: bool,
     /// A write was acknowledged under the lease, so every copy either exists or has been lost.
     pub exists: bool,
-    /// Sync the chain after the write. Set only across regions ([`File::set_timers`](super::File::set_timers)), or after
-    /// [`File::gather_writes`](super::File::gather_writes).
+    /// Sync the chain after the write. Set only across regions ([`File::set_timers`]), or after
+    /// [`File::gather_writes`].
     pub sync: bool,
     /// The number of changes that were confirmed under the lease when the write began.
     pub(crate) follows: u64,
@@ -189,8 +216,16 @@ pub struct LocateJob {
     pub(crate) request_stamp: u64,
 }
 
+impl LocateJob {
+    /// Creates the request for the window of chunks that includes `index`.
+    pub(crate) fn around(file: &File, index: ChunkIndex) -> Self {
+        let first = ChunkIndex::from_raw(index.raw() - index.raw() % LOCATE_WINDOW);
+        Self { first, count: LOCATE_WINDOW, request_stamp: file.content.location_generation() }
+    }
+}
+
 /// The result of an action, with the masters' reply and the time of the request (see
-/// [`File::apply_attr`](super::File::apply_attr)).
+/// [`File::apply_attr`]).
 #[derive(Debug)]
 pub enum Event<A = Attr> {
     /// The result of [`Action::Grant`].
@@ -211,4 +246,30 @@ pub enum Event<A = Attr> {
     Located(LocateJob, Result<(Opened<A>, Vec<Located>), ClientError>),
     /// The result of [`Action::SetSize`].
     SizeSet(Result<A, ClientError>),
+}
+
+/// The time of an event, by the clock and by the client's stamp counter.
+#[derive(Debug, Clone, Copy)]
+pub struct EventTime {
+    /// The monotonic time.
+    pub now: Duration,
+    /// The stamp taken before the action.
+    pub asked: u64,
+    /// The stamp taken after the action.
+    pub told: u64,
+}
+
+impl EventTime {
+    /// Creates the time of an event from the stamps taken before and after its action.
+    pub fn new(now: Duration, request_stamp: u64, reply_stamp: u64) -> Self {
+        Self { now, asked: request_stamp, told: reply_stamp }
+    }
+
+    pub(super) fn request_stamp(self) -> u64 {
+        self.asked
+    }
+
+    pub(super) fn reply_stamp(self) -> u64 {
+        self.told
+    }
 }

@@ -2,22 +2,31 @@
 
 use mooseng_types::Attributes;
 
-use super::File;
 use super::content::Pages;
 use super::page_version::PageVersion;
+use super::{File, piece, seek};
 use crate::pure::chunk::Opened;
+
+/// The kind of request whose reply has carried attributes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplyTo {
+    /// A change of the content by this client, such as a commit.
+    LocalChange,
+    /// Any other request. A new content version is then another client's.
+    OtherRequest,
+}
 
 impl File {
     /// Applies attributes requested at `request_stamp`, which may be older than the cached ones.
     pub(crate) fn apply_attributes(&mut self, attr: Attributes, request_stamp: u64, reply_stamp: u64) {
-        self.take_attr(attr, request_stamp, reply_stamp, false);
+        self.take_attr(attr, request_stamp, reply_stamp, ReplyTo::OtherRequest);
     }
 
     /// Like `apply_attr`, with the content that an open or a locate returned.
     pub(crate) fn apply_content(&mut self, opened: Opened<Attributes>, request_stamp: u64, reply_stamp: u64) {
-        let counts = self.take_attr(opened.attr, request_stamp, reply_stamp, false);
+        let is_current = self.take_attr(opened.attr, request_stamp, reply_stamp, ReplyTo::OtherRequest);
         if let Some(content) = opened.inline
-            && counts
+            && is_current
             && !self.changing
             && self.is_clean()
             && self.leases.is_empty()
@@ -26,15 +35,20 @@ impl File {
         }
     }
 
+    /// Applies attributes from the masters. Returns `false` if they are outdated or must wait for a local change.
     pub(super) fn take_attr(
         &mut self,
         attr: Attributes,
         request_stamp: u64,
         reply_stamp: u64,
-        is_local: bool,
+        reply_to: ReplyTo,
     ) -> bool {
-        let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
-        if self.changing && !is_local && next == Some(attr.content_version) {
+        let is_local = reply_to == ReplyTo::LocalChange;
+
+        // The next content version may be that of the local change in flight. Applied now, it would pass for another
+        // client's change.
+        let next_version = self.content.attr().map(|known| known.content_version.wrapping_add(1));
+        if self.changing && !is_local && next_version == Some(attr.content_version) {
             if self.deferred_reply.is_none_or(|(deferred, ..)| deferred.ctime <= attr.ctime) {
                 self.deferred_reply = Some((attr, request_stamp, reply_stamp));
                 self.content.apply_permissions(&attr);
@@ -44,12 +58,11 @@ impl File {
         if !self.content.apply_attr(attr, request_stamp, reply_stamp, is_local) {
             return false;
         }
+
         // Uncommitted writes extend the file. The previous size is ignored, because the file may have been truncated.
-        self.size = match self.is_clean() {
-            true => attr.size,
-            false => attr.size.max(self.buffer.end()).max(self.acked_end),
-        }
-        .max(self.cut_off_end());
+        let size =
+            if self.is_clean() { attr.size } else { attr.size.max(self.buffer.end()).max(self.acked_end) };
+        self.size = size.max(piece::end_of(&self.cut_off));
         true
     }
 
@@ -70,7 +83,9 @@ impl File {
         }
         if !self.is_clean() {
             let size = attr.size.max(self.size);
-            attr = attr.with(|attr| attr.size = size).with_allocated(self.allocated_with_dirty(&attr, size));
+            attr = attr
+                .with(|attr| attr.size = size)
+                .with_allocated(seek::allocated_with_dirty(self, &attr, size));
             if let Some(mtime) = self.mtime {
                 attr.mtime = mtime;
                 attr.ctime = attr.ctime.max(mtime);
@@ -99,5 +114,18 @@ impl File {
     /// Whether another client has changed the content since the last call, so that caches of it must be dropped.
     pub fn take_foreign_change(&mut self) -> bool {
         self.content.take_foreign()
+    }
+}
+
+/// Follows the reply to a local change. Attributes received meanwhile that are still newer come from another client.
+pub(super) fn end_local_change(file: &mut File) {
+    file.releasing &= file.changing;
+    apply_deferred_reply(file);
+}
+
+/// Applies the attributes that arrived while a local change was in flight.
+pub(super) fn apply_deferred_reply(file: &mut File) {
+    if let Some((attr, request_stamp, reply_stamp)) = file.deferred_reply.take() {
+        file.take_attr(attr, request_stamp, reply_stamp, ReplyTo::OtherRequest);
     }
 }

@@ -1,6 +1,5 @@
-//! Erasure-coded chunks: encoding pieces into shards, reading stripes, and patches. Pure.
+//! Erasure-coded chunks: encoding pieces into shards, and patches. Pure.
 
 pub(crate) mod patch;
 pub(crate) mod pieces;
 pub(crate) mod split;
-pub(crate) mod stripe;

@@ -66,57 +66,55 @@ impl DataMap {
     }
 }
 
-impl File {
-    /// Returns the blocks from `offset` on with data that may not be committed, ascending and merged.
-    pub(crate) fn dirty_blocks(&self, offset: u64) -> Vec<Range<u64>> {
-        let sent = self.leases.iter().flat_map(|(index, lease)| {
-            let in_file = |at: u32| index.start() + u64::from(at);
-            lease.blocks.unreported().map(move |blocks| in_file(blocks.start)..in_file(blocks.end))
-        });
-        let blocks =
-            |data: Range<u64>| data.start - data.start % BLOCK_SIZE..data.end.next_multiple_of(BLOCK_SIZE);
-        let mut all: Vec<_> =
-            self.buffer.data().map(blocks).chain(sent).filter(|range| range.end > offset).collect();
-        all.sort_unstable_by_key(|range| range.start);
-        all.dedup_by(|next, last| {
-            let touches = next.start <= last.end;
-            last.end = if touches { last.end.max(next.end) } else { last.end };
-            touches
-        });
-        all
-    }
+/// Returns the blocks from `offset` on with data that may not be committed, ascending and merged.
+pub(crate) fn dirty_blocks(file: &File, offset: u64) -> Vec<Range<u64>> {
+    let sent = file.leases.iter().flat_map(|(index, lease)| {
+        let in_file = |at: u32| index.start() + u64::from(at);
+        lease.blocks.unreported().map(move |blocks| in_file(blocks.start)..in_file(blocks.end))
+    });
+    let blocks =
+        |data: Range<u64>| data.start - data.start % BLOCK_SIZE..data.end.next_multiple_of(BLOCK_SIZE);
+    let mut all: Vec<_> =
+        file.buffer.data().map(blocks).chain(sent).filter(|range| range.end > offset).collect();
+    all.sort_unstable_by_key(|range| range.start);
+    all.dedup_by(|next, last| {
+        let touches = next.start <= last.end;
+        last.end = if touches { last.end.max(next.end) } else { last.end };
+        touches
+    });
+    all
+}
 
-    /// Returns the map of the committed data at `offset`, if it is known.
-    pub(crate) fn data_map(&self, offset: u64) -> Option<Arc<DataMap>> {
-        let attr = self.content.attr()?;
-        if attr.allocated().is_none() {
-            let data = std::iter::once(0..attr.size).collect();
-            return Some(Arc::new(DataMap { attr, section: 0..u64::MAX, data, is_inline: false }));
-        }
-        // The end of a dead writer's lease turns holes into data under the same content version.
-        let state = |attr: &Attributes| (attr.content_version, attr.allocated());
-        self.data_map.clone().filter(|map| state(&map.attr) == state(&attr) && map.section.contains(&offset))
+/// Returns the map of the committed data at `offset`, if it is known.
+pub(crate) fn data_map(file: &File, offset: u64) -> Option<Arc<DataMap>> {
+    let attr = file.content.attr()?;
+    if attr.allocated().is_none() {
+        let data = std::iter::once(0..attr.size).collect();
+        return Some(Arc::new(DataMap { attr, section: 0..u64::MAX, data, is_inline: false }));
     }
+    // The end of a dead writer's lease turns holes into data under the same content version.
+    let state = |attr: &Attributes| (attr.content_version, attr.allocated());
+    file.data_map.clone().filter(|map| state(&map.attr) == state(&attr) && map.section.contains(&offset))
+}
 
-    /// Whether the committed file has holes, and a write lease on it awaits a commit. The masters doubt a chunk's holes
-    /// if its lease ends without one.
-    pub(crate) fn has_holes_under_lease(&self) -> bool {
-        self.content.attr().is_some_and(|attr| attr.allocated().is_some())
-            && !self.leases.is_empty()
-            && !self.is_clean()
-    }
+/// Whether the committed file has holes, and a write lease on it awaits a commit. The masters doubt a chunk's holes
+/// if its lease ends without one.
+pub(crate) fn has_holes_under_lease(file: &File) -> bool {
+    file.content.attr().is_some_and(|attr| attr.allocated().is_some())
+        && !file.leases.is_empty()
+        && !file.is_clean()
+}
 
-    /// Caches a map for further searches.
-    pub(crate) fn cache_data_map(&mut self, map: Arc<DataMap>) {
-        self.data_map = Some(map);
-    }
+/// Caches a map for further searches.
+pub(crate) fn cache_data_map(file: &mut File, map: Arc<DataMap>) {
+    file.data_map = Some(map);
+}
 
-    /// Estimates the allocated bytes of a dirty file of `size` bytes, or returns `None` if it has no holes. Data that
-    /// overwrites other data counts twice.
-    pub(super) fn allocated_with_dirty(&self, committed: &Attributes, size: u64) -> Option<u64> {
-        let sent = self.leases.values().flat_map(|lease| lease.blocks.unreported());
-        let sent: u64 = sent.map(|blocks| u64::from(blocks.end - blocks.start)).sum();
-        let buffered = (self.buffer.bytes() as u64).next_multiple_of(BLOCK_SIZE);
-        Some(committed.allocated().unwrap_or(committed.size) + sent + buffered).filter(|bytes| *bytes < size)
-    }
+/// Estimates the allocated bytes of a dirty file of `size` bytes, or returns `None` if it has no holes. Data that
+/// overwrites other data counts twice.
+pub(super) fn allocated_with_dirty(file: &File, committed: &Attributes, size: u64) -> Option<u64> {
+    let sent = file.leases.values().flat_map(|lease| lease.blocks.unreported());
+    let sent: u64 = sent.map(|blocks| u64::from(blocks.end - blocks.start)).sum();
+    let buffered = (file.buffer.bytes() as u64).next_multiple_of(BLOCK_SIZE);
+    Some(committed.allocated().unwrap_or(committed.size) + sent + buffered).filter(|bytes| *bytes < size)
 }

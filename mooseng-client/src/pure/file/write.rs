@@ -5,6 +5,7 @@ pub(crate) mod append;
 pub(crate) mod block_log;
 pub(crate) mod buffer;
 pub(crate) mod copy;
+pub(crate) mod discard;
 pub(crate) mod expiry;
 pub(crate) mod failures;
 pub(crate) mod fence;

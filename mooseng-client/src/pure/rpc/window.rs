@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::congestion::BULK_BYTES;
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 
 const PIECE: usize = PIECE_SIZE as usize;
 /// Each transfer has its own connection. Reads and writes together stay below the default `principal_connections_max`.

@@ -9,9 +9,9 @@ use mooseng_types::ChunkCause;
 
 use super::ChunkClient;
 use super::wait::Wait;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::chunk::{Fault, Placement};
 use crate::pure::file::WriteJob;
-use crate::pure::file::write::buffer::PIECE_SIZE;
 use crate::pure::file::write::copy::CopySpan;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::{messages, wire};

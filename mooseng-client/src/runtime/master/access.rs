@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mooseng_protocol::pb;
 use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
-use super::MasterClient;
+use super::names::NamespaceRequests;
 use crate::pure::cache::AttrReply;
 use crate::runtime::messages::names::attr_reply;
 use crate::{ClientError, Result};
@@ -18,7 +18,7 @@ fn changed(reply: Result<pb::AttrReply>) -> Result<AttrReply<Attributes>> {
     }
 }
 
-impl MasterClient {
+impl NamespaceRequests<'_> {
     pub(crate) fn set_acl(
         &self,
         inode: InodeId,
@@ -27,7 +27,7 @@ impl MasterClient {
         clear_set_gid: bool,
     ) -> Result<AttrReply<Attributes>> {
         let value = Bytes::from(acl.map(Acl::encode).unwrap_or_default());
-        changed(self.mutate("set an ACL", |meta| pb::SetAclRequest {
+        changed(self.masters.mutate("set an ACL", |meta| pb::SetAclRequest {
             meta: Some(meta),
             inode: inode.raw(),
             is_default: kind == AclKind::Default,
@@ -37,7 +37,7 @@ impl MasterClient {
     }
 
     pub(crate) fn set_flags(&self, inode: InodeId, flags: InodeFlags) -> Result<AttrReply<Attributes>> {
-        changed(self.mutate("set flags", |meta| pb::SetFlagsRequest {
+        changed(self.masters.mutate("set flags", |meta| pb::SetFlagsRequest {
             meta: Some(meta),
             inode: inode.raw(),
             immutable: flags.has(InodeFlags::IMMUTABLE),

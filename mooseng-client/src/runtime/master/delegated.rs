@@ -14,9 +14,9 @@ use crate::pure::cache::RequestStamp;
 use crate::pure::file::SmallOutcome;
 use crate::pure::rpc::Kind;
 use crate::pure::writeback::{Entry, Goal, Needs, OpQueue, Step};
+use crate::runtime::held_slot::HeldSlot;
 use crate::runtime::messages::batch::{self, Item};
 use crate::runtime::op_queue::{ContentHost, Task};
-use crate::runtime::reservations::HeldSlot;
 use crate::runtime::revocations::{Revocations, Subject};
 use crate::runtime::scoped::with_value;
 use crate::{ClientError, Result};
@@ -26,7 +26,17 @@ thread_local! {
     static NEEDS: Cell<Option<Needs>> = const { Cell::new(None) };
 }
 
+/// Sends the queue of delegated operations to the masters, in batches.
+#[derive(Clone, Copy)]
+pub(crate) struct OpSender<'a> {
+    masters: &'a MasterClient,
+}
+
 impl MasterClient {
+    pub(crate) fn op_sender(&self) -> OpSender<'_> {
+        OpSender { masters: self }
+    }
+
     /// Runs `requests`, which may pass the queued operations that they do not need while those wait for chunkservers.
     /// With [`Needs::Nothing`] they fail instead. An enclosing call takes precedence.
     pub(crate) fn passing<T>(needs: Needs, requests: impl FnOnce() -> T) -> T {
@@ -37,8 +47,8 @@ impl MasterClient {
     /// [passing](MasterClient::passing).
     pub(crate) fn flush_ops(&self) -> Result<()> {
         let Some(count) = self.op_queue.unsent() else { return Ok(()) };
-        let Some(needs) = NEEDS.get() else { return self.reach(Goal::Sent { count }) };
-        self.reach(Goal::Passing { count, needs })?;
+        let Some(needs) = NEEDS.get() else { return self.op_sender().reach(Goal::Sent { count }) };
+        self.op_sender().reach(Goal::Passing { count, needs })?;
         if needs == Needs::Nothing && !self.op_queue.is_sent(count) {
             let last = "they wait for chunkservers".to_owned();
             return Err(ClientError::GaveUp { what: "flush delegated operations", after_ms: 0, last });
@@ -63,16 +73,18 @@ impl MasterClient {
     ) -> Result<R::Reply> {
         Self::passing(Needs::Object(object), || self.query(what, make))
     }
+}
 
+impl OpSender<'_> {
     /// Takes the queue's steps until `goal` is reached.
     pub(crate) fn reach(&self, goal: Goal) -> Result<()> {
         loop {
-            self.failure().check()?;
-            let since = self.revocations.fences();
-            match self.op_queue.next_step(goal, || self.check_wait())? {
+            self.masters.failure().check()?;
+            let since = self.masters.revocations.fences();
+            match self.masters.op_queue.next_step(goal, || self.masters.check_wait())? {
                 (Step::Done, _) => {
                     debug_assert!(
-                        !matches!(goal, Goal::Sent { count } if !self.op_queue.is_sent(count)),
+                        !matches!(goal, Goal::Sent { count } if !self.masters.op_queue.is_sent(count)),
                         "a request overtakes delegated operations"
                     );
                     return Ok(());
@@ -84,15 +96,17 @@ impl MasterClient {
 
     /// The body of the thread that flushes delegated operations when they are due. Runs while the client exists.
     pub(crate) fn run_op_flusher(&self, is_alive: impl Fn() -> bool) {
-        while let Some((task, since)) = self.op_queue.next_task(&is_alive, || self.revocations.fences()) {
+        while let Some((task, since)) =
+            self.masters.op_queue.next_task(&is_alive, || self.masters.revocations.fences())
+        {
             let done = match task {
                 Task::Reserve => self.reserve_inodes(),
-                Task::Flush => self.flush_ops(),
+                Task::Flush => self.masters.flush_ops(),
                 Task::Step(step, begun) => self.take_step(step, begun, since),
             };
             if let Err(error) = done {
                 tracing::warn!(%error, "failed to flush delegated operations or reserve inode numbers; retrying");
-                self.op_queue.pause();
+                self.masters.op_queue.pause();
             }
         }
     }
@@ -100,14 +114,14 @@ impl MasterClient {
     fn reserve_inodes(&self) -> Result<()> {
         // A retry under another session is safe: unused inode numbers cost nothing.
         let request = |meta| pb::ReserveInodesRequest { meta: Some(meta) };
-        let reply = self.numbered(Kind::Query, "reserve inode numbers", request)?;
-        self.op_queue.reserved(InodeId::from_raw(reply.first), reply.count);
+        let reply = self.masters.numbered(Kind::Query, "reserve inode numbers", request)?;
+        self.masters.op_queue.reserved(InodeId::from_raw(reply.first), reply.count);
         Ok(())
     }
 
     /// Takes a step that was chosen after `since` fences.
     fn take_step(&self, step: Step, begun: RequestStamp, since: u64) -> Result<()> {
-        let host = self.op_queue.host();
+        let host = self.masters.op_queue.host();
         match (step, host) {
             (Step::Send(entries), host) => return self.flush_batch(entries, host.as_deref(), begun, since),
             (Step::Store(inodes), Some(host)) => host.store(inodes),
@@ -133,13 +147,13 @@ impl MasterClient {
             match entry {
                 Entry::Op(op) => batch.push(Item::Op(op)),
                 Entry::Content(inode) => {
-                    let mut file = self.op_queue.take_ready(inode);
+                    let mut file = self.masters.op_queue.take_ready(inode);
                     let is_valid = host.zip(file.as_mut()).is_some_and(|(host, file)| host.refresh(file));
                     is_whole &= is_valid;
                     match file {
                         Some(file) if is_valid => batch.push(Item::Content(Box::new(file))),
                         Some(file) => drop(end(file, SmallOutcome::Failed(FsError::LocksRevoked.into()))),
-                        None => self.op_queue.report(|queue, now| queue.lost(inode, now)),
+                        None => self.masters.op_queue.report(|queue, now| queue.lost(inode, now)),
                     }
                 }
             }
@@ -148,36 +162,39 @@ impl MasterClient {
         // A batch that is sent again under a new number could conflict with itself.
         let answers = match is_whole.then(|| batch::answers(interrupt::masked(send))) {
             Some(Ok(answers)) => answers,
-            Some(Err(error)) if !error.is(FsError::LocksRevoked) || self.revocations.fences() == since => {
+            Some(Err(error))
+                if !error.is(FsError::LocksRevoked) || self.masters.revocations.fences() == since =>
+            {
                 for file in batch.into_iter().filter_map(Item::into_content) {
                     end(file, SmallOutcome::Failed(error.clone()));
                 }
-                self.op_queue.failed();
+                self.masters.op_queue.failed();
                 return Err(error);
             }
             // The queue drops what is fenced, and chooses the batch again.
             Some(Err(_)) | None => {
-                self.op_queue.put_back(batch.into_iter().filter_map(Item::into_content));
-                self.op_queue.failed();
+                self.masters.op_queue.put_back(batch.into_iter().filter_map(Item::into_content));
+                self.masters.op_queue.failed();
                 return Ok(());
             }
         };
         let (results, unanswered) = batch::distribute(batch, answers, |file, result| {
-            let result = result.map(|attr| self.op_queue.amended(attr));
+            let result = result.map(|attr| self.masters.op_queue.amended(attr));
             end(file, result.map_or_else(SmallOutcome::Failed, SmallOutcome::Saved));
         });
-        self.op_queue.put_back(unanswered.into_iter());
-        self.op_queue.on_reply(&results, begun);
+        self.masters.op_queue.put_back(unanswered.into_iter());
+        self.masters.op_queue.on_reply(&results, begun);
         Ok(())
     }
 
     fn send_batch(&self, batch: &[Item<HeldSlot>]) -> Result<pb::BatchReply> {
-        let with_locks = self.op_queue.read(|queue| OpQueue::with_locks(queue).clone());
-        let users = self.op_queue.read(|queue| batch::users(batch, queue.users()));
+        let with_locks = self.masters.op_queue.read(|queue| OpQueue::with_locks(queue).clone());
+        let users = self.masters.op_queue.read(|queue| batch::users(batch, queue.users()));
         // A retry under another session is safe: each change is applied once and overwrites nothing newer.
-        self.numbered(Kind::Query, "flush delegated operations", |meta| {
-            Attributed::new(batch::request(meta, batch, &with_locks), &users)
-        })
-        .inspect(|reply| self.charge_batch(reply))
+        self.masters
+            .numbered(Kind::Query, "flush delegated operations", |meta| {
+                Attributed::new(batch::request(meta, batch, &with_locks), &users)
+            })
+            .inspect(|reply| self.masters.charge_batch(reply))
     }
 }

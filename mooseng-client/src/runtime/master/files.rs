@@ -13,13 +13,30 @@ use crate::pure::chunk::{Granted, Located, Opened};
 use crate::pure::file::{ChainReport, CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
 use crate::pure::rpc::Kind;
 use crate::pure::writeback::OpQueue;
+use crate::runtime::held_slot::SmallFile;
 use crate::runtime::messages;
 use crate::runtime::messages::small_file::combined_result;
-use crate::runtime::reservations::SmallFile;
+
+/// The requests about open files: their chunks, write leases and commits.
+#[derive(Clone, Copy)]
+pub(crate) struct FileRequests<'a> {
+    masters: &'a MasterClient,
+}
 
 impl MasterClient {
+    pub(crate) fn files(&self) -> FileRequests<'_> {
+        FileRequests { masters: self }
+    }
+
+    pub(crate) fn close_session(&self) -> Result<()> {
+        self.mutate_bound("close the session", |meta| pb::CloseSessionRequest { meta: Some(meta) })?;
+        Ok(())
+    }
+}
+
+impl FileRequests<'_> {
     pub(crate) fn open(&self, inode: InodeId, number: u64) -> Result<Opened<Attributes>> {
-        let reply = self.query_about(inode, "open", |session| pb::OpenRequest {
+        let reply = self.masters.query_about(inode, "open", |session| pb::OpenRequest {
             session,
             inode: inode.raw(),
             number,
@@ -30,15 +47,19 @@ impl MasterClient {
     /// Reports a file that was opened from the cache. Unlike an open, this does not wait for the file's length.
     pub(crate) fn report_open(&self, inode: InodeId, number: u64) -> Result<()> {
         let request = |session| schema::OpenRequest { session, inode: inode.raw(), number, is_report: true };
-        self.query_about(inode, "open", request).map(drop)
+        self.masters.query_about(inode, "open", request).map(drop)
     }
 
     pub(crate) fn release(&self, inodes: &[InodeId], number: u64) -> Result<()> {
         let inodes: Vec<u64> = inodes.iter().map(|inode| inode.raw()).collect();
-        if !self.op_queue.read(OpQueue::orders_contents) {
-            self.flush_ops()?;
+        if !self.masters.op_queue.read(OpQueue::orders_contents) {
+            self.masters.flush_ops()?;
         }
-        self.query_now("release", |session| pb::ReleaseRequest { session, inodes: inodes.clone(), number })?;
+        self.masters.query_now("release", |session| pb::ReleaseRequest {
+            session,
+            inodes: inodes.clone(),
+            number,
+        })?;
         Ok(())
     }
 
@@ -47,13 +68,13 @@ impl MasterClient {
         inode: InodeId,
         job: &LocateJob,
     ) -> Result<(Opened<Attributes>, Vec<Located>)> {
-        let reply = self.query("locate", |session| messages::locate(session, inode, job))?;
+        let reply = self.masters.query("locate", |session| messages::locate(session, inode, job))?;
         Ok(messages::parse_locate(reply)?)
     }
 
     /// Reports that no server could supply a chunk. Returns its location once the masters have asked the other cells.
     pub(crate) fn locate_unreadable(&self, inode: InodeId, index: ChunkIndex) -> Result<Option<Located>> {
-        let reply = self.query("locate", |session| schema::LocateRequest {
+        let reply = self.masters.query("locate", |session| schema::LocateRequest {
             session,
             inode: inode.raw(),
             first_index: index.raw(),
@@ -70,10 +91,14 @@ impl MasterClient {
         params: &GrantParams,
         report: &ChainReport,
     ) -> Result<Granted<Attributes>> {
-        self.flush_ops()?;
+        self.masters.flush_ops()?;
         // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
-        let timers = self.timers();
-        let total = if params.nothing_written { self.retry.min(timers.grant_try()) } else { self.retry };
+        let timers = self.masters.timers();
+        let total = if params.nothing_written {
+            self.masters.retry.min(timers.grant_try())
+        } else {
+            self.masters.retry
+        };
         // The leader refuses to drop a region's last copy. The file then tries the server again, which may be back.
         let may_be_needed = timers.is_wan() && !params.failed.is_empty();
         let limit = Limits {
@@ -82,14 +107,15 @@ impl MasterClient {
             ..total.into()
         };
         let request = |meta| messages::with_chain_report(messages::grant(meta, inode, index, params), report);
-        let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
+        let reply = self.masters.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
         messages::check_space(&reply, report)?;
         Ok(messages::parse_grant(reply)?)
     }
 
     pub(crate) fn commit_write(&self, inode: InodeId, commit: &mut CommitJob) -> Result<Attributes> {
-        let reply =
-            self.mutate_bound("commit a write", |meta| messages::sparse::commit(meta, inode, commit))?;
+        let reply = self
+            .masters
+            .mutate_bound("commit a write", |meta| messages::sparse::commit(meta, inode, commit))?;
         commit.is_tail_open = reply.is_tail_open;
         Ok(convert::attributes(reply.attr)?)
     }
@@ -104,9 +130,10 @@ impl MasterClient {
         expected: impl Fn() -> Option<u64>,
     ) -> Result<Attributes> {
         let what = "write a small file";
-        let request = |meta| messages::guarded_write_inline(meta, inode, job, expected(), self.clock.wall());
+        let request =
+            |meta| messages::guarded_write_inline(meta, inode, job, expected(), self.masters.clock.wall());
         let Some(change) = change else {
-            let reply = self.mutate_bound(what, request)?;
+            let reply = self.masters.mutate_bound(what, request)?;
             return Ok(convert::attributes(reply.attr)?);
         };
         let changes = |meta| {
@@ -114,9 +141,10 @@ impl MasterClient {
             let set = Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change));
             [write, set].map(|change| pb::BatchChange { change: Some(change), ..Default::default() }).into()
         };
-        let reply =
-            self.mutate_bound(what, |meta| pb::BatchRequest { meta: Some(meta), changes: changes(meta) })?;
-        self.charge_batch(&reply);
+        let reply = self
+            .masters
+            .mutate_bound(what, |meta| pb::BatchRequest { meta: Some(meta), changes: changes(meta) })?;
+        self.masters.charge_batch(&reply);
         let mut results = reply.answers.into_iter();
         let written = results.next().ok_or(BadMessage { field: "answers" })?;
         combined_result(inode, written, results.next())
@@ -129,11 +157,11 @@ impl MasterClient {
         files: impl Iterator<Item = &'a SmallFile> + Clone,
     ) -> Result<Vec<Result<Attributes>>> {
         // A retry under another session is safe: it is refused if another client has written meanwhile.
-        let reply = self.mutate("save small files", |meta| pb::BatchRequest {
+        let reply = self.masters.mutate("save small files", |meta| pb::BatchRequest {
             meta: Some(meta),
             changes: files.clone().flat_map(|file| file.changes(meta)).collect(),
         })?;
-        self.charge_batch(&reply);
+        self.masters.charge_batch(&reply);
         let mut results = reply.answers.into_iter();
         let saved: Vec<_> = files.map_while(|file| file.result(&mut results)).collect();
         if saved.is_empty() { Err(BadMessage { field: "answers" }.into()) } else { Ok(saved) }
@@ -153,7 +181,7 @@ impl MasterClient {
             content_version: None,
             ..Default::default()
         };
-        let reply = self.mutate_bound("commit a new file", |meta| {
+        let reply = self.masters.mutate_bound("commit a new file", |meta| {
             let commit = Change::CommitWrite(messages::sparse::commit(meta, inode, commit));
             let set = change.map(|change| Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change)));
             pb::BatchRequest {
@@ -161,7 +189,7 @@ impl MasterClient {
                 changes: [commit].into_iter().chain(set).map(late).collect(),
             }
         })?;
-        self.charge_batch(&reply);
+        self.masters.charge_batch(&reply);
         let mut results = reply.answers.into_iter();
         let committed = results.next().ok_or(BadMessage { field: "answers" })?;
         combined_result(inode, committed, results.next())
@@ -169,7 +197,11 @@ impl MasterClient {
 
     /// Fails with `ENOSPC` if the holes in a range of the file exceed the free space of its class.
     pub(crate) fn check_space(&self, inode: InodeId, offset: u64, length: u64) -> Result<()> {
-        self.query("check free space", |_| pb::CheckSpaceRequest { inode: inode.raw(), offset, length })?;
+        self.masters.query("check free space", |_| pb::CheckSpaceRequest {
+            inode: inode.raw(),
+            offset,
+            length,
+        })?;
         Ok(())
     }
 
@@ -183,7 +215,7 @@ impl MasterClient {
         let inode = inode.raw();
         let offset = range.start;
         let length = range.end - range.start;
-        let reply = self.mutate("fallocate", |meta| pb::FallocateRequest {
+        let reply = self.masters.mutate("fallocate", |meta| pb::FallocateRequest {
             meta: Some(meta),
             inode,
             offset,
@@ -202,7 +234,7 @@ impl MasterClient {
         length: u64,
     ) -> Result<Attributes> {
         let index = |offset: u64| (offset / mooseng_types::CHUNK_SIZE) as u32;
-        let reply = self.mutate("share chunks", |meta| pb::ShareChunksRequest {
+        let reply = self.masters.mutate("share chunks", |meta| pb::ShareChunksRequest {
             meta: Some(meta),
             inode: to.0.raw(),
             index: index(to.1),
@@ -214,18 +246,17 @@ impl MasterClient {
     }
 
     pub(crate) fn map_data(&self, inode: InodeId, offset: u64) -> Result<DataMap> {
-        let reply =
-            self.query("map data", |session| pb::MapDataRequest { session, inode: inode.raw(), offset })?;
+        let reply = self.masters.query("map data", |session| pb::MapDataRequest {
+            session,
+            inode: inode.raw(),
+            offset,
+        })?;
         Ok(messages::sparse::data_map(reply, offset)?)
     }
 
     pub(crate) fn release_leases(&self, inode: InodeId, indexes: &[ChunkIndex]) -> Result<()> {
-        self.mutate_bound("release a lease", |meta| messages::release_leases(meta, inode, indexes))?;
-        Ok(())
-    }
-
-    pub(crate) fn close_session(&self) -> Result<()> {
-        self.mutate_bound("close the session", |meta| pb::CloseSessionRequest { meta: Some(meta) })?;
+        self.masters
+            .mutate_bound("release a lease", |meta| messages::release_leases(meta, inode, indexes))?;
         Ok(())
     }
 }

@@ -31,44 +31,15 @@ pub(crate) struct FollowerAnswer<T> {
 /// The outcome of a follower read; `None` if the leader must be asked.
 pub(crate) type FollowerRead<T> = Result<Option<FollowerAnswer<T>>>;
 
+/// The reads that a master other than the leader may answer.
+#[derive(Clone, Copy)]
+pub(crate) struct FollowerReads<'a> {
+    masters: &'a MasterClient,
+}
+
 impl MasterClient {
-    pub(crate) fn follower_lookup(&self, parent: InodeId, name: &FileName) -> FollowerRead<Attributes> {
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        let query = Query::Lookup(pb::LookupRequest { parent: parent.raw(), name, ..Default::default() });
-        self.follower_read(&query, |reply: pb::AttrReply| convert::attributes(reply.attr))
-    }
-
-    pub(crate) fn follower_get_attr(&self, inode: InodeId) -> FollowerRead<Attributes> {
-        let query = Query::GetAttr(pb::GetAttrRequest { inode: inode.raw(), ..Default::default() });
-        self.follower_read(&query, |reply: pb::AttrReply| convert::attributes(reply.attr))
-    }
-
-    pub(crate) fn follower_readdir(
-        &self,
-        inode: InodeId,
-        cookie: u64,
-        entries_max: u32,
-        plus: bool,
-    ) -> FollowerRead<DirPage<Attributes>> {
-        let request =
-            pb::ReaddirRequest { inode: inode.raw(), cookie, entries_max, plus, ..Default::default() };
-        self.follower_read(&Query::Readdir(request), dir_page)
-    }
-
-    pub(crate) fn follower_readlink(&self, inode: InodeId) -> FollowerRead<Bytes> {
-        let query = Query::Readlink(pb::ReadlinkRequest { inode: inode.raw() });
-        self.follower_read(&query, |reply: pb::ReadlinkReply| Ok(reply.target))
-    }
-
-    pub(crate) fn follower_get_xattr(&self, inode: InodeId, name: &[u8]) -> FollowerRead<Bytes> {
-        let query =
-            Query::GetXattr(pb::GetXattrRequest { inode: inode.raw(), name: Bytes::copy_from_slice(name) });
-        self.follower_read(&query, |reply: pb::GetXattrReply| Ok(reply.value))
-    }
-
-    pub(crate) fn follower_list_xattr(&self, inode: InodeId) -> FollowerRead<Vec<Bytes>> {
-        let query = Query::ListXattr(pb::ListXattrRequest { inode: inode.raw() });
-        self.follower_read(&query, |reply: pb::ListXattrReply| Ok(reply.names))
+    pub(crate) fn followers(&self) -> FollowerReads<'_> {
+        FollowerReads { masters: self }
     }
 
     /// Whether masters other than the leader may answer reads.
@@ -90,6 +61,47 @@ impl MasterClient {
             self.router.lock().saw(pb::ReplyIndex::decode(body).unwrap_or_default());
         }
     }
+}
+
+impl FollowerReads<'_> {
+    pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> FollowerRead<Attributes> {
+        let name = Bytes::copy_from_slice(name.as_bytes());
+        let query = Query::Lookup(pb::LookupRequest { parent: parent.raw(), name, ..Default::default() });
+        self.follower_read(&query, |reply: pb::AttrReply| convert::attributes(reply.attr))
+    }
+
+    pub(crate) fn get_attr(&self, inode: InodeId) -> FollowerRead<Attributes> {
+        let query = Query::GetAttr(pb::GetAttrRequest { inode: inode.raw(), ..Default::default() });
+        self.follower_read(&query, |reply: pb::AttrReply| convert::attributes(reply.attr))
+    }
+
+    pub(crate) fn readdir(
+        &self,
+        inode: InodeId,
+        cookie: u64,
+        entries_max: u32,
+        plus: bool,
+    ) -> FollowerRead<DirPage<Attributes>> {
+        let request =
+            pb::ReaddirRequest { inode: inode.raw(), cookie, entries_max, plus, ..Default::default() };
+        self.follower_read(&Query::Readdir(request), dir_page)
+    }
+
+    pub(crate) fn readlink(&self, inode: InodeId) -> FollowerRead<Bytes> {
+        let query = Query::Readlink(pb::ReadlinkRequest { inode: inode.raw() });
+        self.follower_read(&query, |reply: pb::ReadlinkReply| Ok(reply.target))
+    }
+
+    pub(crate) fn get_xattr(&self, inode: InodeId, name: &[u8]) -> FollowerRead<Bytes> {
+        let query =
+            Query::GetXattr(pb::GetXattrRequest { inode: inode.raw(), name: Bytes::copy_from_slice(name) });
+        self.follower_read(&query, |reply: pb::GetXattrReply| Ok(reply.value))
+    }
+
+    pub(crate) fn list_xattr(&self, inode: InodeId) -> FollowerRead<Vec<Bytes>> {
+        let query = Query::ListXattr(pb::ListXattrRequest { inode: inode.raw() });
+        self.follower_read(&query, |reply: pb::ListXattrReply| Ok(reply.names))
+    }
 
     /// Sends a query to the nearest master that can answer it.
     fn follower_read<R: Message + Default, T>(
@@ -98,18 +110,18 @@ impl MasterClient {
         parse: impl FnOnce(R) -> std::result::Result<T, BadMessage>,
     ) -> FollowerRead<T> {
         // An eventual read must not wait for the leader.
-        if self.identity.consistency != Consistency::Eventual {
-            self.flush_ops()?;
+        if self.masters.identity.consistency != Consistency::Eventual {
+            self.masters.flush_ops()?;
         }
         // An eventual read may ask a master twice.
-        let tries = 2 * self.router.lock().masters();
+        let tries = 2 * self.masters.router.lock().masters();
         for _ in 0..tries {
-            let sent = self.clock.unsuspended();
-            let Some(address) = self.router.lock().route(sent) else { break };
-            let request = self.router.lock().request(&address, query.clone(), sent);
+            let sent = self.masters.clock.unsuspended();
+            let Some(address) = self.masters.router.lock().route(sent) else { break };
+            let request = self.masters.router.lock().request(&address, query.clone(), sent);
             let result = self.ask_follower(&address, &request);
-            let mut router = self.router.lock();
-            let now = self.clock.unsuspended();
+            let mut router = self.masters.router.lock();
+            let now = self.masters.clock.unsuspended();
             match result {
                 Some(Ok(reply)) => {
                     let until = now + router.answered(&address, &reply, sent, now);
@@ -138,10 +150,10 @@ impl MasterClient {
         address: &str,
         request: &pb::FollowerReadRequest,
     ) -> Option<std::result::Result<pb::FollowerReadReply, CallError>> {
-        let mux = self.watch.link(address)?;
-        self.throttle().charge(Resource::Requests, 1);
+        let mux = self.masters.watch.link(address)?;
+        self.masters.throttle().charge(Resource::Requests, 1);
         waits::begin();
-        let call = || mux.call(request, &[], self.timers().follower_read());
-        Some(self.metrics.pass::<pb::FollowerReadRequest, _>(address, call))
+        let call = || mux.call(request, &[], self.masters.timers().follower_read());
+        Some(self.masters.metrics.pass::<pb::FollowerReadRequest, _>(address, call))
     }
 }

@@ -36,19 +36,31 @@ pub struct ChangedNames {
     pub has_more: bool,
 }
 
+/// The requests that only a gateway makes.
+#[derive(Clone, Copy)]
+pub(crate) struct GatewayRequests<'a> {
+    masters: &'a MasterClient,
+}
+
 impl MasterClient {
+    pub(crate) fn gateway(&self) -> GatewayRequests<'_> {
+        GatewayRequests { masters: self }
+    }
+
     /// Whether this client is a gateway, which has acknowledged none of its dirty data.
     pub(crate) fn is_gateway(&self) -> bool {
         mooseng_protocol::s3::is_gateway_session(&self.instance)
     }
+}
 
+impl GatewayRequests<'_> {
     pub(crate) fn replace(
         &self,
         (parent, name): (InodeId, &FileName),
         replacement: &Replacement,
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
-        self.post_op_attrs(self.mutate("replace", |meta| pb::ReplaceRequest {
+        self.masters.namespace().post_op_attrs(self.masters.mutate("replace", |meta| pb::ReplaceRequest {
             meta: Some(meta),
             parent: parent.raw(),
             name: Bytes::copy_from_slice(name.as_bytes()),
@@ -72,12 +84,12 @@ impl MasterClient {
         let convert = |described: pb::DescribedName| {
             described.attr.map(|attr| Ok((convert::attributes(Some(attr))?, described.value))).transpose()
         };
-        self.query("describe names", request)?.names.into_iter().map(convert).collect()
+        self.masters.query("describe names", request)?.names.into_iter().map(convert).collect()
     }
 
     /// Sends a request about recent changes. Returns `None` if the masters keep no such record.
     fn ask_about_changes<R: Rpc + Clone>(&self, request: &R) -> Result<Option<R::Reply>> {
-        match super::inodes::supported(self.query(R::NAME, |_| request.clone())) {
+        match super::inodes::supported(self.masters.query(R::NAME, |_| request.clone())) {
             Err(error) if error.is(FsError::NotSupported) => Ok(None),
             reply => reply.map(Some),
         }
@@ -109,6 +121,6 @@ impl MasterClient {
 
     /// Sends a request that is independent of this client's changes.
     pub(crate) fn ask_leader<R: Rpc + Clone>(&self, request: &R) -> Result<R::Reply> {
-        self.query_now(R::NAME, |_| request.clone())
+        self.masters.query_now(R::NAME, |_| request.clone())
     }
 }

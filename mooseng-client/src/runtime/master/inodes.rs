@@ -3,12 +3,11 @@
 use mooseng_protocol::pb;
 use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
-use super::MasterClient;
+use super::names::NamespaceRequests;
 use crate::common::types::{Caller, NewNode, RenameMode};
 use crate::pure::cache::{AttrReply, PostOpAttrs};
 use crate::pure::writeback::access_times::Access;
-use crate::runtime::messages::names::attr_reply;
-use crate::runtime::messages::names::rename;
+use crate::runtime::messages::names::{attr_reply, rename};
 use crate::{ClientError, Result};
 
 /// Masters of an earlier release reject these requests; a cluster below format version 16 refuses the changes.
@@ -19,13 +18,7 @@ pub(super) fn supported<T>(reply: Result<T>) -> Result<T> {
     })
 }
 
-impl MasterClient {
-    /// Asks a mirror to start a round now.
-    pub(crate) fn prompt_round(&self) -> Result<()> {
-        self.query_now("start a round", |_| pb::AwaitRoundRequest { inbound: true, ..Default::default() })
-            .map(drop)
-    }
-
+impl NamespaceRequests<'_> {
     pub(crate) fn create_unnamed(
         &self,
         parent: InodeId,
@@ -34,8 +27,8 @@ impl MasterClient {
         linkable: bool,
         open_number: u64,
     ) -> Result<AttrReply<Attributes>> {
-        let reply =
-            self.mutate("create an unnamed file", |meta| mooseng_protocol::schema::CreateUnnamedRequest {
+        let reply = self.masters.mutate("create an unnamed file", |meta| {
+            mooseng_protocol::schema::CreateUnnamedRequest {
                 meta: Some(meta),
                 parent: parent.raw(),
                 mode: node.mode.into(),
@@ -45,7 +38,8 @@ impl MasterClient {
                 linkable,
                 open_number,
                 prepaid: node.rdev == mooseng_types::quota::PREPAID,
-            });
+            }
+        });
         Ok(attr_reply(&supported(reply)?)?)
     }
 
@@ -59,7 +53,7 @@ impl MasterClient {
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
-        let reply = self.mutate("rename", |meta| pb::WhiteoutRequest {
+        let reply = self.masters.mutate("rename", |meta| pb::WhiteoutRequest {
             meta: Some(meta),
             rename: Some(pb::RenameRequest { remover, ..rename(None, &from, &to, mode, false) }),
             uid: owner.uid,
@@ -82,13 +76,13 @@ impl MasterClient {
             meta: Some(meta),
             accesses: accesses.iter().map(to_wire).collect(),
         };
-        supported(self.mutate("set access times", request)).map(drop)
+        supported(self.masters.mutate("set access times", request)).map(drop)
     }
 
     /// Returns the directory of an object's only name, if the masters record it.
     pub(crate) fn get_parent(&self, inode: InodeId) -> Result<Option<InodeId>> {
         let request = |session| pb::GetParentRequest { session, inode: inode.raw() };
-        match supported(self.query("get the parent", request)) {
+        match supported(self.masters.query("get the parent", request)) {
             Err(error) if error.is(FsError::NotSupported) => Ok(None),
             reply => Ok(reply?.parent.map(InodeId::from_raw)),
         }

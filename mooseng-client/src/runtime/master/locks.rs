@@ -12,13 +12,25 @@ use crate::runtime::messages::locks::{self, LockRequest};
 use crate::runtime::revocations::Subject;
 use crate::runtime::throttle::Payer;
 
+/// The requests about advisory locks and their revocation.
+#[derive(Clone, Copy)]
+pub(crate) struct LockRequests<'a> {
+    masters: &'a MasterClient,
+}
+
 impl MasterClient {
+    pub(crate) fn locks(&self) -> LockRequests<'_> {
+        LockRequests { masters: self }
+    }
+}
+
+impl LockRequests<'_> {
     /// Sends the requests of jobs: one of any kind, or several that return delegations.
     pub(crate) fn send_lock_jobs(&self, jobs: &[Job]) -> Result<Outcome> {
         // Programs that wait or poll for a lock would use up a limit on requests, and so hold up the lock's holder.
         let outcome = Payer::Exempt.run(|| self.request_locks(jobs))?;
         if matches!(outcome, Outcome::Granted | Outcome::Delegated) {
-            self.throttle().charge(Resource::Requests, 1);
+            self.masters.throttle().charge(Resource::Requests, 1);
         }
         Ok(outcome)
     }
@@ -28,39 +40,40 @@ impl MasterClient {
         for job in jobs {
             let reply = match locks::request(job) {
                 LockRequest::Set(request) => self
+                    .masters
                     .mutate_bound("lock a file", |meta| pb::SetLockRequest { meta: Some(meta), ..request })?,
-                LockRequest::Query(request) => {
-                    self.query("ask about a lock", |session| pb::QueryLockRequest { session, ..request })?
-                }
+                LockRequest::Query(request) => self
+                    .masters
+                    .query("ask about a lock", |session| pb::QueryLockRequest { session, ..request })?,
                 LockRequest::Return(file) => {
                     files.push(file);
                     continue;
                 }
             };
-            return Ok(locks::outcome(reply, self.session().id)?);
+            return Ok(locks::outcome(reply, self.masters.session().id)?);
         }
         let request = |meta| pb::ReturnLocksRequest { meta: Some(meta), files: files.clone() };
-        self.mutate_bound("return lock delegations", request).map(|_| Outcome::Granted)
+        self.masters.mutate_bound("return lock delegations", request).map(|_| Outcome::Granted)
     }
 
     pub(crate) fn report_locks(&self, survey: u64, files: &[pb::FileLocks]) -> Result<()> {
         let request =
             |session| pb::ReportLocksRequest { session, survey, files: files.to_vec(), probe: None };
-        self.query_now("report locks", request).map(drop)
+        self.masters.query_now("report locks", request).map(drop)
     }
 
     pub(crate) fn answer_probe(&self, inode: InodeId, ticket: u64) -> Result<()> {
         let probe = Some(pb::LockProbe { inode: inode.raw(), ticket });
         let request = |session| pb::ReportLocksRequest { session, probe, ..Default::default() };
-        self.query_now("confirm locks", request).map(drop)
+        self.masters.query_now("confirm locks", request).map(drop)
     }
 
     /// Confirms that these files are fenced. Returns the revoked files that remain.
     pub(crate) fn acknowledge_revocation(&self, fenced: &[InodeId]) -> Result<Vec<InodeId>> {
         let inodes: Vec<u64> = fenced.iter().map(|inode| inode.raw()).collect();
         let request = |meta| pb::AcknowledgeRevocationRequest { meta: Some(meta), inodes: inodes.clone() };
-        let send = || self.numbered(Kind::Bound, "acknowledge a revocation", request);
-        let reply = self.revocations.scope(Subject::Acknowledgement, send)?;
+        let send = || self.masters.numbered(Kind::Bound, "acknowledge a revocation", request);
+        let reply = self.masters.revocations.scope(Subject::Acknowledgement, send)?;
         Ok(reply.revoked.into_iter().map(InodeId::from_raw).collect())
     }
 }

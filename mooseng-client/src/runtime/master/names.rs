@@ -21,18 +21,30 @@ fn bytes(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
 }
 
+/// The requests about names, attributes and extended attributes.
+#[derive(Clone, Copy)]
+pub(crate) struct NamespaceRequests<'a> {
+    pub(super) masters: &'a MasterClient,
+}
+
 impl MasterClient {
+    pub(crate) fn namespace(&self) -> NamespaceRequests<'_> {
+        NamespaceRequests { masters: self }
+    }
+}
+
+impl NamespaceRequests<'_> {
     /// Looks up a name. Also returns whether the directory is leased, so that the masters will report changes to its
     /// entries.
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply<Attributes>, bool)> {
-        let outdated = self.flush_ops_in(parent)?;
+        let outdated = self.masters.flush_ops_in(parent)?;
         let parent = parent.raw();
         let name = bytes(name.as_bytes());
-        let content = self.contents.lock().wanted() > 0;
+        let content = self.masters.contents.lock().wanted() > 0;
         let request = |session| pb::LookupRequest { parent, name: name.clone(), session, content };
-        let mut reply = self.query_now("lookup", request)?;
+        let mut reply = self.masters.query_now("lookup", request)?;
         if outdated.contains(&attr_reply(&reply)?.attr.inode) {
-            reply = self.query("lookup", request)?;
+            reply = self.masters.query("lookup", request)?;
         }
         self.keep_contents(reply.content.take())?;
         Ok((attr_reply(&reply)?, reply.parent_leased))
@@ -44,18 +56,22 @@ impl MasterClient {
             session,
             inodes: files.iter().map(|file| file.raw()).collect(),
         };
-        self.keep_contents(self.query_now("locate files", request)?.contents)
+        self.keep_contents(self.masters.query_now("locate files", request)?.contents)
     }
 
     fn keep_contents(&self, contents: impl IntoIterator<Item = pb::LocateReply>) -> Result<()> {
         for content in contents {
-            self.contents.lock().keep(messages::parse_locate(content)?, None, self.clock.monotonic());
+            self.masters.contents.lock().keep(
+                messages::parse_locate(content)?,
+                None,
+                self.masters.clock.monotonic(),
+            );
         }
         Ok(())
     }
 
     pub(crate) fn get_attr(&self, inode: InodeId) -> Result<AttrReply<Attributes>> {
-        let reply = self.query_about(inode, "getattr", |session| pb::GetAttrRequest {
+        let reply = self.masters.query_about(inode, "getattr", |session| pb::GetAttrRequest {
             inode: inode.raw(),
             session,
             delegate: false,
@@ -66,19 +82,19 @@ impl MasterClient {
     /// Gets attributes as a client that has no lease and no open file.
     pub(crate) fn get_attr_without_session(&self, inode: InodeId) -> Result<AttrReply<Attributes>> {
         let request = |_| pb::GetAttrRequest { inode: inode.raw(), session: 0, delegate: false };
-        Ok(attr_reply(&self.query_about(inode, "getattr", request)?)?)
+        Ok(attr_reply(&self.masters.query_about(inode, "getattr", request)?)?)
     }
 
     /// Gets the attributes of a file or directory and requests a delegation for it. Does not flush delegated operations
     /// first.
     pub(crate) fn get_attr_delegated(&self, object: InodeId) -> Result<AttrReply<Attributes>> {
         let request = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
-        Ok(attr_reply(&self.query_now("getattr", request)?)?)
+        Ok(attr_reply(&self.masters.query_now("getattr", request)?)?)
     }
 
     pub(crate) fn set_attr(&self, inode: InodeId, change: SetAttr) -> Result<AttrReply<Attributes>> {
-        let set = || self.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change));
-        let reply = Self::passing(Needs::Object(inode), set)?;
+        let set = || self.masters.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change));
+        let reply = MasterClient::passing(Needs::Object(inode), set)?;
         Ok(attr_reply(&reply)?)
     }
 
@@ -90,16 +106,17 @@ impl MasterClient {
         open: Option<u64>,
         umasked: u16,
     ) -> Result<(AttrReply<Attributes>, Option<PostOpAttrs<Attributes>>)> {
-        let request = create(parent, name, node, open, self.op_queue.is_on());
+        let request = create(parent, name, node, open, self.masters.op_queue.is_on());
         let request = pb::CreateRequest { umasked: umasked.into(), ..request };
-        let create =
-            || self.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() });
-        let reply = Self::passing(Needs::Object(parent), create)?;
+        let create = || {
+            self.masters.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() })
+        };
+        let reply = MasterClient::passing(Needs::Object(parent), create)?;
         if reply.delegated {
-            self.supports_deferred.store(true, Ordering::Relaxed);
+            self.masters.supports_deferred.store(true, Ordering::Relaxed);
         }
         if delegates_directory(&reply, node.kind) {
-            self.op_queue.permitted();
+            self.masters.op_queue.permitted();
         }
         Ok((attr_reply(&reply)?, post_op(reply.directories, reply.names_delegated)?))
     }
@@ -110,7 +127,7 @@ impl MasterClient {
         parent: InodeId,
         name: &FileName,
     ) -> Result<(AttrReply<Attributes>, Option<PostOpAttrs<Attributes>>)> {
-        let reply = self.mutate("link", |meta| pb::LinkRequest {
+        let reply = self.masters.mutate("link", |meta| pb::LinkRequest {
             meta: Some(meta),
             inode: inode.raw(),
             new_parent: parent.raw(),
@@ -126,8 +143,8 @@ impl MasterClient {
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let place = (parent, name.clone());
-        let delegate_names = self.op_queue.is_on();
-        self.post_op_attrs(self.mutate("unlink", |meta| pb::UnlinkRequest {
+        let delegate_names = self.masters.op_queue.is_on();
+        self.post_op_attrs(self.masters.mutate("unlink", |meta| pb::UnlinkRequest {
             remover,
             ..unlink(Some(meta), &place, delegate_names)
         })?)
@@ -140,8 +157,8 @@ impl MasterClient {
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let place = (parent, name.clone());
-        let delegate_names = self.op_queue.is_on();
-        self.post_op_attrs(self.mutate("rmdir", |meta| pb::RmdirRequest {
+        let delegate_names = self.masters.op_queue.is_on();
+        self.post_op_attrs(self.masters.mutate("rmdir", |meta| pb::RmdirRequest {
             remover,
             ..rmdir(Some(meta), &place, delegate_names)
         })?)
@@ -155,8 +172,8 @@ impl MasterClient {
         remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
-        let delegate_names = self.op_queue.is_on();
-        self.post_op_attrs(self.mutate("rename", |meta| pb::RenameRequest {
+        let delegate_names = self.masters.op_queue.is_on();
+        self.post_op_attrs(self.masters.mutate("rename", |meta| pb::RenameRequest {
             remover,
             ..rename(Some(meta), &from, &to, mode, delegate_names)
         })?)
@@ -164,7 +181,7 @@ impl MasterClient {
 
     pub(super) fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs<Attributes>>> {
         if reply.names_delegated {
-            self.op_queue.permitted();
+            self.masters.op_queue.permitted();
         }
         Ok(post_op(reply.directories, reply.names_delegated)?)
     }
@@ -177,16 +194,16 @@ impl MasterClient {
         plus: bool,
     ) -> Result<DirPage<Attributes>> {
         let inode = inode.raw();
-        let contents_max = self.contents.lock().wanted();
+        let contents_max = self.masters.contents.lock().wanted();
         let request =
             |session| pb::ReaddirRequest { inode, cookie, entries_max, plus, session, contents_max };
         let mut reply = match self.list_ahead_of_ops(InodeId::from_raw(inode), request)? {
             Some(reply) => reply,
-            None => self.query("readdir", request)?,
+            None => self.masters.query("readdir", request)?,
         };
         self.keep_contents(std::mem::take(&mut reply.contents))?;
         if reply.reads_groups {
-            let neighbours = &mut self.contents.lock().neighbours;
+            let neighbours = &mut self.masters.contents.lock().neighbours;
             for entry in reply.entries.iter().filter(|entry| entry.kind == u32::from(FileKind::File.raw())) {
                 let size = entry.attr.map_or(0, |attr| attr.size);
                 neighbours.listed(
@@ -207,12 +224,12 @@ impl MasterClient {
         directory: InodeId,
         request: impl Fn(u64) -> pb::ReaddirRequest,
     ) -> Result<Option<pb::ReaddirReply>> {
-        let outdated = self.op_queue.read(OpQueue::concerned);
+        let outdated = self.masters.op_queue.read(OpQueue::concerned);
         if outdated.is_empty() || outdated.contains(&directory) {
             return Ok(None);
         }
         let is_outdated = |entry: &pb::DirEntry| outdated.contains(&InodeId::from_raw(entry.inode));
-        match self.query_now("readdir", request) {
+        match self.masters.query_now("readdir", request) {
             Ok(reply) => Ok((!reply.entries.iter().any(is_outdated)).then_some(reply)),
             // In an export, the masters check the ancestors' permissions, which an operation may grant.
             Err(ClientError::Refused(_)) => Ok(None),
@@ -221,13 +238,13 @@ impl MasterClient {
     }
 
     pub(crate) fn readlink(&self, inode: InodeId) -> Result<Bytes> {
-        Ok(self.query("readlink", |_| pb::ReadlinkRequest { inode: inode.raw() })?.target)
+        Ok(self.masters.query("readlink", |_| pb::ReadlinkRequest { inode: inode.raw() })?.target)
     }
 
     pub(crate) fn set_xattr(&self, inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Result<()> {
         let name = bytes(name);
         let value = bytes(value);
-        self.mutate("setxattr", |meta| pb::SetXattrRequest {
+        self.masters.mutate("setxattr", |meta| pb::SetXattrRequest {
             meta: Some(meta),
             inode: inode.raw(),
             name: name.clone(),
@@ -240,7 +257,7 @@ impl MasterClient {
 
     pub(crate) fn remove_xattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
         let name = bytes(name);
-        self.mutate("removexattr", |meta| pb::RemoveXattrRequest {
+        self.masters.mutate("removexattr", |meta| pb::RemoveXattrRequest {
             meta: Some(meta),
             inode: inode.raw(),
             name: name.clone(),
@@ -250,17 +267,17 @@ impl MasterClient {
 
     pub(crate) fn get_xattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes> {
         let request = pb::GetXattrRequest { inode: inode.raw(), name: bytes(name) };
-        Ok(self.query("getxattr", |_| request.clone())?.value)
+        Ok(self.masters.query("getxattr", |_| request.clone())?.value)
     }
 
     pub(crate) fn list_xattr(&self, inode: InodeId) -> Result<Vec<Bytes>> {
-        Ok(self.query("listxattr", |_| pb::ListXattrRequest { inode: inode.raw() })?.names)
+        Ok(self.masters.query("listxattr", |_| pb::ListXattrRequest { inode: inode.raw() })?.names)
     }
 
     /// Returns the space at the goal of an object's class, or else of the root directory's.
     pub(crate) fn stat_fs(&self, of: Option<InodeId>) -> Result<FsStats> {
         let request = schema::StatFsRequest { inode: of.map_or(0, InodeId::raw) };
-        let reply = self.query("statfs", |_| request)?;
+        let reply = self.masters.query("statfs", |_| request)?;
         Ok(FsStats {
             total_bytes: reply.total_bytes,
             free_bytes: reply.free_bytes,

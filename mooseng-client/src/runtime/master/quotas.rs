@@ -19,7 +19,17 @@ pub(crate) struct DirectoryQuota {
     pub(crate) limit: Amount,
 }
 
+/// The requests about quotas and credit.
+#[derive(Clone, Copy)]
+pub(crate) struct QuotaRequests<'a> {
+    masters: &'a MasterClient,
+}
+
 impl MasterClient {
+    pub(crate) fn quotas(&self) -> QuotaRequests<'_> {
+        QuotaRequests { masters: self }
+    }
+
     /// Returns the handler of pushed notices.
     pub(crate) fn quota_listener(&self) -> impl Fn(Bytes) + use<> {
         let credits = Arc::clone(&self.credits);
@@ -30,11 +40,14 @@ impl MasterClient {
             }
         }
     }
+}
 
+impl QuotaRequests<'_> {
     /// Returns the directory quotas that limit a file, or the entries of a directory.
     pub(crate) fn directory_quotas(&self, inode: InodeId) -> Result<Vec<DirectoryQuota>> {
-        let reply =
-            self.query("get quotas", |_| pb::GetQuotasRequest { inode: inode.raw(), owners: false })?;
+        let reply = self
+            .masters
+            .query("get quotas", |_| pb::GetQuotasRequest { inode: inode.raw(), owners: false })?;
         let convert = |status: &pb::QuotaStatus| {
             Ok(DirectoryQuota {
                 account: quota::account(status.account)?,
@@ -53,7 +66,7 @@ impl MasterClient {
         inode: InodeId,
         need: Amount,
     ) -> Result<(Option<Amount>, Option<ByteCount>)> {
-        let reply = self.mutate("take credit", |meta| schema::TakeCreditRequest {
+        let reply = self.masters.mutate("take credit", |meta| schema::TakeCreditRequest {
             meta: Some(meta),
             account: Some(account.into()),
             inode: inode.raw(),
@@ -65,6 +78,8 @@ impl MasterClient {
 
     pub(crate) fn return_credit(&self, account: Account) -> Result<()> {
         let account = Some(account.into());
-        self.mutate("return credit", |meta| pb::ReturnCreditRequest { meta: Some(meta), account }).map(drop)
+        self.masters
+            .mutate("return credit", |meta| pb::ReturnCreditRequest { meta: Some(meta), account })
+            .map(drop)
     }
 }

@@ -13,7 +13,19 @@ use crate::runtime::export;
 /// Chunks per page. A page of erasure-coded chunks may be shorter, to fit an attribute.
 const PAGE: u32 = 256;
 
+/// The administrative requests that a client makes or relays.
+#[derive(Clone, Copy)]
+pub(crate) struct AdminRequests<'a> {
+    masters: &'a MasterClient,
+}
+
 impl MasterClient {
+    pub(crate) fn admin(&self) -> AdminRequests<'_> {
+        AdminRequests { masters: self }
+    }
+}
+
+impl AdminRequests<'_> {
     /// Sends the request about `inode` to the leader, and returns the encoded reply.
     pub(crate) fn relay(&self, inode: InodeId, request: &FileRequest, dry_run: bool) -> Result<Vec<u8>> {
         let inodes = vec![inode.raw()];
@@ -75,6 +87,13 @@ impl MasterClient {
         })
     }
 
+    /// Asks a mirror to start a round now.
+    pub(crate) fn prompt_round(&self) -> Result<()> {
+        self.masters
+            .query_now("start a round", |_| pb::AwaitRoundRequest { inbound: true, ..Default::default() })
+            .map(drop)
+    }
+
     /// The token makes a repetition harmless.
     pub(crate) fn tree_job(&self, request: &schema::TreeJobRequest) -> Result<Vec<u8>> {
         Ok(self.send_relayed(request)?.encode_to_vec())
@@ -82,7 +101,7 @@ impl MasterClient {
 
     /// Returns what a snapshot does not show of an object.
     pub(crate) fn original(&self, inode: InodeId) -> Result<schema::GetOriginalReply> {
-        self.query_now("describe", |_| schema::GetOriginalRequest { inode: inode.raw() })
+        self.masters.query_now("describe", |_| schema::GetOriginalRequest { inode: inode.raw() })
     }
 
     pub(crate) fn class_of(&self, inode: InodeId) -> Result<String> {
@@ -91,7 +110,7 @@ impl MasterClient {
 
     /// Returns the export of a client that is confined.
     pub(crate) fn get_export(&self) -> Result<Export> {
-        export::decode(&self.query_now("read the export", |_| pb::GetExportRequest {})?)
+        export::decode(&self.masters.query_now("read the export", |_| pb::GetExportRequest {})?)
     }
 
     fn server_names(&self) -> Result<pb::ClusterStatusReply> {
@@ -117,6 +136,6 @@ impl MasterClient {
 
     /// Such a request needs no number, because repeating it is harmless.
     fn send_relayed<R: Rpc + Clone>(&self, request: &R) -> Result<R::Reply> {
-        self.query(R::NAME, |_| request.clone())
+        self.masters.query(R::NAME, |_| request.clone())
     }
 }

@@ -39,7 +39,7 @@ impl MasterClient {
             self.close_session()?;
             return self.open_session(0);
         }
-        match self.acknowledge_revocation(&[]) {
+        match self.locks().acknowledge_revocation(&[]) {
             Err(error) if !is_unsupported(&error) => Err(error),
             _ => Ok(()),
         }

@@ -11,7 +11,7 @@ use crate::common::interrupt;
 use crate::pure::cache::RequestStamp;
 use crate::pure::file::SmallOutcome;
 use crate::pure::writeback::{Goal, OpQueue, Step};
-use crate::runtime::reservations::SmallFile;
+use crate::runtime::held_slot::SmallFile;
 
 /// The owner of the files whose contents are in the queue. Its methods are called without any lock, and do not wait for
 /// servers.

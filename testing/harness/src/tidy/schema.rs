@@ -16,7 +16,7 @@ const RUNTIMES: [&str; 18] = [
     "mooseng-master/src/backup/",
     "mooseng-chunkserver/",
     "mooseng-client/src/runtime",
-    "mooseng-client/src/library/operations/keepalive",
+    "mooseng-client/src/library/operations/client/keepalive",
     // A load that speaks to the masters as any client may.
     "mooseng-client/examples/wire.rs",
     "mooseng-client/examples/lookups.rs",

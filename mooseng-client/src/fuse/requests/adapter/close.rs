@@ -33,7 +33,7 @@ impl Adapter {
             let flushed = fs
                 .files
                 .get_unchecked(fh)
-                .and_then(|file| fs.client.flush(&file).map(|()| fs.refresh_blocks(&file)))
+                .and_then(|file| fs.client.flush(&file).map(|()| fs.sparse_files().refresh_blocks(&file)))
                 .and(unlocking.wait());
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
         });

@@ -8,7 +8,7 @@ use mooseng_types::FileKind;
 
 use super::Adapter;
 use crate::common::types::NewNode;
-use crate::fuse::requests::convert::file_name;
+use crate::fuse::convert::file_name;
 use crate::fuse::serving::calls::Kind;
 use crate::runtime::recording::Operation::OnNames;
 

@@ -50,7 +50,7 @@ impl Adapter {
             fs.record_read(ino, flags);
             // A kernel that caches writes knows the length better than we do.
             if fills_pages && !fs.features.writes_back {
-                fs.reply_pages(call, &file, thread, range, &data);
+                fs.coherence().reply_pages(call, &file, thread, range, &data);
             } else {
                 call.finish(Ok(data), |reply, data| reply.data(&data));
             }

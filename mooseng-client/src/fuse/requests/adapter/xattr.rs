@@ -12,8 +12,8 @@ use super::{Adapter, empty};
 use crate::common::file_request::VALUE_MAX;
 use crate::common::types::XattrMode;
 use crate::fuse::cells::pinned;
-use crate::fuse::requests::control;
-use crate::fuse::requests::convert::unlabelled;
+use crate::fuse::convert::unlabelled;
+use crate::fuse::requests::{control, file_requests};
 use crate::fuse::serving::calls::{self, Call, Kind};
 use crate::library::posix::Scope;
 use crate::runtime::recording::Operation::{OnNames, OnValue, Plain};
@@ -40,7 +40,7 @@ impl Adapter {
                 reply,
                 [value],
                 move |fs, call, [value]| {
-                    empty(fs.apply_file_request(fs.id(ino), ids, &request, value), call);
+                    empty(file_requests::apply(&fs.client, fs.id(ino), ids, &request, value), call);
                 },
             );
         }
@@ -72,7 +72,7 @@ impl Adapter {
                 reply,
                 [],
                 move |fs, call, []| {
-                    xattr_bytes(fs.ask_file_request(fs.id(ino), ids, &request), size, call);
+                    xattr_bytes(file_requests::ask(&fs.client, fs.id(ino), ids, &request), size, call);
                 },
             );
         }
@@ -106,7 +106,9 @@ impl Adapter {
             move |fs, call, [name]| {
                 let value = match AclKind::of_attribute(name) {
                     Some(kind) => fs.get_acl(fs.id(ino), kind),
-                    None if fs.shows_capabilities(name) => fs.capabilities(fs.id(ino)),
+                    None if fs.originals().shows_capabilities(name) => {
+                        fs.originals().capabilities(fs.id(ino))
+                    }
                     None => {
                         fs.posix.get_xattr(ids, fs.id(ino), name).map_err(|error| unlabelled(name, error))
                     }
@@ -128,7 +130,7 @@ impl Adapter {
                 let names = fs
                     .posix
                     .list_xattrs(ids, fs.id(ino))
-                    .and_then(|names| fs.with_capabilities(fs.id(ino), names));
+                    .and_then(|names| fs.originals().with_capabilities(fs.id(ino), names));
                 xattr_names(fs.stale_if_gone(ids.thread, names), size, call)
             },
             |router, _, directory, []| {
@@ -163,7 +165,8 @@ impl Adapter {
             [value],
             move |fs, call, [value]| {
                 let set = fs
-                    .recheck_owner(ids, fs.id(ino), |_| true)
+                    .recheck()
+                    .owner(ids, fs.id(ino), |_| true)
                     .and_then(|()| fs.set_acl(fs.id(ino), kind, value, ids));
                 empty(fs.stale_if_gone(ids.thread, set), call);
             },

@@ -109,7 +109,7 @@ impl Admission {
         let this = Arc::clone(self);
         let job = move || {
             let Some(confined) = &this.confined else { return };
-            match interrupt::within(READ_INTERVAL, || this.masters.get_export()) {
+            match interrupt::within(READ_INTERVAL, || this.masters.admin().get_export()) {
                 Ok(export) => confined.shared.adopt(export),
                 Err(error) => tracing::debug!(%error, "failed to read the export; trying again later"),
             }

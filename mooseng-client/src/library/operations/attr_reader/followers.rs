@@ -27,7 +27,7 @@ impl AttrReader {
         parent: InodeId,
         name: &FileName,
     ) -> Result<Option<(Attributes, Duration)>> {
-        if crate::library::operations::dirs::lookup::is_unlisted(name) {
+        if crate::common::types::is_unlisted(name) {
             return Ok(None);
         }
         if !self.may_ask_follower(parent) {
@@ -38,7 +38,7 @@ impl AttrReader {
         {
             return Ok(None);
         }
-        match self.accept(parent, self.masters.follower_lookup(parent, name)?, requested_at) {
+        match self.accept(parent, self.masters.followers().lookup(parent, name)?, requested_at) {
             Some(FollowerAnswer { result, until }) => {
                 Ok(self.unless_newer_here(result?, until, requested_at))
             }
@@ -52,7 +52,7 @@ impl AttrReader {
             return Ok(None);
         }
         let requested_at = self.meta_cache.stamp();
-        let found = self.ask_follower(inode, || self.masters.follower_get_attr(inode))?;
+        let found = self.ask_follower(inode, || self.masters.followers().get_attr(inode))?;
         let found = found.filter(|found| found.value.nlink > 0);
         Ok(found.and_then(|found| self.unless_newer_here(found.value, found.until, requested_at)))
     }

@@ -12,7 +12,7 @@ use crate::Result;
 use crate::common::types::{DirPage, FsStats, NewNode, RenameMode, XattrMode};
 use crate::library::operations::Client;
 use crate::library::operations::inode::OpenFile;
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 
 impl Client {
     /// Looks up `name` in `parent` at the masters, bypassing the cache.
@@ -262,7 +262,7 @@ impl Client {
 
     /// Returns the file system statistics.
     pub fn statfs(&self) -> Result<FsStats> {
-        self.request(|| self.masters.stat_fs(None))
+        self.request(|| self.masters.namespace().stat_fs(None))
     }
 
     /// Returns the export to which the client's certificate confines it. Every method then takes [`InodeId::ROOT`] to

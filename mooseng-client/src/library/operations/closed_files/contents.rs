@@ -11,8 +11,8 @@ use crate::library::operations::inode::Inode;
 use crate::pure::cache::RequestStamp;
 use crate::pure::file::SmallOutcome;
 use crate::pure::writeback::{Goal, OpQueue};
+use crate::runtime::held_slot::SmallFile;
 use crate::runtime::op_queue::ContentHost;
-use crate::runtime::reservations::SmallFile;
 
 impl ClosedFiles {
     /// Whether closed files get a place in the queue of delegated operations.
@@ -55,7 +55,7 @@ impl ClosedFiles {
         let goal =
             self.masters.op_queue().read(|queue| queue.has_contents().then(|| queue.closed_goal(except)));
         match goal {
-            Some(goal) => self.masters.reach(goal),
+            Some(goal) => self.masters.op_sender().reach(goal),
             None => Ok(()),
         }
     }
@@ -63,7 +63,7 @@ impl ClosedFiles {
     /// Whether a queued rename may replace another file with this one: it is durable, or the rest of its write-back
     /// needs only the masters. Waits until the chunkservers have its queued content.
     pub(crate) fn secure_content(&self, id: InodeId) -> Result<bool> {
-        self.masters.reach(Goal::Stored(id))?;
+        self.masters.op_sender().reach(Goal::Stored(id))?;
         let Some(inode) = self.inodes.get(id) else {
             return Ok(self.inodes.kept_losses().damage(id).is_none());
         };

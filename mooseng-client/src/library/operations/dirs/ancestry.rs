@@ -13,7 +13,7 @@ const DEPTH_MAX: usize = 1 << 16;
 impl Directories {
     /// Returns a directory's parent; the root is its own parent.
     pub(crate) fn parent_of(&self, directory: InodeId) -> Result<InodeId> {
-        Ok(self.masters.readdir(directory, 0, 1, false)?.parent)
+        Ok(self.masters.namespace().readdir(directory, 0, 1, false)?.parent)
     }
 
     /// Whether an object is `root` or has a name below it.
@@ -23,7 +23,7 @@ impl Directories {
         }
         let directory = match object.kind {
             FileKind::Directory => Some(object.inode),
-            _ => self.masters.get_parent(object.inode)?,
+            _ => self.masters.namespace().get_parent(object.inode)?,
         };
         match directory {
             Some(directory) => self.descends(directory, root),
@@ -50,7 +50,7 @@ impl Directories {
         let mut pages = vec![(root, 0)];
         while let Some((directory, cookie)) = pages.pop() {
             interrupt::check()?;
-            let page = match self.masters.readdir(directory, cookie, LISTING_MAX as u32, false) {
+            let page = match self.masters.namespace().readdir(directory, cookie, LISTING_MAX as u32, false) {
                 Err(error) if error.is(FsError::NotFound) => continue,
                 page => page?,
             };

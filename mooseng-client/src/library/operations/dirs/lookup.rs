@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::Directories;
+use crate::common::types::is_unlisted;
 use crate::pure::cache::prefetch::Wanted;
 use crate::pure::cache::{LookupResult, Target};
 use crate::{ClientError, Result};
@@ -17,7 +18,7 @@ impl Directories {
     /// Implements [`Client::lookup`](crate::Client::lookup).
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attributes> {
         let requested_at = self.meta_cache.stamp();
-        let found = self.masters.lookup(parent, name);
+        let found = self.masters.namespace().lookup(parent, name);
         let now = self.meta_cache.stamp();
         let insert_name = |target, leased| {
             let name = (parent, bytes(name), target);
@@ -111,9 +112,4 @@ impl Directories {
 
 pub(crate) fn bytes(name: &FileName) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
-}
-
-/// Whether a name may exist although its directory does not list it.
-pub(crate) fn is_unlisted(name: &FileName) -> bool {
-    name.as_bytes() == mooseng_types::snapshot::DIRECTORY.as_bytes()
 }

@@ -34,7 +34,7 @@ impl Handles {
             return Ok(());
         }
         let number = self.inodes.opens().begin(inode);
-        let opened = self.masters.open(inode, number);
+        let opened = self.masters.files().open(inode, number);
         self.inodes.opens().end(inode, opened.is_ok());
         opened.map(|_| self.retained.lock().push_back((self.clock.monotonic() + RETAINED_FOR, inode)))
     }

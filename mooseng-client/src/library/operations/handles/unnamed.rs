@@ -31,7 +31,8 @@ impl Handles {
             };
             let requested_at = self.meta_cache.stamp();
             let had_expired = self.have_leases_expired();
-            let created = self.masters.create_unnamed(parent, &node, umasked, is_linkable, number);
+            let created =
+                self.masters.namespace().create_unnamed(parent, &node, umasked, is_linkable, number);
             let mut opens = self.inodes.opens();
             opens.end_create(number, created.as_ref().ok().map(|created| created.attr.inode));
             let created = created?;

@@ -15,10 +15,10 @@ use crate::Result;
 use crate::common::config::ClientConfig;
 use crate::common::interrupt::POLL_INTERVAL;
 use crate::library::operations::attr_reader::AttrReader;
+use crate::library::operations::base::Base;
 use crate::library::operations::closed_files::ClosedFiles;
 use crate::library::operations::executor::Executor;
 use crate::library::operations::inode_table::InodeTable;
-use crate::library::operations::services::Base;
 use crate::pure::file::AwaitChange;
 use crate::pure::locks::{Action, Job, Outcome};
 use crate::runtime::master::MasterClient;
@@ -46,6 +46,7 @@ pub(crate) struct LockCaches {
 impl LockCaches {
     pub(crate) fn new(
         base: &Base<'_>,
+        locks: &Arc<LockService>,
         attrs: &Arc<AttrReader>,
         executor: &Arc<Executor>,
         closed_files: &Arc<ClosedFiles>,
@@ -56,7 +57,7 @@ impl LockCaches {
             masters: Arc::clone(&base.services.masters),
             meta_cache: Arc::clone(&base.services.meta_cache),
             stale_pages: Arc::clone(&base.services.stale_pages),
-            locks: Arc::clone(&base.services.locks),
+            locks: Arc::clone(locks),
             inodes: Arc::clone(&base.inodes),
             attrs: Arc::clone(attrs),
             executor: Arc::clone(executor),
@@ -69,7 +70,7 @@ impl LockCaches {
         for job in jobs.iter().filter(|job| job.action.releases()) {
             self.publish(job.inode, job.action.ends_exclusive())?;
         }
-        let outcome = self.masters.send_lock_jobs(jobs)?;
+        let outcome = self.masters.locks().send_lock_jobs(jobs)?;
         if let [Job { inode, action }] = jobs
             && matches!(
                 (action, outcome),

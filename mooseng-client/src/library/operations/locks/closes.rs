@@ -48,7 +48,7 @@ impl LockService {
         self.close_waiters.try_submit(move || {
             service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, None));
             if service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)))
-                && let Err(error) = service.masters.answer_probe(inode, ticket)
+                && let Err(error) = service.masters.locks().answer_probe(inode, ticket)
             {
                 tracing::debug!(%inode, %error, "failed to confirm locks; the leader will ask again");
             }

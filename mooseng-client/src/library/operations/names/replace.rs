@@ -30,7 +30,7 @@ impl Names {
             let names = vec![(parent, bytes(name), replacement.new.map_or(Target::Nowhere, Target::To))];
             Ok(NameChange {
                 names,
-                post_op: self.masters.replace((parent, name), replacement, remover)?,
+                post_op: self.masters.gateway().replace((parent, name), replacement, remover)?,
                 created: None,
             })
         });

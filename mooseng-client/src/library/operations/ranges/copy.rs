@@ -14,9 +14,10 @@ use super::Ranges;
 use crate::Result;
 use crate::common::interrupt;
 use crate::library::operations::inode::{InodeGuard, OpenFile};
-use crate::pure::file::write::buffer::PIECE_SIZE;
-use crate::pure::file::write::copy::{BeginCopy, CopyJob};
-use crate::pure::file::{File, Syscall};
+use crate::pure::chunk::PIECE_SIZE;
+use crate::pure::file::Syscall;
+use crate::pure::file::write::copy::{self, BeginCopy, CopyJob};
+use crate::pure::file::write::punch;
 use crate::runtime::chunkserver::copy::CopyOutcome;
 use crate::runtime::failure::PanicGuard;
 
@@ -151,10 +152,11 @@ impl Transfer<'_> {
         ranges.executor.flush_and_commit(source, false)?;
         ranges.executor.release_leases(source)?;
         self.target.check_fence()?;
-        let request = || ranges.masters.share_chunks((source.id, from), (target.id, range.start), length);
+        let request =
+            || ranges.masters.files().share_chunks((source.id, from), (target.id, range.start), length);
         let _spent =
             ranges.writer.quotas.for_share(target, range.start..range.start + length, (source, from))?;
-        match ranges.change_at_masters(target, request, File::apply_share) {
+        match ranges.change_at_masters(target, request, punch::apply_share) {
             Err(error) if error.is(FsError::NotSupported) => Ok(None),
             shared => shared.map(|()| Some(range.start + length)),
         }
@@ -277,10 +279,12 @@ impl Transfer<'_> {
         let mut core = inode.lock();
         let unfinished = match outcome {
             None | Some(CopyOutcome::Untouched) => {
-                core.file.cancel_copy(job);
+                copy::cancel(&mut core.file, job);
                 return Ok(false);
             }
-            Some(CopyOutcome::Copied) => core.file.copied(job, ranges.clock.wall(), ranges.clock.monotonic()),
+            Some(CopyOutcome::Copied) => {
+                copy::finish(&mut core.file, job, ranges.clock.wall(), ranges.clock.monotonic())
+            }
             Some(CopyOutcome::Unknown | CopyOutcome::Voided) => Some(job),
         };
         self.written(core);
@@ -297,13 +301,13 @@ impl Transfer<'_> {
         let mut data = match data {
             Ok(data) => Vec::from(data),
             Err(error) => {
-                core.file.abandon_copy(job);
+                copy::abandon(&mut core.file, job);
                 return Err(error);
             }
         };
         // The source may have been truncated meanwhile.
         data.resize(PIECE_SIZE as usize, 0);
-        core.file.redo_copy(job, data.into(), ranges.clock.wall(), ranges.clock.monotonic())?;
+        copy::redo(&mut core.file, job, data.into(), ranges.clock.wall(), ranges.clock.monotonic())?;
         self.written(core);
         ranges.executor.flush_in_background(&self.target.inode);
         Ok(())

@@ -73,7 +73,7 @@ impl Fetch {
         let unknown: Vec<InodeId> = self.files.iter().copied().filter(is_unknown).collect();
         if !unknown.is_empty()
             && let Err(error) =
-                interrupt::within(READ_AHEAD_TIMEOUT, || reader.masters.locate_files(&unknown))
+                interrupt::within(READ_AHEAD_TIMEOUT, || reader.masters.namespace().locate_files(&unknown))
         {
             tracing::debug!(%error, "failed to locate a group of files");
         }

@@ -7,7 +7,7 @@ use super::Reader;
 use crate::Result;
 use crate::library::operations::inode::{Inode, OpenFile};
 use crate::pure::file::DataMap;
-use crate::pure::file::seek::Whence;
+use crate::pure::file::seek::{self, Whence};
 
 impl Reader {
     /// Implements [`Client::seek_data`](crate::Client::seek_data).
@@ -47,7 +47,7 @@ impl Reader {
             // The dirty blocks are taken first, so that any that a commit cleans meanwhile are in the map.
             let (size, dirty, known) = {
                 let core = inode.lock();
-                (core.file.size(), core.file.dirty_blocks(at), core.file.data_map(at))
+                (core.file.size(), seek::dirty_blocks(&core.file, at), seek::data_map(&core.file, at))
             };
             if at >= size {
                 return Ok((whence == Whence::Hole && offset < size).then_some(size));
@@ -65,9 +65,9 @@ impl Reader {
 
     pub(crate) fn fetch_data_map(&self, inode: &Inode, offset: u64) -> Result<Arc<DataMap>> {
         let requested_at = self.meta_cache.next_stamp();
-        let map = Arc::new(self.masters.map_data(inode.id, offset)?);
+        let map = Arc::new(self.masters.files().map_data(inode.id, offset)?);
         self.inodes.visible(map.attr, requested_at);
-        inode.lock().file.cache_data_map(Arc::clone(&map));
+        seek::cache_data_map(&mut inode.lock().file, Arc::clone(&map));
         Ok(map)
     }
 }

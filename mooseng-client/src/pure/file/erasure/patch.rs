@@ -8,7 +8,8 @@ use mooseng_types::{ByteRanges, CHUNK_SIZE, PATCH_RANGES_MAX};
 
 use crate::pure::chunk::{Located, PatchBase};
 use crate::pure::file::content::Location;
-use crate::pure::file::read::{Source, Span};
+use crate::pure::file::plan::Source;
+use crate::pure::file::plan::Span;
 
 /// The patch that is written under a lease.
 ///

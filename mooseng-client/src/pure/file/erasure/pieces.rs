@@ -1,7 +1,7 @@
 //! Tracks the pieces of a directly erasure-coded chunk. Each is written once, because existing parity is never updated.
 //! Pure.
 
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 
 /// One bit per written piece; a chunk has 64.
 #[derive(Debug, Clone, Copy, Default)]

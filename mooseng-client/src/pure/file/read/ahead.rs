@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mooseng_types::BLOCK_SIZE;
 
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::rpc::window::SPAN_PER_TRANSFER;
 
 /// The window grows to this size at any rate, because the kernel itself requests this much at once.

@@ -3,8 +3,9 @@
 use mooseng_types::BLOCK_SIZE;
 use mooseng_types::geometry::ChunkExtent;
 
-use super::{Source, Span};
-use crate::pure::file::write::buffer::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
+use crate::pure::file::plan::Source;
+use crate::pure::file::plan::Span;
 
 /// Bytes between two spans of a chunk are read and dropped if they are at most this many.
 const GAP_MAX: u64 = 2 * BLOCK_SIZE;

@@ -2,11 +2,11 @@
 
 use mooseng_protocol::limits::GROUP_BYTES_MAX;
 
-use super::Source;
 use super::hedge::HedgePolicy;
 use crate::pure::cache::inline::Content;
 use crate::pure::cache::neighbours::SMALL_BYTES;
 use crate::pure::chunk::Placement;
+use crate::pure::file::plan::Source;
 
 /// A file whose whole content is in each of its copies.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use mooseng_types::{REGIONS_MAX, ServerId};
 
-use super::Source;
+use crate::pure::file::plan::Source;
 use crate::pure::rpc::Timers;
 use crate::pure::rpc::congestion::Congestion;
 

@@ -24,10 +24,10 @@ use bytes::Bytes;
 use mooseng_env::BufferPool;
 use mooseng_types::{BLOCK_SIZE, ChunkCause, ServerId};
 
-use super::Source;
 use super::hedge::HedgePolicy;
-use super::request::{ReadReply, ReadRequest};
-use crate::pure::file::erasure::stripe::{StripeRead, StripeStep};
+use super::request::{ReadReply, ReadRequest, is_transient};
+use super::stripe::{StripeRead, StripeStep};
+use crate::pure::file::plan::Source;
 use crate::{ClientError, Unreadable};
 
 /// The reader's next step.
@@ -429,21 +429,6 @@ fn fingerprint(source: &Source) -> u64 {
         hasher.finish()
     };
     source.servers.iter().enumerate().map(of_server).fold(0, u64::wrapping_add)
-}
-
-/// Whether this fault may be transient.
-pub(crate) fn is_transient(cause: ChunkCause) -> bool {
-    !matches!(cause, ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale | ChunkCause::DiskFailed)
-}
-
-/// Returns `data` padded with zeros to `length` bytes.
-pub(crate) fn padded(data: Bytes, length: u64) -> Bytes {
-    if data.len() as u64 >= length {
-        return data.slice(..length as usize);
-    }
-    let mut out = data.to_vec();
-    out.resize(length as usize, 0);
-    out.into()
 }
 
 fn joined(ranges: Vec<(u64, u64)>) -> Vec<(u64, u64)> {

@@ -66,3 +66,18 @@ impl ReadReply {
         Self::Bytes { offset, bytes, damaged, copy_length }
     }
 }
+
+/// Whether this fault may be transient.
+pub(crate) fn is_transient(cause: ChunkCause) -> bool {
+    !matches!(cause, ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale | ChunkCause::DiskFailed)
+}
+
+/// Returns `data` padded with zeros to `length` bytes.
+pub(crate) fn padded(data: Bytes, length: u64) -> Bytes {
+    if data.len() as u64 >= length {
+        return data.slice(..length as usize);
+    }
+    let mut out = data.to_vec();
+    out.resize(length as usize, 0);
+    out.into()
+}

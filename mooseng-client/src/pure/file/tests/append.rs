@@ -1,6 +1,7 @@
 //! Tests of appends.
 
 use super::*;
+use crate::pure::file::write::append;
 
 #[test]
 fn append_is_dropped_with_preceding_lost_data() {
@@ -192,7 +193,7 @@ fn recall_waits_for_the_rest_of_a_record() {
         assert_eq!(cluster.run(1, &mut a, first).unwrap().offset, size);
         let last = ChunkIndex::from_raw(u32::from(size > 10_000));
         assert!(LeaseRelease::recalled(&mut a, last, cluster.now + WAIT / 2).is_none(), "size {size}");
-        assert!(!a.awaits_rest(cluster.now + WAIT));
+        assert!(!append::awaits_rest(&a, cluster.now + WAIT));
         let rest = part(&a, 2, cluster.now);
         assert_eq!(cluster.run(1, &mut a, rest).unwrap().offset, size + 100);
         let release = LeaseRelease::recalled(&mut a, last, cluster.now).unwrap();

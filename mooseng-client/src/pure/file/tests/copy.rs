@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::pure::file::write::copy::{BeginCopy, CopyJob};
+use crate::pure::file::write::copy::{self, BeginCopy, CopyJob};
 
 const AT: u64 = MIB as u64;
 const MTIME: TimeNs = TimeNs::from_raw(3);
@@ -30,7 +30,7 @@ fn serve(cluster: &mut Cluster, job: &CopyJob, data: &[u8]) -> bool {
 fn copy(cluster: &mut Cluster, file: &mut File, offset: u64, data: &[u8]) {
     let job = begin(cluster, file, offset).unwrap();
     assert!(serve(cluster, &job, data));
-    assert!(file.copied(job, MTIME, cluster.now).is_none());
+    assert!(copy::finish(file, job, MTIME, cluster.now).is_none());
 }
 
 fn read_elsewhere(cluster: &mut Cluster, offset: u64) -> Vec<u8> {
@@ -73,7 +73,7 @@ fn copy_never_overlaps_a_write_in_flight() {
     assert!(begin(&mut cluster, &mut a, AT).is_none());
     cluster.write(&mut a, AT + 5, b"later");
     assert!(matches!(Flush::new(&a, false, cluster.now).next(&mut a, cluster.now), Step::Wait(_)));
-    a.redo_copy(job, pattern(MIB, 1).into(), MTIME, cluster.now).unwrap();
+    copy::redo(&mut a, job, pattern(MIB, 1).into(), MTIME, cluster.now).unwrap();
     close(&mut cluster, 1, &mut a).unwrap();
     let mut expected = pattern(MIB, 1);
     expected[5..10].copy_from_slice(b"later");
@@ -88,7 +88,7 @@ fn late_server_is_fenced_after_redo() {
         let job = begin(&mut cluster, &mut a, AT).unwrap();
         let piece = Piece::loose(AT, pattern(MIB, 9).into());
         let late = WriteJob { piece, more: Vec::new(), grant: Arc::clone(&job.write.grant), ..job.write };
-        a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
+        copy::redo(&mut a, job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
         fsync(&mut cluster, 1, &mut a).unwrap();
         let Event::Wrote(_, Err(fault)) = cluster.execute(1, Action::Write(late)) else { panic!("accepted") };
         assert_eq!(fault.cause, ChunkCause::Fenced);
@@ -107,7 +107,7 @@ fn recall_waits_for_copy_and_sends_its_redo() {
     assert!(matches!(recall.next(&mut a, cluster.now), Step::Wait(_)));
     cluster.servers.get_mut(&2).unwrap().down = true;
     assert!(!serve(&mut cluster, &job, &pattern(MIB, 2)));
-    a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
+    copy::redo(&mut a, job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
     cluster.run(1, &mut a, recall).unwrap();
     assert!(!a.holds_anything() && sync_error(&mut a, &mut mark).is_none());
     assert!(read_elsewhere(&mut cluster, AT) == pattern(MIB, 2));
@@ -118,9 +118,9 @@ fn success_under_a_replaced_grant_does_not_count() {
     let (mut cluster, mut a) = opened(None);
     let [failed, succeeded] = [0, AT].map(|offset| begin(&mut cluster, &mut a, offset).unwrap());
     assert!(serve(&mut cluster, &succeeded, &pattern(MIB, 2)));
-    a.redo_copy(failed, pattern(MIB, 1).into(), MTIME, cluster.now).unwrap();
+    copy::redo(&mut a, failed, pattern(MIB, 1).into(), MTIME, cluster.now).unwrap();
     close(&mut cluster, 1, &mut a).unwrap();
-    assert!(a.copied(succeeded, MTIME, cluster.now).is_some());
+    assert!(copy::finish(&mut a, succeeded, MTIME, cluster.now).is_some());
     assert_eq!(a.size(), AT);
 }
 
@@ -129,8 +129,8 @@ fn copy_is_not_replayed_after_its_locks_are_revoked() {
     let (mut cluster, mut a) = opened(None);
     let job = begin(&mut cluster, &mut a, 0).unwrap();
     a.locks_revoked();
-    let job = a.copied(job, MTIME, cluster.now).unwrap();
-    assert!(a.redo_copy(job, pattern(MIB, 1).into(), MTIME, cluster.now).is_err());
+    let job = copy::finish(&mut a, job, MTIME, cluster.now).unwrap();
+    assert!(copy::redo(&mut a, job, pattern(MIB, 1).into(), MTIME, cluster.now).is_err());
     assert!(!a.holds_anything() && a.size() == 0);
 }
 
@@ -138,7 +138,7 @@ fn copy_is_not_replayed_after_its_locks_are_revoked() {
 fn cancelled_copy_changes_nothing() {
     let (mut cluster, mut a) = opened(None);
     let job = begin(&mut cluster, &mut a, 0).unwrap();
-    a.cancel_copy(job);
+    copy::cancel(&mut a, job);
     assert!(a.is_clean() && a.size() == 0);
     release(&mut cluster, 1, &mut a).unwrap();
     assert_eq!(cluster.log, ["grant", "release"]);
@@ -151,7 +151,7 @@ fn abandoned_copy_leaves_copies_to_be_reconciled_and_shards_lost() {
         let mut mark = a.error_cursor();
         copy(&mut cluster, &mut a, 0, &pattern(MIB, 1));
         let job = begin(&mut cluster, &mut a, AT).unwrap();
-        a.abandon_copy(job);
+        copy::abandon(&mut a, job);
         release(&mut cluster, 1, &mut a).unwrap();
         let row = &cluster.rows[&ChunkIndex::from_raw(0)];
         assert!(row.granted > row.committed, "the last version has no commit");
@@ -192,7 +192,7 @@ fn redo_that_finds_no_space_does_not_extend_the_file() {
     fsync(&mut cluster, 1, &mut a).unwrap();
     let job = begin(&mut cluster, &mut a, AT).unwrap();
     cluster.servers.values_mut().for_each(|server| server.full = true);
-    a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
+    copy::redo(&mut a, job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
     assert!(close(&mut cluster, 1, &mut a).err().or(sync_error(&mut a, &mut mark)).is_some());
     assert_eq!((a.size(), cluster.size), (AT, AT));
 }

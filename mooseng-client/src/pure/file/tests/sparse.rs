@@ -6,7 +6,7 @@ use mooseng_types::{BLOCK_SIZE, ByteRanges};
 use proptest::prelude::*;
 
 use super::*;
-use crate::pure::file::seek::Whence;
+use crate::pure::file::seek::{self, Whence};
 use crate::pure::file::write::block_log::BlockLog;
 
 const BLOCK: u64 = BLOCK_SIZE;
@@ -62,11 +62,11 @@ fn dirty_data_is_allocated_until_its_commit_reports_it() {
     cluster.write(&mut a, 5 * BLOCK - 1, b"ab");
     let flush = Flush::new(&a, false, cluster.now);
     let found = reports(&mut cluster, &mut a, flush, |_, file, _| {
-        assert_eq!(file.dirty_blocks(0).pop(), Some(4 * BLOCK..6 * BLOCK));
+        assert_eq!(seek::dirty_blocks(file, 0).pop(), Some(4 * BLOCK..6 * BLOCK));
         assert!(file.visible().unwrap().blocks() > 0);
     });
     assert_eq!(found, [(vec![(5 * BLOCK - 1, 6 * BLOCK)], vec![])]);
-    assert_eq!(a.dirty_blocks(0), []);
+    assert_eq!(seek::dirty_blocks(&a, 0), []);
 }
 
 #[test]

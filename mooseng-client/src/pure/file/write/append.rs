@@ -9,11 +9,12 @@ use bytes::Bytes;
 use mooseng_types::geometry::chunk_extents;
 use mooseng_types::{ChunkIndex, FILE_SIZE_MAX, FsError, INLINE_MAX, TimeNs};
 
-use super::buffer::Piece;
 use super::flush::gave_up;
 use super::steps::Progress;
+use super::steps::acquire::{self, IfReleasing};
 use crate::Loss;
-use crate::pure::file::{Action, File, Flush, InlineJob, Operation, Step};
+use crate::pure::file::piece::Piece;
+use crate::pure::file::{Action, File, Flush, InlineJob, LocateJob, Operation, Step};
 
 /// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +75,7 @@ impl Append {
             if let Some(lease) = file.leases.get_mut(&index).filter(|lease| lease.grant.is_some()) {
                 lease.appending_since.get_or_insert(now);
             }
-            match file.advance_lease(index, false, now) {
+            match acquire::next_step(file, index, IfReleasing::Wait, now) {
                 Progress::Ready => {}
                 other => return other,
             }
@@ -107,13 +108,6 @@ impl Append {
     }
 }
 
-impl File {
-    /// Whether the last append may lack the rest of its record, so that no other client may append.
-    pub(crate) fn awaits_rest(&self, now: Duration) -> bool {
-        self.rest_due.is_some_and(|due| now < due)
-    }
-}
-
 impl Operation for Append {
     type Output = Appended;
 
@@ -140,7 +134,7 @@ impl Operation for Append {
         match Self::acquire_leases(file, end - length, leased_end, now) {
             Progress::Ready if !self.has_located => {
                 self.has_located = true;
-                Step::Do(Action::Locate(file.locate_job(ChunkIndex::from_raw(0))))
+                Step::Do(Action::Locate(LocateJob::around(file, ChunkIndex::from_raw(0))))
             }
             // The fetched attributes may still turn out to be a local change; the end is unknown until that is
             // resolved.
@@ -166,4 +160,9 @@ impl Operation for Append {
             Progress::Wait(until) => Step::Wait(Some(until.unwrap_or(self.until).min(self.until))),
         }
     }
+}
+
+/// Whether the last append may lack the rest of its record, so that no other client may append.
+pub(crate) fn awaits_rest(file: &File, now: Duration) -> bool {
+    file.rest_due.is_some_and(|due| now < due)
 }

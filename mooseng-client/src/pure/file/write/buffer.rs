@@ -13,7 +13,6 @@ mod holes;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -24,9 +23,9 @@ use mooseng_types::{ChunkIndex, invariant};
 use smallvec::SmallVec;
 
 use self::growing::Growing;
+use crate::pure::chunk::PIECE_SIZE;
+use crate::pure::file::piece::Piece;
 
-/// The maximum size of one request, and the boundary at which extents are split.
-pub(crate) const PIECE_SIZE: u64 = 1 << 20;
 /// From this length on an extent is expected to grow to a full piece.
 const GROWING: usize = 128 << 10;
 /// A buffer with more extents is not validated, because its flush would take quadratic time.
@@ -64,37 +63,6 @@ struct InFlight {
     /// A request with this extent is in progress.
     sending: bool,
     is_hole: bool,
-}
-
-/// An extent to be sent.
-#[derive(Clone)]
-pub struct Piece {
-    /// The offset in the file.
-    pub offset: u64,
-    /// The data: at most 1 MiB, never crossing a 1 MiB boundary.
-    pub data: Bytes,
-    /// The buffer epoch that the piece belongs to.
-    pub(crate) epoch: u64,
-    /// The data is the zeros of a punched hole.
-    pub(crate) is_hole: bool,
-}
-
-impl fmt::Debug for Piece {
-    /// Omits the data, which belongs to the user.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes at {}", self.data.len(), self.offset)
-    }
-}
-
-impl Piece {
-    /// Creates a piece that belongs to no buffer.
-    pub(crate) fn loose(offset: u64, data: Bytes) -> Self {
-        Self { offset, data, epoch: u64::MAX, is_hole: false }
-    }
-
-    pub(crate) fn end(&self) -> u64 {
-        self.offset + self.data.len() as u64
-    }
 }
 
 /// Which extents to send.
@@ -479,28 +447,6 @@ impl WriteBuffer {
             data.become_piece(self.pool.as_ref());
         }
     }
-}
-
-/// Overlays `pieces` on `base`, which starts at `offset` of the file.
-pub(crate) fn apply(pieces: &[Piece], offset: u64, base: &mut [u8]) {
-    for piece in pieces {
-        let at = (piece.offset - offset) as usize;
-        base[at..at + piece.data.len()].copy_from_slice(&piece.data);
-    }
-}
-
-/// Whether `pieces` hold every byte of a range.
-pub(crate) fn covers(pieces: &[Piece], offset: u64, length: u64) -> bool {
-    let mut spans: Vec<(u64, u64)> = pieces.iter().map(|piece| (piece.offset, piece.end())).collect();
-    spans.sort_unstable();
-    let mut at = offset;
-    for (start, end) in spans {
-        if start > at {
-            return false;
-        }
-        at = at.max(end);
-    }
-    at >= offset + length
 }
 
 impl Validate for WriteBuffer {

@@ -4,21 +4,24 @@
 //!
 //! | result of the request | call |
 //! |---|---|
-//! | every copy has the piece | [`File::copied`] |
-//! | nothing was written | [`File::cancel_copy`] |
-//! | unknown, and the client has read the data itself | [`File::redo_copy`] |
-//! | unknown, and the data is unreadable | [`File::abandon_copy`] |
+//! | every copy has the piece | [`finish`] |
+//! | nothing was written | [`cancel`] |
+//! | unknown, and the client has read the data itself | [`redo`] |
+//! | unknown, and the data is unreadable | [`abandon`] |
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::{ChunkCause, ChunkIndex, INLINE_MAX, TimeNs};
 
-use super::buffer::{self, PIECE_SIZE, Piece};
+use super::discard;
 use super::lease::Copies;
-use super::steps::Progress;
+use super::steps::acquire::{self, IfReleasing};
+use super::steps::{Progress, commit, send};
 use crate::Loss;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::erasure::pieces::Writable;
+use crate::pure::file::piece::{self, Piece};
 use crate::pure::file::{Action, File, GrantParams, Operation, Plan, Source, Span, Step, WriteJob};
 
 /// Source ranges per request, as the chunkservers allow.
@@ -98,8 +101,8 @@ impl BeginCopy {
     }
 
     fn prepare(&self, file: &mut File, now: Duration) -> Progress {
-        let encodes = self.starts_chunk && file.is_encodable(self.index);
-        match file.advance_lease(self.index, false, now) {
+        let encodes = self.starts_chunk && acquire::is_encodable(file, self.index);
+        match acquire::next_step(file, self.index, IfReleasing::Wait, now) {
             Progress::Do(Action::Grant(key, params)) if encodes => {
                 return Progress::Do(Action::Grant(key, GrantParams { piece: PIECE_SIZE as u32, ..params }));
             }
@@ -109,7 +112,7 @@ impl BeginCopy {
         // The single commit of an erasure-coded chunk needs a moment without writes, which a copy would never leave.
         match file.leases.get(&self.index).filter(|lease| lease.code().is_some()) {
             Some(lease) if lease.syncing || file.changing => Progress::Wait(None),
-            Some(lease) if lease.synced > 0 => file.end_encoded(self.index, now),
+            Some(lease) if lease.synced > 0 => commit::end_encoded(file, self.index, now),
             _ => Progress::Ready,
         }
     }
@@ -142,87 +145,85 @@ impl Operation for BeginCopy {
         }
         lease.blocks.write(offset, PIECE_SIZE);
         Step::Done(Ok(Some(CopyJob {
-            write: file.write_job(Piece::loose(self.offset, Bytes::new()), now),
+            write: send::begin_write(file, Piece::loose(self.offset, Bytes::new()), now),
             number: file.buffer.begin_copy(self.offset),
             others: file.content.others(),
         })))
     }
 }
 
-impl File {
-    /// Whether a read of this range needs no server.
-    pub(crate) fn is_in_memory(&self, offset: u64, length: u64) -> bool {
-        (self.size <= INLINE_MAX && self.inline().is_some())
-            || buffer::covers(&self.buffer.overlay(offset, length), offset, length)
-    }
+/// Whether a read of this range needs no server.
+pub(crate) fn is_in_memory(file: &File, offset: u64, length: u64) -> bool {
+    (file.size <= INLINE_MAX && file.inline().is_some())
+        || piece::covers(&file.buffer.overlay(offset, length), offset, length)
+}
 
-    /// Ends a job whose piece every copy has acknowledged. Returns the job if its grant is being replaced: it is then
-    /// unknown which copies have the piece.
-    pub(crate) fn copied(&mut self, job: CopyJob, mtime: TimeNs, now: Duration) -> Option<CopyJob> {
-        let identity = job.write.grant.chunk.identity();
-        if !self
-            .lease(job.write.lease)
-            .is_some_and(|lease| lease.is_newest(identity) && !lease.may_be_recreated())
-        {
-            return Some(job);
-        }
-        self.end_copy(&job);
-        self.acknowledged(&job.write, PIECE_SIZE as usize);
-        self.piece_changed(job.write.piece.offset, mtime, now);
-        None
+/// Ends a job whose piece every copy has acknowledged. Returns the job if its grant is being replaced: it is then
+/// unknown which copies have the piece.
+pub(crate) fn finish(file: &mut File, job: CopyJob, mtime: TimeNs, now: Duration) -> Option<CopyJob> {
+    let identity = job.write.grant.chunk.identity();
+    if !file
+        .lease(job.write.lease)
+        .is_some_and(|lease| lease.is_newest(identity) && !lease.may_be_recreated())
+    {
+        return Some(job);
     }
+    end_job(file, &job);
+    send::acknowledge(file, &job.write, PIECE_SIZE as usize);
+    piece_changed(file, job.write.piece.offset, mtime, now);
+    None
+}
 
-    /// Ends a job that has written nothing.
-    pub(crate) fn cancel_copy(&mut self, job: CopyJob) {
-        self.end_copy(&job);
-    }
+/// Ends a job that has written nothing.
+pub(crate) fn cancel(file: &mut File, job: CopyJob) {
+    end_job(file, &job);
+}
 
-    /// Ends a job that may have written to some copies, by making `data` dirty. The write path then finds the failed
-    /// server. A new version fences the chunkserver that may still be copying.
-    ///
-    /// Fails if the lease has ended with the session or the file's locks: such data is never replayed.
-    pub(crate) fn redo_copy(
-        &mut self,
-        job: CopyJob,
-        data: Bytes,
-        mtime: TimeNs,
-        now: Duration,
-    ) -> Result<(), Loss> {
-        self.end_copy(&job);
-        self.content.touch();
-        self.lease(job.write.lease).ok_or(Loss::LeaseTaken)?.fence_writes(&job.write.grant);
-        if self.buffer.is_empty() {
-            self.fence.dirtied(job.others);
-        }
-        self.buffer.resend(job.write.piece.offset, data, job.number);
-        self.piece_changed(job.write.piece.offset, mtime, now);
-        Ok(())
+/// Ends a job that may have written to some copies, by making `data` dirty. The write path then finds the failed
+/// server. A new version fences the chunkserver that may still be copying.
+///
+/// Fails if the lease has ended with the session or the file's locks: such data is never replayed.
+pub(crate) fn redo(
+    file: &mut File,
+    job: CopyJob,
+    data: Bytes,
+    mtime: TimeNs,
+    now: Duration,
+) -> Result<(), Loss> {
+    end_job(file, &job);
+    file.content.touch();
+    file.lease(job.write.lease).ok_or(Loss::LeaseTaken)?.fence_writes(&job.write.grant);
+    if file.buffer.is_empty() {
+        file.fence.dirtied(job.others);
     }
+    file.buffer.resend(job.write.piece.offset, data, job.number);
+    piece_changed(file, job.write.piece.offset, mtime, now);
+    Ok(())
+}
 
-    /// Ends a job that may have written to some copies, and cannot be repeated. Full copies are reconciled when the
-    /// lease ends. Shards would not match their parity, so their uncommitted data is lost.
-    pub(crate) fn abandon_copy(&mut self, job: CopyJob) {
-        self.end_copy(&job);
-        self.content.touch();
-        let Some(lease) = self.lease(job.write.lease) else { return };
-        lease.copies = Copies::Diverged;
-        if lease.code().is_some() {
-            self.lose_all(job.write.lease, ChunkCause::Silent);
-        } else {
-            lease.fence_writes(&job.write.grant);
-        }
+/// Ends a job that may have written to some copies, and cannot be repeated. Full copies are reconciled when the
+/// lease ends. Shards would not match their parity, so their uncommitted data is lost.
+pub(crate) fn abandon(file: &mut File, job: CopyJob) {
+    end_job(file, &job);
+    file.content.touch();
+    let Some(lease) = file.lease(job.write.lease) else { return };
+    lease.copies = Copies::Diverged;
+    if lease.code().is_some() {
+        discard::chunk_without_copies(file, job.write.lease, ChunkCause::Silent);
+    } else {
+        lease.fence_writes(&job.write.grant);
     }
+}
 
-    fn end_copy(&mut self, job: &CopyJob) {
-        self.lease_used(job.write.lease);
-        self.buffer.end_copy(job.write.piece.offset);
-        self.wakeup = true;
-    }
+fn end_job(file: &mut File, job: &CopyJob) {
+    file.end_request(job.write.lease);
+    file.buffer.end_copy(job.write.piece.offset);
+    file.wakeup = true;
+}
 
-    fn piece_changed(&mut self, offset: u64, mtime: TimeNs, now: Duration) {
-        self.size = self.size.max(offset + PIECE_SIZE);
-        self.mtime = Some(mtime);
-        self.content.touch();
-        self.mark_dirty(offset, PIECE_SIZE, now);
-    }
+fn piece_changed(file: &mut File, offset: u64, mtime: TimeNs, now: Duration) {
+    file.size = file.size.max(offset + PIECE_SIZE);
+    file.mtime = Some(mtime);
+    file.content.touch();
+    file.mark_dirty(offset, PIECE_SIZE, now);
 }

@@ -6,6 +6,7 @@
 
 use mooseng_types::{ChunkIndex, FsError};
 
+use super::discard;
 use super::lease::WriteLease;
 use crate::Loss;
 use crate::pure::file::{File, Piece};
@@ -41,12 +42,6 @@ impl File {
         self.fence.is_confined = true;
     }
 
-    /// Whether this refusal of accepted data follows from a later change of flags, permissions or location.
-    pub(crate) fn is_withdrawn(&self, refusal: FsError) -> bool {
-        refusal == FsError::NotPermitted
-            || self.fence.is_confined && matches!(refusal, FsError::NotFound | FsError::AccessDenied)
-    }
-
     /// Marks the current dirty data so that it cannot overwrite later writes of another client. Called when its close
     /// has returned or the session has lapsed.
     pub fn fence(&mut self) {
@@ -74,7 +69,7 @@ impl File {
             // The masters write it only if the file is still empty.
             return;
         }
-        self.drop_uncommitted(Loss::SessionExpired);
+        drop_uncommitted(self, Loss::SessionExpired);
         self.content.doubt();
     }
 
@@ -82,7 +77,7 @@ impl File {
     pub fn locks_revoked(&mut self) {
         self.wakeup = true;
         self.fence();
-        self.drop_uncommitted(Loss::Refused(FsError::LocksRevoked));
+        drop_uncommitted(self, Loss::Refused(FsError::LocksRevoked));
         self.content.touch();
     }
 
@@ -92,72 +87,44 @@ impl File {
         self.content.others()
     }
 
-    fn drop_uncommitted(&mut self, loss: Loss) {
-        self.fence.rescue(self.buffer.overlay(0, self.buffer.end()));
-        if self.discard() {
-            self.losses.note(loss);
-        }
-    }
-
-    /// Forgets all dirty data and leases, without recording an error. Returns whether any data was not durable.
-    pub(crate) fn discard(&mut self) -> bool {
-        self.wakeup = true;
-        let lost = self.buffer.clear() | self.leases.values().any(WriteLease::is_at_risk);
-        self.leases.clear();
-        self.mtime = None;
-        self.acked_end = 0;
-        self.content.invalidate_locations();
-        if let Some(attr) = self.content.attr() {
-            self.size = attr.size;
-        }
-        lost
-    }
-
     /// Returns the content version that an inline write requires, if the dirty data is subject to the check.
     #[must_use]
     pub fn expected_version(&self) -> Option<u64> {
         let known = self.content.attr().filter(|_| !self.buffer.is_clean_up_to(self.fence.up_to))?;
         // No file reaches the highest version, so a conflict that is known already is refused as well.
-        Some(if self.has_conflict() { u64::MAX } else { known.content_version })
+        Some(if has_conflict(self) { u64::MAX } else { known.content_version })
     }
 
     /// Takes the data that was fenced, in the order in which it has to be written.
     pub fn take_rescued(&mut self) -> Vec<Piece> {
         std::mem::take(&mut self.fence.rescued)
     }
+}
 
-    fn has_conflict(&self) -> bool {
-        self.content.others() != self.fence.base
-    }
+/// Whether this refusal of accepted data follows from a later change of flags, permissions or location.
+pub(crate) fn is_withdrawn(file: &File, refusal: FsError) -> bool {
+    refusal == FsError::NotPermitted
+        || file.fence.is_confined && matches!(refusal, FsError::NotFound | FsError::AccessDenied)
+}
 
-    /// Fences a chunk's old dirty data if the file has changed. Called when a new lease is granted.
-    pub(crate) fn fence_chunk(&mut self, index: ChunkIndex) {
-        if !self.has_conflict() || !self.buffer.holds_of_chunk(index, self.fence.up_to) {
-            return;
-        }
-        self.fence.rescue(self.buffer.overlay(index.start(), mooseng_types::CHUNK_SIZE));
-        self.buffer.discard_chunk(index, false);
-        self.losses.note(Loss::Conflict);
-        self.hide_dropped();
+fn drop_uncommitted(file: &mut File, loss: Loss) {
+    file.fence.rescue(file.buffer.overlay(0, file.buffer.end()));
+    if discard::all(file) {
+        file.losses.note(loss);
     }
+}
 
-    /// Keeps lost data from extending the file at the next commit. Called after a lease was reset.
-    pub(crate) fn drop_acked_length(&mut self) {
-        let uncommitted = self.leases.values().filter(|lease| lease.is_uncommitted());
-        let supported = uncommitted.map(|lease| lease.acked_end).max().unwrap_or(0);
-        if supported < self.acked_end {
-            self.acked_end = supported;
-            self.hide_dropped();
-        }
-    }
+fn has_conflict(file: &File) -> bool {
+    file.content.others() != file.fence.base
+}
 
-    /// Hides the length, time and cached pages of dropped dirty data from programs.
-    pub(crate) fn hide_dropped(&mut self) {
-        if self.buffer.is_empty() && self.acked_end == 0 {
-            self.mtime = None;
-        }
-        let committed = self.content.attr().map_or(0, |attr| attr.size);
-        self.size = committed.max(self.buffer.end()).max(self.acked_end);
-        self.content.touch();
+/// Fences a chunk's old dirty data if the file has changed. Called when a new lease is granted.
+pub(crate) fn check_chunk(file: &mut File, index: ChunkIndex) {
+    if !has_conflict(file) || !file.buffer.holds_of_chunk(index, file.fence.up_to) {
+        return;
     }
+    file.fence.rescue(file.buffer.overlay(index.start(), mooseng_types::CHUNK_SIZE));
+    file.buffer.discard_chunk(index, false);
+    file.losses.note(Loss::Conflict);
+    discard::hide_dropped(file);
 }

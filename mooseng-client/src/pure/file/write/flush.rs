@@ -5,7 +5,11 @@ use std::time::Duration;
 use mooseng_types::ChunkIndex;
 
 use super::buffer::Take;
-use super::steps::{Need, Progress, earliest};
+use super::steps::acquire::{self, IfReleasing};
+use super::steps::commit::{self, AfterCommit};
+use super::steps::sync::{self, Need};
+use super::steps::{Progress, earliest, send};
+use super::{gap, gather};
 use crate::ClientError;
 use crate::pure::file::{Action, File, Operation, Step, WriteLease};
 
@@ -45,15 +49,15 @@ impl Operation for SendAhead {
 
     /// Completes instead of waiting for other operations or a backoff; a flush does the rest.
     fn next(&mut self, file: &mut File, now: Duration) -> Step<()> {
-        if let Progress::Do(action) = file.commit_full_encoded(now) {
+        if let Progress::Do(action) = commit::complete_encoded_chunk(file, now) {
             return Step::Do(action);
         }
-        if let Some(action) = file.lease_ahead(self.0, now) {
+        if let Some(action) = acquire::step_ahead(file, self.0, now) {
             return Step::Do(action);
         }
-        match file.send_step(self.0, false, now) {
+        match send::next_step(file, self.0, IfReleasing::Wait, now) {
             Progress::Do(Action::Write(mut job)) => {
-                file.gather(&mut job, self.0);
+                gather::add_pieces(file, &mut job, self.0);
                 Step::Do(Action::Write(job))
             }
             Progress::Do(action) => Step::Do(action),
@@ -99,7 +103,7 @@ impl Flush {
             commits: true,
             last: None,
             size: file.size,
-            last_written: file.last_written_chunk(),
+            last_written: gap::last_written_chunk(file),
         }
     }
 
@@ -159,15 +163,15 @@ impl Flush {
         if self.is_sent(file) {
             return Progress::Ready;
         }
-        match file.inline_step(self.mark) {
+        match send::inline_step(file, self.mark) {
             Progress::Ready => {}
             other => return other,
         }
         let which = self.extents();
-        match file.send_step(which, false, now) {
+        match send::next_step(file, which, IfReleasing::Wait, now) {
             Progress::Do(Action::Write(mut job)) => {
-                file.gather(&mut job, which);
-                job.sync = self.durable && file.may_sync_with(&job, self.mark);
+                gather::add_pieces(file, &mut job, which);
+                job.sync = self.durable && gather::may_sync_with(file, &job, self.mark);
                 Progress::Do(Action::Write(job))
             }
             // The remaining extents may still grow.
@@ -199,7 +203,7 @@ impl Flush {
                 // The call must report any loss that happened before it.
                 false => Need::Intact { since: self.begun },
             };
-            match file.sync_step(*index, need, now) {
+            match sync::next_step(file, *index, need, now) {
                 Progress::Ready => {}
                 Progress::Do(action) => return Progress::Do(action),
                 Progress::Wait(until) => {
@@ -224,12 +228,12 @@ impl Flush {
         let is_partial = self.last.is_some() || file.leases.keys().any(|index| !self.covers(*index));
         let mut progress = if is_partial {
             let chunks: Vec<ChunkIndex> = targets.iter().map(|(index, ..)| *index).collect();
-            file.commit_step(Some(&chunks), false, now)
+            commit::next_step(file, Some(&chunks), AfterCommit::KeepLeases, now)
         } else {
-            file.commit_step(None, false, now)
+            commit::next_step(file, None, AfterCommit::KeepLeases, now)
         };
         if let Progress::Do(Action::Commit(job)) = &mut progress {
-            file.end_before_gap(job, self.size);
+            gap::end_before_gap(file, job, self.size);
         }
         self.has_committed |= !matches!(progress, Progress::Wait(_));
         progress

@@ -15,73 +15,71 @@ pub(super) struct EncodedRun {
     pub(super) encoded: Vec<ChunkIndex>,
 }
 
-impl File {
-    /// Whether data that extends the file is still in the buffer before this chunk.
-    pub(super) fn has_gap_before(&self, index: ChunkIndex) -> bool {
-        self.buffer.first_byte_from(self.committed_size()).is_some_and(|gap| gap < index.start())
-    }
+/// Whether data that extends the file is still in the buffer before this chunk.
+pub(super) fn has_gap_before(file: &File, index: ChunkIndex) -> bool {
+    file.buffer.first_byte_from(committed_size(file)).is_some_and(|gap| gap < index.start())
+}
 
-    fn committed_size(&self) -> u64 {
-        self.content.attr().map_or(0, |attr| attr.size)
-    }
+fn committed_size(file: &File) -> u64 {
+    file.content.attr().map_or(0, |attr| attr.size)
+}
 
-    /// Returns the first uncommitted erasure-coded chunks among those `in_scope`, if there are any.
-    pub(super) fn first_encoded_run(&self, in_scope: impl Fn(&ChunkIndex) -> bool) -> Option<EncodedRun> {
-        let mut run = EncodedRun::default();
-        for (index, lease) in &self.leases {
-            if !in_scope(index) || !lease.is_uncommitted() {
-                continue;
-            }
-            if lease.code().is_some() {
-                run.encoded.push(*index);
-            } else if lease.acked_end <= self.committed_size() {
-                // Overwrites leave no gap, and a steady series of them would always come first.
-            } else if run.encoded.is_empty() {
-                run.preceding.push(*index);
-            } else {
-                break;
-            }
+/// Returns the first uncommitted erasure-coded chunks among those `in_scope`, if there are any.
+pub(super) fn first_encoded_run(file: &File, in_scope: impl Fn(&ChunkIndex) -> bool) -> Option<EncodedRun> {
+    let mut run = EncodedRun::default();
+    for (index, lease) in &file.leases {
+        if !in_scope(index) || !lease.is_uncommitted() {
+            continue;
         }
-        if run.encoded.is_empty() { None } else { Some(run) }
+        if lease.code().is_some() {
+            run.encoded.push(*index);
+        } else if lease.acked_end <= committed_size(file) {
+            // Overwrites leave no gap, and a steady series of them would always come first.
+        } else if run.encoded.is_empty() {
+            run.preceding.push(*index);
+        } else {
+            break;
+        }
     }
+    if run.encoded.is_empty() { None } else { Some(run) }
+}
 
-    /// Returns the last chunk in which the writes so far may have left anything to flush.
-    pub(super) fn last_written_chunk(&self) -> Option<ChunkIndex> {
-        let last_byte = self.size.max(self.acked_end).saturating_sub(1);
-        let last_leased = self.leases.keys().next_back().copied();
-        ChunkIndex::of_offset(last_byte).max(last_leased)
-    }
+/// Returns the last chunk in which the writes so far may have left anything to flush.
+pub(super) fn last_written_chunk(file: &File) -> Option<ChunkIndex> {
+    let last_byte = file.size.max(file.acked_end).saturating_sub(1);
+    let last_leased = file.leases.keys().next_back().copied();
+    ChunkIndex::of_offset(last_byte).max(last_leased)
+}
 
-    /// Shortens a commit to the first byte behind `flushed_size` that it cannot include. That is the length which its flush
-    /// has promised.
-    pub(super) fn end_before_gap(&mut self, job: &mut CommitJob, flushed_size: u64) {
-        // Only a lease that goes on can commit the rest later.
-        if job.commit.release {
-            return;
-        }
-        let Some(chunk) = job.commit.chunks.last_mut() else { return };
-        let Some(lease) = self.leases.get_mut(&chunk.index) else { return };
-        let start = chunk.index.start();
-        let from = flushed_size.max(start);
-        let end = job.commit.size_at_least.min(start + CHUNK_SIZE);
-        if from >= end {
-            return;
-        }
-        let mut gap = self.buffer.first_byte_from(from).unwrap_or(end);
-        if let Some(patch) = &lease.patch {
-            // A commit includes only the synced ranges of a patch.
-            let later = (from - start) as u32..CHUNK_SIZE as u32;
-            if let Some(unsynced) = patch.confirmed().overlapping(later).next() {
-                gap = gap.min(from.max(start + u64::from(unsynced.start)));
-            }
-        }
-        if gap >= end {
-            return;
-        }
-        job.commit.size_at_least = gap;
-        // The masters would drop a patch's ranges beyond the end, so those wait for the next commit.
-        chunk.written.remove((gap - start) as u32..u32::MAX);
-        // The data behind the gap is still uncommitted, so a loss of the lease must be reported.
-        lease.confirmed += 1;
+/// Shortens a commit to the first byte behind `flushed_size` that it cannot include. That is the length which its flush
+/// has promised.
+pub(super) fn end_before_gap(file: &mut File, job: &mut CommitJob, flushed_size: u64) {
+    // Only a lease that goes on can commit the rest later.
+    if job.commit.release {
+        return;
     }
+    let Some(chunk) = job.commit.chunks.last_mut() else { return };
+    let Some(lease) = file.leases.get_mut(&chunk.index) else { return };
+    let start = chunk.index.start();
+    let from = flushed_size.max(start);
+    let end = job.commit.size_at_least.min(start + CHUNK_SIZE);
+    if from >= end {
+        return;
+    }
+    let mut gap = file.buffer.first_byte_from(from).unwrap_or(end);
+    if let Some(patch) = &lease.patch {
+        // A commit includes only the synced ranges of a patch.
+        let later = (from - start) as u32..CHUNK_SIZE as u32;
+        if let Some(unsynced) = patch.confirmed().overlapping(later).next() {
+            gap = gap.min(from.max(start + u64::from(unsynced.start)));
+        }
+    }
+    if gap >= end {
+        return;
+    }
+    job.commit.size_at_least = gap;
+    // The masters would drop a patch's ranges beyond the end, so those wait for the next commit.
+    chunk.written.remove((gap - start) as u32..u32::MAX);
+    // The data behind the gap is still uncommitted, so a loss of the lease must be reported.
+    lease.confirmed += 1;
 }

@@ -17,49 +17,49 @@ impl File {
     pub fn gather_writes(&mut self) {
         self.gathers = true;
     }
+}
 
-    /// Adds later pieces of the same chunk to a write that has just begun.
-    pub(crate) fn gather(&mut self, job: &mut WriteJob, which: Take) {
-        let start = job.lease.index.start();
-        let may_gather = self.gathers && !job.piece.is_hole;
-        let lease = self.leases.get_mut(&job.lease.index).filter(|lease| may_gather && is_replicated(lease));
-        let Some(lease) = lease else { return };
-        let mut bytes = job.piece.data.len();
-        while job.more.len() + 1 < EXTENTS_MAX && bytes < EXTENTS_BYTES_MAX {
-            let last = job.more.last().unwrap_or(&job.piece);
-            let rest = last.offset + last.data.len() as u64..start + CHUNK_SIZE;
-            // Holes count as sent before.
-            let fits = |_, length, again: bool| !again && bytes + length <= EXTENTS_BYTES_MAX;
-            let Some(piece) = self.buffer.take_within(rest, which, fits) else { break };
-            bytes += piece.data.len();
-            lease.blocks.write(piece.offset - start, piece.data.len() as u64);
-            job.more.push(piece);
-        }
+/// Adds later pieces of the same chunk to a write that has just begun.
+pub(crate) fn add_pieces(file: &mut File, job: &mut WriteJob, which: Take) {
+    let start = job.lease.index.start();
+    let may_gather = file.gathers && !job.piece.is_hole;
+    let lease = file.leases.get_mut(&job.lease.index).filter(|lease| may_gather && is_replicated(lease));
+    let Some(lease) = lease else { return };
+    let mut bytes = job.piece.data.len();
+    while job.more.len() + 1 < EXTENTS_MAX && bytes < EXTENTS_BYTES_MAX {
+        let last = job.more.last().unwrap_or(&job.piece);
+        let rest = last.offset + last.data.len() as u64..start + CHUNK_SIZE;
+        // Holes count as sent before.
+        let fits = |_, length, again: bool| !again && bytes + length <= EXTENTS_BYTES_MAX;
+        let Some(piece) = file.buffer.take_within(rest, which, fits) else { break };
+        bytes += piece.data.len();
+        lease.blocks.write(piece.offset - start, piece.data.len() as u64);
+        job.more.push(piece);
     }
+}
 
-    /// Whether a write should also sync its chunk: it is the last of the chunk's writes up to `mark`, and no other is in
-    /// flight. Within a region no other chunk may need a sync, because separate syncs run in parallel.
-    pub(crate) fn may_sync_with(&self, job: &WriteJob, mark: u64) -> bool {
-        let index = job.lease.index;
-        let is_only_chunk = || {
-            self.leases
-                .iter()
-                .all(|(other, lease)| *other == index || (!lease.is_unsynced() && lease.users == 0))
-                && self.buffer.waiting_chunks(Take::UpTo(mark)).is_empty()
-        };
-        (self.timers.is_wan() || (self.gathers && is_only_chunk()))
-            && self.leases.get(&index).is_some_and(|lease| lease.users == 1 && is_replicated(lease))
-            && !self.buffer.holds_other(1 + job.more.len(), index, mark)
-    }
+/// Whether a write should also sync its chunk: it is the last of the chunk's writes up to `mark`, and no other is in
+/// flight. Within a region no other chunk may need a sync, because separate syncs run in parallel.
+pub(crate) fn may_sync_with(file: &File, job: &WriteJob, mark: u64) -> bool {
+    let index = job.lease.index;
+    let is_only_chunk = || {
+        file.leases
+            .iter()
+            .all(|(other, lease)| *other == index || (!lease.is_unsynced() && lease.requests_in_flight == 0))
+            && file.buffer.waiting_chunks(Take::UpTo(mark)).is_empty()
+    };
+    (file.timers.is_wan() || (file.gathers && is_only_chunk()))
+        && file.leases.get(&index).is_some_and(|lease| lease.requests_in_flight == 1 && is_replicated(lease))
+        && !file.buffer.holds_other(1 + job.more.len(), index, mark)
+}
 
-    /// Records that every copy has the further pieces of a write.
-    pub(crate) fn acknowledged_more(&mut self, job: &WriteJob) {
-        let Some(lease) = self.leases.get_mut(&job.lease.index) else { return };
-        for piece in &job.more {
-            let length = piece.data.len() as u64;
-            lease.blocks.write(piece.offset - job.lease.index.start(), length);
-            lease.acked_end = lease.acked_end.max(piece.offset + length);
-            self.acked_end = self.acked_end.max(piece.offset + length);
-        }
+/// Records that every copy has the further pieces of a write.
+pub(crate) fn acknowledge_added_pieces(file: &mut File, job: &WriteJob) {
+    let Some(lease) = file.leases.get_mut(&job.lease.index) else { return };
+    for piece in &job.more {
+        let length = piece.data.len() as u64;
+        lease.blocks.write(piece.offset - job.lease.index.start(), length);
+        lease.acked_end = lease.acked_end.max(piece.offset + length);
+        file.acked_end = file.acked_end.max(piece.offset + length);
     }
 }

@@ -20,28 +20,19 @@ use mooseng_types::{
     Attributes, ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId, invariant,
 };
 
+pub(crate) use self::faults::Verdict;
+pub use self::space::ChainReport;
 use self::space::Shortage;
 use super::block_log::BlockLog;
 use super::failures::FailureHistory;
 use crate::pure::chunk::{Grant, Granted, Placement};
+use crate::pure::file::action::{GrantParams, Prepare};
 use crate::pure::file::erasure::patch::Patch;
 use crate::pure::file::erasure::pieces::{Pieces, Writable};
 use crate::pure::rpc::Timers;
 
-pub(crate) use self::faults::Verdict;
-pub use self::space::ChainReport;
-
 /// How long a new chunk is kept away from a server that failed it, across regions.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
-
-/// A step that prepares the copies for a new lease.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Prepare {
-    /// Truncate every copy to this length; data that an earlier writer left beyond it was never part of the file.
-    Cut(u64),
-    /// Write the content that was stored inline so far.
-    Fill(Bytes),
-}
 
 /// The phase of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,19 +45,6 @@ pub(crate) enum Phase {
     Preparing { running: bool },
     /// The lease is usable.
     Held,
-}
-
-/// Parameters of the next grant request.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GrantParams {
-    /// Servers to exclude, provided that a live copy remains.
-    pub failed: Vec<ServerId>,
-    /// Request a new version even though no server is excluded.
-    pub renew: bool,
-    /// No write was acknowledged under the lease, so the chunk may be recreated elsewhere.
-    pub nothing_written: bool,
-    /// If not 0, the chunk is new and written sequentially in pieces of this size, so it may be erasure-coded directly.
-    pub piece: u32,
 }
 
 /// The effect of a grant on the lease.
@@ -111,7 +89,7 @@ pub(crate) struct WriteLease {
     /// data.
     pub(crate) intact_at: Duration,
     /// The number of chain requests in flight.
-    pub(crate) users: u32,
+    pub(crate) requests_in_flight: u32,
     pub(crate) confirmed: u64,
     pub(crate) synced: u64,
     pub(crate) committed: u64,
@@ -169,7 +147,7 @@ impl WriteLease {
             fill: None,
             adopted: None,
             intact_at: Duration::ZERO,
-            users: 0,
+            requests_in_flight: 0,
             confirmed: 0,
             synced: 0,
             committed: 0,
@@ -265,7 +243,7 @@ impl WriteLease {
         let lacks_space = self.shortage == Shortage::Found;
         // The grant may have the same version, so a late reply would count although the truncation has undone its write.
         let repeats_cut = self.confirmed == 0 && self.cut.is_some();
-        self.users > 0 && (lacks_space || repeats_cut)
+        self.requests_in_flight > 0 && (lacks_space || repeats_cut)
     }
 
     /// Starts a grant request and returns its parameters.

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use mooseng_types::ChunkIndex;
 
-use super::buffer::PIECE_SIZE;
 use super::flush::Flush;
 use super::lease::WriteLease;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::file::{CommitJob, File, LeaseKey};
 use crate::pure::lease::DelegationId;
 

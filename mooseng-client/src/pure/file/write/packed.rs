@@ -9,6 +9,7 @@ use mooseng_types::{Attr, Attributes, ChunkIndex, ClassId, INLINE_MAX};
 
 use super::buffer::Take;
 use crate::ClientError;
+use crate::pure::file::attrs::{self, ReplyTo};
 use crate::pure::file::{EventTime, File, InlineJob, Layout, Piece};
 
 /// How the content of a small file is stored.
@@ -73,37 +74,37 @@ impl File {
         Some(PackedJob { piece })
     }
 
-    /// Applies the outcome of a packed write. Unless it was saved, the data is dirty again.
-    pub(crate) fn finish_packed(&mut self, job: PackedJob, outcome: SmallOutcome<Attributes>, at: EventTime) {
-        match outcome {
-            SmallOutcome::Saved(attr) => {
-                self.buffer.finish(&job.piece);
-                if self.buffer.is_empty() {
-                    self.mtime = None;
-                }
-                self.content.set_layout(Layout::Chunks);
-                self.content.invalidate_location(ChunkIndex::from_raw(0));
-                self.take_attr(attr, at.reply_stamp(), at.reply_stamp(), true);
-            }
-            SmallOutcome::Failed(_) => {
-                self.may_pack = false;
-                self.buffer.restore(&job.piece);
-            }
-            SmallOutcome::Withdrawn => self.buffer.restore(&job.piece),
-        }
-        self.end_small();
-    }
-
     /// Takes back a job from [`File::begin_inline`] that the masters have not applied. Its data is dirty again.
     pub fn withdraw_inline(&mut self, job: InlineJob) {
         self.buffer.restore(&job.piece);
-        self.end_small();
+        end_small(self);
     }
+}
 
-    fn end_small(&mut self) {
-        self.changing = false;
-        self.writing_inline = false;
-        self.wakeup = true;
-        self.apply_deferred_reply();
+/// Applies the outcome of a packed write. Unless it was saved, the data is dirty again.
+pub(crate) fn finish(file: &mut File, job: PackedJob, outcome: SmallOutcome<Attributes>, at: EventTime) {
+    match outcome {
+        SmallOutcome::Saved(attr) => {
+            file.buffer.finish(&job.piece);
+            if file.buffer.is_empty() {
+                file.mtime = None;
+            }
+            file.content.set_layout(Layout::Chunks);
+            file.content.invalidate_location(ChunkIndex::from_raw(0));
+            file.take_attr(attr, at.reply_stamp(), at.reply_stamp(), ReplyTo::LocalChange);
+        }
+        SmallOutcome::Failed(_) => {
+            file.may_pack = false;
+            file.buffer.restore(&job.piece);
+        }
+        SmallOutcome::Withdrawn => file.buffer.restore(&job.piece),
     }
+    end_small(file);
+}
+
+fn end_small(file: &mut File) {
+    file.changing = false;
+    file.writing_inline = false;
+    file.wakeup = true;
+    attrs::apply_deferred_reply(file);
 }

@@ -7,9 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_types::{Attributes, TimeNs};
 
-use super::buffer::PIECE_SIZE;
+use super::discard;
 use super::flush::gave_up;
 use crate::ClientError;
+use crate::pure::chunk::PIECE_SIZE;
+use crate::pure::file::attrs::{self, ReplyTo};
 use crate::pure::file::content::Layout;
 use crate::pure::file::{EventTime, File, Flush, LeaseRelease, Operation, Step, WriteLease};
 
@@ -129,49 +131,48 @@ impl Operation for Punch {
     }
 }
 
-impl File {
-    /// Shortens the buffered holes to the size that a grant has reported. Another client may have truncated the file
-    /// until then, but not under the lease.
-    pub(crate) fn end_holes_at(&mut self, granted_size: u64) {
-        let size = granted_size.max(self.content.attr().map_or(0, |attr| attr.size)).max(self.acked_end);
-        if self.buffer.end_holes_at(size) {
-            self.hide_dropped();
-        }
+/// Shortens the buffered holes to the size that a grant has reported. Another client may have truncated the file
+/// until then, but not under the lease.
+pub(crate) fn end_holes_at(file: &mut File, granted_size: u64) {
+    let size = granted_size.max(file.content.attr().map_or(0, |attr| attr.size)).max(file.acked_end);
+    if file.buffer.end_holes_at(size) {
+        discard::hide_dropped(file);
     }
+}
 
-    /// Applies the masters' reply to the request that followed [`PauseWrites`], which gave the file another's chunks.
-    pub(crate) fn apply_share(
-        &mut self,
-        result: Result<Attributes, ClientError>,
-        at: EventTime,
-    ) -> Result<(), ClientError> {
-        if result.is_ok() {
-            self.content.set_layout(Layout::Chunks);
-        }
-        self.apply_fallocate(result, 0..0, at)
+/// Applies the masters' reply to the request that followed [`PauseWrites`], which gave the file another's chunks.
+pub(crate) fn apply_share(
+    file: &mut File,
+    result: Result<Attributes, ClientError>,
+    at: EventTime,
+) -> Result<(), ClientError> {
+    if result.is_ok() {
+        file.content.set_layout(Layout::Chunks);
     }
+    apply_fallocate(file, result, 0..0, at)
+}
 
-    /// Applies the masters' reply to the request that followed [`PauseWrites`], which made `hole` a hole.
-    pub(crate) fn apply_fallocate(
-        &mut self,
-        result: Result<Attributes, ClientError>,
-        hole: Range<u64>,
-        at: EventTime,
-    ) -> Result<(), ClientError> {
-        self.changing = false;
-        self.resizing = false;
-        self.wakeup = true;
-        let outcome = result.map(|attr| {
-            self.content.invalidate_locations();
-            self.content.touch();
-            // After a change by another client, this drops the cached inline data.
-            self.take_attr(attr, at.reply_stamp(), at.reply_stamp(), true);
-            let length = self.inline().map_or(0, |content| content.len() as u64);
-            if hole.start < hole.end.min(length) {
-                let zeros = vec![0; (hole.end.min(length) - hole.start) as usize];
-                self.content.written_inline(hole.start as usize, &zeros);
-            }
-        });
-        self.changed(outcome)
-    }
+/// Applies the masters' reply to the request that followed [`PauseWrites`], which made `hole` a hole.
+pub(crate) fn apply_fallocate(
+    file: &mut File,
+    result: Result<Attributes, ClientError>,
+    hole: Range<u64>,
+    at: EventTime,
+) -> Result<(), ClientError> {
+    file.changing = false;
+    file.resizing = false;
+    file.wakeup = true;
+    let outcome = result.map(|attr| {
+        file.content.invalidate_locations();
+        file.content.touch();
+        // After a change by another client, this drops the cached inline data.
+        file.take_attr(attr, at.reply_stamp(), at.reply_stamp(), ReplyTo::LocalChange);
+        let length = file.inline().map_or(0, |content| content.len() as u64);
+        if hole.start < hole.end.min(length) {
+            let zeros = vec![0; (hole.end.min(length) - hole.start) as usize];
+            file.content.written_inline(hole.start as usize, &zeros);
+        }
+    });
+    attrs::end_local_change(file);
+    outcome
 }

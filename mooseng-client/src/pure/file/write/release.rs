@@ -6,10 +6,14 @@ use std::time::Duration;
 use mooseng_protocol::limits::INDEXES_MAX;
 use mooseng_types::ChunkIndex;
 
+use super::append;
 use super::buffer::Take;
 use super::flush::gave_up;
 use super::lease::{Copies, Phase};
-use super::steps::{Need, Progress, earliest};
+use super::steps::acquire::{self, IfReleasing};
+use super::steps::commit::{self, AfterCommit};
+use super::steps::sync::{self, Need};
+use super::steps::{Progress, earliest, send};
 use crate::pure::file::{Action, File, LeaseKey, Operation, ReleaseJob, Step, WriteLease};
 
 /// How long a recall waits for the append that has asked for the lease.
@@ -44,7 +48,7 @@ impl LeaseRelease {
     /// held is released anyway, and not requested meanwhile.
     pub fn recalled(file: &mut File, index: ChunkIndex, now: Duration) -> Option<Self> {
         let unknown = file.has_no_lease(index);
-        if !unknown && file.awaits_rest(now) {
+        if !unknown && append::awaits_rest(file, now) {
             return None;
         }
         // Across regions, the next recall always arrives while the copies are being prepared.
@@ -69,7 +73,7 @@ impl LeaseRelease {
             return Progress::Ready;
         }
         if file.buffer.holds_of_chunk(key.index, self.mark) {
-            match file.send_step(Take::OfChunk(key.index, self.mark), true, now) {
+            match send::next_step(file, Take::OfChunk(key.index, self.mark), IfReleasing::Proceed, now) {
                 Progress::Ready if file.buffer.holds_of_chunk(key.index, self.mark) => {
                     return Progress::Wait(None);
                 }
@@ -78,7 +82,7 @@ impl LeaseRelease {
             }
         }
         let Some(lease) = file.lease(key) else { return Progress::Ready };
-        if lease.users > 0 || matches!(lease.phase, Phase::Granting) {
+        if lease.requests_in_flight > 0 || matches!(lease.phase, Phase::Granting) {
             return Progress::Wait(None);
         }
         if lease.grant.is_none() {
@@ -89,7 +93,7 @@ impl LeaseRelease {
         }
         let need = Need::Disks { up_to: lease.confirmed };
         let synced =
-            if file.options.durable { file.sync_step(key.index, need, now) } else { Progress::Ready };
+            if file.options.durable { sync::next_step(file, key.index, need, now) } else { Progress::Ready };
         match synced {
             Progress::Ready => Self::reconcile_copies(file, key, now),
             other => other,
@@ -103,7 +107,7 @@ impl LeaseRelease {
             return Progress::Ready;
         };
         if lease.copies == Copies::Diverged {
-            match file.commit_step(Some(&[key.index]), false, now) {
+            match commit::next_step(file, Some(&[key.index]), AfterCommit::KeepLeases, now) {
                 Progress::Ready => {}
                 other => return other,
             }
@@ -111,7 +115,7 @@ impl LeaseRelease {
             lease.copies = Copies::Ending;
             lease.phase = Phase::Wanted;
         }
-        file.advance_lease(key.index, true, now)
+        acquire::next_step(file, key.index, IfReleasing::Proceed, now)
     }
 
     /// Whether a lease only remains to be committed and released.
@@ -119,7 +123,7 @@ impl LeaseRelease {
         let waits = file.buffer.holds_of_chunk(key.index, self.mark);
         let durable = file.options.durable;
         let finished = |lease: &WriteLease| {
-            let idle = lease.users == 0 && lease.phase != Phase::Granting;
+            let idle = lease.requests_in_flight == 0 && lease.phase != Phase::Granting;
             let is_done = !(durable && lease.is_unsynced()) && lease.copies == Copies::Identical;
             idle && !waits && lease.grant.is_some() && is_done
         };
@@ -133,7 +137,7 @@ impl LeaseRelease {
             return Progress::Do(Action::ReleaseLeases(ReleaseJob { leases, held: false }));
         }
         let indexes: Vec<ChunkIndex> = leases.iter().map(|key| key.index).collect();
-        match file.commit_step(Some(&indexes), true, now) {
+        match commit::next_step(file, Some(&indexes), AfterCommit::ReleaseLeases, now) {
             Progress::Ready => {
                 // Prevents a second release of the same leases.
                 file.changing = true;

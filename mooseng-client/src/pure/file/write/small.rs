@@ -3,6 +3,7 @@
 
 use mooseng_types::{Attributes, ClassId, FsError};
 
+use super::packed;
 use crate::pure::file::{Event, EventTime, File, InlineJob, PackedJob, SmallKind, SmallOutcome};
 
 /// The reservations that a file is tried on before it uses a write lease.
@@ -47,7 +48,7 @@ impl<S> SmallContent<S> {
     pub fn end(self, file: &mut File, outcome: SmallOutcome<Attributes>, at: EventTime) -> Option<S> {
         match (self, outcome) {
             (Self::Packed { job, stored, .. }, outcome) => {
-                file.finish_packed(job, outcome, at);
+                packed::finish(file, job, outcome, at);
                 return stored;
             }
             (Self::Inline(job), SmallOutcome::Withdrawn) => file.withdraw_inline(job),

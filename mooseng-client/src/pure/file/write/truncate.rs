@@ -1,7 +1,6 @@
 //! Truncation: drops dirty data beyond the new length, flushes the rest, releases the leases and then sends the change
 //! to the masters. Pure.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_types::{SetAttr, TimeNs};
@@ -107,22 +106,5 @@ impl Operation for Truncate {
             file.write(piece.offset, &piece.data, self.mtime);
             file.mark_dirty(piece.offset, piece.data.len() as u64, Duration::ZERO);
         }
-    }
-}
-
-impl File {
-    /// Returns the end of the data that a truncation in progress has discarded, or 0.
-    pub(crate) fn cut_off_end(&self) -> u64 {
-        self.cut_off.iter().map(Piece::end).max().unwrap_or(0)
-    }
-
-    /// Returns the parts of that data within a range.
-    pub(crate) fn cut_off_in(&self, range: Range<u64>) -> impl Iterator<Item = Piece> {
-        self.cut_off.iter().filter_map(move |piece| {
-            let from = range.start.max(piece.offset);
-            let to = range.end.min(piece.end());
-            let inside = || (from - piece.offset) as usize..(to - piece.offset) as usize;
-            (from < to).then(|| Piece::loose(from, piece.data.slice(inside())))
-        })
     }
 }

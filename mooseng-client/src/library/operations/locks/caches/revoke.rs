@@ -65,7 +65,7 @@ impl LockCaches {
         }
         let mut revoked = Vec::new();
         loop {
-            revoked = self.masters.acknowledge_revocation(&revoked)?;
+            revoked = self.masters.locks().acknowledge_revocation(&revoked)?;
             if revoked.is_empty() {
                 return Ok(());
             }

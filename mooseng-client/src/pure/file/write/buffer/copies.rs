@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 
-use super::{InFlight, PIECE_SIZE, WriteBuffer};
+use super::{InFlight, WriteBuffer};
+use crate::pure::chunk::PIECE_SIZE;
 
 impl WriteBuffer {
     /// Whether the whole piece at `offset` has no dirty data and is not being copied.

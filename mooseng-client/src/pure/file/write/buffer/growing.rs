@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mooseng_env::{Buffer, BufferPool};
 
-use super::PIECE_SIZE;
+use crate::pure::chunk::PIECE_SIZE;
 
 /// Storage for an extent. Small extents use the allocator; those expected to fill a piece use recycled memory, because
 /// faulting in fresh memory costs more than the copy.

@@ -1,7 +1,8 @@
 //! Returns an extent in flight to the unsent ones. Pure.
 
 use super::growing::Growing;
-use super::{Dirty, InFlight, Piece, WriteBuffer};
+use super::{Dirty, InFlight, WriteBuffer};
+use crate::pure::file::piece::Piece;
 
 impl WriteBuffer {
     /// Requeues a piece that has not become part of the file. Unless other data was written meanwhile, the buffer is as

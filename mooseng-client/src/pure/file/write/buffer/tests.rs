@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::pure::file::piece::{apply, covers};
 
 const SPACE: u64 = 3 * PIECE_SIZE;
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkCause, Code, ServerId};
 
-use super::{Copies, Phase, Prepare, Shortage, WriteLease};
+use super::{Copies, Phase, Shortage, WriteLease};
 use crate::pure::chunk::{Fault, Grant};
+use crate::pure::file::action::Prepare;
 use crate::pure::file::erasure::patch::Patch;
 use crate::pure::file::write::failures::{FailureHistory, GRACE};
 
@@ -224,13 +225,21 @@ impl WriteLease {
         let lost = self.is_at_risk();
         let number = self.number;
         let failures = std::mem::take(&mut self.failures);
-        let users = self.users;
+        let requests_in_flight = self.requests_in_flight;
         let closing = self.closing;
         let syncing = self.syncing;
         // The copies may still have the written blocks.
         let mut blocks = std::mem::take(&mut self.blocks);
         blocks.drop_punches();
-        *self = Self { users, closing, syncing, failures, blocks, timers: self.timers, ..Self::new(number) };
+        *self = Self {
+            requests_in_flight,
+            closing,
+            syncing,
+            failures,
+            blocks,
+            timers: self.timers,
+            ..Self::new(number)
+        };
         lost
     }
 }

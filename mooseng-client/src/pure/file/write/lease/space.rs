@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkVersion, ServerId};
 
-use super::{Copies, GrantParams, Phase, WriteLease};
+use super::{Copies, Phase, WriteLease};
 use crate::pure::chunk::Grant;
+use crate::pure::file::action::GrantParams;
 use crate::pure::file::{File, LeaseKey};
 
 /// How long the leader's "no space" also applies to further pieces.
@@ -45,7 +46,10 @@ impl File {
                 let version =
                     lease.adopted.filter(|_| lease.confirmed > 0).unwrap_or(ChunkVersion::from_raw(0));
                 let full = lease.full.iter().copied().filter(|_| lease.has_reported_shortage());
-                ChainReport { full: full.collect(), acknowledged: (lease.users == 0).then_some(version) }
+                ChainReport {
+                    full: full.collect(),
+                    acknowledged: (lease.requests_in_flight == 0).then_some(version),
+                }
             }
             None => ChainReport::default(),
         }

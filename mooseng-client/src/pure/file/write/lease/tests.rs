@@ -3,8 +3,8 @@
 use mooseng_types::{ChunkCause, ChunkId};
 
 use super::*;
+use crate::pure::chunk::PIECE_SIZE;
 use crate::pure::chunk::{ChunkRef, Fault, GrantedShards};
-use crate::pure::file::write::buffer::PIECE_SIZE;
 
 const MIB: usize = 1 << 20;
 

@@ -12,8 +12,8 @@ use mooseng_protocol::transport::{Mux, PathExchange};
 use mooseng_protocol::{pb, schema};
 use prost::Message as _;
 
-use super::{Event, Events};
 use crate::library::operations::Client;
+use crate::library::operations::keepalive_events::{ConnectOutcome, Event, Events};
 use crate::library::operations::locks::LockService;
 use crate::pure::rpc::silence::Silence;
 use crate::runtime::AckChannel;
@@ -44,15 +44,6 @@ pub(super) struct Control {
     silence: Silence,
     /// The number of consecutive attempts that the master has turned away, up to [`DOUBLINGS_MAX`].
     refusals: u32,
-}
-
-/// The outcome of a connection attempt.
-#[derive(Debug)]
-pub(crate) enum Attempted {
-    Connected(Arc<Mux>, Option<PathExchange>),
-    /// The master has answered, but is unavailable.
-    Refused,
-    Failed,
 }
 
 /// Sends the request and waits for the reply while `keep_waiting` returns true.
@@ -124,11 +115,11 @@ impl Control {
     }
 
     /// Records the end of a connection attempt.
-    pub(super) fn connected(&mut self, outcome: Attempted) {
+    pub(super) fn connected(&mut self, outcome: ConnectOutcome) {
         self.connecting = false;
         self.refusals =
-            if matches!(outcome, Attempted::Refused) { DOUBLINGS_MAX.min(self.refusals + 1) } else { 0 };
-        if let Attempted::Connected(mux, paths) = outcome {
+            if matches!(outcome, ConnectOutcome::Refused) { DOUBLINGS_MAX.min(self.refusals + 1) } else { 0 };
+        if let ConnectOutcome::Connected(mux, paths) = outcome {
             self.mux = Some(mux);
             self.silence = Silence::default();
             self.paths = paths;
@@ -206,7 +197,7 @@ fn connect(
     mut write_recalls: WriteRecallHandler,
     locks: Arc<LockService>,
     channel: &AckChannel,
-) -> Attempted {
+) -> ConnectOutcome {
     let events = events.clone();
     let watch = Arc::clone(masters.watch());
     let hear_quotas = masters.quota_listener();
@@ -238,7 +229,7 @@ fn connect(
     match masters.metrics().pass::<pb::Hello, _>(address, connect) {
         Ok((_, reply)) if !masters.watch().is_current(reply.epoch) => {
             tracing::debug!(address, "ignoring a master from before a forced recovery");
-            Attempted::Failed
+            ConnectOutcome::Failed
         }
         Ok((mux, reply)) => {
             // After a firewall has opened again, TCP may wait for minutes before it retransmits.
@@ -250,7 +241,7 @@ fn connect(
             masters.reached(address, &reply, masters.now().saturating_sub(begun));
             // All cells share one view of the network.
             let is_root = caller.hello.cell == 0;
-            Attempted::Connected(mux, if is_root { PathExchange::with(&caller, &reply) } else { None })
+            ConnectOutcome::Connected(mux, if is_root { PathExchange::with(&caller, &reply) } else { None })
         }
         Err(error) => {
             tracing::debug!(address, %error, "no control connection");
@@ -258,9 +249,9 @@ fn connect(
                 masters.credentials().refused(masters.now(), &error.to_string());
             }
             if matches!(error, CallError::Unavailable { .. }) {
-                Attempted::Refused
+                ConnectOutcome::Refused
             } else {
-                Attempted::Failed
+                ConnectOutcome::Failed
             }
         }
     }

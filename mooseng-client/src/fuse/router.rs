@@ -8,29 +8,26 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::{Errno, FileHandle, KernelConfig, OpenFlags};
-use mooseng_env::Threads;
 use mooseng_types::{CellId, Consistency, InodeId, Squash};
-use parking_lot::Mutex;
 
-use super::caller;
-use super::calls::{Call, Calls, Kind, Request, Ticket};
-use super::dispatch::polling::Polling;
-use super::dispatch::{self, Dispatcher};
+use super::caches::Kernel;
+use super::caches::threads::{attach, start_locks};
+use super::cells::junctions::Junctions;
 use super::features::Features;
-use super::inspections::{Inspections, Subject};
-use super::pacing::Cost;
-use super::reply::Reply;
+use super::requests::handles::Handles;
+use super::requests::timeouts::SHORT_TTL;
+use super::serving::caller;
+use super::serving::calls::{Call, Calls, Kind, Request, Ticket};
+use super::serving::dispatch::polling::Polling;
+use super::serving::dispatch::{self, Dispatcher};
+use super::serving::inspections::{Inspections, Subject};
+use super::serving::pacing::Cost;
+use super::serving::reply::Reply;
+use super::succession::{Protocol, Succession};
+use super::{FuseFs, Root, Router, Unreported};
 use crate::Namespace;
-use crate::fuse::caches::{Kernel, invalidator};
-use crate::fuse::cells::junctions::Junctions;
-use crate::fuse::requests::dir::OpenDir;
-use crate::fuse::requests::entry;
-use crate::fuse::requests::handles::Handles;
-use crate::fuse::succession::{Protocol, Succession};
-use crate::fuse::{FuseFs, Root, Unreported};
-use crate::library::operations::Client;
 use crate::library::posix::{Cells, Outage};
-use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
+use crate::runtime::meta_cache::kernel_leases::KernelCache as _;
 use crate::runtime::recording::Trace;
 
 /// What is decided when a file system is mounted, and holds for all its processes. See the fields of [`Router`].
@@ -48,33 +45,6 @@ impl Mounted {
     }
 }
 
-/// A mounted namespace.
-#[derive(Debug)]
-pub(crate) struct Router {
-    pub(crate) namespace: Arc<Namespace>,
-    /// As it was when it was mounted; see [`Router::current_root`].
-    pub(crate) root: Root,
-    pub(crate) cell_of_root: AtomicU16,
-    /// See [`Root::junction_to_follow`].
-    pub(crate) junction_of_root: Option<u32>,
-    /// Whether the kernel checks permissions (`default_permissions`). Only a new mount changes that.
-    pub(crate) kernel_checks: bool,
-    pub(crate) junctions: Arc<Junctions>,
-    pub(crate) outage: Outage,
-    /// Opening a directory needs no client, so all cells share these.
-    pub(crate) dirs: Arc<Handles<Mutex<OpenDir>>>,
-    pub(crate) kernel: Arc<Kernel>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) calls: Arc<Calls>,
-    pub(crate) trace: Arc<Trace>,
-    pub(crate) unreported: Arc<Unreported>,
-    features: OnceLock<Features>,
-    /// What the kernel has offered.
-    pub(crate) offer: OnceLock<Protocol>,
-    pub(crate) succession: Arc<Succession>,
-    pub(crate) cells: Cells<FuseFs>,
-}
-
 impl Router {
     pub(crate) fn new(namespace: Arc<Namespace>, mounted: Mounted) -> Arc<Self> {
         let Mounted { root, junction_of_root, kernel_checks } = mounted;
@@ -85,7 +55,7 @@ impl Router {
         let attr_timeout = Duration::from_millis(config.attr_timeout_ms);
         let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
         let follower_ttl = Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 });
-        let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(follower_ttl);
+        let longest_ttl = attr_timeout.max(SHORT_TTL).max(follower_ttl);
         let polling = Polling::new(Duration::from_micros(config.poll_us.into()));
         Arc::new(Self {
             root,
@@ -341,28 +311,4 @@ fn end_killed_lock_calls(fs: &FuseFs, inspections: &Inspections) {
             }
         });
     }
-}
-
-/// Enables a client's locks, and starts the thread that handles their revocations.
-pub(crate) fn start_locks(client: &Client, kernel: &Arc<Kernel>) -> io::Result<()> {
-    let kernel = Arc::clone(kernel);
-    Threads::default().spawn(
-        "revocations",
-        client.lock_caches.start_locks(Box::new(move |inode| kernel.pending.is_deferred(inode))),
-    )
-}
-
-/// Starts the threads that pass a client's invalidations to the kernel. They end with the client.
-fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
-    let threads = Threads::default();
-    let leases = KernelLeases::start(Arc::clone(kernel) as _, Arc::clone(&client.stale_pages))?;
-    client.meta_cache.attach_kernel(leases);
-    let meta_cache = Arc::clone(&client.meta_cache);
-    threads.spawn("inval-names", move || meta_cache.run_kernel_invalidator())?;
-    client.stale_pages.listen();
-    let changes = Arc::clone(&client.stale_pages);
-    let clock = Arc::clone(&client.clock);
-    let kernel = Arc::clone(kernel);
-    let calls = Arc::clone(calls);
-    threads.spawn("inval-pages", move || invalidator::run(&changes, &kernel, &calls, &clock))
 }

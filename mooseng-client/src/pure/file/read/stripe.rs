@@ -11,10 +11,9 @@ use mooseng_env::BufferPool;
 use mooseng_erasure::ErasureCoder;
 use mooseng_types::{BLOCK_SIZE, ChunkCause, Code, ServerId};
 
-use crate::pure::file::read::Source;
-use crate::pure::file::read::hedge::HedgePolicy;
-use crate::pure::file::read::range::{is_transient, padded};
-use crate::pure::file::read::request::{ReadReply, ReadRequest};
+use super::hedge::HedgePolicy;
+use super::request::{ReadReply, ReadRequest, is_transient, padded};
+use crate::pure::file::plan::Source;
 
 /// The reader's next step.
 #[derive(Debug)]

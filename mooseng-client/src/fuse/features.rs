@@ -2,8 +2,8 @@
 
 use fuser::{InitFlags, KernelConfig, Version};
 
+use super::caches::{notify, probe};
 use crate::common::config::ClientOptions;
-use crate::fuse::caches::{notify, probe};
 
 /// The largest write and read of one request.
 pub(crate) const REQUEST_MAX: u32 = 1 << 20;

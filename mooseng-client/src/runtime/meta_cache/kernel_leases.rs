@@ -13,11 +13,11 @@ use std::time::Duration;
 use mooseng_types::InodeId;
 use parking_lot::Mutex;
 
-use super::failure::Failure;
-use super::meta_cache::SharedCache;
-use super::stale_pages::StalePages;
-use super::workers::Workers;
+use super::SharedCache;
 use crate::pure::cache::{EndedLease, IN_FLIGHT};
+use crate::runtime::failure::Failure;
+use crate::runtime::stale_pages::StalePages;
+use crate::runtime::workers::Workers;
 
 /// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
 /// delays. The last one suffices on a very busy machine.

@@ -1,9 +1,11 @@
 //! Conversions between fuser's types and ours.
 
-use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, TimeOrNow};
-use mooseng_types::{Attributes, FileKind, FileName, FsError, SetTime};
+use std::time::Duration;
 
-use crate::fuse::cells::junctions::is_cell_root;
+use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, ReplyEntry, StatxAttr, TimeOrNow};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId, SetTime};
+
+use crate::library::posix::Root;
 use crate::library::posix::time::{system_time, time_ns};
 use crate::{ClientError, Result};
 
@@ -79,6 +81,31 @@ pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     match time {
         TimeOrNow::Now => SetTime::Now,
         TimeOrNow::SpecificTime(at) => SetTime::At(time_ns(at)),
+    }
+}
+
+/// Whether an inode is the root of a cell behind a junction.
+pub(crate) fn is_cell_root(inode: InodeId) -> bool {
+    inode == inode.cell().root() && inode != InodeId::ROOT
+}
+
+/// Adds the birth time to attributes.
+pub(crate) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
+    StatxAttr { btime: Some(attr.crtime), ..attr.into() }
+}
+
+/// Replies to a lookup of `.` or `..`. The attributes get no time in the kernel's cache, so they need no kernel lease.
+pub(crate) fn reply_handle(
+    reply: ReplyEntry,
+    root: Root,
+    attr: &Attributes,
+    converted: FileAttr,
+    generation: Generation,
+) {
+    match attr.inode == root.0 {
+        // fuser takes the node id from `ino`. The next `stat` fetches the real number.
+        true => reply.entry(&Duration::ZERO, &FileAttr { ino: INodeNo::ROOT, ..converted }, Generation(0)),
+        false => reply.entry(&Duration::ZERO, &converted, generation),
     }
 }
 

@@ -3,7 +3,7 @@
 mod control;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,14 +11,13 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, FsError, InodeId, SessionId};
 
-use self::control::{Attempted, Control};
+use self::control::Control;
 use super::Client;
+use crate::library::operations::keepalive_events::{ConnectOutcome, Event, EventReceiver, Events};
 use crate::pure::cache::MetaCache;
 use crate::runtime::master::MasterClient;
 use crate::runtime::write_gate::Flushed;
 
-/// Capacity of the thread's event queue.
-const EVENTS_MAX: usize = 4096;
 /// Interval for reporting closed files to the masters; a large backlog is sent sooner.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(200);
 /// First retry delay for a leader that cannot serve yet; it doubles on each retry. Other clients' changes wait for
@@ -29,56 +28,6 @@ const TICK: Duration = Duration::from_secs(1);
 /// Longest time the masters wait for the kernel to invalidate an epoch. After a leader change, all other clients wait
 /// too.
 const INVALIDATION_WAIT: Duration = Duration::from_millis(20);
-
-#[derive(Debug)]
-enum Event {
-    LeaderChanged,
-    /// A connection attempt to this address has finished.
-    Connected(String, Attempted),
-    ConnectionEnded,
-    /// A recall waits for a deferred commit, or for credit.
-    CommitDue,
-    /// An open waits for the read leases, until this sender is dropped.
-    LeasesWanted(SyncSender<()>),
-    Stop,
-}
-
-/// The sending end of the event queue.
-#[derive(Debug, Clone)]
-pub(crate) struct Events(SyncSender<Event>);
-
-/// The receiving end, read by the keep-alive thread.
-pub(crate) struct EventReceiver(Receiver<Event>);
-
-impl Events {
-    pub(crate) fn new() -> (Self, EventReceiver) {
-        let (sender, receiver) = sync_channel(EVENTS_MAX);
-        (Self(sender), EventReceiver(receiver))
-    }
-
-    /// Stops the thread.
-    pub(crate) fn stop(&self) {
-        // An error means that the thread has already ended.
-        drop(self.0.send(Event::Stop));
-    }
-
-    /// Has the thread send a due keep-alive at once. The result is disconnected when that has succeeded or failed.
-    pub(super) fn renew_leases(&self) -> Receiver<()> {
-        let (sender, receiver) = sync_channel(0);
-        self.push(Event::LeasesWanted(sender));
-        receiver
-    }
-
-    /// Sends an event that must not be dropped. Fails only if the thread has ended.
-    fn must_push(&self, event: Event) {
-        drop(self.0.send(event));
-    }
-
-    fn push(&self, event: Event) {
-        // A full queue may drop these events: every tick checks the same conditions.
-        drop(self.0.try_send(event));
-    }
-}
 
 struct KeepAlive<'a> {
     masters: &'a Arc<MasterClient>,
@@ -125,7 +74,7 @@ pub(crate) fn run(
     let mut last_tick = Duration::ZERO;
     let mut pause = Duration::ZERO;
     loop {
-        let event = receiver.0.recv_timeout(pause);
+        let event = receiver.next(pause);
         let Some(client) = client.upgrade().filter(|_| !masters.failure().has_occurred()) else { return };
         let mut waiter = None;
         match event {
@@ -172,7 +121,7 @@ pub(crate) fn run(
 }
 
 impl KeepAlive<'_> {
-    fn connected(&mut self, address: &str, outcome: Attempted) {
+    fn connected(&mut self, address: &str, outcome: ConnectOutcome) {
         let Some(control) = self.controls.iter_mut().find(|control| control.address == address) else {
             return;
         };
