@@ -190,7 +190,7 @@ impl CellMap {
         }
         let junction = self.junction_of(cell).filter(|junction| junction.id == export.cell)?;
         let is_portable = junction.primary.is_some() || export.root == export.cell.root();
-        InodeId::of_cell(cell, export.root.count()).filter(|_| is_portable)
+        if is_portable { InodeId::of_cell(cell, export.root.count()) } else { None }
     }
 
     /// Returns the junction at this directory of the root cell.

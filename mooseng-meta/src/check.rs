@@ -159,7 +159,9 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     security::check(&mut findings);
     usage::check(&mut findings);
     let Findings { mut violations, omitted, .. } = findings;
-    violations.extend((omitted > 0).then(|| Violation(format!("and {omitted} more"))));
+    if omitted > 0 {
+        violations.push(Violation(format!("and {omitted} more")));
+    }
     violations
 }
 

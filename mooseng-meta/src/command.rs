@@ -5,6 +5,7 @@
 //!
 //! Each command family has one module with its types, encoding and dispatch.
 
+mod admission;
 mod admit;
 mod attr;
 mod batch;
@@ -32,7 +33,7 @@ mod quota;
 mod read_only;
 mod region;
 mod repair;
-mod replace;
+
 mod reserve_chunks;
 mod role;
 mod security;
@@ -63,12 +64,12 @@ pub use self::lock::LockCommand;
 pub use self::members::MemberCommand;
 pub use self::merge::{MERGE_PATHS_MAX, MergeCommand};
 pub use self::name::NameCommand;
+pub use self::name::Replacement;
 pub use self::pin::PinCommand;
 #[doc(hidden)]
 pub use self::quota::QuotaCommand;
 pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
-pub use self::replace::Replacement;
 pub use self::reserve_chunks::ReserveChunks;
 pub use self::role::RoleCommand;
 pub use self::security::SecurityCommand;

@@ -2,6 +2,7 @@
 
 #![expect(deprecated, reason = "defines the deprecated names")]
 
+mod chunk_queries;
 mod queries;
 mod unreleased;
 

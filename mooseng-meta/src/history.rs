@@ -4,14 +4,14 @@
 //! replicated state.
 
 mod author;
-mod notes;
+mod pending;
 mod ring;
 
 use mooseng_types::{ExportId, FileKind, InodeId, TimeNs};
 
 pub(crate) use self::author::USERS_MAX;
 pub use self::author::{Author, Users};
-pub(crate) use self::notes::Notes;
+pub(crate) use self::pending::PendingHistory;
 pub(crate) use self::ring::Ring;
 
 /// A place in a cell's history. It is the same on all masters.
@@ -68,7 +68,7 @@ pub(crate) struct Place {
 
 /// A change of one object.
 #[derive(Debug)]
-pub(crate) struct Note {
+pub(crate) struct ObjectChange {
     pub(crate) object: InodeId,
     pub(crate) kind: FileKind,
     pub(crate) action: Action,
@@ -83,7 +83,7 @@ pub(crate) struct Note {
 /// A change with its circumstances.
 #[derive(Debug)]
 pub(crate) struct Record {
-    pub(crate) note: Note,
+    pub(crate) change: ObjectChange,
     pub(crate) index: u64,
     pub(crate) ordinal: u32,
     pub(crate) stamp: TimeNs,

@@ -34,6 +34,30 @@ pub(crate) struct InodeRow {
 }
 
 impl InodeRow {
+    /// Returns the row of a new object.
+    pub(crate) fn new(attr: &Attributes, parent: InodeId, class: ClassId) -> Self {
+        let is_dir = attr.kind == FileKind::Directory;
+        Self {
+            kind: attr.kind,
+            mode: attr.mode,
+            uid: attr.uid,
+            gid: attr.gid,
+            nlink: attr.nlink,
+            rdev: attr.rdev,
+            size: attr.size,
+            atime: attr.atime,
+            mtime: attr.mtime,
+            ctime: attr.ctime,
+            btime: attr.btime,
+            parent: if is_dir { parent } else { InodeId::from_raw(0) },
+            content: 0,
+            xattr_names: 0,
+            class,
+            flags: attr.flags(),
+            allocated: attr.allocated(),
+        }
+    }
+
     pub(crate) fn attr(&self, inode: InodeId) -> Attributes {
         let mut attr = Attributes::new(inode, self.kind);
         attr.mode = self.mode;

@@ -114,8 +114,8 @@ pub(crate) fn directories_above(
                     .tables
                     .rows
                     .trees
-                    .portal_at(directory)
-                    .is_some_and(|portal| portal.directory == row.parent) =>
+                    .snapshots_dir_at(directory)
+                    .is_some_and(|snapshots_dir| snapshots_dir.directory == row.parent) =>
                 {
                     found.insert(directory, (row.parent, mooseng_types::snapshot::DIRECTORY.into()));
                     row.parent
@@ -148,7 +148,8 @@ pub(crate) fn path(above: &BTreeMap<InodeId, Entry>, root: InodeId, entry: &Entr
     let mut names = vec![&name[..]];
     let mut length = name.len();
     while directory != root {
-        let Some((parent, name)) = above.get(&directory).filter(|_| length < PATH_MAX) else {
+        let entry = if length < PATH_MAX { above.get(&directory) } else { None };
+        let Some((parent, name)) = entry else {
             names.push(b"...");
             names.reverse();
             return names.join(&b'/');

@@ -64,6 +64,7 @@ pub(crate) mod stage;
 pub(crate) mod staged_patch;
 pub(crate) mod stand_in;
 pub(crate) mod successor;
+mod suspension;
 pub(crate) mod tail;
 pub(crate) mod timeline;
 pub(crate) mod trash;
@@ -77,7 +78,7 @@ pub(crate) mod usage;
 pub(crate) mod view;
 pub(crate) mod xattr;
 
-use mooseng_types::{InodeId, TimeNs};
+use mooseng_types::{FileName, InodeId, TimeNs};
 
 use crate::tables::Tables;
 
@@ -105,4 +106,11 @@ fn change_dir(tables: &mut Tables, stamp: TimeNs, dir: InodeId, change: DirChang
     row.nlink = row.nlink.saturating_add_signed(change.subdirs);
     row.touch(stamp);
     tables.put_inode(dir, &row);
+}
+
+/// A name in a directory.
+#[derive(Clone, Copy)]
+pub(crate) struct Place<'a> {
+    pub(crate) dir: InodeId,
+    pub(crate) name: &'a FileName,
 }

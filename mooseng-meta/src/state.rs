@@ -11,6 +11,7 @@ mod open;
 mod probe;
 mod security;
 pub(crate) mod step;
+mod stored;
 mod trees;
 mod usage;
 mod views;
@@ -19,9 +20,9 @@ use std::sync::Arc;
 
 use mooseng_types::{CellId, FormatVersion, FsError, UNACKED_MAX};
 
-pub use self::open::FormatError;
-use self::open::{needed, stored};
 use self::step::Step;
+pub use self::stored::FormatError;
+use self::stored::{needed, stored};
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number};
 use crate::command::{ClusterCommand, Command, Entry, LockCommand, Request};
@@ -82,7 +83,8 @@ impl MetaState {
     /// Like [`MetaState::apply_entry`], for an entry that names its users.
     pub(crate) fn apply_for(&mut self, index: u64, entry: &Entry, users: &Users) -> Reply {
         self.advance(index);
-        self.tables.begin_notes(users, entry.stamp);
+        self.tables.begin_history(users, entry.stamp);
+
         let session = entry.request.map(|request| request.id.session);
         let confined = session.and_then(|session| Some((session, self.tables.confined.of(session)?)));
         self.tables.context = EntryContext {
@@ -93,16 +95,19 @@ impl MetaState {
             session,
             is_write_back: false,
         };
+
         let response = match entry.request {
             None => self.run(entry),
             Some(request) => self.run_once(request, entry),
         };
-        self.tables.end_notes();
+
+        self.tables.flush_history();
         self.tables.context.confined = None;
         op::end_entry(&mut self.tables);
         if self.tables.format_version >= FormatVersion::REGIONS {
             self.tables.clock.observe(entry.stamp);
         }
+        // The masters compare this digest, so that one whose rows differ is found before it serves them.
         self.tables.rows.digest.entry(index, &self.tables.counters);
         response
     }
@@ -266,14 +271,18 @@ impl MetaState {
             return Reply::Refused(FsError::SessionExpired);
         }
         // The leader does not propose what is beyond the bound; it waits for the client to acknowledge more.
-        let beyond = id.seq.saturating_sub(acked_below.max(window.acked_below)) >= UNACKED_MAX;
-        if id.seq < window.acked_below || acked_below > id.seq || beyond {
+        let is_beyond_window = id.seq.saturating_sub(acked_below.max(window.acked_below)) >= UNACKED_MAX;
+        if id.seq < window.acked_below || acked_below > id.seq || is_beyond_window {
             return Reply::Refused(FsError::Invalid);
         }
+        // After a failover the client sends the request again. Running it twice would, for example, fail a create with
+        // `EEXIST` for the file that it has just made.
         if let Some(response) = self.session_table().stored_reply(id) {
             self.tables.touched.again = true;
             return response;
         }
+
+        // A session whose file locks were revoked must not change the files that it believes it has locked.
         let passes_fence = matches!(
             entry.command,
             Command::Lock(LockCommand::Acknowledge { .. })
@@ -298,6 +307,8 @@ impl MetaState {
         let Request { id, acked_below } = request;
         // The command may have closed the session.
         let Some(window) = self.tables.windows.get_mut(&id.session) else { return };
+
+        // The client has the replies below `acked_below`. Keeping them would grow the store with every request.
         let acknowledged = window.acked_below..acked_below.max(window.acked_below);
         *window = Window { acked_below: acknowledged.end, highest: window.highest.max(id.seq), dirty: true };
         let rows = &mut self.tables.rows;
@@ -312,6 +323,8 @@ impl MetaState {
                 rows.delete_written_once(key);
             }
         }
+
+        // A master of an earlier release could not decode a reply with classes.
         let stored = if self.tables.format_version < FormatVersion::PACKED {
             response.clone().without_classes().encode()
         } else {

@@ -1,6 +1,6 @@
 //! Typed access to the rows, for commands and queries.
 
-mod notes;
+mod history;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use crate::codec::v1::row::{Indexed, Number, RowValue, decode};
 use crate::confinement::{self, ConfinedSessions};
 use crate::counters::Counters;
 use crate::detached::NO_FILE;
-use crate::history::{Notes, Ring};
+use crate::history::{PendingHistory, Ring};
 use crate::inheritance::Home;
 use crate::inode::{Dentry, InodeRow};
 use crate::journal::{ChangedName, EntryContext, Journal, PriorChunk};
@@ -95,8 +95,8 @@ pub(crate) struct Tables {
     pub(crate) journal: Journal,
     /// The recent changes to names and permissions.
     pub(crate) history: Ring,
-    /// Those of the running entry.
-    pub(crate) notes: Notes,
+    /// The changes of the running entry, before they enter the history.
+    pub(crate) pending_history: PendingHistory,
     /// The chunks that the running command has changed; `None` for a new one. Kept only while commands are validated.
     pub(crate) prior_chunks: Option<BTreeMap<ChunkId, Option<PriorChunk>>>,
     /// The chunks that the running entry has removed.

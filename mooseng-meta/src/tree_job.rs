@@ -209,7 +209,7 @@ impl Frame {
 
 /// What a job remembers about an object.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Note {
+pub(crate) enum ObjectState {
     /// The object of a snapshot, or something below it, may have changed.
     Changed,
     /// The object of a snapshot has several names, and this copy.

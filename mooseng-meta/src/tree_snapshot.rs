@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mooseng_types::snapshot::{FIRST_COUNT, PAGE_BITS};
 use mooseng_types::{FileName, InodeId, TimeNs};
 
-pub(crate) use self::catalog::{Catalog, Counters, Portal};
+pub(crate) use self::catalog::{Catalog, Counters, SnapshotsDir};
 pub use mooseng_types::snapshot::{Retention, Schedule, dated_name};
 
 /// The most snapshots of a cell, and of one directory. The masters keep them in memory.

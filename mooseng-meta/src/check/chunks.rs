@@ -39,8 +39,10 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         } else {
             places.add(chunk.raw(), [row.inode.raw(), row.index.raw().into()], 1);
         }
-        for (server, replica) in row.layout.replicas(chunk).filter(|_| indexed(chunk)) {
-            index.add(chunk.raw(), replica_fact(server, replica), 1);
+        if indexed(chunk) {
+            for (server, replica) in row.layout.replicas(chunk) {
+                index.add(chunk.raw(), replica_fact(server, replica), 1);
+            }
         }
         check_row(findings, &leases, chunk, &row);
     });
@@ -187,7 +189,10 @@ fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
         findings.require(!index.is_suspect(chunk.raw()) || kept && is_true(), || stray(Some(entry)));
     });
     each_suspect(state, &index, |chunk, row| {
-        for (server, replica) in row.layout.replicas(chunk).filter(|_| indexed(chunk)) {
+        if !indexed(chunk) {
+            return;
+        }
+        for (server, replica) in row.layout.replicas(chunk) {
             let listed = tables.rows.contains(&key::server_replica(server, replica));
             findings.require(listed, || format!("{replica} is missing from the index of {server}"));
         }

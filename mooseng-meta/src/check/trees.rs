@@ -100,7 +100,9 @@ fn check_images(findings: &mut Findings<'_>) {
         findings.require(is_known && rows.head(key).as_of(table) == Some((table, value.is_some())), || {
             format!("snapshot {table} has a stray image of row {}", key.escape_ascii())
         });
-        if let Some(value) = value.filter(|_| key.starts_with(b"f")) {
+        if let Some(value) = value
+            && key.starts_with(b"f")
+        {
             check_holder(
                 findings,
                 decode::<Number>(key, &value).chunk(),

@@ -45,8 +45,12 @@ impl Record {
 
     /// Returns the key of an encoded entry that exceeds [`RECORD_BYTES_MAX`].
     pub(crate) fn oversized_key(bytes: &[u8]) -> Option<PathKey> {
-        let mut r = open(bytes).ok().filter(|_| bytes.len() > RECORD_BYTES_MAX)?;
-        (r.u8().ok()? == ENTRY && r.object().is_ok()).then(|| r.path_key().ok())?
+        let mut r = open(bytes).ok()?;
+        if bytes.len() <= RECORD_BYTES_MAX || r.u8().ok()? != ENTRY {
+            return None;
+        }
+        r.object().ok()?;
+        r.path_key().ok()
     }
 
     /// Decodes a record and checks its limits.

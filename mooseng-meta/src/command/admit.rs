@@ -6,31 +6,11 @@ use mooseng_types::lock::LockMode;
 use mooseng_types::permission::{CAPABILITIES, SEARCH, WRITE};
 use mooseng_types::{AclKind, FileName, FsError, InodeId, SetAttr, SetTime};
 
+use super::admission::{Admission, unchanged};
 use super::{AttrCommand, ClusterCommand, Command, DelegatedOp, LockCommand, NameCommand, ReserveChunks};
 use crate::key;
 use crate::op::lost_found;
 use crate::op::view::View;
-
-/// How an admitted command runs.
-#[derive(Debug, Default)]
-pub(crate) struct Admission {
-    /// Commands that first remove privileges from the object.
-    pub(crate) before: Vec<Command>,
-    /// What runs in its place, with squashed ids and modes.
-    pub(crate) replacement: Option<Command>,
-    /// Whether it succeeds without running.
-    pub(crate) is_skipped: bool,
-}
-
-impl Admission {
-    pub(super) fn replacing(command: Option<impl Into<Command>>) -> Self {
-        Self { replacement: command.map(Into::into), ..Self::default() }
-    }
-}
-
-pub(super) fn unchanged(check: Result<(), FsError>) -> Result<Admission, FsError> {
-    check.map(|()| Admission::default())
-}
 
 impl View<'_> {
     /// Checks a command as if it were applied now. The changes inside a batch are checked when they run.
@@ -84,7 +64,8 @@ impl View<'_> {
             )),
             // The change is checked when it runs. If it does not run, the reply has this object's attributes.
             change => {
-                self.check_writable().and(self.need(delegated.inode()))?;
+                self.check_writable()?;
+                self.need(delegated.inode())?;
                 unchanged(self.check_own_time(change))
             }
         }
@@ -123,7 +104,7 @@ impl View<'_> {
 
     /// An access ACL sets the mode, and so clears set-group-ID for a foreign group as `chmod` does.
     pub(super) fn setting_acl(&self, inode: InodeId, kind: Option<AclKind>) -> Admission {
-        let before = kind.filter(|kind| *kind == AclKind::Access).and_then(|_| self.dropping_set_id(inode));
+        let before = if kind == Some(AclKind::Access) { self.dropping_set_id(inode) } else { None };
         Admission { before: before.into_iter().collect(), ..Admission::default() }
     }
 
@@ -143,7 +124,10 @@ impl View<'_> {
     fn dropping_set_id(&self, inode: InodeId) -> Option<Command> {
         let actor = self.confinement.actor()?;
         let row = self.tables.inode(inode)?;
-        let bits = Some(actor.foreign_set_id_bits(&row.attr(inode))).filter(|bits| *bits != 0)?;
+        let bits = actor.foreign_set_id_bits(&row.attr(inode));
+        if bits == 0 {
+            return None;
+        }
         let change = SetAttr { mode: Some(row.mode & !bits), ..SetAttr::default() };
         Some(AttrCommand::SetAttr { inode, change, session: None }.into())
     }

@@ -6,7 +6,7 @@ use mooseng_types::{
     Acl, AclKind, FormatVersion, FsError, InodeFlags, InodeId, SessionId, SetAttr, SetTime, TimeNs,
 };
 
-use super::admit::{Admission, unchanged};
+use super::admission::{Admission, unchanged};
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::history::{Action, Permissions};
@@ -215,7 +215,7 @@ impl AttrCommand {
                 };
                 // A mode that comes with a truncation must not bring the dropped bits back.
                 let foreign = view.apply_rule(*inode, &row, |actor, attr, _| actor.foreign_set_id_bits(attr));
-                let dropped = foreign.filter(|_| change.size.is_some()).unwrap_or(0);
+                let dropped = if change.size.is_some() { foreign.unwrap_or(0) } else { 0 };
                 let change = SetAttr { mode: change.mode.map(|mode| mode & !dropped), ..change };
                 let command = Self::SetAttr { inode: *inode, change, session: *session };
                 Ok(Admission { before, ..Admission::replacing(Some(command)) })
@@ -233,7 +233,7 @@ impl AttrCommand {
             }
             Self::SetFlags { inode, flags } => unchanged(view.check_rule(*inode, |actor, attr, _| {
                 let is_unchanged = flags.restrictions() == attr.flags().restrictions();
-                (is_unchanged && actor.has_uid(attr.uid)).then_some(()).ok_or(FsError::NotPermitted)
+                if is_unchanged && actor.has_uid(attr.uid) { Ok(()) } else { Err(FsError::NotPermitted) }
             })),
         }
     }

@@ -69,7 +69,8 @@ impl Command {
             Self::Name(NameCommand::Create { name, .. })
             | Self::Trash(TrashCommand::Restore { name, .. }) => limits::check_name(name),
             Self::Name(NameCommand::Link { inode, new_name, .. }) => {
-                limits::check_link(tables, *inode).and(limits::check_name(new_name))
+                limits::check_link(tables, *inode)?;
+                limits::check_name(new_name)
             }
             Self::Name(NameCommand::Rename { parent, name, new_parent, new_name, mode }) => {
                 let old = (*parent, name);

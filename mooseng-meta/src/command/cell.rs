@@ -102,12 +102,6 @@ pub enum CellCommand {
     },
 }
 
-impl From<CellCommand> for Command {
-    fn from(command: CellCommand) -> Self {
-        ClusterCommand::Cell(command).into()
-    }
-}
-
 fn write_path(w: &mut Writer, path: &[(InodeId, FileName)]) {
     w.each(path, |w, (parent, name)| {
         w.inode(*parent);

@@ -469,3 +469,111 @@ impl ClusterCommand {
         }))
     }
 }
+
+impl From<CellCommand> for Command {
+    fn from(command: CellCommand) -> Self {
+        ClusterCommand::Cell(command).into()
+    }
+}
+
+impl From<ConfineCommand> for Command {
+    fn from(command: ConfineCommand) -> Self {
+        ClusterCommand::Confine(command).into()
+    }
+}
+
+impl From<ExportCommand> for Command {
+    fn from(command: ExportCommand) -> Self {
+        ClusterCommand::Export(command).into()
+    }
+}
+
+impl From<InheritCommand> for Command {
+    fn from(command: InheritCommand) -> Self {
+        ClusterCommand::Inherit(Box::new(command)).into()
+    }
+}
+
+impl From<InstallCommand> for Command {
+    fn from(command: InstallCommand) -> Self {
+        ClusterCommand::Install(Box::new(command)).into()
+    }
+}
+
+impl From<TokenCommand> for Command {
+    fn from(command: TokenCommand) -> Self {
+        ClusterCommand::JoinToken(command).into()
+    }
+}
+
+impl From<MemberCommand> for Command {
+    fn from(command: MemberCommand) -> Self {
+        ClusterCommand::Member(command).into()
+    }
+}
+
+impl From<MergeCommand> for Command {
+    fn from(command: MergeCommand) -> Self {
+        ClusterCommand::Merge(Box::new(command)).into()
+    }
+}
+
+impl From<PinCommand> for Command {
+    fn from(command: PinCommand) -> Self {
+        ClusterCommand::Pin(command).into()
+    }
+}
+
+impl From<QuotaCommand> for Command {
+    fn from(command: QuotaCommand) -> Self {
+        ClusterCommand::Quota(Box::new(command)).into()
+    }
+}
+
+impl From<RegionCommand> for Command {
+    fn from(command: RegionCommand) -> Self {
+        ClusterCommand::Region(command).into()
+    }
+}
+
+impl From<ReserveChunks> for Command {
+    fn from(command: ReserveChunks) -> Self {
+        ClusterCommand::ReserveChunks(Box::new(command)).into()
+    }
+}
+
+impl From<RoleCommand> for Command {
+    fn from(command: RoleCommand) -> Self {
+        ClusterCommand::Role(command).into()
+    }
+}
+
+impl From<SecurityCommand> for Command {
+    fn from(command: SecurityCommand) -> Self {
+        ClusterCommand::Security(Box::new(command)).into()
+    }
+}
+
+impl From<SnapshotCommand> for Command {
+    fn from(command: SnapshotCommand) -> Self {
+        ClusterCommand::Snapshot(command).into()
+    }
+}
+
+impl From<StageCommand> for Command {
+    fn from(command: StageCommand) -> Self {
+        ClusterCommand::Stage(command).into()
+    }
+}
+
+impl From<TimelineCommand> for Command {
+    fn from(command: TimelineCommand) -> Self {
+        ClusterCommand::Timeline(Box::new(command)).into()
+    }
+}
+
+impl From<TreeCommand> for Command {
+    fn from(command: TreeCommand) -> Self {
+        ClusterCommand::Tree(Box::new(command)).into()
+    }
+}

@@ -2,7 +2,7 @@
 
 use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs};
 
-use super::admit::Admission;
+use super::admission::Admission;
 use super::{ClusterCommand, Command, NameCommand, TrashCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::confinement::Confinement;
@@ -29,12 +29,6 @@ pub enum ConfineCommand {
         /// Its entries. Those that are gone or need no record are skipped.
         names: Vec<FileName>,
     },
-}
-
-impl From<ConfineCommand> for Command {
-    fn from(command: ConfineCommand) -> Self {
-        ClusterCommand::Confine(command).into()
-    }
 }
 
 impl ConfineCommand {

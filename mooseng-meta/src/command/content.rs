@@ -7,7 +7,7 @@ use mooseng_types::{
     SessionId, TimeNs,
 };
 
-use super::admit::{Admission, unchanged};
+use super::admission::{Admission, unchanged};
 use super::pin::{extent, write_extent};
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};

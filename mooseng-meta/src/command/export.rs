@@ -29,12 +29,6 @@ pub enum ExportCommand {
     SetRateLimit(Box<RateChange>),
 }
 
-impl From<ExportCommand> for Command {
-    fn from(command: ExportCommand) -> Self {
-        ClusterCommand::Export(command).into()
-    }
-}
-
 impl ExportCommand {
     pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {

@@ -87,7 +87,8 @@ fn check_name(tables: &Tables, command: &NameCommand) -> Result<(), FsError> {
         },
         NameCommand::Rename { parent, new_parent, .. } => check_move(tables, parent, new_parent),
         NameCommand::Whiteout { parent, new_parent, uid, gid, .. } => {
-            check_move(tables, parent, new_parent).and(check_create(tables, parent, uid, gid))
+            check_move(tables, parent, new_parent)?;
+            check_create(tables, parent, uid, gid)
         }
         NameCommand::Replace(ref replacement) => {
             replacement.steps().try_for_each(|step| step.check_quotas(tables))
@@ -129,7 +130,8 @@ fn check_first_name(tables: &Tables, inode: InodeId, parent: InodeId) -> Result<
 fn check_move(tables: &Tables, from: InodeId, to: InodeId) -> Result<(), FsError> {
     let stays = from == to
         || tables.context.is_write_back
-        || tables.inode(from).and(tables.inode(to)).is_none()
+        || tables.inode(from).is_none()
+        || tables.inode(to).is_none()
         || tables.accounts().quotas_around(from) == tables.accounts().quotas_around(to);
     if stays { Ok(()) } else { Err(FsError::CrossDevice) }
 }
@@ -138,9 +140,9 @@ fn check_attributes(tables: &Tables, inode: InodeId, change: &SetAttr) -> Result
     let Some(row) = tables.inode(inode) else { return Ok(()) };
     let user = change.uid.filter(|uid| *uid != row.uid).map(Account::User);
     let group = change.gid.filter(|gid| *gid != row.gid).map(Account::Group);
-    let whole = |counts| {
-        let resized = change.size.filter(|_| counts == ByteCount::Length);
-        resized.map_or_else(|| Usage::of(&row).amount(counts), Amount::object)
+    let whole = |counts| match change.size {
+        Some(size) if counts == ByteCount::Length => Amount::object(size),
+        _ => Usage::of(&row).amount(counts),
     };
     tables.accounts().check_growth(
         &user.into_iter().chain(group).collect::<Vec<_>>(),
@@ -160,11 +162,8 @@ fn check_content(tables: &Tables, command: &ContentCommand) -> Result<(), FsErro
             return check_length(tables, inode, fallocate.offset.saturating_add(fallocate.length), false);
         }
         ContentCommand::Share(share) => {
-            return check_length(tables, inode, share.end(), false).and(check_data(
-                tables,
-                inode,
-                share.end(),
-            ));
+            check_length(tables, inode, share.end(), false)?;
+            return check_data(tables, inode, share.end());
         }
         ContentCommand::GrantWrite { index, .. } | ContentCommand::GrantParts { index, .. } => {
             index.start() + 1
@@ -176,7 +175,8 @@ fn check_content(tables: &Tables, command: &ContentCommand) -> Result<(), FsErro
         | ContentCommand::JoinChain { .. }
         | ContentCommand::ReleaseLease { .. } => 0,
     };
-    check_length(tables, inode, end, true).and(check_data(tables, inode, end))
+    check_length(tables, inode, end, true)?;
+    check_data(tables, inode, end)
 }
 
 /// Checks a change that may give a file more data, up to `end`. Only the client knows how much, so this merely stops a

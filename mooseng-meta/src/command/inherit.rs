@@ -39,12 +39,6 @@ pub enum InheritCommand {
     },
 }
 
-impl From<InheritCommand> for Command {
-    fn from(command: InheritCommand) -> Self {
-        ClusterCommand::Inherit(Box::new(command)).into()
-    }
-}
-
 impl InheritCommand {
     pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {

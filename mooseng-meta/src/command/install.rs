@@ -67,12 +67,6 @@ pub enum InstallStep {
     },
 }
 
-impl From<InstallCommand> for Command {
-    fn from(command: InstallCommand) -> Self {
-        ClusterCommand::Install(Box::new(command)).into()
-    }
-}
-
 impl InstallCommand {
     pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if tables.format_version < FormatVersion::CELLS {

@@ -28,12 +28,6 @@ pub enum TokenCommand {
     },
 }
 
-impl From<TokenCommand> for Command {
-    fn from(command: TokenCommand) -> Self {
-        ClusterCommand::JoinToken(command).into()
-    }
-}
-
 impl TokenCommand {
     pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {

@@ -24,12 +24,6 @@ pub enum MemberCommand {
     Stay,
 }
 
-impl From<MemberCommand> for Command {
-    fn from(command: MemberCommand) -> Self {
-        ClusterCommand::Member(command).into()
-    }
-}
-
 impl MemberCommand {
     pub(super) fn run(self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {

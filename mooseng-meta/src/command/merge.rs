@@ -34,12 +34,6 @@ pub enum MergeCommand {
     MovePaths,
 }
 
-impl From<MergeCommand> for Command {
-    fn from(command: MergeCommand) -> Self {
-        ClusterCommand::Merge(Box::new(command)).into()
-    }
-}
-
 impl MergeCommand {
     fn paths(&self) -> &[PathKey] {
         match self {

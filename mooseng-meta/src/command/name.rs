@@ -1,14 +1,17 @@
 //! Commands that change directory entries.
 
 mod encoding;
+mod replace;
 
 use bytes::Bytes;
 use mooseng_types::permission::{Actor, SET_GID};
 use mooseng_types::quota::PREPAID;
 use mooseng_types::{Accessor, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
-use super::{Command, Replacement};
+pub use self::replace::Replacement;
+use super::Command;
 use crate::conflict::Resolution;
+use crate::op::Place;
 use crate::op::rename::RenameMode;
 use crate::op::view::View;
 use crate::op::{conflict, create, lost_found, rename, reserve, unlink, unnamed};
@@ -260,11 +263,13 @@ impl NameCommand {
                     rdev: *rdev,
                     target_bytes: target.len() as u64,
                 };
-                if let Some(inode) = reserved.filter(|_| *parent == InodeId::LOST_AND_FOUND) {
+                if let Some(inode) = reserved
+                    && *parent == InodeId::LOST_AND_FOUND
+                {
                     // A refused command must not create the directory.
                     reserve::reservation_of(tables, inode)?;
                 }
-                let parent = lost_found::resolve_or_create(tables, stamp, *parent)?;
+                let parent = create::lost_found::resolve_or_create(tables, stamp, *parent)?;
                 let options = create::Options { target: target.clone(), umasked: *umasked, reserved };
                 create::create(tables, stamp, parent, name, &object, options)
             }
@@ -278,13 +283,13 @@ impl NameCommand {
                 unlink::rmdir(tables, stamp, lost_found::resolve(tables, *parent), name)
             }
             Self::Rename { parent, name, new_parent, new_name, mode } => {
-                let old = rename::Place { dir: lost_found::resolve(tables, *parent), name };
+                let old = Place { dir: lost_found::resolve(tables, *parent), name };
                 if *new_parent == InodeId::LOST_AND_FOUND {
                     let moved = tables.dentry(old.dir, name).ok_or(FsError::NotFound)?;
                     (tables.need(old.dir)?.flags | tables.need(moved.inode)?.flags).check_unrestricted()?;
                 }
-                let dir = lost_found::resolve_or_create(tables, stamp, *new_parent)?;
-                let new = rename::Place { dir, name: new_name };
+                let dir = create::lost_found::resolve_or_create(tables, stamp, *new_parent)?;
+                let new = Place { dir, name: new_name };
                 rename::rename(tables, stamp, old, new, *mode)
             }
             Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => unnamed::create(
@@ -300,8 +305,8 @@ impl NameCommand {
                 unnamed::create(tables, stamp, *parent, &file, *umasked, true)
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
-                let old = rename::Place { dir: *parent, name };
-                let new = rename::Place { dir: *new_parent, name: new_name };
+                let old = Place { dir: *parent, name };
+                let new = Place { dir: *new_parent, name: new_name };
                 let mode = if *no_replace { RenameMode::NoReplace } else { RenameMode::Replace };
                 rename::leaving_whiteout(tables, stamp, old, new, mode, *uid, *gid)
             }
@@ -330,7 +335,11 @@ impl NameCommand {
             | Self::Whiteout { parent, name, no_replace: true, .. } => check(*parent, name),
             _ => {
                 let mut verdict = Ok(());
-                self.each_name(&mut |parent, name| verdict = verdict.and(check(parent, name)));
+                self.each_name(&mut |parent, name| {
+                    if verdict.is_ok() {
+                        verdict = check(parent, name);
+                    }
+                });
                 verdict
             }
         }
@@ -400,7 +409,9 @@ impl NameCommand {
         // A directory may pass on a foreign group, and so may `lost+found`, which has no row under its alias.
         let has_own_group =
             view.tables.inode(parent).is_some_and(|dir| dir.mode & SET_GID == 0 || actor.has_gid(dir.gid));
-        if let Some(mode) = mode.filter(|_| !has_own_group) {
+        if let Some(mode) = mode
+            && !has_own_group
+        {
             *mode &= !SET_GID;
         }
         Some(command)

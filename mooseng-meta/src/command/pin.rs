@@ -43,12 +43,6 @@ pub enum PinCommand {
     Sweep,
 }
 
-impl From<PinCommand> for Command {
-    fn from(command: PinCommand) -> Self {
-        ClusterCommand::Pin(command).into()
-    }
-}
-
 pub(super) fn write_extent(w: &mut Writer, (inode, index): ExtentId) {
     w.inode(inode);
     w.index(index);

@@ -23,12 +23,6 @@ pub enum QuotaCommand {
     Return(SessionId, Account),
 }
 
-impl From<QuotaCommand> for Command {
-    fn from(command: QuotaCommand) -> Self {
-        ClusterCommand::Quota(Box::new(command)).into()
-    }
-}
-
 impl QuotaCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {

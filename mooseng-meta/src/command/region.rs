@@ -34,12 +34,6 @@ pub enum RegionCommand {
     },
 }
 
-impl From<RegionCommand> for Command {
-    fn from(command: RegionCommand) -> Self {
-        ClusterCommand::Region(command).into()
-    }
-}
-
 impl RegionCommand {
     pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {

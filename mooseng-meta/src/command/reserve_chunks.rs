@@ -27,12 +27,6 @@ pub struct ReserveChunks {
     pub servers: Vec<ServerId>,
 }
 
-impl From<ReserveChunks> for Command {
-    fn from(command: ReserveChunks) -> Self {
-        ClusterCommand::ReserveChunks(Box::new(command)).into()
-    }
-}
-
 impl ReserveChunks {
     pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         if tables.format_version < FormatVersion::PACKED {

@@ -43,12 +43,6 @@ pub enum RoleCommand {
     EndFailback,
 }
 
-impl From<RoleCommand> for Command {
-    fn from(command: RoleCommand) -> Self {
-        ClusterCommand::Role(command).into()
-    }
-}
-
 impl RoleCommand {
     pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if tables.cell == CellId::ROOT {

@@ -51,12 +51,6 @@ pub enum SecurityCommand {
     },
 }
 
-impl From<SecurityCommand> for Command {
-    fn from(command: SecurityCommand) -> Self {
-        ClusterCommand::Security(Box::new(command)).into()
-    }
-}
-
 impl SecurityCommand {
     pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if tables.format_version < FormatVersion::SECURITY || tables.cell != CellId::ROOT {

@@ -65,12 +65,6 @@ pub enum SnapshotCommand {
     },
 }
 
-impl From<SnapshotCommand> for Command {
-    fn from(command: SnapshotCommand) -> Self {
-        ClusterCommand::Snapshot(command).into()
-    }
-}
-
 fn write_subscriber(w: &mut Writer, (cell, base): (CellId, Option<SnapshotId>)) {
     w.cell(cell);
     w.option(base, Writer::snapshot);

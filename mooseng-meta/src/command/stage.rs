@@ -53,12 +53,6 @@ mod step {
     pub(super) const SHARE: u8 = 7;
 }
 
-impl From<StageCommand> for Command {
-    fn from(command: StageCommand) -> Self {
-        ClusterCommand::Stage(command).into()
-    }
-}
-
 fn write_content(w: &mut Writer, wanted: &WantedExtent) {
     w.content_tag(wanted.tag);
     w.var(wanted.valid_length.into());
@@ -76,9 +70,9 @@ impl StageCommand {
                     _ = stage::allocate(tables, self.source, wanted, servers)
                 }
                 StageStep::AllocatePatch(wanted, servers, changes) => {
-                    _ = staged_patch::allocate(tables, self.source, wanted, servers, changes);
+                    _ = stage::allocate_patch(tables, self.source, wanted, servers, changes);
                 }
-                StageStep::Share(wanted) => staged_patch::share(tables, self.source, wanted),
+                StageStep::Share(wanted) => stage::share(tables, self.source, wanted),
                 StageStep::Commit(at, chunk, servers) => {
                     stage::commit(tables, self.source, *at, *chunk, servers)
                 }

@@ -33,12 +33,6 @@ pub enum TimelineCommand {
     ReinstatePolicy(Box<PolicyRows>),
 }
 
-impl From<TimelineCommand> for Command {
-    fn from(command: TimelineCommand) -> Self {
-        ClusterCommand::Timeline(Box::new(command)).into()
-    }
-}
-
 impl TimelineCommand {
     pub(super) fn run(&self, tables: &mut Tables) -> Result<Reply, FsError> {
         match self {

@@ -4,7 +4,7 @@ use mooseng_types::{FileName, FsError, InodeId, TimeNs};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::rename::Place;
+use crate::op::Place;
 use crate::op::trash;
 use crate::reply::Reply;
 use crate::tables::Tables;

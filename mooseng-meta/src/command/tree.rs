@@ -48,12 +48,6 @@ pub enum TreeCommand {
     StopJob(u64, Option<FsError>),
 }
 
-impl From<TreeCommand> for Command {
-    fn from(command: TreeCommand) -> Self {
-        ClusterCommand::Tree(Box::new(command)).into()
-    }
-}
-
 impl TreeCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {

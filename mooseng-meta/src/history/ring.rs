@@ -32,7 +32,7 @@ pub(crate) struct Ring {
 }
 
 fn weight(record: &Record) -> usize {
-    let names = record.note.from.iter().chain(&record.note.to).map(|place| place.name.len());
+    let names = record.change.from.iter().chain(&record.change.to).map(|place| place.name.len());
     RECORD_BYTES + record.author.client.len() + names.sum::<usize>()
 }
 
@@ -61,12 +61,12 @@ impl Ring {
             && let Some(oldest) = self.records.pop_front()
         {
             self.bytes -= weight(&oldest);
-            self.by_object.remove(&(oldest.note.object, self.first));
+            self.by_object.remove(&(oldest.change.object, self.first));
             self.begins = Some(((oldest.index, oldest.ordinal + 1), oldest.stamp));
             self.first += 1;
         }
-        if record.note.from.is_some() || record.note.to.is_some() {
-            self.by_object.insert((record.note.object, self.first + self.records.len() as u64));
+        if record.change.from.is_some() || record.change.to.is_some() {
+            self.by_object.insert((record.change.object, self.first + self.records.len() as u64));
         }
         self.records.push_back(record);
     }
@@ -85,9 +85,9 @@ impl Ring {
     pub(crate) fn lost_names(&self, object: InodeId, serial: u64) -> impl Iterator<Item = &Place> {
         let later = self.by_object.range((object, serial + 1)..=(object, u64::MAX)).take(LATER_MAX);
         let mut gained = Vec::new();
-        later.filter_map(|(_, serial)| self.get(*serial)).filter_map(move |Record { note, .. }| {
-            let lost = note.from.as_ref().filter(|place| !gained.contains(place));
-            gained.extend(&note.to);
+        later.filter_map(|(_, serial)| self.get(*serial)).filter_map(move |Record { change, .. }| {
+            let lost = change.from.as_ref().filter(|place| !gained.contains(place));
+            gained.extend(&change.to);
             lost
         })
     }
@@ -95,6 +95,6 @@ impl Ring {
     /// Returns the name that an object got if that is its last change up to a record.
     pub(crate) fn last_name(&self, object: InodeId, serial: u64) -> Option<&Place> {
         let (_, serial) = self.by_object.range((object, 0)..=(object, serial)).next_back()?;
-        self.get(*serial)?.note.to.as_ref()
+        self.get(*serial)?.change.to.as_ref()
     }
 }

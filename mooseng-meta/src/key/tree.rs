@@ -23,7 +23,7 @@ pub(crate) const HEADS: &[u8] = b"Vh";
 pub(crate) const LEFT: &[u8] = b"Vl";
 pub(crate) const HELD_BYTES: &[u8] = b"Vb";
 pub(crate) const CLASSES: &[u8] = b"Vz";
-pub(crate) const PORTALS: &[u8] = b"Vp";
+pub(crate) const SNAPSHOTS_DIRS: &[u8] = b"Vp";
 pub(crate) const SCHEDULES: &[u8] = b"Vt";
 pub(crate) const REFERENCES: &[u8] = b"Vr";
 pub(crate) const COPIES: &[u8] = b"Vu";
@@ -31,7 +31,7 @@ pub(crate) const MERGEABLE: &[u8] = b"Vm";
 pub(crate) const SUCCESSORS: &[u8] = b"Vn";
 pub(crate) const STAND_INS: &[u8] = b"Vw";
 pub(crate) const JOBS: &[u8] = b"Vj";
-pub(crate) const NOTES: &[u8] = b"Vk";
+pub(crate) const OBJECT_STATES: &[u8] = b"Vk";
 /// The back-references of `op::places`.
 pub(crate) const LINKS: &[u8] = b"El";
 
@@ -39,8 +39,8 @@ pub(crate) fn image(table: u64, key: &[u8]) -> Vec<u8> {
     [IMAGES, &table.to_be_bytes(), key].concat()
 }
 
-pub(crate) fn note(token: u64, inode: InodeId) -> Vec<u8> {
-    [NOTES, &token.to_be_bytes(), &inode.raw().to_be_bytes()].concat()
+pub(crate) fn object_state(token: u64, inode: InodeId) -> Vec<u8> {
+    [OBJECT_STATES, &token.to_be_bytes(), &inode.raw().to_be_bytes()].concat()
 }
 
 pub(crate) fn head(key: &[u8]) -> Vec<u8> {

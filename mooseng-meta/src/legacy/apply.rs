@@ -76,7 +76,9 @@ fn store_reply(tables: &mut Tables, Request { id, acked_below }: Request) {
     let mut acknowledged = Vec::new();
     tables.rows.scan(&key::responses(id.session), &first, &mut |key, _| {
         let is_acknowledged = key::number_at(key, 9) < acked_below;
-        acknowledged.extend(is_acknowledged.then(|| key.to_vec()));
+        if is_acknowledged {
+            acknowledged.push(key.to_vec());
+        }
         is_acknowledged
     });
     for key in &acknowledged {

@@ -13,7 +13,7 @@ const PERMISSION_BITS: u16 = 0o777;
 
 /// Returns the ACL that an extended attribute stands for. Below its format version it is an ordinary attribute.
 pub(crate) fn kind_of(tables: &Tables, name: &[u8]) -> Option<AclKind> {
-    AclKind::of_attribute(name).filter(|_| tables.format_version >= FormatVersion::POSIX)
+    if tables.format_version >= FormatVersion::POSIX { AclKind::of_attribute(name) } else { None }
 }
 
 /// Returns an object's ACL.

@@ -74,7 +74,7 @@ fn convert(
     }
     // Any version after that of the decoding may be a writer's.
     row.differs = !is_encoded && found.version > row.committed.next();
-    let merged = tables.patch_over(chunk, &row).filter(|_| !has_new_patch);
+    let merged = if has_new_patch { None } else { tables.patch_over(chunk, &row) };
     replica::replace_layout(tables, (chunk, row), merged, found.version, &found.layout)
 }
 

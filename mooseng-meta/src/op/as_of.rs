@@ -2,7 +2,7 @@
 
 use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId};
 
-use super::lapse::SUSPENDED;
+use super::suspension::SUSPENDED;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::{Number, RowValue, decode};
 use crate::inode::InodeRow;

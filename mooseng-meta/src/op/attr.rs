@@ -149,7 +149,7 @@ fn shorten(tables: &mut Tables, inode: InodeId, (old_size, size): (u64, u64), cu
             match row.below.as_ref().map(|below| below.chunk) {
                 Some(base) if row.is_uncommitted() => tables.kill_patch(chunk, row, base),
                 _ => {
-                    super::lapse::end_suspension(tables, chunk);
+                    super::suspension::end(tables, chunk);
                     tables.set_lease(chunk, &mut row, None);
                     row.invalidate_beyond(size);
                     tables.put_chunk(chunk, &row);

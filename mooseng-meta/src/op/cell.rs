@@ -35,13 +35,14 @@ pub(crate) fn create(
     if !region.is_empty() {
         check_name(region).map_err(|_| FsError::Invalid)?;
     }
-    let id = tables
-        .cell_map
-        .next_id(after)
-        .filter(|_| tables.cell_map.cells.len() < CELLS_MAX)
-        .ok_or(FsError::NoSpace)?;
-    let ((parent, name), above) =
-        path.split_last().filter(|_| path.len() <= JUNCTION_DEPTH_MAX).ok_or(FsError::Invalid)?;
+    if tables.cell_map.cells.len() >= CELLS_MAX {
+        return Err(FsError::NoSpace);
+    }
+    let id = tables.cell_map.next_id(after).ok_or(FsError::NoSpace)?;
+    if path.len() > JUNCTION_DEPTH_MAX {
+        return Err(FsError::Invalid);
+    }
+    let ((parent, name), above) = path.split_last().ok_or(FsError::Invalid)?;
     let mut components = resolve(tables, above, *parent)?;
     let inode = empty_directory(tables, stamp, *parent, name)?;
 
@@ -81,7 +82,10 @@ fn resolve(
     let mut at = InodeId::ROOT;
     let mut components = Vec::new();
     for (parent, name) in path {
-        at = tables.dentry(at, name).filter(|_| at == *parent).ok_or(FsError::Stale)?.inode;
+        if at != *parent {
+            return Err(FsError::Stale);
+        }
+        at = tables.dentry(at, name).ok_or(FsError::Stale)?.inode;
         components.push(PathComponent { name: name.clone(), inode: at });
     }
     if at == end { Ok(components) } else { Err(FsError::Stale) }
@@ -306,7 +310,10 @@ impl Cells<'_> {
     /// Returns the inode with this count, or `ENOSPC` if the count is beyond the cell's slot.
     pub(crate) fn own_inode(self, count: u64) -> Result<InodeId, FsError> {
         let inode = InodeId::of_cell(self.tables.cell, count);
-        inode.filter(|_| count <= self.tables.cell_state.last_inode_count()).ok_or(FsError::NoSpace)
+        match inode {
+            Some(inode) if count <= self.tables.cell_state.last_inode_count() => Ok(inode),
+            _ => Err(FsError::NoSpace),
+        }
     }
 
     /// Refuses new objects in a junction with `EBUSY`, and in a sealed cell with `ENOENT`, as in a removed directory.

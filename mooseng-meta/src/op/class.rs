@@ -21,9 +21,10 @@ const CODED: [(&str, &str); 4] =
 
 /// Creates the predefined classes once the format version supports classes and the default copy count is known.
 pub(crate) fn create_predefined(tables: &mut Tables) {
-    let Some(settings) = tables.settings.filter(|_| tables.format_version >= FormatVersion::CLASSES) else {
+    let Some(settings) = tables.settings else { return };
+    if tables.format_version < FormatVersion::CLASSES {
         return;
-    };
+    }
     if tables.rows.contains(&key::class(DEFAULT)) {
         return;
     }

@@ -7,6 +7,7 @@ use mooseng_types::{
 
 use super::allocation::{self, Recount};
 use super::lapse;
+use super::suspension;
 use crate::chunk::{ChunkRow, PatchBase};
 use crate::key;
 use crate::reply::Reply;
@@ -49,11 +50,8 @@ fn drop_covered(tables: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
         tables.shared_chunks_mut().drop_successor(chunk);
     } else if let Some(below) = &mut patch.below {
         let visible = tables.shared_chunks().first_visible(below.chunk, at, &below.patched);
-        tables.shared_chunks_mut().kill_bases_above(
-            std::mem::replace(&mut below.chunk, visible),
-            Some(visible),
-            at,
-        );
+        let former_base = std::mem::replace(&mut below.chunk, visible);
+        tables.shared_chunks_mut().kill_bases_above(former_base, Some(visible), at);
     }
 }
 
@@ -74,29 +72,24 @@ pub(crate) fn commit(
     if update.size_at_least > FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }
-    for committed in chunks {
-        let held = tables.chunk(committed.chunk).is_some_and(|row| {
-            row.inode == inode
-                && row.index == committed.index
-                && row.lease == Some(session)
-                && row.granted == committed.version
-                // Committed shards are immutable, so their lease must end.
-                && (committed.release || row.layout.code().is_none())
-        });
-        if !held {
-            return Err(FsError::LeaseLost);
-        }
+    // A session that has lost its lease may have written under an old version, which the next holder has fenced off.
+    if !chunks.iter().all(|committed| holds_lease(tables, session, inode, committed)) {
+        return Err(FsError::LeaseLost);
     }
+    // A mirror has yet to fetch the old bytes. The leader clones them, and the commit then runs again.
     if chunks.iter().any(|committed| tables.cuts().extent_to_clone((inode, committed.index)).is_some()) {
         return Err(FsError::LeaseHeld);
     }
 
     for committed in chunks {
-        lapse::end_suspension(tables, committed.chunk);
+        suspension::end(tables, committed.chunk);
     }
+    // Without this, a snapshot of the file would show the new bytes.
     for committed in chunks {
         tables.shared_chunks_mut().preserve_extent((inode, committed.index));
     }
+
+    // Another client may have extended the file further, and a commit must not shorten it.
     let size = file.size.max(update.size_at_least);
     let recount =
         Recount::begin(tables, (inode, &file), size, chunks.iter().map(|committed| committed.index));
@@ -111,11 +104,13 @@ pub(crate) fn commit(
         tables.put_chunk(committed.chunk, &row);
         super::tail::committed(tables, committed.chunk, &row, committed.opens_tail);
     }
+
     // The grant required the session to write the inline data into the chunk.
     if chunks.iter().any(|committed| committed.index.raw() == 0) && tables.rows.contains(&key::inline(inode))
     {
         tables.rows.delete(&key::inline(inode));
     }
+    // Other clients keep their cached data only while this counter stays the same.
     if !chunks.is_empty() || size != file.size {
         file.count_change();
     }
@@ -125,4 +120,15 @@ pub(crate) fn commit(
     file.ctime = update.stamp;
     tables.put_inode(inode, &file);
     Ok(Reply::Attr(file.attr(inode)))
+}
+
+/// Whether the session has the lease, and the version, under which it has written the chunk.
+fn holds_lease(tables: &Tables, session: SessionId, inode: InodeId, committed: &CommittedChunk) -> bool {
+    let Some(row) = tables.chunk(committed.chunk) else { return false };
+    let is_same_lease = row.inode == inode
+        && row.index == committed.index
+        && row.lease == Some(session)
+        && row.granted == committed.version;
+    // Committed shards are immutable, so their lease must end.
+    is_same_lease && (committed.release || row.layout.code().is_none())
 }

@@ -2,7 +2,8 @@
 
 use mooseng_types::{FsError, InodeId, TimeNs};
 
-use super::rename::{self, Place, RenameMode};
+use super::Place;
+use super::rename::{self, RenameMode};
 use super::{shared, unlink};
 use crate::conflict::Resolution;
 use crate::crdt::PathKey;
@@ -12,11 +13,10 @@ use crate::tables::Tables;
 
 /// Returns the path and its row if the whole resolution can be applied.
 pub(crate) fn check(tables: &Tables, resolution: &Resolution) -> Result<(PathKey, PathRow), FsError> {
-    let directory = tables
-        .path_table()
-        .path_of(resolution.parent)
-        .filter(|_| tables.is_shared() && !tables.path_table().is_moving_paths())
-        .ok_or(FsError::Stale)?;
+    if !tables.is_shared() || tables.path_table().is_moving_paths() {
+        return Err(FsError::Stale);
+    }
+    let directory = tables.path_table().path_of(resolution.parent).ok_or(FsError::Stale)?;
     let key = PathKey { parent: hash_of(&directory), name: resolution.name.clone() };
     let row = tables.path_table().path_row(&key);
     let mut inodes: Vec<InodeId> = Vec::new();

@@ -21,7 +21,7 @@ impl ContentTag {
     #[must_use]
     #[doc(hidden)]
     pub fn is_settled(self) -> bool {
-        self.change & super::lapse::SUSPENDED == 0 && self.change & 1 == 1
+        self.change & super::suspension::SUSPENDED == 0 && self.change & 1 == 1
     }
 }
 

@@ -1,5 +1,7 @@
 //! Creates objects and hard links.
 
+pub(crate) mod lost_found;
+
 use bytes::Bytes;
 use mooseng_types::{
     Attributes, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
@@ -17,38 +19,15 @@ pub(crate) const LINKS_MAX: u32 = 65_000;
 
 /// Validates the link target for an object of this kind.
 pub(crate) fn check(kind: FileKind, target: &Bytes) -> Result<(), FsError> {
-    let link = kind == FileKind::Symlink;
+    let is_link = kind == FileKind::Symlink;
     if target.len() > SYMLINK_MAX {
         return Err(FsError::NameTooLong);
     }
-    if link == target.is_empty() || target.contains(&0) {
+    let has_target = !target.is_empty();
+    if is_link != has_target || target.contains(&0) {
         return Err(FsError::Invalid);
     }
     Ok(())
-}
-
-/// The new object's row.
-pub(super) fn row_of(attr: &Attributes, parent: InodeId, class: ClassId) -> InodeRow {
-    let is_dir = attr.kind == FileKind::Directory;
-    InodeRow {
-        kind: attr.kind,
-        mode: attr.mode,
-        uid: attr.uid,
-        gid: attr.gid,
-        nlink: attr.nlink,
-        rdev: attr.rdev,
-        size: attr.size,
-        atime: attr.atime,
-        mtime: attr.mtime,
-        ctime: attr.ctime,
-        btime: attr.btime,
-        parent: if is_dir { parent } else { InodeId::from_raw(0) },
-        content: 0,
-        xattr_names: 0,
-        class,
-        flags: attr.flags(),
-        allocated: attr.allocated(),
-    }
 }
 
 /// What a client may specify beyond a [`NewObject`].
@@ -72,34 +51,43 @@ pub(crate) fn create(
     options: Options,
 ) -> Result<Reply, FsError> {
     let Options { target, umasked, reserved } = options;
-    let mut dir = tables.need_live_dir(parent)?;
+
+    // All checks come first. There is no rollback, so a refusal after a change would leave half an object.
+    let mut directory = tables.need_live_dir(parent)?;
     if tables.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
-    dir.flags.check_mutable()?;
+    directory.flags.check_mutable()?;
     check(new.kind, &target)?;
     let is_dir = new.kind == FileKind::Directory;
-    if is_dir && dir.nlink == u32::MAX {
+    if is_dir && directory.nlink == u32::MAX {
         return Err(FsError::TooManyLinks);
     }
 
+    // With a delegation, the client has already shown programs a number from its reservation.
     let inode = match reserved {
         Some(inode) => reserve::take(tables, inode)?,
         None => tables.new_inode()?,
     };
-    let attr = acl::inherit(tables, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
-    let mut row = row_of(&attr, parent, dir.class);
+    let requested = new.attributes(inode, directory.mode, directory.gid, stamp);
+    let attr = acl::inherit(tables, (parent, &directory), requested, umasked);
+    let mut row = InodeRow::new(&attr, parent, directory.class);
     row.place_in(parent, tables.format_version);
+    // A class that objects use cannot be removed.
     tables.goals_mut().join_class(row.class);
     tables.put_inode(inode, &row);
     if !target.is_empty() {
         tables.rows.put(&key::target(inode), target);
     }
+
     tables.put_dentry(parent, name, Dentry { inode, kind: new.kind });
-    dir.size += 1;
-    dir.nlink += u32::from(is_dir);
-    dir.touch(stamp);
-    tables.put_inode(parent, &dir);
+    // The size of a directory is the number of its entries.
+    directory.size += 1;
+    if is_dir {
+        directory.nlink += 1;
+    }
+    directory.touch(stamp);
+    tables.put_inode(parent, &directory);
     Ok(Reply::Attr(attr.with_class(row.class)))
 }
 

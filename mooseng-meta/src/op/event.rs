@@ -21,7 +21,9 @@ pub(crate) fn record(tables: &mut Tables, stamp: TimeNs, records: &[EventRecord]
     }
     for EventRecord { event, subject } in records {
         let is_new = subject.as_ref().is_none_or(|subject| set_state(tables, subject));
-        if let Some(event) = event.as_ref().filter(|_| is_new) {
+        if let Some(event) = event.as_ref()
+            && is_new
+        {
             append(tables, stamp, event);
         }
     }

@@ -41,9 +41,10 @@ impl Fallocate {
 
     /// Returns the chunks that the hole overlaps.
     fn punched_chunks(&self, tables: &Tables, range: &Range<u64>) -> Vec<(ChunkId, ChunkRow)> {
-        let Some(first) = ChunkIndex::of_offset(range.start).filter(|_| self.punch) else {
+        if !self.punch {
             return Vec::new();
-        };
+        }
+        let Some(first) = ChunkIndex::of_offset(range.start) else { return Vec::new() };
         let count = (range.end - first.start()).div_ceil(CHUNK_SIZE);
         let places = tables.chunks_from(self.inode, first, usize::try_from(count).unwrap_or(usize::MAX));
         let places = places.into_iter().take_while(|(index, _)| index.start() < range.end);

@@ -9,6 +9,7 @@ use mooseng_types::{
 };
 
 use super::lapse;
+use super::suspension;
 use crate::chunk::{ChunkRow, FULL_LENGTH, PatchBase};
 use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
@@ -48,6 +49,13 @@ enum Placement {
     Replace(Vec<ServerId>),
 }
 
+/// Whether a grant has created its chunk. Only then may a chunkserver that lacks the chunk create a copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    New,
+    Existing,
+}
+
 /// Grants the lease to the session. A repeated request by the holder returns the same lease, unless servers failed or a
 /// renewal is requested.
 pub(crate) fn grant(
@@ -57,28 +65,46 @@ pub(crate) fn grant(
     servers: Servers<'_>,
 ) -> Result<Reply, FsError> {
     let attr = admit(tables, session, place)?;
-    let Some((chunk, mut row)) = tables.chunk_at(place.inode, place.index) else {
+    let Some((chunk, row)) = tables.chunk_at(place.inode, place.index) else {
         let chosen = new_chain(tables, servers)?;
         let chunk = tables.new_chunk()?;
-        return Ok(begin(tables, session, place, chunk, Layout::Copies(chosen), None, attr));
+        return Ok(create_chunk(tables, session, place, chunk, Layout::Copies(chosen), None, attr));
     };
+
+    // `LeaseHeld` is not final: the leader recalls the lease or makes the copy, and the request then runs again.
     if row.held_by_another(Some(session)).is_some() || tables.shared_chunks().chunk_needs_copy(chunk, &row) {
         return Err(FsError::LeaseHeld);
     }
+    // A write now would change bytes that a mirror has yet to fetch.
     if tables.cuts().awaits_clone(row.position(), !servers.candidates.is_empty()) {
         return Err(FsError::LeaseHeld);
     }
+
+    // Other files and snapshots read a shared chunk, and shards would no longer match their parity. The write goes to a
+    // patch instead.
     if tables.shared_chunks().is_immutable(chunk, &row) {
         return patch(tables, session, place, chunk, row, servers, attr);
     }
-    if row.layout.code().is_some() {
-        return match row.lease {
-            None if tables.format_version >= FormatVersion::PATCHES => {
-                patch(tables, session, place, chunk, row, servers, attr)
-            }
-            _ => renew_shards(tables, session, chunk, row, servers, attr),
-        };
+    if row.layout.code().is_none() {
+        return grant_copies(tables, session, place, chunk, row, servers, attr);
     }
+    if row.lease.is_none() && tables.format_version >= FormatVersion::PATCHES {
+        patch(tables, session, place, chunk, row, servers, attr)
+    } else {
+        renew_shards(tables, session, chunk, row, servers, attr)
+    }
+}
+
+/// Grants or renews the lease of a chunk whose full copies are written in place.
+fn grant_copies(
+    tables: &mut Tables,
+    session: SessionId,
+    place: Place,
+    chunk: ChunkId,
+    mut row: ChunkRow,
+    servers: Servers<'_>,
+    attr: Attributes,
+) -> Result<Reply, FsError> {
     // Such a chunk exists only until the leader notices that a server has changed its region.
     if tables.goals().is_protected() && !tables.goals().survives(&row.layout) {
         return Err(FsError::LeaseHeld);
@@ -91,27 +117,37 @@ pub(crate) fn grant(
             invalidate_merge(tables, below.chunk)?;
         }
     }
+
     let current = row.layout.copies()?.to_vec();
-    let named = current.iter().any(|server| servers.failed.contains(server));
-    if row.lease == Some(session) && !named && !servers.renew {
-        lapse::end_suspension(tables, chunk);
-        return Ok(grant_reply(tables, chunk, &row, false, attr));
+    let has_failed_server = current.iter().any(|server| servers.failed.contains(server));
+    // A repeated request keeps the version. A new one would fence the holder's own writes that are in flight.
+    if row.lease == Some(session) && !has_failed_server && !servers.renew {
+        suspension::end(tables, chunk);
+        return Ok(grant_reply(tables, chunk, &row, Age::Existing, attr));
     }
-    let kept = match if named { keep(tables, &row, &current, servers) } else { Placement::Keep(current) } {
+
+    let placement = if has_failed_server {
+        place_after_failure(tables, &row, &current, servers)
+    } else {
+        Placement::Keep(current)
+    };
+    let kept = match placement {
         Placement::Replace(chosen) => {
             let fresh = tables.new_chunk()?;
             let below = row.below.take();
             tables.kill_chunk(chunk, row);
-            return Ok(begin(tables, session, place, fresh, Layout::Copies(chosen), below, attr));
+            return Ok(create_chunk(tables, session, place, fresh, Layout::Copies(chosen), below, attr));
         }
+        // A version that wrapped around would make stale copies look current.
         Placement::Keep(_) if row.granted.raw() == u32::MAX => return Err(FsError::Io),
         Placement::Keep(kept) => kept,
     };
 
-    lapse::end_suspension(tables, chunk);
+    suspension::end(tables, chunk);
     let before = std::mem::replace(&mut row.layout, Layout::Copies(kept));
     tables.goals_mut().note_layout(Some(&before), &row.layout);
-    // A holder would take a gap for the loss of its lease.
+    // The new version marks the copies of the dropped servers as stale. A renewal takes the very next one, because a holder
+    // would take a gap for the loss of its lease.
     row.granted = if row.lease.is_some() {
         row.granted.next()
     } else {
@@ -119,7 +155,7 @@ pub(crate) fn grant(
     };
     tables.set_lease(chunk, &mut row, Some(session));
     tables.put_chunk(chunk, &row);
-    Ok(grant_reply(tables, chunk, &row, false, attr))
+    Ok(grant_reply(tables, chunk, &row, Age::Existing, attr))
 }
 
 /// Grants the lease of a new erasure-coded chunk. The chunk is invisible to other clients until its single commit,
@@ -147,7 +183,7 @@ pub(crate) fn grant_shards(
         return grant(tables, session, place, servers);
     }
     let chunk = tables.new_chunk()?;
-    Ok(begin(tables, session, place, chunk, layout.clone(), None, attr))
+    Ok(create_chunk(tables, session, place, chunk, layout.clone(), None, attr))
 }
 
 /// Renews the session's lease with a further copy, or with another server for a shard. If the lease has changed since
@@ -177,12 +213,12 @@ pub(crate) fn join_chain(
         Layout::Striped(stripe) => Layout::Striped(stripe.with(shard, server).ok_or(FsError::Invalid)?),
     };
 
-    lapse::end_suspension(tables, chunk);
+    suspension::end(tables, chunk);
     tables.goals_mut().note_layout(Some(&row.layout), &layout);
     row.layout = layout;
     row.granted = granted.next();
     tables.put_chunk(chunk, &row);
-    Ok(grant_reply(tables, chunk, &row, false, attr))
+    Ok(grant_reply(tables, chunk, &row, Age::Existing, attr))
 }
 
 /// Grants the lease of a new patch over an erasure-coded or shared chunk. Its commits record which bytes it holds.
@@ -200,17 +236,16 @@ fn patch(
     let below = PatchBase { chunk: base, patched: ByteRanges::new() };
     let patch = tables.new_chunk()?;
     tables.shared_chunks_mut().preserve_extent(row.position());
-    Ok(begin(tables, session, place, patch, Layout::Copies(chosen), Some(below), attr))
+    Ok(create_chunk(tables, session, place, patch, Layout::Copies(chosen), Some(below), attr))
 }
 
 /// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
 fn invalidate_merge(tables: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
-    let Some(mut row) = tables
-        .chunk(encoded)
-        .filter(|row| row.committed < row.granted && row.layout.code().is_some() && !row.is_shared())
-    else {
+    let Some(mut row) = tables.chunk(encoded) else { return Ok(()) };
+    let is_being_decoded = row.committed < row.granted && row.layout.code().is_some() && !row.is_shared();
+    if !is_being_decoded {
         return Ok(());
-    };
+    }
     if row.granted.raw() == u32::MAX {
         return Err(FsError::Io);
     }
@@ -236,7 +271,7 @@ fn renew_shards(
         let fresh = tables.new_chunk()?;
         let place = Place { inode: row.inode, index: row.index };
         tables.kill_chunk(chunk, row);
-        return Ok(begin(tables, session, place, fresh, Layout::Copies(chosen), None, attr));
+        return Ok(create_chunk(tables, session, place, fresh, Layout::Copies(chosen), None, attr));
     }
     if !servers.failed.is_empty() || servers.renew {
         if row.granted.raw() == u32::MAX {
@@ -245,7 +280,7 @@ fn renew_shards(
         row.granted = row.granted.next();
         tables.put_chunk(chunk, &row);
     }
-    Ok(grant_reply(tables, chunk, &row, false, attr))
+    Ok(grant_reply(tables, chunk, &row, Age::Existing, attr))
 }
 
 /// Returns the lease that blocks a grant.
@@ -261,22 +296,26 @@ fn admit(tables: &Tables, session: SessionId, place: Place) -> Result<Attributes
     if place.index.start() >= FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }
-    // An appender needs the chunk that holds the end of the file, and keeps it after the end has moved on.
-    match attr.flags().check_write(place.index.start() + (CHUNK_SIZE - 1), attr.size) {
-        Err(error)
-            if tables
-                .chunk_at(place.inode, place.index)
-                .is_none_or(|(_, row)| row.lease != Some(session)) =>
-        {
-            Err(error)
+    let last_byte = place.index.start() + (CHUNK_SIZE - 1);
+    if let Err(error) = attr.flags().check_write(last_byte, attr.size) {
+        // An appender needs the chunk that holds the end of the file, and keeps it after the end has moved on.
+        let is_holder =
+            tables.chunk_at(place.inode, place.index).is_some_and(|(_, row)| row.lease == Some(session));
+        if !is_holder {
+            return Err(error);
         }
-        _ => Ok(attr),
     }
+    Ok(attr)
 }
 
 /// Decides a chunk's servers after some failed to write. The last live copy is never dropped: if no server that is up
 /// would remain, all are kept, since they may return. The same holds if the rest would break the rule of regions.
-fn keep(tables: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) -> Placement {
+fn place_after_failure(
+    tables: &Tables,
+    row: &ChunkRow,
+    current: &[ServerId],
+    servers: Servers<'_>,
+) -> Placement {
     let remaining = without(current, servers.failed);
     let chosen = without(servers.candidates, servers.failed);
     let is_up = |server: &ServerId| servers.up.contains(server);
@@ -286,9 +325,9 @@ fn keep(tables: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<
         chosen.len() > remaining.len()
             || (tables.goals().survive(&chosen, 1) && !tables.goals().survive(&remaining, 1))
     };
-    let replacement = row.is_uncommitted()
+    let is_replaceable = row.is_uncommitted()
         && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
-    if replacement && is_better() && tables.goals().may_write_to(&chosen) {
+    if is_replaceable && is_better() && tables.goals().may_write_to(&chosen) {
         Placement::Replace(chosen)
     } else if remaining.iter().any(is_up) && tables.goals().may_write_to(&remaining) {
         Placement::Keep(remaining)
@@ -314,7 +353,7 @@ fn without(servers: &[ServerId], failed: &[ServerId]) -> Vec<ServerId> {
 }
 
 /// Creates a chunk at its position in the file.
-fn begin(
+fn create_chunk(
     tables: &mut Tables,
     session: SessionId,
     place: Place,
@@ -339,16 +378,17 @@ fn begin(
     tables.place_chunk(chunk, place.inode, place.index);
     tables.set_lease(chunk, &mut row, Some(session));
     tables.put_chunk(chunk, &row);
-    if let Some(base) = row.below.as_ref().filter(|below| {
-        tables.shared_chunks().supports_integrity() && tables.shared_chunks().is_shared_chunk(below.chunk)
-    }) {
+    if let Some(base) = &row.below
+        && tables.shared_chunks().supports_integrity()
+        && tables.shared_chunks().is_shared_chunk(base.chunk)
+    {
         tables.shared_chunks_mut().reserve_successor(chunk);
         tables.shared_chunks_mut().thaw(base.chunk);
     }
-    grant_reply(tables, chunk, &row, true, attr)
+    grant_reply(tables, chunk, &row, Age::New, attr)
 }
 
-fn grant_reply(tables: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attributes) -> Reply {
+fn grant_reply(tables: &Tables, chunk: ChunkId, row: &ChunkRow, age: Age, attr: Attributes) -> Reply {
     Reply::Grant(WriteGrant {
         chunk,
         base_version: row.committed,
@@ -356,7 +396,7 @@ fn grant_reply(tables: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, att
         servers: row.layout.replicas(chunk).map(|(server, _)| server).collect(),
         valid_length: row.valid_length,
         inline: if row.index.raw() == 0 { tables.inline(row.inode) } else { None },
-        fresh,
+        fresh: age == Age::New,
         attr,
     })
 }

@@ -30,8 +30,10 @@ pub(crate) fn chunks(tables: &mut Tables, from: ChunkId, count: u32) -> Result<R
             tables.index_replica(server, replica);
         }
     }
-    let full = found.len() == count as usize;
-    let next = found.last().filter(|_| full).and_then(|(last, _)| last.raw().checked_add(1));
+    let next = match found.last() {
+        Some((last, _)) if found.len() == count as usize => last.raw().checked_add(1),
+        _ => None,
+    };
     tables.rows.put(&key::INDEXED, Indexed(next.map(ChunkId::from_raw)).encode().into());
     Ok(Reply::Done)
 }

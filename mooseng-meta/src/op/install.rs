@@ -209,7 +209,9 @@ pub(crate) fn install(
     if run.round.pass == Pass::Clear {
         run.round.phase = InboundPhase::Discarding;
         if run.round.omitted.any() {
-            installed = installed.filter(|_| !run.round.is_full() && !run.round.has_conflict);
+            if run.round.is_full() || run.round.has_conflict {
+                installed = None;
+            }
             omission::finish(&mut run, installed);
         } else if !run.round.has_conflict {
             installed = Some(run.round.cut);

@@ -2,6 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
+use super::suspension;
 use super::{doubtful_holes, lapse};
 use crate::chunk::ChunkRow;
 use crate::reply::Reply;
@@ -17,7 +18,7 @@ pub(crate) fn end(tables: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_s
             None => tables.kill_chunk(chunk, row),
         };
     }
-    lapse::end_suspension(tables, chunk);
+    suspension::end(tables, chunk);
     tables.set_lease(chunk, &mut row, None);
     row.invalidate_beyond(file_size);
     tables.put_chunk(chunk, &row);

@@ -56,7 +56,7 @@ fn new_directory(
     let class = tables.need(tables.cell.root())?.class;
     let inode = tables.new_inode()?;
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
-    let row = create::row_of(&new.attributes(inode, 0, gid, stamp), root, class);
+    let row = InodeRow::new(&new.attributes(inode, 0, gid, stamp), root, class);
     tables.goals_mut().join_class(class);
     tables.put_inode(inode, &InodeRow { flags: InodeFlags::NONE, ..row });
     tables.rows.put(&key::install::local(inode), Bytes::copy_from_slice(name.as_bytes()));

@@ -118,7 +118,10 @@ pub(super) fn end_write_leases(tables: &mut Tables, session: SessionId, only: Op
         let Some(mut row) = tables.chunk(chunk) else { continue };
         let inode = row.inode;
         let is_locked = only.is_none_or(|only| only == inode) && tables.locks.holds(session, inode);
-        let Some(mut file) = tables.inode(inode).filter(|_| is_locked) else { continue };
+        if !is_locked {
+            continue;
+        }
+        let Some(mut file) = tables.inode(inode) else { continue };
         if !row.is_uncommitted() {
             // The holder may have overwritten committed bytes, which other clients must not serve from their caches.
             file.content += 1;

@@ -23,7 +23,7 @@ pub(crate) fn find(tables: &Tables) -> Result<Option<InodeId>, FsError> {
     }
 }
 
-fn name_for(export: ExportId) -> Result<FileName, FsError> {
+pub(super) fn name_for(export: ExportId) -> Result<FileName, FsError> {
     FileName::parse(format!("export-{}", export.raw()).as_bytes())
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn find_for(tables: &Tables, export: ExportId) -> Result<Option<Inode
     Ok(find(tables)?.and_then(|directory| tables.dentry(directory, &name)).map(|dentry| dentry.inode))
 }
 
-fn export_of_request(tables: &Tables) -> Option<ExportId> {
+pub(super) fn export_of_request(tables: &Tables) -> Option<ExportId> {
     tables.context.confined.map(|(_, confinement)| confinement.export)
 }
 
@@ -49,37 +49,6 @@ pub(crate) fn resolve(tables: &Tables, parent: InodeId) -> InodeId {
         .unwrap_or(parent)
 }
 
-/// The directory that `parent` stands for as the place of a new name. Creates it on first use.
-pub(crate) fn resolve_or_create(
-    tables: &mut Tables,
-    stamp: TimeNs,
-    parent: InodeId,
-) -> Result<InodeId, FsError> {
-    if !is_alias(tables, parent) {
-        return Ok(parent);
-    }
-    let directory = match find(tables)? {
-        Some(directory) => directory,
-        None => create_in(tables, stamp, tables.cell.root(), &FileName::parse(NAME)?)?,
-    };
-    let Some(export) = export_of_request(tables) else { return Ok(directory) };
-    find_for(tables, export)?.map_or_else(|| create_in(tables, stamp, directory, &name_for(export)?), Ok)
-}
-
-fn create_in(
-    tables: &mut Tables,
-    stamp: TimeNs,
-    parent: InodeId,
-    name: &FileName,
-) -> Result<InodeId, FsError> {
-    let uid = tables.need(tables.cell.root())?.uid;
-    let new = NewObject { kind: FileKind::Directory, mode: 0o700, uid, gid: 0, rdev: 0, target_bytes: 0 };
-    match create::create(tables, stamp, parent, name, &new, create::Options::default())? {
-        Reply::Attr(attr) => Ok(attr.inode),
-        _ => Err(FsError::Io),
-    }
-}
-
-fn is_alias(tables: &Tables, parent: InodeId) -> bool {
+pub(super) fn is_alias(tables: &Tables, parent: InodeId) -> bool {
     parent == InodeId::LOST_AND_FOUND && tables.format_version >= FormatVersion::RECLAIM
 }

@@ -180,7 +180,7 @@ pub(crate) fn raise_format_version(tables: &mut Tables, format_version: FormatVe
         tables.rows.put(&key::FORMAT_VERSION, Number(format_version.raw().into()).encode().into());
         class::create_predefined(tables);
         if tables.namespace().is_trash_mirrored() && !was_trash_mirrored {
-            super::trash::begin_mirroring(tables);
+            super::snapshot::begin_mirroring_trash(tables);
         }
         // A new cell needs no further step.
         super::usage::advance(tables);

@@ -32,7 +32,10 @@ pub(crate) fn add(
     if !is_open || map.cells_of(junction.id).any(|cell| cell.region == region) {
         return Err(FsError::Stale);
     }
-    let id = map.next_id(after).filter(|_| map.cells.len() < CELLS_MAX).ok_or(FsError::NoSpace)?;
+    if map.cells.len() >= CELLS_MAX {
+        return Err(FsError::NoSpace);
+    }
+    let id = map.next_id(after).ok_or(FsError::NoSpace)?;
     let slot = u8::try_from(junction.next_slot).map_err(|_| FsError::NoSpace)?;
     // The last slots hold the inode numbers of snapshots.
     if tables.shared_chunks().shares_chunks()

@@ -90,7 +90,7 @@ impl Cuts<'_> {
             // A full round has no base, which compares as older than any birth.
             rounds.any(|(_, round)| round.base <= birth) && self.inode_as_of(snapshot, row.inode).is_some()
         };
-        is_shipped.then(|| self.unchanged_extent(snapshot, chunk, &row)).flatten()
+        if is_shipped { self.unchanged_extent(snapshot, chunk, &row) } else { None }
     }
 
     /// Returns a file's committed chunk if it still is what it was at the snapshot. Any later grant has changed its tag.
@@ -336,8 +336,8 @@ pub(crate) fn end_clone(
         None => Vec::new(),
     };
     pins.retain(|(_, extent)| extent.valid_length <= clone.length);
-    match server.filter(|_| !pins.is_empty()) {
-        Some(server) => {
+    match server {
+        Some(server) if !pins.is_empty() => {
             tables.chunk_table_mut().commit_detached(chunk, server, clone.length, ByteRanges::new());
             for (_, extent) in &mut pins {
                 extent.chunk = chunk;
@@ -345,7 +345,7 @@ pub(crate) fn end_clone(
             }
             tables.cuts_mut().preserve(at, chunk, pins);
         }
-        None => tables.chunk_table_mut().kill_detached(chunk),
+        _ => tables.chunk_table_mut().kill_detached(chunk),
     }
     Ok(Reply::Done)
 }

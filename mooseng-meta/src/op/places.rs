@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mooseng_types::{ExportId, FileName, FormatVersion, InodeId, SessionId};
 
-use super::view::View;
+use super::view::{View, is_recorded};
 use crate::confinement::rows::{self, Deleted};
 use crate::confinement::{Confinement, DEPTH_MAX};
 use crate::inode::InodeRow;
@@ -41,14 +41,6 @@ fn exports_around(tables: &Tables, directory: InodeId) -> BTreeMap<ExportId, Con
         .flat_map(|at| tables.confined.rooted_at(at))
         .map(|confinement| (confinement.export, confinement))
         .collect()
-}
-
-/// Whether a name is of an object that can be located by it.
-pub(crate) fn is_recorded(tables: &Tables, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
-    tables.inode(inode).is_none_or(|row| row.parent.raw() != 0)
-        || tables.rows.trees.shows(inode)
-        || tables.rows.contains(&rows::link(inode, directory, name))
-        || tables.rows.contains(&rows::link(inode, directory, b""))
 }
 
 /// Records back-references for the existing entries of a directory that need them.
@@ -144,13 +136,6 @@ pub(crate) fn unlinked(tables: &mut Tables, inode: InodeId) {
         let row = Deleted { next_session: tables.counters.next_session, exports: vec![confinement.export] };
         put(tables, &rows::deleted(inode), row.encode());
     }
-}
-
-/// Whether a session of an export may have had an object open when it lost its names there.
-pub(crate) fn is_kept_for(tables: &Tables, inode: InodeId, export: ExportId, session: SessionId) -> bool {
-    tables
-        .row::<Deleted>(&rows::deleted(inode))
-        .is_some_and(|row| session.count() < row.next_session && row.exports.contains(&export))
 }
 
 /// Handles a deleted object that is reaped or gets a name again.

@@ -94,11 +94,9 @@ pub(crate) fn end(
     let ChunkRow { layout, granted, .. } = tables.chunk(chunk).ok_or(FsError::Stale)?;
 
     tables.rows.delete(&key);
-    let Some((source, row)) = tables
-        .shared_chunks()
-        .source_of(at, &copy)
-        .filter(|_| is_complete && tables.goals().must_allow(&layout).is_ok())
-    else {
+    let is_usable = is_complete && tables.goals().must_allow(&layout).is_ok();
+    let source = if is_usable { tables.shared_chunks().source_of(at, &copy) } else { None };
+    let Some((source, row)) = source else {
         successor::discard(tables, &copy);
         return Ok(Reply::Done);
     };
@@ -106,7 +104,7 @@ pub(crate) fn end(
     let birth = tables.cuts().birth(source);
     let below = if copy.merges { None } else { tables.shared_chunks().merged_patch(&row) };
     let new = ChunkRow { committed: granted, granted, layout, below, ..row.clone() };
-    replace(tables, (source, row), chunk, &new);
+    super::stack::replace_patch(tables, (source, row), chunk, &new);
     // The bytes are the same, so mirrors need not fetch them again.
     if let Some(tag) = tag {
         tables.cuts_mut().set_content_tag(chunk, &new, tag);
@@ -115,29 +113,4 @@ pub(crate) fn end(
         tables.cuts_mut().set_birth(chunk, birth);
     }
     Ok(Reply::Done)
-}
-
-/// Puts a new chunk in the place of a patch, and of the chunks underneath that, down to its own base.
-pub(super) fn replace(
-    tables: &mut Tables,
-    (patch, row): (ChunkId, ChunkRow),
-    chunk: ChunkId,
-    new: &ChunkRow,
-) {
-    let at = row.position();
-    tables.shared_chunks_mut().preserve_extent(at);
-    tables.goals_mut().note_layout(None, &new.layout);
-    tables.store_chunk(chunk, new);
-    tables.place_chunk(chunk, at.0, at.1);
-    if let Some(base) = &row.below {
-        tables.shared_chunks_mut().kill_bases_above(
-            base.chunk,
-            new.below.as_ref().map(|kept| kept.chunk),
-            at,
-        );
-    }
-    tables.kill_row(patch, row);
-    if let Some(base) = new.below.as_ref().filter(|_| tables.shared_chunks().supports_integrity()) {
-        tables.shared_chunks_mut().thaw(base.chunk);
-    }
 }

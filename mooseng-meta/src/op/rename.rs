@@ -2,6 +2,7 @@
 
 use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
+use super::Place;
 use super::places;
 use super::unlink::drop_name;
 use super::{DirChange, change_dir, create};
@@ -18,13 +19,6 @@ pub enum RenameMode {
     NoReplace,
     /// Swap the two entries (`RENAME_EXCHANGE`).
     Exchange,
-}
-
-/// A name in a directory.
-#[derive(Clone, Copy)]
-pub(crate) struct Place<'a> {
-    pub(crate) dir: InodeId,
-    pub(crate) name: &'a FileName,
 }
 
 fn is_dir(dentry: Dentry) -> bool {
@@ -60,7 +54,7 @@ fn check_move(tables: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Res
 /// Whether directories with these flags let an entry move between them.
 fn may_move(from: InodeFlags, to: InodeFlags, replaces: bool) -> bool {
     let arrival = if replaces { to.check_unrestricted() } else { to.check_mutable() };
-    from.check_unrestricted().and(arrival).is_ok()
+    from.check_unrestricted().is_ok() && arrival.is_ok()
 }
 
 /// `renameat2(2)`.

@@ -17,6 +17,7 @@ pub(crate) fn add(
 ) -> Result<Reply, FsError> {
     let mut row = tables.chunk(chunk).ok_or(FsError::Stale)?;
     let mut copies = row.layout.copies()?.to_vec();
+    // Listing a copy that has missed a write would let readers get old bytes. Repair makes another one.
     if row.lease.is_some() || row.committed != version || copies.contains(&server) {
         return Err(FsError::Stale);
     }
@@ -118,17 +119,19 @@ fn mirrored_views(tables: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkR
     if !row.is_shared() || tables.rows.snapshots().snapshots.is_empty() {
         return vec![row.clone()];
     }
-    let files = tables
-        .shared_chunks()
-        .references(chunk, usize::MAX)
-        .into_iter()
-        .map(|reference| reference.0)
-        .take_while(|holder| holder.is_live_file());
-    files
-        .filter_map(|file| tables.chunk_at(file.at.0, file.at.1))
-        .filter(|found| found.0 == chunk)
-        .map(|found| found.1)
-        .collect()
+    let mut views = Vec::new();
+    for (holder, _) in tables.shared_chunks().references(chunk, usize::MAX) {
+        if !holder.is_live_file() {
+            break;
+        }
+        let (inode, index) = holder.at;
+        if let Some((placed, view)) = tables.chunk_at(inode, index)
+            && placed == chunk
+        {
+            views.push(view);
+        }
+    }
+    views
 }
 
 /// Changes a chunk's layout. The new copies or shards were built from committed data under a version reserved for them.
@@ -180,7 +183,9 @@ pub(super) fn replace_layout(
     // The row is stored before it replaces the patch, so that snapshots see no change of the extent.
     tables.put_chunk(chunk, &row);
     if let Some((patch, over)) = patch {
-        if let Some(birth) = tag.and_then(|_| tables.cuts().birth(patch)) {
+        if tag.is_some()
+            && let Some(birth) = tables.cuts().birth(patch)
+        {
             tables.cuts_mut().set_birth(chunk, birth);
         }
         tables.kill_patch(patch, over, chunk);

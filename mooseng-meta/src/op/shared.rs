@@ -8,6 +8,7 @@ pub(crate) mod moves;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 pub(crate) use self::attributes::apply_attributes;
 #[cfg(test)]

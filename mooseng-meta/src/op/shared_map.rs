@@ -30,8 +30,10 @@ pub(crate) fn create(
     }
     let count = sites.len() as u16;
     let map = &tables.cell_map;
-    let first =
-        map.next_id(after).filter(|_| map.cells.len() + sites.len() <= CELLS_MAX).ok_or(FsError::NoSpace)?;
+    if map.cells.len() + sites.len() > CELLS_MAX {
+        return Err(FsError::NoSpace);
+    }
+    let first = map.next_id(after).ok_or(FsError::NoSpace)?;
     let last = first.raw().checked_add(count - 1).ok_or(FsError::NoSpace)?;
     let response = cell::create(tables, stamp, path, &sites[0].region, &sites[0].voters, after)?;
 

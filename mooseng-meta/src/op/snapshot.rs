@@ -3,6 +3,7 @@
 use mooseng_types::{CellId, ChunkId, FsError, TimeNs};
 
 use super::lapse;
+use super::suspension;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key::{self, Versioned};
@@ -45,13 +46,15 @@ pub(crate) fn cut(
 
     let active =
         active.into_iter().filter(|(chunk, row)| tables.chunk(*chunk).as_ref() == Some(row)).collect();
-    lapse::suspend_leases(tables, next_id(tables), active);
+    suspension::suspend_leases(tables, next_id(tables), active);
     let id = begin(tables, stamp, SnapshotPhase::Open);
     let all = tables.rows.snapshots_mut();
     all.key_limit = key_limit;
     for &(cell, base) in subscribers {
         let subscriber = all.subscribers.entry(cell).or_default();
-        subscriber.base = subscriber.base.filter(|_| subscriber.base == base);
+        if subscriber.base != base {
+            subscriber.base = None;
+        }
         subscriber.open = Some(id);
     }
     release_unused(tables);
@@ -259,10 +262,28 @@ impl CutsMut<'_> {
             return;
         }
         let placed = self.tables.row::<Number>(&key::file_chunk(new.inode, new.index)).map(Number::chunk);
-        let Some(old) = self.tables.chunk(chunk).filter(|_| placed == Some(chunk)) else { return };
+        if placed != Some(chunk) {
+            return;
+        }
+        let Some(old) = self.tables.chunk(chunk) else { return };
         let is_new = old.is_uncommitted() || old.is_detached();
         if is_new || (old.lease, old.valid_length, &old.holes) != (new.lease, new.valid_length, &new.holes) {
             self.mark_chunk_changed(chunk, new);
+        }
+    }
+}
+
+/// Makes the next rounds full ones if the trash has objects, which no round of an earlier format version has shipped.
+pub(super) fn begin_mirroring_trash(tables: &mut Tables) {
+    if tables.rows.collect(b"w", &[], 1, |_, _| ()).is_empty() {
+        return;
+    }
+    for (cell, subscriber) in tables.rows.snapshots().subscribers.clone() {
+        if let Some(open) = subscriber.open {
+            abandon(tables, Some(cell), open);
+        }
+        if let Some(base) = subscriber.base {
+            drop_base(tables, cell, base);
         }
     }
 }

@@ -6,7 +6,7 @@ use super::allocation;
 use crate::chunk::{ChunkRow, PatchBase, bytes};
 use crate::pin::ExtentId;
 use crate::stack::{MergedPatch, PATCHES_MAX, Stack};
-use crate::tables::{SharedChunks, SharedChunksMut};
+use crate::tables::{SharedChunks, SharedChunksMut, Tables};
 
 impl SharedChunks<'_> {
     /// Returns a chunk and those underneath it.
@@ -87,5 +87,32 @@ impl SharedChunksMut<'_> {
             row.invalidate_beyond(file_size);
             self.tables.put_chunk(chunk, &row);
         }
+    }
+}
+
+/// Puts a new chunk in the place of a patch, and of the chunks underneath that, down to its own base.
+pub(super) fn replace_patch(
+    tables: &mut Tables,
+    (patch, row): (ChunkId, ChunkRow),
+    chunk: ChunkId,
+    new: &ChunkRow,
+) {
+    let at = row.position();
+    tables.shared_chunks_mut().preserve_extent(at);
+    tables.goals_mut().note_layout(None, &new.layout);
+    tables.store_chunk(chunk, new);
+    tables.place_chunk(chunk, at.0, at.1);
+    if let Some(base) = &row.below {
+        tables.shared_chunks_mut().kill_bases_above(
+            base.chunk,
+            new.below.as_ref().map(|kept| kept.chunk),
+            at,
+        );
+    }
+    tables.kill_row(patch, row);
+    if let Some(base) = &new.below
+        && tables.shared_chunks().supports_integrity()
+    {
+        tables.shared_chunks_mut().thaw(base.chunk);
     }
 }

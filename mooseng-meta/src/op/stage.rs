@@ -12,7 +12,7 @@ use crate::detached::{DetachedGoal, NO_FILE};
 use crate::key;
 use crate::layout::Layout;
 use crate::snapshot::ContentTag;
-use crate::staged_chunks::{Position, StagedChunk, WantedExtent};
+use crate::staged_chunks::{ChangedBlocks, Position, StagedChunk, WantedExtent};
 use crate::tables::{Imports, ImportsMut, Tables};
 
 /// The prefixes of the tables: positions, the tag with which a chunk was imported, and the reverse of that.
@@ -143,7 +143,7 @@ impl Imports<'_> {
             // Its holder may be dead. A replacement ends the lease, so one that returns learns of the loss.
             Some(holder) => {
                 self.tables.lapsed.contains_key(&holder)
-                    && super::lapse::is_suspended(self.tables, chunk, &row)
+                    && super::suspension::is_suspended(self.tables, chunk, &row)
             }
         };
         is_known.then_some(WantedExtent { inode, index, tag, valid_length: row.valid_length, class })
@@ -284,4 +284,30 @@ impl ImportsMut<'_> {
             self.tables.rows.delete(&imported_key(chunk));
         }
     }
+}
+
+/// Stages a patch in place of a whole chunk, unless the compared chunk has changed or a patch would not pay.
+pub(crate) fn allocate_patch(
+    tables: &mut Tables,
+    source: CellId,
+    wanted: &WantedExtent,
+    servers: &[ServerId],
+    changes: &ChangedBlocks,
+) -> Option<()> {
+    let compared = tables.imports().patch_base_for(source, wanted);
+    let compared = compared.filter(|(top, row)| (*top, row.committed, row.valid_length) == changes.base)?;
+    let below = tables.imports().plan_patch(&compared, &changes.ranges, wanted.valid_length)?;
+    let (chunk, row) = allocate(tables, source, wanted, servers)?;
+
+    tables.shared_chunks_mut().reserve_successor(chunk);
+    staged_patch::hold_from(tables, staged_patch::holder(source, wanted.position()), compared, below.chunk);
+    tables.put_chunk(chunk, &ChunkRow { below: Some(below), ..row });
+    Some(())
+}
+
+/// Stages the chunk that a wanted one will replace, if that is unchanged.
+pub(crate) fn share(tables: &mut Tables, source: CellId, wanted: &WantedExtent) {
+    let Some((top, row)) = tables.imports().unchanged_chunk(source, wanted) else { return };
+    put_in_place(tables, source, wanted.position(), top);
+    staged_patch::hold_from(tables, staged_patch::holder(source, wanted.position()), (top, row), top);
 }

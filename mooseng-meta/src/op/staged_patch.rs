@@ -15,7 +15,7 @@ use crate::tables::{Imports, Tables};
 /// A chunk of up to this length is imported whole, because a patch would save too little.
 const WHOLE_MAX: u32 = 4 * BLOCK_SIZE as u32;
 
-fn holder(source: CellId, at: Position) -> Holder {
+pub(super) fn holder(source: CellId, at: Position) -> Holder {
     Holder { table: Holder::STAGED | u64::from(source.raw()), at }
 }
 
@@ -69,7 +69,7 @@ impl Imports<'_> {
 
     /// Returns the patch that holds some changes to a chunk, or `None` if a whole chunk is better. If the stack is full,
     /// the patch also replaces the newest ones in it.
-    fn plan_patch(
+    pub(super) fn plan_patch(
         self,
         (top, row): &(ChunkId, ChunkRow),
         changed: &ByteRanges,
@@ -95,34 +95,8 @@ impl Imports<'_> {
     }
 }
 
-/// Stages a patch in place of a whole chunk, unless the compared chunk has changed or a patch would not pay.
-pub(crate) fn allocate(
-    tables: &mut Tables,
-    source: CellId,
-    wanted: &WantedExtent,
-    servers: &[ServerId],
-    changes: &ChangedBlocks,
-) -> Option<()> {
-    let compared = tables.imports().patch_base_for(source, wanted);
-    let compared = compared.filter(|(top, row)| (*top, row.committed, row.valid_length) == changes.base)?;
-    let below = tables.imports().plan_patch(&compared, &changes.ranges, wanted.valid_length)?;
-    let (chunk, row) = stage::allocate(tables, source, wanted, servers)?;
-
-    tables.shared_chunks_mut().reserve_successor(chunk);
-    hold_from(tables, holder(source, wanted.position()), compared, below.chunk);
-    tables.put_chunk(chunk, &ChunkRow { below: Some(below), ..row });
-    Some(())
-}
-
-/// Stages the chunk that a wanted one will replace, if that is unchanged.
-pub(crate) fn share(tables: &mut Tables, source: CellId, wanted: &WantedExtent) {
-    let Some((top, row)) = tables.imports().unchanged_chunk(source, wanted) else { return };
-    stage::put_in_place(tables, source, wanted.position(), top);
-    hold_from(tables, holder(source, wanted.position()), (top, row), top);
-}
-
 /// Adds a holder to a file's stack, from the chunk `first` down.
-fn hold_from(tables: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
+pub(super) fn hold_from(tables: &mut Tables, holder: Holder, top: (ChunkId, ChunkRow), first: ChunkId) {
     let bases = tables.shared_chunks().bases_of(&top.1);
     let length = top.1.valid_length;
     let held: Vec<_> = std::iter::once(top).chain(bases).skip_while(|(chunk, _)| *chunk != first).collect();

@@ -113,11 +113,10 @@ pub(crate) fn end(
     chunk: ChunkId,
     is_complete: bool,
 ) -> Result<Reply, FsError> {
-    let (_, leased) = tables
-        .shared_chunks()
-        .needing_stand_in(at)
-        .filter(|_| tables.shared_chunks().stand_in(at) == Some(chunk))
-        .ok_or(FsError::Stale)?;
+    let (_, leased) = tables.shared_chunks().needing_stand_in(at).ok_or(FsError::Stale)?;
+    if tables.shared_chunks().stand_in(at) != Some(chunk) {
+        return Err(FsError::Stale);
+    }
     let ChunkRow { layout, granted, .. } = tables.chunk(chunk).ok_or(FsError::Stale)?;
 
     if !is_complete || tables.goals().must_allow(&layout).is_err() {
@@ -134,7 +133,7 @@ pub(crate) fn end(
         differs: layout.replicas(chunk).count() > 1 || !holes.is_empty(),
         holes,
         layout,
-        below: leased.stand_in_ranges().and(leased.below.clone()),
+        below: if leased.stand_in_ranges().is_some() { leased.below.clone() } else { None },
         ..leased
     };
     tables.goals_mut().note_layout(None, &view.layout);

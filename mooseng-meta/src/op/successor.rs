@@ -153,7 +153,7 @@ pub(crate) fn follow_merge(
     let layout = Layout::Copies(servers.to_vec());
     let new = ChunkRow { committed, granted, layout, below: None, differs: false, ..row.clone() };
     adopt::note_changed(tables, row.inode);
-    private_copy::replace(tables, (patch, row), chunk, &new);
+    super::stack::replace_patch(tables, (patch, row), chunk, &new);
     tables.cuts_mut().mark_chunk_changed(chunk, &new);
     Ok(Reply::Done)
 }

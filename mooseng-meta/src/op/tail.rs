@@ -4,6 +4,7 @@
 use mooseng_types::{CHUNK_SIZE, ChunkId, FsError, InodeId, SessionId, TimeNs};
 
 use super::allocation::Recount;
+use super::suspension;
 use super::{lapse, lease};
 use crate::chunk::{ChunkRow, Tail};
 use crate::key;
@@ -14,9 +15,11 @@ use crate::tables::{SessionTable, SessionTableMut, Tables};
 pub(super) fn committed(tables: &mut Tables, chunk: ChunkId, row: &ChunkRow, opens: bool) {
     tables.session_table_mut().drop_tail(chunk, row);
     let is_plain = row.below.is_none() && row.holes.is_empty() && u64::from(row.valid_length) < CHUNK_SIZE;
-    if let Some(writer) = row
-        .lease
-        .filter(|_| opens && is_plain && !tables.is_shared() && !tables.tails.contains_key(&row.inode))
+    if let Some(writer) = row.lease
+        && opens
+        && is_plain
+        && !tables.is_shared()
+        && !tables.tails.contains_key(&row.inode)
     {
         let tail = Tail { chunk, writer, opened: tables.context.index };
         tables.session_table_mut().put_tail(row.inode, tail);
@@ -47,7 +50,7 @@ pub(crate) fn recover(
     if length <= row.valid_length || u64::from(length) > CHUNK_SIZE || row.layout.code().is_some() {
         return Ok(Reply::Done);
     }
-    lapse::end_suspension(tables, chunk);
+    suspension::end(tables, chunk);
     tables.cuts_mut().record_pins(chunk, &row);
     let size = file.size.max(row.index.start() + u64::from(length));
     let recount = Recount::begin(tables, (inode, &file), size, [row.index]);

@@ -2,8 +2,8 @@
 
 use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, TimeNs};
 
+use super::Place;
 use super::places;
-use super::rename::Place;
 use super::{DirChange, change_dir, snapshot};
 use crate::codec::v1::row::class::TrashRetention;
 use crate::history::Author;
@@ -97,21 +97,6 @@ fn before_change(tables: &mut Tables, inode: InodeId) {
     if tables.namespace().is_trash_mirrored() {
         tables.rows.mark_changed(&key::inode(inode));
         tables.rows.keep_image(&key::trashed(inode));
-    }
-}
-
-/// Makes the next rounds full ones if the trash has objects, which no round of an earlier format version has shipped.
-pub(super) fn begin_mirroring(tables: &mut Tables) {
-    if tables.rows.collect(b"w", &[], 1, |_, _| ()).is_empty() {
-        return;
-    }
-    for (cell, subscriber) in tables.rows.snapshots().subscribers.clone() {
-        if let Some(open) = subscriber.open {
-            snapshot::abandon(tables, Some(cell), open);
-        }
-        if let Some(base) = subscriber.base {
-            snapshot::drop_base(tables, cell, base);
-        }
     }
 }
 

@@ -54,12 +54,12 @@ impl Trees<'_> {
             }
             Task::Restore { source, safety } => {
                 self.tables.need_dir(*source)?;
-                trees.original(*source).is_some_and(|(_, original)| original == new.directory)
-                    && trees
-                        .snapshots
-                        .get(safety)
-                        .is_some_and(|snapshot| snapshot.wanted.root == new.directory)
-                    && new.user.is_privileged
+                let is_same_directory =
+                    trees.original(*source).is_some_and(|(_, original)| original == new.directory);
+                // Without a snapshot of the present state, a mistaken restore could not be undone.
+                let has_safety_snapshot =
+                    trees.snapshots.get(safety).is_some_and(|snapshot| snapshot.wanted.root == new.directory);
+                is_same_directory && has_safety_snapshot && new.user.is_privileged
             }
             Task::Remove { .. } => true,
         };
@@ -67,8 +67,10 @@ impl Trees<'_> {
     }
 }
 
+/// Records a job and its first phase. The leader then proposes [`advance`] until the job has ended.
 pub(crate) fn start(tables: &mut Tables, stamp: TimeNs, new: &NewJob) -> Result<Reply, FsError> {
     let trees = &tables.rows.trees;
+    // A request that is repeated after a failover must not start a second job.
     if trees.running_jobs.contains_key(&new.token) || trees.ended_jobs.contains_key(&new.token) {
         return Ok(Reply::Done);
     }
@@ -98,6 +100,7 @@ pub(crate) fn start(tables: &mut Tables, stamp: TimeNs, new: &NewJob) -> Result<
     Ok(Reply::Done)
 }
 
+/// Runs one step of a job. The job's row has the position of the walk, so a new leader continues where this step ends.
 pub(crate) fn advance(tables: &mut Tables, stamp: TimeNs, token: u64) -> Result<Reply, FsError> {
     with_walk(tables, stamp, token, |walk| {
         if walk.tables.timeline.holds_deletions {
@@ -108,6 +111,7 @@ pub(crate) fn advance(tables: &mut Tables, stamp: TimeNs, token: u64) -> Result<
     })
 }
 
+/// Cancels a job, or fails it with `error`. Further steps then remove what it has left incomplete.
 pub(crate) fn stop(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -117,6 +121,7 @@ pub(crate) fn stop(
     with_walk(tables, stamp, token, |walk| walk.stop(error))
 }
 
+/// Loads a job, lets `work` change it, and stores it. The reply has the number of chunks that the step has shared.
 fn with_walk(
     tables: &mut Tables,
     stamp: TimeNs,
@@ -130,10 +135,13 @@ fn with_walk(
     let Some(mut job) = tables.rows.trees.running_jobs.remove(&token) else { return Ok(Reply::Changed(0)) };
     job.short_of = None;
     tables.note_job(Author::new(&job.wanted.user.client, Some(job.wanted.user.uid)));
+
     let mut walk = Walk::new(tables, &mut job, stamp);
+    // Other clients may have renamed or removed its directories since the last step.
     walk.resume();
     work(&mut walk);
     let shared_chunks = walk.shared_chunks;
+
     if job.phase == Phase::Ended {
         end(tables, &mut job);
     }
@@ -145,14 +153,16 @@ fn with_walk(
 fn end(tables: &mut Tables, job: &mut Job) {
     job.wanted.user.groups = Vec::new();
     let trees = &tables.rows.trees;
-    let is_own = |number: &u64| {
-        let wanted = &trees.snapshots[number].wanted;
-        (wanted.origin, wanted.token) == (Origin::Temporary, job.wanted.token) && !trees.is_in_use(*number)
-    };
-    let read = job.wanted.task.source().and_then(|source| trees.original(source));
-    if let Some(number) = read.map(|(number, _)| number).filter(is_own) {
-        tree_snapshot::remove(tables, number);
+    if let Some(source) = job.wanted.task.source()
+        && let Some((number, _)) = trees.original(source)
+    {
+        let snapshot = &trees.snapshots[&number].wanted;
+        let is_own = snapshot.origin == Origin::Temporary && snapshot.token == job.wanted.token;
+        if is_own && !trees.is_in_use(number) {
+            tree_snapshot::remove(tables, number);
+        }
     }
+
     let ended = &mut tables.rows.trees.ended_jobs;
     if ended.len() >= ENDED_MAX
         && let Some(oldest) = ended.values().min_by_key(|job| job.started).map(|job| job.wanted.token)

@@ -14,7 +14,7 @@ use crate::key::{self, tree};
 use crate::reply::Reply;
 use crate::tables::{Tables, Trees};
 use crate::tree_snapshot::{
-    NewSnapshot, Origin, PER_DIRECTORY_MAX, Portal, Retention, SCHEDULES_MAX, SNAPSHOTS_MAX, Schedule,
+    NewSnapshot, Origin, PER_DIRECTORY_MAX, Retention, SCHEDULES_MAX, SNAPSHOTS_MAX, Schedule, SnapshotsDir,
     TEMPORARY_MAX, TreeSnapshot,
 };
 use crate::usage::Backfill;
@@ -34,21 +34,34 @@ impl Trees<'_> {
         inode: InodeId,
         known: &mut BTreeMap<InodeId, bool>,
     ) -> bool {
-        let mut is_below = |directory| {
-            let mut passed = Vec::new();
-            let decides = |at| (at == root).then_some(true).or_else(|| known.get(&at).copied());
-            let verdict = self
-                .tables
-                .accounts()
-                .ancestors(directory)
-                .inspect(|at| passed.push(*at))
-                .find_map(decides)
-                .unwrap_or(false);
-            known.extend(passed.into_iter().map(|at| (at, verdict)));
-            verdict
-        };
-        inode == root
-            || self.tables.rows.directories_of(inode, LINKS_MAX as usize).into_iter().any(&mut is_below)
+        if inode == root {
+            return true;
+        }
+        let directories = self.tables.rows.directories_of(inode, LINKS_MAX as usize);
+        directories.into_iter().any(|directory| self.is_directory_within(root, directory, known))
+    }
+
+    fn is_directory_within(
+        self,
+        root: InodeId,
+        directory: InodeId,
+        known: &mut BTreeMap<InodeId, bool>,
+    ) -> bool {
+        let mut passed = Vec::new();
+        let mut is_within = false;
+        for ancestor in self.tables.accounts().ancestors(directory) {
+            passed.push(ancestor);
+            if ancestor == root {
+                is_within = true;
+                break;
+            }
+            if let Some(&verdict) = known.get(&ancestor) {
+                is_within = verdict;
+                break;
+            }
+        }
+        known.extend(passed.into_iter().map(|ancestor| (ancestor, is_within)));
+        is_within
     }
 
     /// Returns the leases under which the committed data of a tree may change. Those of lapsed sessions count.
@@ -109,7 +122,10 @@ impl Trees<'_> {
             || new.origin == Origin::Temporary && trees.temporary.len() >= TEMPORARY_MAX
             || self.tables.counters.next_inode >= FIRST_COUNT
             || pages.last().is_some_and(|page| snapshot::is_in_range(InodeId::from_raw(page << PAGE_BITS)));
-        let first_page = trees.free_pages(pages.len() as u64).filter(|_| !is_full).ok_or(FsError::NoSpace)?;
+        if is_full {
+            return Err(FsError::NoSpace);
+        }
+        let first_page = trees.free_pages(pages.len() as u64).ok_or(FsError::NoSpace)?;
         Ok((pages, first_page))
     }
 }
@@ -119,61 +135,68 @@ fn put(tables: &mut Tables, number: u64, snapshot: TreeSnapshot) {
     tables.rows.trees.insert(number, snapshot);
 }
 
+/// Takes a snapshot. It copies nothing: from now on, the first change of a row in the tree saves the row's old value, its
+/// *image*, for the snapshot.
 pub(crate) fn create(tables: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result<Reply, FsError> {
-    let new = &mut new.clone();
+    let mut new = new.clone();
     if new.origin == Origin::Scheduled {
         // The cut may have waited for long, and the entry may be a repetition.
-        tables
-            .rows
-            .trees
-            .schedules
-            .get(&new.root)
-            .filter(|schedule| schedule.is_due(stamp))
-            .ok_or(FsError::Stale)?;
+        let schedule = tables.rows.trees.schedules.get(&new.root);
+        if !schedule.is_some_and(|schedule| schedule.is_due(stamp)) {
+            return Err(FsError::Stale);
+        }
         new.name = FileName::parse(snapshot::dated_name("auto-", stamp).as_bytes())?;
     }
-    let (pages, first_page) = tables.trees().admit_snapshot(new)?;
-    let substitutes = tables
-        .trees()
-        .tree_leases(new.root)
-        .map(|(chunk, row)| tables.shared_chunks().substitute(chunk, &row));
-    let substitutes: Vec<_> = substitutes.collect::<Option<_>>().ok_or(FsError::LeaseHeld)?;
+    let (pages, first_page) = tables.trees().admit_snapshot(&new)?;
 
-    open_portal(tables, Portal { inherits: false, directory: new.root });
-    if tables.cell != CellId::ROOT {
-        // Once the cell is a mirror, a round may remove the directory. Its snapshots then appear here.
-        open_portal(tables, Portal { inherits: false, directory: tables.cell.root() });
+    // The holder of a write lease changes a chunk in place, and would thereby change the snapshot. Unless the snapshot can
+    // use another chunk instead, the leader must recall the lease first.
+    let mut substitutes = Vec::new();
+    for (chunk, row) in tables.trees().tree_leases(new.root) {
+        let substitute = tables.shared_chunks().substitute(chunk, &row).ok_or(FsError::LeaseHeld)?;
+        substitutes.push(substitute);
     }
-    // Sessions from before the upgrade have none yet.
-    for root in tables.confined.roots() {
-        open_export(tables, root);
-    }
-    announce(tables, new.root, true);
-    let counters = &mut tables.rows.trees.counters;
-    counters.last_snapshot += 1;
-    counters.next_page = first_page + pages.len() as u64;
-    let counters = *counters;
-    tables.rows.put(tree::COUNTERS, counters.to_row());
-    put(
-        tables,
-        counters.last_snapshot,
-        TreeSnapshot {
-            wanted: new.clone(),
-            created: stamp,
-            renewed: tables.accounts().steady_now(),
-            pages,
-            first_page,
-        },
-    );
+
+    open_snapshots_dirs_for(tables, new.root);
+    mark_listings_changed(tables, new.root, true);
+    let number = take_number(tables, first_page + pages.len() as u64);
+    let renewed = tables.accounts().steady_now();
+    put(tables, number, TreeSnapshot { wanted: new.clone(), created: stamp, renewed, pages, first_page });
+    // With the cached covers, which lack the new snapshot, a change would save no image for it.
     tables.rows.trees.covers.clear();
-    for extent in substitutes {
-        let at = extent.1.position();
-        if let Some(due) = tables.rows.image_due(&key::file_chunk(at.0, at.1), at.0) {
-            tables.shared_chunks_mut().put_extent_image(at, due, Some(&extent));
+
+    for substitute in substitutes {
+        let (_, row) = &substitute;
+        let (inode, index) = row.position();
+        if let Some(due) = tables.rows.image_due(&key::file_chunk(inode, index), inode) {
+            tables.shared_chunks_mut().put_extent_image((inode, index), due, Some(&substitute));
         }
     }
-    prune(tables, stamp, new);
+    prune(tables, stamp, &new);
     Ok(Reply::Done)
+}
+
+/// Creates the `.snapshots` directories in which a snapshot of `root` can appear.
+fn open_snapshots_dirs_for(tables: &mut Tables, root: InodeId) {
+    open_snapshots_dir(tables, SnapshotsDir { inherits: false, directory: root });
+    if tables.cell != CellId::ROOT {
+        // Once the cell is a mirror, a round may remove the directory. Its snapshots then appear here.
+        open_snapshots_dir(tables, SnapshotsDir { inherits: false, directory: tables.cell.root() });
+    }
+    // Sessions from before the upgrade have none yet.
+    for export_root in tables.confined.roots() {
+        open_export(tables, export_root);
+    }
+}
+
+/// Returns the number of a new snapshot, whose inode numbers end before `next_page`.
+fn take_number(tables: &mut Tables, next_page: u64) -> u64 {
+    let counters = &mut tables.rows.trees.counters;
+    counters.last_snapshot += 1;
+    counters.next_page = next_page;
+    let counters = *counters;
+    tables.rows.put(tree::COUNTERS, counters.to_row());
+    counters.last_snapshot
 }
 
 /// Skips the inode numbers of a lost history's snapshots, which mounts may still cache.
@@ -187,23 +210,17 @@ fn prune(tables: &mut Tables, stamp: TimeNs, new: &NewSnapshot) {
     let retention = match (new.origin, tables.rows.trees.schedules.get(&new.root).cloned()) {
         (Origin::Backup(keep), _) => Retention([keep, 0, 0, 0, 0]),
         (Origin::Scheduled, Some(schedule)) => {
-            put_schedule(
-                tables,
-                new.root,
-                Some(&Schedule { since: stamp, has_run: true, ..schedule.clone() }),
-            );
+            let restarted = Schedule { since: stamp, has_run: true, ..schedule.clone() };
+            put_schedule(tables, new.root, Some(&restarted));
             schedule.retention
         }
         _ => return,
     };
     let kind = std::mem::discriminant(&new.origin);
-    let alike = tables
-        .rows
-        .trees
-        .of(new.root)
-        .rev()
-        .filter(|(_, snapshot)| std::mem::discriminant(&snapshot.wanted.origin) == kind);
-    for number in retention.surplus(alike.map(|(number, snapshot)| (number, snapshot.created))) {
+    let newest_first = tables.rows.trees.of(new.root).rev();
+    let same_kind =
+        newest_first.filter(|(_, snapshot)| std::mem::discriminant(&snapshot.wanted.origin) == kind);
+    for number in retention.surplus(same_kind.map(|(number, snapshot)| (number, snapshot.created))) {
         // The next snapshot removes one that a job still reads.
         if !tables.rows.trees.is_in_use(number) {
             remove(tables, number);
@@ -218,9 +235,9 @@ pub(crate) fn remove(tables: &mut Tables, number: u64) -> Reply {
     tables.rows.put(&tree::numbered(tree::REMOVED, number), Bytes::from_static(&[1]));
     let directory = snapshot.wanted.root;
     let has_others = tables.rows.trees.of(directory).next().is_some();
-    announce(tables, directory, has_others);
+    mark_listings_changed(tables, directory, has_others);
     if !has_others && (tables.cell == CellId::ROOT || directory != tables.cell.root()) {
-        close_portal(tables, Portal { inherits: false, directory });
+        close_snapshots_dir(tables, SnapshotsDir { inherits: false, directory });
     }
     Reply::Done
 }
@@ -233,44 +250,52 @@ pub(crate) fn renew(tables: &mut Tables, number: u64) -> Result<Reply, FsError> 
 }
 
 /// Updates a directory's flag, and has clients list its snapshots again.
-fn announce(tables: &mut Tables, directory: InodeId, has_snapshots: bool) {
-    if let Some(row) =
-        tables.inode(directory).filter(|row| row.flags.has(InodeFlags::SNAPSHOT) != has_snapshots)
+fn mark_listings_changed(tables: &mut Tables, directory: InodeId, has_snapshots: bool) {
+    if let Some(row) = tables.inode(directory)
+        && row.flags.has(InodeFlags::SNAPSHOT) != has_snapshots
     {
-        tables.put_inode(
-            directory,
-            &InodeRow { flags: row.flags.with(InodeFlags::SNAPSHOT, has_snapshots), ..row },
-        );
+        let flags = row.flags.with(InodeFlags::SNAPSHOT, has_snapshots);
+        tables.put_inode(directory, &InodeRow { flags, ..row });
     }
-    let exports = tables.rows.trees.portals.keys().rev().take_while(|portal| portal.inherits).copied();
-    let portals =
-        exports.chain([directory, tables.cell.root()].map(|directory| Portal { inherits: false, directory }));
-    tables.touched.inodes.extend(portals.filter_map(|portal| tables.rows.trees.inode_of(portal)));
+    let exports = tables
+        .rows
+        .trees
+        .snapshots_dirs
+        .keys()
+        .rev()
+        .take_while(|snapshots_dir| snapshots_dir.inherits)
+        .copied();
+    let snapshots_dirs = exports
+        .chain([directory, tables.cell.root()].map(|directory| SnapshotsDir { inherits: false, directory }));
+    tables
+        .touched
+        .inodes
+        .extend(snapshots_dirs.filter_map(|snapshots_dir| tables.rows.trees.inode_of(snapshots_dir)));
 }
 
 /// Gives the root of an export a `.snapshots` that shows the snapshots above it too.
 pub(super) fn open_export(tables: &mut Tables, directory: InodeId) {
-    let has_snapshots = !tables.rows.trees.portals.is_empty();
+    let has_snapshots = !tables.rows.trees.snapshots_dirs.is_empty();
     if has_snapshots && tables.inode(directory).is_some() {
-        open_portal(tables, Portal { inherits: true, directory });
+        open_snapshots_dir(tables, SnapshotsDir { inherits: true, directory });
     }
 }
 
-fn open_portal(tables: &mut Tables, portal: Portal) {
-    if !tables.rows.trees.portals.contains_key(&portal)
-        && let Some(offset) = tables.rows.trees.free_portal()
+fn open_snapshots_dir(tables: &mut Tables, snapshots_dir: SnapshotsDir) {
+    if !tables.rows.trees.snapshots_dirs.contains_key(&snapshots_dir)
+        && let Some(offset) = tables.rows.trees.free_snapshots_dir()
     {
-        tables.rows.trees.insert_portal(offset, portal);
-        tables.rows.trees.counters.next_portal = offset + 1;
-        tables.rows.put(&tree::numbered(tree::PORTALS, offset), portal.to_row());
+        tables.rows.trees.insert_snapshots_dir(offset, snapshots_dir);
+        tables.rows.trees.counters.next_snapshots_dir = offset + 1;
+        tables.rows.put(&tree::numbered(tree::SNAPSHOTS_DIRS, offset), snapshots_dir.to_row());
         tables.rows.put(tree::COUNTERS, tables.rows.trees.counters.to_row());
     }
 }
 
-fn close_portal(tables: &mut Tables, portal: Portal) {
-    if let Some(offset) = tables.rows.trees.portals.remove(&portal) {
-        tables.rows.trees.by_portal.remove(&offset);
-        tables.rows.delete(&tree::numbered(tree::PORTALS, offset));
+fn close_snapshots_dir(tables: &mut Tables, snapshots_dir: SnapshotsDir) {
+    if let Some(offset) = tables.rows.trees.snapshots_dirs.remove(&snapshots_dir) {
+        tables.rows.trees.by_snapshots_dir.remove(&offset);
+        tables.rows.delete(&tree::numbered(tree::SNAPSHOTS_DIRS, offset));
     }
 }
 
@@ -305,10 +330,10 @@ fn put_schedule(tables: &mut Tables, root: InodeId, schedule: Option<&Schedule>)
 pub(super) fn end_object(tables: &mut Tables, inode: InodeId) {
     put_schedule(tables, inode, None);
     if tables.rows.trees.of(inode).next().is_some() {
-        announce(tables, inode, true);
+        mark_listings_changed(tables, inode, true);
     }
     if tables.rows.trees.counters.last_snapshot > 0 {
         tables.rows.discard(&tree::numbered(tree::LEFT, inode.raw()));
-        close_portal(tables, Portal { inherits: true, directory: inode });
+        close_snapshots_dir(tables, SnapshotsDir { inherits: true, directory: inode });
     }
 }

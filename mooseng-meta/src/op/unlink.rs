@@ -2,8 +2,8 @@
 
 use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
 
+use super::Place;
 use super::places;
-use super::rename::Place;
 use super::{DirChange, change_dir, trash};
 use crate::inode::{Dentry, InodeRow};
 use crate::reply::Reply;

@@ -3,7 +3,6 @@
 use mooseng_types::{FormatVersion, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::acl;
-use super::create::row_of;
 use super::places;
 use crate::inode::InodeRow;
 use crate::key;
@@ -26,7 +25,7 @@ pub(crate) fn create(
     let inode = tables.new_inode()?;
     let attr = acl::inherit(tables, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
     let flags = attr.flags().with(InodeFlags::LINKABLE, is_linkable);
-    let mut row = InodeRow { nlink: 0, flags, rdev: new.rdev, ..row_of(&attr, parent, dir.class) };
+    let mut row = InodeRow { nlink: 0, flags, rdev: new.rdev, ..InodeRow::new(&attr, parent, dir.class) };
     if tables.format_version >= FormatVersion::RESILIENCE {
         // The directory's quotas limit it.
         row.parent = parent;

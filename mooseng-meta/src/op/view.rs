@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use mooseng_types::permission::{Actor, READ, SEARCH, WRITE};
-use mooseng_types::{Acl, AclKind, Attr, Attributes, ChunkIndex, FsError, InodeId, SessionId};
+use mooseng_types::{Acl, AclKind, Attr, Attributes, ChunkIndex, ExportId, FsError, InodeId, SessionId};
 
 use super::{acl, lost_found, places, reserve};
+use crate::confinement::rows::Deleted;
 use crate::confinement::{Confinement, DEPTH_MAX, rows};
 use crate::inode::InodeRow;
 use crate::tables::Tables;
@@ -57,7 +58,7 @@ impl<'a> View<'a> {
     /// [back-reference](crate::ConfineCommand::RecordLinks) must be recorded before a client learns of it.
     #[must_use]
     pub fn is_recorded(&self, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
-        places::is_recorded(self.tables, inode, directory, name)
+        is_recorded(self.tables, inode, directory, name)
     }
 
     /// Checks a visible object against a rule, which gets its attributes and access ACL. Without squash no rule applies.
@@ -111,9 +112,12 @@ impl<'a> View<'a> {
     /// Checks that the session may change an object as its owner.
     pub fn check_owner(&self, inode: InodeId) -> Result<(), FsError> {
         self.check_writable()?;
-        self.check_rule(inode, |actor, attr, _| {
-            actor.has_uid(attr.uid).then_some(()).ok_or(FsError::NotPermitted)
-        })
+        self.check_rule(
+            inode,
+            |actor, attr, _| {
+                if actor.has_uid(attr.uid) { Ok(()) } else { Err(FsError::NotPermitted) }
+            },
+        )
     }
 
     /// Checks that the session may change the entries of a directory.
@@ -160,8 +164,7 @@ impl<'a> View<'a> {
     }
 
     fn keeps_deleted(&self, inode: InodeId) -> bool {
-        self.session
-            .is_some_and(|session| places::is_kept_for(self.tables, inode, self.confinement.export, session))
+        self.session.is_some_and(|session| is_kept_for(self.tables, inode, self.confinement.export, session))
     }
 
     fn has_visible_link(&self, inode: InodeId) -> bool {
@@ -212,4 +215,19 @@ impl<'a> View<'a> {
 
 fn granted(is_granted: bool) -> Result<(), FsError> {
     if is_granted { Ok(()) } else { Err(FsError::AccessDenied) }
+}
+
+/// Whether a session of an export may have had an object open when it lost its names there.
+pub(crate) fn is_kept_for(tables: &Tables, inode: InodeId, export: ExportId, session: SessionId) -> bool {
+    tables
+        .row::<Deleted>(&rows::deleted(inode))
+        .is_some_and(|row| session.count() < row.next_session && row.exports.contains(&export))
+}
+
+/// Whether a name is of an object that can be located by it.
+pub(crate) fn is_recorded(tables: &Tables, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
+    tables.inode(inode).is_none_or(|row| row.parent.raw() != 0)
+        || tables.rows.trees.shows(inode)
+        || tables.rows.contains(&rows::link(inode, directory, name))
+        || tables.rows.contains(&rows::link(inode, directory, b""))
 }

@@ -105,7 +105,10 @@ impl Overlay {
             .iter()
             .rev()
             .find(|(_, snapshot)| snapshot.phase != SnapshotPhase::Released);
-        let Some((&table, _)) = kept.filter(|_| is_listed || keeps_value) else { return };
+        let Some((&table, _)) = kept else { return };
+        if !is_listed && !keeps_value {
+            return;
+        }
         // Later tables are released, and will be merged into this one.
         match self.first_image(table, key) {
             // A temporary file leaves nothing behind.

@@ -131,8 +131,10 @@ impl Overlay {
 
     /// The image of an inode keeps its class in use.
     fn count_class(&mut self, key: &[u8], value: Option<&Bytes>, change: i64) {
-        let class =
-            value.filter(|_| key[0] == b'i').map_or(0, |value| decode::<InodeRow>(key, value).class.raw());
+        let class = match value {
+            Some(value) if key[0] == b'i' => decode::<InodeRow>(key, value).class.raw(),
+            _ => 0,
+        };
         if class != 0 {
             let key = tree::numbered(tree::CLASSES, class.into());
             match self.row(&key).map_or(0, |Number(count)| count).saturating_add_signed(change) {

@@ -10,7 +10,7 @@ use super::{Overlay, RowPage, Visit};
 use crate::codec::v1::row::decode;
 use crate::inode::{Dentry, InodeRow};
 use crate::key::{self, tree};
-use crate::tree_snapshot::{Head, Portal, TreeImage, TreeSnapshot};
+use crate::tree_snapshot::{Head, SnapshotsDir, TreeImage, TreeSnapshot};
 
 /// The rows that a scan reads at a time.
 const SCAN_ROWS: usize = 128;
@@ -41,8 +41,8 @@ impl Overlay {
 
     pub(super) fn get_shown(&self, key: &[u8]) -> Option<Bytes> {
         let (inode, at) = tree::owner(key)?;
-        if let Some(portal) = self.trees.portal_at(inode) {
-            return self.get_in_portal(portal, key);
+        if let Some(snapshots_dir) = self.trees.snapshots_dir_at(inode) {
+            return self.get_in_snapshots_dir(snapshots_dir, key);
         }
         let (number, original) = self.trees.original(inode)?;
         let key = tree::with_inode(key, at, original);
@@ -57,7 +57,7 @@ impl Overlay {
                 row.parent = match tree::owner(key)?.0 {
                     _ if row.nlink == 0 => return None,
                     directory if directory == snapshot.wanted.root => {
-                        self.trees.inode_of(Portal { inherits: false, directory })?
+                        self.trees.inode_of(SnapshotsDir { inherits: false, directory })?
                     }
                     _ if row.parent.raw() == 0 => row.parent,
                     _ => snapshot.shown(row.parent)?,
@@ -85,10 +85,16 @@ impl Overlay {
     }
 
     pub(super) fn scan_shown(&self, prefix: &[u8], from: &[u8], visit: Visit<'_>) {
-        let Some((inode, at)) = tree::owner(prefix).filter(|_| from.starts_with(prefix)) else { return };
-        if let Some(portal) = self.trees.portal_at(inode).filter(|_| prefix[0] == b'd') {
+        let Some((inode, at)) = tree::owner(prefix) else { return };
+        if !from.starts_with(prefix) {
+            return;
+        }
+        if let Some(snapshots_dir) = self.trees.snapshots_dir_at(inode)
+            && prefix[0] == b'd'
+        {
             let keyed = |(name, dentry): (FileName, Dentry)| (key::dentry(inode, &name).to_vec(), dentry);
-            let entries: BTreeMap<_, _> = self.portal_entries(portal).into_iter().map(keyed).collect();
+            let entries: BTreeMap<_, _> =
+                self.snapshots_dir_entries(snapshots_dir).into_iter().map(keyed).collect();
             entries.range(from.to_vec()..).find(|(key, dentry)| !visit(key, &dentry.encode()));
         }
         let Some((number, original)) = self.trees.original(inode) else { return };
@@ -114,7 +120,7 @@ impl Overlay {
                 .into_iter()
                 .filter_map(|(key, value)| Some((shown_key(&key)?, self.show(snapshot, &key, value?)?)));
             let goes_on = rows.filter(|(key, _)| key[..] >= *from).all(|(key, value)| visit(&key, &value));
-            next = page.next.filter(|_| goes_on);
+            next = if goes_on { page.next } else { None };
         }
     }
 
@@ -163,14 +169,14 @@ impl Overlay {
         std::iter::successors(Some(directory), |at| self.directories_of(*at, 0).pop()).take(DEPTH_MAX)
     }
 
-    /// Returns the directories whose snapshots a portal shows, the nearest first.
-    fn roots_of(&self, portal: Portal) -> impl Iterator<Item = InodeId> {
-        self.path_up(portal.directory).take(if portal.inherits { DEPTH_MAX } else { 1 })
+    /// Returns the directories whose snapshots a `.snapshots` directory shows, the nearest first.
+    fn roots_of(&self, snapshots_dir: SnapshotsDir) -> impl Iterator<Item = InodeId> {
+        self.path_up(snapshots_dir.directory).take(if snapshots_dir.inherits { DEPTH_MAX } else { 1 })
     }
 
-    /// Returns the portal's entry for a snapshot, if that contains its directory.
-    fn portal_entry(&self, portal: Portal, snapshot: &TreeSnapshot) -> Option<Dentry> {
-        let inode = snapshot.shown(portal.directory)?;
+    /// Returns the `.snapshots` directory's entry for a snapshot, if that contains its directory.
+    fn snapshots_dir_entry(&self, snapshots_dir: SnapshotsDir, snapshot: &TreeSnapshot) -> Option<Dentry> {
+        let inode = snapshot.shown(snapshots_dir.directory)?;
         let root = snapshot.shown(snapshot.wanted.root)?;
         (inode == root || self.path_up(inode).any(|at| at == root))
             .then_some(Dentry { inode, kind: FileKind::Directory })
@@ -186,60 +192,62 @@ impl Overlay {
         (directories.len() > SCAN_ROWS || directories.iter().any(is_inside)).then_some(file)
     }
 
-    /// Returns the portals of the directories that rounds have removed, which that of the cell's root lists.
-    fn orphans(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {
-        let cell = portal.directory.cell();
-        let lists = !portal.inherits && cell != CellId::ROOT && portal.directory == cell.root();
-        let entry = |portal: &Portal| {
-            let name = FileName::parse(format!("removed-{}", portal.directory.raw()).as_bytes()).ok()?;
-            Some((name, Dentry { inode: self.trees.inode_of(*portal)?, kind: FileKind::Directory }))
+    /// Returns the `.snapshots` directories of the directories that rounds have removed, which that of the cell's root lists.
+    fn orphans(&self, snapshots_dir: SnapshotsDir) -> BTreeMap<FileName, Dentry> {
+        let cell = snapshots_dir.directory.cell();
+        let lists = !snapshots_dir.inherits && cell != CellId::ROOT && snapshots_dir.directory == cell.root();
+        let entry = |snapshots_dir: &SnapshotsDir| {
+            let name =
+                FileName::parse(format!("removed-{}", snapshots_dir.directory.raw()).as_bytes()).ok()?;
+            Some((name, Dentry { inode: self.trees.inode_of(*snapshots_dir)?, kind: FileKind::Directory }))
         };
-        let all = self.trees.portals.keys().take_while(|portal| lists && !portal.inherits);
-        all.filter(|portal| self.inode(portal.directory).is_none_or(|row| row.nlink == 0))
+        let all =
+            self.trees.snapshots_dirs.keys().take_while(|snapshots_dir| lists && !snapshots_dir.inherits);
+        all.filter(|snapshots_dir| self.inode(snapshots_dir.directory).is_none_or(|row| row.nlink == 0))
             .filter_map(entry)
             .collect()
     }
 
-    fn portal_entries(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {
-        let mut entries = self.orphans(portal);
-        for (_, snapshot) in self.roots_of(portal).flat_map(|root| self.trees.of(root)) {
-            if let Some(entry) = self.portal_entry(portal, snapshot) {
+    fn snapshots_dir_entries(&self, snapshots_dir: SnapshotsDir) -> BTreeMap<FileName, Dentry> {
+        let mut entries = self.orphans(snapshots_dir);
+        for (_, snapshot) in self.roots_of(snapshots_dir).flat_map(|root| self.trees.of(root)) {
+            if let Some(entry) = self.snapshots_dir_entry(snapshots_dir, snapshot) {
                 entries.entry(snapshot.wanted.name.clone()).or_insert(entry);
             }
         }
         entries
     }
 
-    fn get_in_portal(&self, portal: Portal, key: &[u8]) -> Option<Bytes> {
+    fn get_in_snapshots_dir(&self, snapshots_dir: SnapshotsDir, key: &[u8]) -> Option<Bytes> {
         if key[0] == b'd' {
             let name = FileName::parse(key::dentry_name(key)).ok()?;
             let entry = self
-                .roots_of(portal)
-                .find_map(|root| self.portal_entry(portal, self.trees.named(root, &name)?.1))
-                .or_else(|| self.orphans(portal).remove(&name))?;
+                .roots_of(snapshots_dir)
+                .find_map(|root| self.snapshots_dir_entry(snapshots_dir, self.trees.named(root, &name)?.1))
+                .or_else(|| self.orphans(snapshots_dir).remove(&name))?;
             return Some(Bytes::copy_from_slice(&entry.encode()));
         }
         if key[0] != b'i' {
             return None;
         }
-        let root = portal.directory.cell().root();
-        let directory = match self.inode(portal.directory).filter(|row| row.nlink > 0) {
-            Some(row) => InodeRow { mode: 0o555, parent: portal.directory, ..row },
+        let root = snapshots_dir.directory.cell().root();
+        let directory = match self.inode(snapshots_dir.directory).filter(|row| row.nlink > 0) {
+            Some(row) => InodeRow { mode: 0o555, parent: snapshots_dir.directory, ..row },
             // The ancestors that protected it are gone, so only root may enter.
             None => InodeRow {
                 mode: 0o500,
                 uid: 0,
-                parent: self.trees.inode_of(Portal { inherits: false, directory: root })?,
+                parent: self.trees.inode_of(SnapshotsDir { inherits: false, directory: root })?,
                 ..self.inode(root)?
             },
         };
-        let size = if portal.inherits {
-            self.portal_entries(portal).len()
+        let size = if snapshots_dir.inherits {
+            self.snapshots_dir_entries(snapshots_dir).len()
         } else {
-            self.trees.of(portal.directory).count() + self.orphans(portal).len()
+            self.trees.of(snapshots_dir.directory).count() + self.orphans(snapshots_dir).len()
         };
         let time = self
-            .roots_of(portal)
+            .roots_of(snapshots_dir)
             .filter_map(|root| Some(self.trees.of(root).next_back()?.1.created))
             .max()
             .or((size > 0).then_some(directory.ctime))?;

@@ -121,7 +121,8 @@ impl Goals<'_> {
     #[must_use]
     #[doc(hidden)]
     pub fn common_goal(self) -> Option<Goal> {
-        self.constant_goal(ClassId::from_raw(0)).filter(|_| self.class_objects().is_empty())
+        let goal = self.constant_goal(ClassId::from_raw(0))?;
+        if self.class_objects().is_empty() { Some(goal) } else { None }
     }
 
     /// Like [`Self::common_goal`], for the chunks of these files, if all have one class. It reads runs of neighbouring
@@ -130,9 +131,10 @@ impl Goals<'_> {
     #[doc(hidden)]
     pub fn common_goal_of(self, files: &BTreeSet<InodeId>) -> Option<Goal> {
         // A snapshot may have a file in the class that it had then.
-        let class = self
-            .class_of(*files.first().filter(|_| self.tables.trees().tree_snapshots().is_empty())?)
-            .ok()?;
+        if !self.tables.trees().tree_snapshots().is_empty() {
+            return None;
+        }
+        let class = self.class_of(*files.first()?).ok()?;
         let goal = self.constant_goal(class)?;
         let files = Vec::from_iter(files.iter().map(|file| file.raw()));
         let mut runs = files.chunk_by(|one, next| next - one <= RUN_GAP_MAX);

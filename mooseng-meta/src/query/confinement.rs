@@ -52,7 +52,7 @@ impl<'a> SessionTable<'a> {
     /// Whether an object that has lost its names in an export is still visible to this session of it.
     #[must_use]
     pub fn is_kept_for(self, inode: InodeId, export: ExportId, session: SessionId) -> bool {
-        places::is_kept_for(self.tables, inode, export, session)
+        crate::op::view::is_kept_for(self.tables, inode, export, session)
     }
 
     /// Returns the session of a client.

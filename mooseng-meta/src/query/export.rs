@@ -159,7 +159,7 @@ impl Export<'_> {
                 row.nlink > 0 || export.tables.cuts().trashed_as_of(export.snapshot, inode).is_some()
             });
             let is_shipped = |member| export.tables.cuts().ships_to_member(member, inode);
-            let row = row.filter(|_| export.member.is_none_or(is_shipped));
+            let row = if row.is_some() && export.member.is_none_or(is_shipped) { row } else { None };
             export.object(inode, row, if inode == first { resume } else { (HEAD, &[]) })
         })?;
         if self.member.is_some() { Continue(()) } else { self.names(&[]) }

@@ -7,7 +7,7 @@ use mooseng_types::{FileKind, FileName, InodeId, Squash, TimeNs};
 pub use self::names::NameCache;
 use self::names::Unfinished;
 use crate::confinement::DEPTH_MAX;
-use crate::history::{Action, Author, Note, Place, Position, Record};
+use crate::history::{Action, Author, ObjectChange, Place, Position, Record};
 use crate::op::view::View;
 use crate::state::MetaState;
 use crate::tables::Tables;
@@ -114,17 +114,17 @@ impl Lister<'_> {
             return Err(Unfinished);
         }
         self.steps += 1;
-        let note = &record.note;
-        if note.kind == FileKind::Directory && note.from.is_some() {
+        let change = &record.change;
+        if change.kind == FileKind::Directory && change.from.is_some() {
             self.last_directory = None;
         }
         if record.stamp < self.query.since {
             return Ok(None);
         }
-        let (path, new_path) = match (&note.from, &note.to) {
+        let (path, new_path) = match (&change.from, &change.to) {
             (Some(from), Some(to)) => (self.path_of(from, serial)?, self.path_of(to, serial)?),
             (Some(only), None) | (None, Some(only)) => (self.path_of(only, serial)?, None),
-            (None, None) => (self.object_path(note, serial)?, None),
+            (None, None) => (self.object_path(change, serial)?, None),
         };
         if !path.iter().chain(&new_path).any(|path| are_nested(path, self.query.path)) {
             return Ok(None);
@@ -135,9 +135,9 @@ impl Lister<'_> {
         let [path, new_path] = [path, new_path].map(|path| path.map(shortened));
         self.bytes += CHANGE_BYTES + author.client.len();
         self.bytes += path.iter().chain(&new_path).map(Vec::len).sum::<usize>();
-        let object = note.object;
-        let kind = note.kind;
-        let action = note.action;
+        let object = change.object;
+        let kind = change.kind;
+        let action = change.action;
         Ok(Some(Change { time: record.stamp, author, object, kind, action, path, new_path }))
     }
 
@@ -147,12 +147,12 @@ impl Lister<'_> {
     }
 
     /// Like `path_of`, for an object. Its name is sought only if its directory matters.
-    fn object_path(&mut self, note: &Note, serial: u64) -> Result<Option<Vec<u8>>, Unfinished> {
-        let object = note.object;
+    fn object_path(&mut self, change: &ObjectChange, serial: u64) -> Result<Option<Vec<u8>>, Unfinished> {
+        let object = change.object;
         if object == self.query.top {
             return Ok(Some(b"/".to_vec()));
         }
-        let Some(directory) = note.directory else { return Ok(None) };
+        let Some(directory) = change.directory else { return Ok(None) };
         let path = self.directory_path(directory, serial)?.filter(|path| are_nested(path, self.query.path));
         let Some(path) = path else { return Ok(None) };
         Ok(Some([path, self.name_at(directory, object, serial)?].join(&b'/')))
@@ -204,7 +204,7 @@ impl Lister<'_> {
         {
             return Ok(place.name.to_vec());
         }
-        if self.tables.rows.trees.portal_at(object).is_some() {
+        if self.tables.rows.trees.snapshots_dir_at(object).is_some() {
             return Ok(mooseng_types::snapshot::DIRECTORY.into());
         }
         let likely =

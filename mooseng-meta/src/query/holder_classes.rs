@@ -57,8 +57,13 @@ impl Goals<'_> {
         for (holder, class) in &references {
             self.add_classes(*holder, *class, now, &mut found);
         }
-        let last = references.last().filter(|_| references.len() == limit && self.common_goal().is_none());
-        (found, last.map_or_else(Vec::new, |(holder, _)| key::after(&holder.key(chunk)[prefix.len()..])))
+        let resume = match references.last() {
+            Some((holder, _)) if references.len() == limit && self.common_goal().is_none() => {
+                key::after(&holder.key(chunk)[prefix.len()..])
+            }
+            _ => Vec::new(),
+        };
+        (found, resume)
     }
 
     /// Returns the different goals of these classes. Each class has that of its state which survives most losses.
@@ -70,9 +75,12 @@ impl Goals<'_> {
         classes: &HolderClasses,
         now: TimeNs,
     ) -> Vec<(Goal, Strictness)> {
-        let pinned =
-            classes.pinned.filter(|_| classes.states.is_empty()).map(|class| (class, ClassState::Keep));
-        let states = Vec::from_iter(classes.states.iter().copied().chain(pinned));
+        let mut states = Vec::from_iter(classes.states.iter().copied());
+        if states.is_empty()
+            && let Some(class) = classes.pinned
+        {
+            states.push((class, ClassState::Keep));
+        }
         let goal_of_class = |states: &[(ClassId, ClassState)]| {
             let class = self.class_or_default(states[0].0)?;
             let goals = states.iter().filter_map(|(_, state)| self.goal_in(row, &class, *state, now));

@@ -58,11 +58,8 @@ impl SharedChunks<'_> {
         let live = holder.is_live_file().then_some(file);
         let (cover, last) = match holder.image_table() {
             Some(table) => (rows.row::<TreeImage>(&tree::image(table, &key)).map(|image| image.cover), table),
-            None => (
-                live.filter(|_| !self.tables.trees().tree_snapshots().is_empty())
-                    .map(|inode| rows.cover(inode)),
-                u64::MAX,
-            ),
+            None if self.tables.trees().tree_snapshots().is_empty() => (None, u64::MAX),
+            None => (live.map(|inode| rows.cover(inode)), u64::MAX),
         };
         let versions = cover.map(|cover| self.versions(file, &cover, self.image_before(&key, last), last));
         live.into_iter().chain(versions.unwrap_or_default()).collect()

@@ -23,7 +23,7 @@ impl Cuts<'_> {
     /// Returns where the bytes of an extent are as of a snapshot, or `None` if it is not open or they are gone.
     #[must_use]
     pub fn pinned_extent(self, snapshot: SnapshotId, at: ExtentId) -> Option<PinnedExtent> {
-        self.snapshots().is_open(snapshot).then(|| self.extent_pinned_by(snapshot, at)).flatten()
+        if self.snapshots().is_open(snapshot) { self.extent_pinned_by(snapshot, at) } else { None }
     }
 
     /// Returns the snapshots that keep an extent from being written.

@@ -12,7 +12,7 @@ use crate::key;
 use crate::lease_conflict::LeaseConflict;
 use crate::pin::CutBlocker;
 use crate::tables::Trees;
-use crate::tree_snapshot::{NewSnapshot, Portal, Schedule, TEMPORARY_S, TreeSnapshot};
+use crate::tree_snapshot::{NewSnapshot, Schedule, SnapshotsDir, TEMPORARY_S, TreeSnapshot};
 
 /// The images that one page of changes reads.
 const CHANGES_PAGE: usize = 1024;
@@ -105,7 +105,7 @@ impl<'a> Trees<'a> {
     #[doc(hidden)]
     pub fn snapshot_directory(self, directory: InodeId, inherits: bool) -> Result<Attributes, FsError> {
         self.tables.namespace().attributes(
-            self.tables.rows.trees.inode_of(Portal { inherits, directory }).ok_or(FsError::NotFound)?,
+            self.tables.rows.trees.inode_of(SnapshotsDir { inherits, directory }).ok_or(FsError::NotFound)?,
         )
     }
 

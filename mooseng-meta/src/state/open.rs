@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, FormatVersion, InodeId, SessionId, TimeNs};
 
+use super::stored::{FormatError, needed, stored};
 use super::{MetaState, cells, exports, security, trees, usage};
 use crate::cells::{CellMap, CellState};
 use crate::clock::LogClock;
@@ -15,7 +16,7 @@ use crate::codec::v1::row::{Base, Digest, Number, RowValue};
 use crate::confinement::ConfinedSessions;
 use crate::counters::Counters;
 use crate::digest::RollingHash;
-use crate::history::{Notes, Ring};
+use crate::history::{PendingHistory, Ring};
 use crate::inheritance::Home;
 use crate::journal::{EntryContext, Journal};
 use crate::key;
@@ -29,56 +30,6 @@ use crate::session::Window;
 use crate::store::MetaStore;
 use crate::tables::{ChangeSet, Tables};
 use crate::usage::Accounting;
-
-/// Why a store cannot be opened.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum FormatError {
-    /// The store has rows but no format row.
-    #[error("the store does not contain MooseNG metadata")]
-    Foreign,
-    /// A later release wrote the store.
-    #[error("the store has format {found}, this release supports {}", v1::FORMAT)]
-    Unknown {
-        /// The store's format.
-        found: u64,
-    },
-    /// The store has a later format version.
-    #[error("the store has format version {found}, this release supports {SUPPORTED}: upgrade it")]
-    Level {
-        /// The store's format version.
-        found: u64,
-    },
-    /// The store belongs to another cell.
-    #[error("the store belongs to {found}, not to {wanted}")]
-    Cell {
-        /// The store's cell.
-        found: CellId,
-        /// The expected cell.
-        wanted: CellId,
-    },
-    /// A required row is missing.
-    #[error("the store has no row {0}")]
-    Missing(String),
-    /// A row cannot be read.
-    #[error("cannot decode row {key} of the store")]
-    Damaged {
-        /// The row.
-        key: String,
-        /// The decoding error.
-        source: CodecError,
-    },
-}
-
-pub(super) fn stored<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<Option<T>, FormatError> {
-    rows.read(key, T::decode)
-        .transpose()
-        .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
-}
-
-pub(super) fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, FormatError> {
-    stored(rows, key)?.ok_or_else(|| FormatError::Missing(key.escape_ascii().to_string()))
-}
 
 /// Loads a table whose keys are ids.
 fn by_id<K: Ord, T: RowValue, V>(
@@ -149,7 +100,7 @@ impl MetaState {
                 exports: BTreeMap::new(),
                 journal: Journal::Off,
                 history: Ring::whole(),
-                notes: Notes::default(),
+                pending_history: PendingHistory::default(),
                 prior_chunks: None,
                 context: EntryContext::default(),
                 moved_paths_max: crate::shared::MOVED_PATHS_MAX,
@@ -207,7 +158,7 @@ impl MetaState {
             timeline: stored(&rows, &key::TIMELINE)?.unwrap_or_default(),
             home: stored(&rows, &key::HOME)?.unwrap_or_default(),
             history: Ring::after(applied_index, clock.last),
-            notes: Notes::default(),
+            pending_history: PendingHistory::default(),
             clock,
             rows,
             counters,

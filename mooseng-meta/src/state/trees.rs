@@ -15,8 +15,8 @@ pub(super) fn load(rows: &Overlay) -> Result<Catalog, FormatError> {
     for (number, key) in keys(key::SNAPSHOTS) {
         catalog.insert(number, needed(rows, &key)?);
     }
-    for (offset, key) in keys(key::PORTALS) {
-        catalog.insert_portal(offset, needed(rows, &key)?);
+    for (offset, key) in keys(key::SNAPSHOTS_DIRS) {
+        catalog.insert_snapshots_dir(offset, needed(rows, &key)?);
     }
     for (directory, key) in keys(key::SCHEDULES) {
         catalog.schedules.insert(InodeId::from_raw(directory), needed(rows, &key)?);

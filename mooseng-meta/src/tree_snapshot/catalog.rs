@@ -8,31 +8,31 @@ use mooseng_types::{FileName, InodeId};
 use super::{Cover, Origin, PAGE_MASK, Schedule, TreeSnapshot, number_in_range};
 use crate::tree_job::{Job, Task};
 
-/// The pages that snapshots get. The first holds the portals, and the last a number that no object may have.
+/// The pages that snapshots get. The first holds the `.snapshots` directories, and the last a number that no object may have.
 const PAGES: std::ops::Range<u64> = 1..(((1 << 48) - FIRST_COUNT) >> PAGE_BITS) - 1;
 
 /// A `.snapshots` directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Portal {
+pub(crate) struct SnapshotsDir {
     /// Whether it also shows the snapshots of ancestors, as at the root of an export.
     pub(crate) inherits: bool,
     pub(crate) directory: InodeId,
 }
 
-/// Pages and portals are allocated round-robin, so that stale inode numbers stay stale for long.
+/// Pages and `.snapshots` directories are allocated round-robin, so that stale inode numbers stay stale for long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) last_snapshot: u64,
     pub(crate) next_page: u64,
-    pub(crate) next_portal: u64,
+    pub(crate) next_snapshots_dir: u64,
 }
 
 impl Counters {
-    /// Skips between an eighth and three eighths of the pages and of the portals.
+    /// Skips between an eighth and three eighths of the pages and of the `.snapshots` directories.
     pub(crate) fn skip(&mut self, random: u64) {
         let ahead = |next: u64, count: u64| (next + count / 8 + random % (count / 4)) % count;
         self.next_page = ahead(self.next_page, PAGES.end);
-        self.next_portal = ahead(self.next_portal, PAGE_MASK + 1);
+        self.next_snapshots_dir = ahead(self.next_snapshots_dir, PAGE_MASK + 1);
     }
 }
 
@@ -46,8 +46,8 @@ pub(crate) struct Catalog {
     pub(crate) schedules: BTreeMap<InodeId, Schedule>,
     pub(crate) running_jobs: BTreeMap<u64, Job>,
     pub(crate) ended_jobs: BTreeMap<u64, Job>,
-    pub(crate) portals: BTreeMap<Portal, u64>,
-    pub(crate) by_portal: BTreeMap<u64, Portal>,
+    pub(crate) snapshots_dirs: BTreeMap<SnapshotsDir, u64>,
+    pub(crate) by_snapshots_dir: BTreeMap<u64, SnapshotsDir>,
     /// The covers that the running entry has computed. A move does not add an object to a snapshot, so they stay valid.
     pub(crate) covers: BTreeMap<InodeId, Cover>,
     by_root: BTreeSet<(InodeId, u64)>,
@@ -60,7 +60,9 @@ impl Catalog {
         self.by_root.insert((snapshot.wanted.root, number));
         self.by_name.insert((snapshot.wanted.root, snapshot.wanted.name.clone()), number);
         self.by_page.insert(snapshot.first_page, number);
-        self.temporary.extend((snapshot.wanted.origin == Origin::Temporary).then_some(number));
+        if snapshot.wanted.origin == Origin::Temporary {
+            self.temporary.insert(number);
+        }
         self.snapshots.insert(number, snapshot);
     }
 
@@ -90,9 +92,9 @@ impl Catalog {
         })
     }
 
-    pub(crate) fn insert_portal(&mut self, offset: u64, portal: Portal) {
-        self.portals.insert(portal, offset);
-        self.by_portal.insert(offset, portal);
+    pub(crate) fn insert_snapshots_dir(&mut self, offset: u64, snapshots_dir: SnapshotsDir) {
+        self.snapshots_dirs.insert(snapshots_dir, offset);
+        self.by_snapshots_dir.insert(offset, snapshots_dir);
     }
 
     /// Returns a directory's snapshots, the oldest first.
@@ -134,18 +136,21 @@ impl Catalog {
         (original.cell() == shown.cell()).then_some((*number, original))
     }
 
-    pub(crate) fn portal_at(&self, inode: InodeId) -> Option<Portal> {
-        let portal = self.by_portal.get(&inode.count().checked_sub(FIRST_COUNT)?)?;
-        (portal.directory.cell() == inode.cell()).then_some(*portal)
+    pub(crate) fn snapshots_dir_at(&self, inode: InodeId) -> Option<SnapshotsDir> {
+        let snapshots_dir = self.by_snapshots_dir.get(&inode.count().checked_sub(FIRST_COUNT)?)?;
+        (snapshots_dir.directory.cell() == inode.cell()).then_some(*snapshots_dir)
     }
 
-    pub(crate) fn inode_of(&self, portal: Portal) -> Option<InodeId> {
-        self.portals.get(&portal).map(|offset| number_in_range(portal.directory, *offset))
+    pub(crate) fn inode_of(&self, snapshots_dir: SnapshotsDir) -> Option<InodeId> {
+        self.snapshots_dirs
+            .get(&snapshots_dir)
+            .map(|offset| number_in_range(snapshots_dir.directory, *offset))
     }
 
-    /// Whether an inode number belongs to a snapshot or a portal.
+    /// Whether an inode number belongs to a snapshot or a `.snapshots` directory.
     pub(crate) fn shows(&self, inode: InodeId) -> bool {
-        self.counters.last_snapshot > 0 && (self.original(inode).is_some() || self.portal_at(inode).is_some())
+        self.counters.last_snapshot > 0
+            && (self.original(inode).is_some() || self.snapshots_dir_at(inode).is_some())
     }
 
     /// Returns the first of this many free consecutive pages.
@@ -159,9 +164,9 @@ impl Catalog {
         })
     }
 
-    pub(crate) fn free_portal(&self) -> Option<u64> {
+    pub(crate) fn free_snapshots_dir(&self) -> Option<u64> {
         (0..=PAGE_MASK)
-            .map(|step| (self.counters.next_portal + step) & PAGE_MASK)
-            .find(|page| !self.by_portal.contains_key(page))
+            .map(|step| (self.counters.next_snapshots_dir + step) & PAGE_MASK)
+            .find(|page| !self.by_snapshots_dir.contains_key(page))
     }
 }

@@ -85,10 +85,14 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
             && skip != Skip::Omitted
         {
             run.round.has_conflict = true;
-            installed = installed.filter(|_| skip != Skip::NoRecord);
+            if skip == Skip::NoRecord {
+                installed = None;
+            }
         }
     }
-    if let Some((pass, resume)) = batch.next.filter(|_| !is_over) {
+    if let Some((pass, resume)) = batch.next
+        && !is_over
+    {
         run.round.pass = pass;
         run.round.resume = resume.into();
         run.tables.imports_mut().put_source(run.source, installed, Some(run.round));

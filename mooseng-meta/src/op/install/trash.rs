@@ -39,11 +39,13 @@ pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) 
 
 /// Moves an object without a name to the trash, if the source has it there. Returns whether it has.
 pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
-    // An omitted file's older version must not pass for the one that was deleted.
-    let record = staged(run, inode).filter(|_| !run.omits(inode));
-    let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = record else {
+    let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = staged(run, inode) else {
         return false;
     };
+    // An omitted file's older version must not pass for the one that was deleted.
+    if run.omits(inode) {
+        return false;
+    }
     let due = run.tables.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);
     let offset_ns = end.raw().saturating_sub(due.raw());
     let parent = parent.in_cell(run.tables.cell);

@@ -127,7 +127,7 @@ fn set_extended(tables: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &E
     }
     row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false) | new.restrictions;
     for (kind, acl) in ACL_KINDS.into_iter().zip(new.acls) {
-        let acl = acl.filter(|_| kind == AclKind::Access || row.is_dir());
+        let acl = if kind == AclKind::Access || row.is_dir() { acl } else { None };
         let had_acl = row.flags.has(kind.flag());
         row.flags = row.flags.with(kind.flag(), acl.is_some());
         match acl {

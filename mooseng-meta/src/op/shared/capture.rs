@@ -3,6 +3,7 @@
 use mooseng_types::{FileKind, FileName, FormatVersion, InodeId};
 
 use super::attributes::attributes_of;
+use super::versions;
 use super::{displaced, moves};
 use crate::crdt::{Attributes, PathKey, is_conflict_name};
 use crate::inode::InodeRow;
@@ -97,10 +98,10 @@ struct Descendant {
 
 /// Removes all former targets before it adds the new ones, which covers every mode of a rename.
 fn record_names(tables: &mut Tables, names: &[ChangedName]) {
-    let is_vacated = |name: &&ChangedName| tables.dentry(name.directory, &name.name).is_none();
-    let vacated: Vec<_> = names
+    let is_emptied = |name: &&ChangedName| tables.dentry(name.directory, &name.name).is_none();
+    let emptied: Vec<_> = names
         .iter()
-        .filter(is_vacated)
+        .filter(is_emptied)
         .filter_map(|name| tables.path_table().path_of(name.before?))
         .collect();
     let mut moved = Vec::new();
@@ -114,11 +115,11 @@ fn record_names(tables: &mut Tables, names: &[ChangedName]) {
         if !tables.path_table().moves_in_steps() {
             let descendants = descendants(tables, inode);
             for descendant in &descendants {
-                remove(tables, descendant.inode);
+                versions::remove(tables, descendant.inode);
             }
             moved.extend(descendants);
         }
-        remove(tables, inode);
+        versions::remove(tables, inode);
     }
     for changed @ ChangedName { directory, name, before } in names {
         // A directory that awaits its path passes it on to its entries later.
@@ -127,19 +128,26 @@ fn record_names(tables: &mut Tables, names: &[ChangedName]) {
             keep_directory(tables, *directory, key);
         }
         let Some(target) = tables.dentry(*directory, name) else { continue };
-        if let Some(old) = before.filter(|_| is_saved_over(tables, changed)) {
+        if let Some(old) = *before
+            && is_saved_over(tables, changed)
+        {
             replace_version(tables, old, target.inode);
         } else if let Some(key) = above {
-            add(tables, &PathKey { parent: shared::hash_of(&key), name: name.clone() }, target.inode, None);
+            versions::add(
+                tables,
+                &PathKey { parent: shared::hash_of(&key), name: name.clone() },
+                target.inode,
+                None,
+            );
             has_scheduled |= tables.path_table().moves_in_steps() && moves::schedule(tables, target.inode);
         }
     }
     for Descendant { parent, inode, name, conflict_name } in moved {
         let Some(directory) = tables.path_table().path_of(parent) else { continue };
-        add(tables, &PathKey { parent: directory.path_hash(), name }, inode, conflict_name);
+        versions::add(tables, &PathKey { parent: directory.path_hash(), name }, inode, conflict_name);
     }
     if tables.format_version >= FormatVersion::RESILIENCE {
-        for key in &vacated {
+        for key in &emptied {
             renew_survivor(tables, key);
         }
     }
@@ -193,7 +201,9 @@ fn descendants(tables: &Tables, top: InodeId) -> Vec<Descendant> {
                 path.held_by(inode).and_then(|file| path.entry.version(file.dot)).map(|version| version.rank);
             let conflict_name = Some(name).filter(|name| *name != key.name);
             ranked.push((rank, Descendant { parent, inode, name: key.name, conflict_name }));
-            directories.extend((dentry.kind == FileKind::Directory).then_some(inode));
+            if dentry.kind == FileKind::Directory {
+                directories.push(inode);
+            }
         }
         ranked.sort_by_key(|(rank, _)| *rank);
         all.extend(ranked.into_iter().map(|(_, descendant)| descendant));
@@ -201,46 +211,9 @@ fn descendants(tables: &Tables, top: InodeId) -> Vec<Descendant> {
     all
 }
 
-/// Removes the version that an inode holds.
-pub(super) fn remove(tables: &mut Tables, inode: InodeId) {
-    let Some(key) = tables.path_table().path_of(inode) else { return };
-    let mut path = tables.path_table().path_row(&key);
-    let dot = tables.path_table_mut().next_change().dot;
-    if let Some(at) = path.files.iter().position(|file| file.inode == inode) {
-        path.entry.remove(path.files.remove(at).dot, dot);
-    } else {
-        path.entry.remove_directory(dot);
-        path.directory = None;
-    }
-    tables.path_table_mut().put_path_row(&key, &path);
-}
-
-/// Adds a version for an inode that has a name.
-pub(super) fn add(tables: &mut Tables, key: &PathKey, inode: InodeId, conflict_name: Option<FileName>) {
-    let Some(row) = tables.inode(inode) else { return };
-    let mut path = tables.path_table().path_row(key);
-    let named = path.files.iter().find(|file| file.conflict_name.is_none()).map(|file| file.inode);
-    if let Some(former) = path.directory.or(named).filter(|directory| *directory != inode)
-        && conflict_name.is_none()
-        && tables.path_table().moves_in_steps()
-    {
-        // It has left with a renamed directory, and awaits its new path.
-        remove(tables, former);
-        path = tables.path_table().path_row(key);
-    }
-    let change = tables.path_table_mut().next_change();
-    path.entry.add(change, row.kind, ObjectId::of(inode), attributes_of(tables, inode, &row));
-    if row.is_dir() {
-        path.directory = Some(inode);
-    } else {
-        path.files.push(PlacedVersion { dot: change.dot, inode, conflict_name });
-    }
-    tables.path_table_mut().put_path_row(key, &path);
-}
-
 /// Gives a version to a directory that exists only through its children, so that it outlasts them.
 fn keep_directory(tables: &mut Tables, inode: InodeId, key: &PathKey) {
     if !tables.path_table().path_row(key).entry.has_directory() {
-        add(tables, key, inode, None);
+        versions::add(tables, key, inode, None);
     }
 }

@@ -3,8 +3,10 @@
 use mooseng_types::{ChunkIndex, FileKind, FileName, FsError, InodeId, NewObject};
 
 use super::attributes::{apply_attributes, attributes_of};
+use super::versions;
 use super::{capture, moves};
 use crate::crdt::{Attributes, PathHash, PathKey, conflict_name};
+use crate::inode::InodeRow;
 use crate::key::shared as keys;
 use crate::op::{class, create, links};
 use crate::shared::{Displaced, PlacedVersion};
@@ -19,8 +21,8 @@ impl PathTableMut<'_> {
     pub(crate) fn displace(&mut self, inode: InodeId, key: &PathKey) {
         let mut directories = Vec::new();
         let mut parent = key.parent;
-        while let Some(above) =
-            (parent != PathHash::ROOT).then(|| self.tables.path_table().path_by_hash(parent)).flatten()
+        while parent != PathHash::ROOT
+            && let Some(above) = self.tables.path_table().path_by_hash(parent)
         {
             let attributes = self.tables.path_table().path_row(&above).entry.directory_attributes().cloned();
             let private = Attributes { mode: PRIVATE_MODE, ..Attributes::default() };
@@ -71,7 +73,7 @@ pub(crate) fn make_directory(
     tables.goals_mut().join_class(class::DEFAULT);
     tables.put_inode(
         inode,
-        &create::row_of(&new.attributes(inode, 0, gid, tables.context.stamp), parent, class::DEFAULT),
+        &InodeRow::new(&new.attributes(inode, 0, gid, tables.context.stamp), parent, class::DEFAULT),
     );
     apply_attributes(tables, inode, attributes);
     links::link(tables, parent, name, inode);
@@ -139,6 +141,6 @@ fn find_or_make(
     }
     let directory =
         make_directory(tables, parent, &key.name, path.entry.directory_attributes().unwrap_or(attributes))?;
-    capture::add(tables, key, directory, None);
+    versions::add(tables, key, directory, None);
     Ok(directory)
 }

@@ -32,7 +32,10 @@ pub(crate) fn check_move(
     to: (InodeId, &FileName),
 ) -> Result<(), FsError> {
     let moved = tables.dentry(lost_found::resolve(tables, parent), name);
-    let Some(moved) = moved.filter(|_| (parent, name) != to) else { return Ok(()) };
+    let Some(moved) = moved else { return Ok(()) };
+    if (parent, name) == to {
+        return Ok(());
+    }
     check_name(to.1)?;
     if tables.path_table().moves_in_steps() {
         return Ok(());

@@ -3,10 +3,10 @@
 use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{FileKind, FileName, FsError, InodeFlags};
 
-use super::entries::Entry;
 use super::original::Original;
+use super::walk::Entry;
 use super::walk::{Visited, Walk};
-use crate::op::rename::Place;
+use crate::op::Place;
 use crate::tree_job::{Existing, Frame, FrameKind, Task};
 
 impl Walk<'_> {
@@ -16,20 +16,18 @@ impl Walk<'_> {
 
     /// Returns the frame for a directory that exists on both sides, if the clone merges them.
     fn merged(&self, frame: &Frame, entry: &Entry) -> Result<Option<Frame>, FsError> {
-        let merges = entry.is_dir() && self.existing() != Existing::Refuse;
-        let present = self
-            .tables
-            .dentry(frame.target, &entry.name)
-            .filter(|dentry| merges && dentry.kind == entry.kind);
-        let Some(present) = present else { return Ok(None) };
+        if !entry.is_dir() || self.existing() == Existing::Refuse {
+            return Ok(None);
+        }
+        let Some(present) = self.tables.dentry(frame.target, &entry.name) else { return Ok(None) };
+        if present.kind != FileKind::Directory {
+            return Ok(None);
+        }
         if self.has_flag(present.inode, InodeFlags::JUNCTION) {
             return Err(FsError::CrossDevice);
         }
-        self.tables.trees().check_user(
-            &self.job.wanted.user,
-            (present.inode, &self.tables.need(present.inode)?),
-            SEARCH,
-        )?;
+        let row = self.tables.need(present.inode)?;
+        self.tables.trees().check_user(&self.job.wanted.user, (present.inode, &row), SEARCH)?;
         Ok(Some(Frame::new(FrameKind::Existing, entry.inode, present.inode)))
     }
 
@@ -79,6 +77,7 @@ impl Walk<'_> {
         Ok(merged)
     }
 
+    /// Copies one entry. For a directory, it returns the frame in which the walk copies the entries.
     pub(super) fn clone_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         if let Some(merged) = self.check_merge(frame, entry)? {
             return Ok(Some(merged));
@@ -87,6 +86,7 @@ impl Walk<'_> {
         let original = Original::read(self.tables, entry.inode)?;
         if entry.is_dir() {
             let wanted = self.adapt(original);
+            // A new directory in a visible one is built under a temporary name, so that no program sees half a tree.
             if matches!(frame.kind, FrameKind::Top | FrameKind::Existing) {
                 let copy = self.create_staged(frame.target, &wanted)?;
                 return Ok(Some(Frame::new(FrameKind::Staged, entry.inode, copy)));
@@ -95,15 +95,18 @@ impl Walk<'_> {
             self.add_first_name(place, copy);
             return Ok(Some(Frame::new(FrameKind::Created, entry.inode, copy.inode)));
         }
-        // In a merge, a name under another quota gets a file of its own.
-        let is_beside = |copy: &_| {
-            self.tables.accounts().quotas_around(*copy) == self.tables.accounts().quotas_around(frame.target)
-        };
-        let earlier = (original.row.nlink > 1).then(|| self.earlier_copy(entry.inode)).flatten();
-        let Some(copy) = earlier.filter(is_beside) else { return self.copy_leaf(place, original) };
-        self.vacate(place);
-        self.add_link(place, copy);
-        self.job.objects += 1;
-        Ok(None)
+
+        // Hard links of the source stay hard links. In a merge, a name under another quota gets a file of its own.
+        let accounts = self.tables.accounts();
+        if original.row.nlink > 1
+            && let Some(copy) = self.earlier_copy(entry.inode)
+            && accounts.quotas_around(copy) == accounts.quotas_around(frame.target)
+        {
+            self.trash_existing(place);
+            self.add_link(place, copy);
+            self.job.objects += 1;
+            return Ok(None);
+        }
+        self.copy_leaf(place, original)
     }
 }

@@ -9,11 +9,11 @@ use super::original::Original;
 use super::walk::{CHANGE_COST, Halt, Visited, Walk};
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
+use crate::op::Place;
 use crate::op::allocation::Recount;
 use crate::op::create::LINKS_MAX;
-use crate::op::rename::Place;
 use crate::op::usage;
-use crate::tree_job::{Frame, FrameKind, Note, Style, Task};
+use crate::tree_job::{Frame, FrameKind, ObjectState, Style, Task};
 use crate::usage::Usage;
 
 /// The chunks that a file gets at a time. A file with more is built under the job's temporary name.
@@ -37,8 +37,9 @@ impl Walk<'_> {
 
     /// Returns the copy that another name of an object has got.
     pub(super) fn earlier_copy(&self, source: InodeId) -> Option<InodeId> {
-        let Note::Copy(copy) = self.note(source)? else { return None };
-        self.tables.inode(copy).filter(|row| (1..LINKS_MAX).contains(&row.nlink)).map(|_| copy)
+        let ObjectState::Copy(copy) = self.object_state(source)? else { return None };
+        let can_link = (1..LINKS_MAX).contains(&self.tables.inode(copy)?.nlink);
+        can_link.then_some(copy)
     }
 
     /// A restore is checked as a whole before it starts, because it needs more on the way than at the end.
@@ -53,10 +54,14 @@ impl Walk<'_> {
             self.spend(CHANGE_COST);
             usage::settle(self.tables);
             let need = Usage::of(row).amount(self.tables.quotas.counts(account));
-            match self.tables.accounts().room(account, self.tables.accounts().steady_now()) {
-                (room, _) if !need.fits(room) => return Err(FsError::QuotaExceeded.into()),
-                (_, unpromised) if !need.fits(unpromised) => return Err(Halt::Short(account)),
-                _ => {}
+            let now = self.tables.accounts().steady_now();
+            let (room, unpromised) = self.tables.accounts().room(account, now);
+            if !need.fits(room) {
+                return Err(FsError::QuotaExceeded.into());
+            }
+            // Clients spend their credit without asking, so using it here too would exceed the quota.
+            if !need.fits(unpromised) {
+                return Err(Halt::AwaitsCredit(account));
             }
         }
         Ok(())
@@ -67,8 +72,11 @@ impl Walk<'_> {
         let source = &wanted.row;
         self.check_quotas(directory, source)?;
         let inode = self.tables.new_inode()?;
-        let inline = source.is_file().then(|| self.tables.inline(wanted.inode)).flatten();
+        let inline = if source.is_file() { self.tables.inline(wanted.inode) } else { None };
         let inline_bytes = inline.as_ref().map_or(0, |data| data.len() as u64);
+        let has_data = source.is_file() && source.size > 0;
+        let first_content_version = if has_data { 1 } else { 0 };
+        let is_partly_allocated = source.is_file() && inline_bytes < source.size;
         let mut row = InodeRow {
             mode: if source.is_dir() { 0o700 } else { 0 },
             nlink: if source.is_dir() { 2 } else { 1 },
@@ -77,10 +85,10 @@ impl Walk<'_> {
             ctime: self.stamp,
             btime: self.stamp,
             parent: directory,
-            content: (source.is_file() && source.size > 0).into(),
+            content: first_content_version,
             xattr_names: 0,
             flags: InodeFlags::NONE,
-            allocated: Some(inline_bytes).filter(|bytes| source.is_file() && *bytes < source.size),
+            allocated: is_partly_allocated.then_some(inline_bytes),
             ..*source
         };
         if source.is_file() {
@@ -106,13 +114,13 @@ impl Walk<'_> {
         let wanted = if self.style().marks { wanted.marked(copy) } else { wanted };
         self.spend(wanted.weight());
         if !wanted.row.is_dir() && wanted.row.nlink > 1 && !self.style().splits_links {
-            self.put_note(wanted.inode, &Note::Copy(copy));
+            self.put_object_state(wanted.inode, &ObjectState::Copy(copy));
         }
         wanted.apply_to(self.tables, self.stamp, copy)
     }
 
-    /// Removes what a copy replaces.
-    pub(super) fn vacate(&mut self, place: Place<'_>) {
+    /// Moves the object that a copy replaces to the trash.
+    pub(super) fn trash_existing(&mut self, place: Place<'_>) {
         self.drop_entry(place, Disposal::Trash);
     }
 
@@ -131,7 +139,8 @@ impl Walk<'_> {
         let copy = self.create(place.dir, &wanted)?;
         self.share(wanted.inode, copy.inode, &chunks)?;
         self.finish(wanted, copy.inode)?;
-        self.vacate(place);
+        // The copy gets its name last, so that no program sees it incomplete.
+        self.trash_existing(place);
         self.add_first_name(place, copy);
         Ok(None)
     }
@@ -165,9 +174,8 @@ impl Walk<'_> {
         let indexes: Vec<ChunkIndex> = chunks.iter().map(|(index, _)| *index).filter(is_free).collect();
         let recount = Recount::begin(self.tables, (copy, &file), file.size, indexes.iter().copied());
         for index in indexes {
-            let found = self.tables.chunk_at(source, index);
-            if let Some((chunk, view)) =
-                found.and_then(|(chunk, row)| self.tables.cuts().committed(chunk, &row))
+            if let Some((chunk, row)) = self.tables.chunk_at(source, index)
+                && let Some((chunk, view)) = self.tables.cuts().committed(chunk, &row)
             {
                 self.spend(CHANGE_COST * self.tables.shared_chunks().stack_ids(chunk).len());
                 self.tables.shared_chunks_mut().share_extent(chunk, view, (copy, index));
@@ -208,6 +216,7 @@ impl Walk<'_> {
     ) -> Result<(), Halt> {
         let source = self.tables.need(frame.source)?;
         let copy = self.tables.need(frame.target)?;
+        // If either file has changed since the last step, the copy would mix two versions.
         if source.content != content || source.size != copy.size || !copy.flags.has(InodeFlags::IMMUTABLE) {
             return Err(FsError::Stale.into());
         }
@@ -215,13 +224,16 @@ impl Walk<'_> {
         let following = chunks.drain(chunks.len().min(CHUNKS_MAX)..).next();
         self.check_idle(frame.source, &chunks)?;
         self.share(frame.source, frame.target, &chunks)?;
-        let rest =
-            following.map(|(next, _)| Frame { kind: FrameKind::File { next, content }, ..frame.clone() });
-        if rest.is_none() {
-            self.complete_copy(frame)?;
+        match following {
+            Some((next, _)) => {
+                self.job.stack.pop();
+                self.job.stack.push(Frame { kind: FrameKind::File { next, content }, ..frame.clone() });
+            }
+            None => {
+                self.complete_copy(frame)?;
+                self.job.stack.pop();
+            }
         }
-        self.job.stack.pop();
-        self.job.stack.extend(rest);
         Ok(())
     }
 
@@ -232,16 +244,18 @@ impl Walk<'_> {
             // Another program has changed the stage.
             return Err(FsError::Stale.into());
         }
-        if let Some((parent, name)) = self.place_of_frame().filter(|_| frame.is_staged()) {
+        if frame.is_staged()
+            && let Some((parent, name)) = self.place_of_frame()
+        {
             let place = Place { dir: parent.target, name: &name };
             let stage = Place { dir: parent.target, name: &self.temporary_name()? };
             // The name may have got another object since the first step.
-            if self.is_restore() && !self.make_way(place, self.tables.dentry(place.dir, place.name))? {
+            if self.is_restore() && !self.free_name(place, self.tables.dentry(place.dir, place.name))? {
                 self.drop_entry(stage, Disposal::Delete);
                 return Ok(());
             }
             self.check_name(&parent, &name, wanted.row.kind)?;
-            self.vacate(place);
+            self.trash_existing(place);
             self.move_entry(stage, place);
         }
         Ok(self.finish(wanted, frame.target)?)

@@ -4,21 +4,9 @@ use mooseng_types::{FileKind, FileName, InodeFlags, InodeId};
 
 use super::walk::{CHANGE_COST, Walk};
 use crate::inode::Dentry;
-use crate::op::rename::{Place, put_moved};
+use crate::op::Place;
+use crate::op::rename::put_moved;
 use crate::op::{DirChange, change_dir, places, trash, unlink};
-
-/// An entry of the directory that a job lists.
-pub(super) struct Entry {
-    pub(super) name: FileName,
-    pub(super) inode: InodeId,
-    pub(super) kind: FileKind,
-}
-
-impl Entry {
-    pub(super) fn is_dir(&self) -> bool {
-        self.kind == FileKind::Directory
-    }
-}
 
 /// Where an object goes after its last name.
 #[derive(Clone, Copy, PartialEq, Eq)]

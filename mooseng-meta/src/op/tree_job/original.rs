@@ -57,7 +57,7 @@ impl Original {
             xattrs.extend(hidden.map(|value| (CAPABILITIES.to_vec(), value)));
         }
         let acl = |kind: AclKind| {
-            row.flags.has(kind.flag()).then(|| tables.rows.get(&key::acl(inode, kind))).flatten()
+            if row.flags.has(kind.flag()) { tables.rows.get(&key::acl(inode, kind)) } else { None }
         };
         Ok(Self { inode, row, xattrs, acls: AclKind::ALL.map(acl) })
     }

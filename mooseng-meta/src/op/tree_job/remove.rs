@@ -4,12 +4,13 @@ use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::snapshot::mark;
 use mooseng_types::{FsError, InodeFlags, InodeId};
 
-use super::entries::{Disposal, Entry};
+use super::entries::Disposal;
 use super::original::mark_for;
+use super::walk::Entry;
 use super::walk::{Visited, Walk};
 use crate::inode::InodeRow;
 use crate::key;
-use crate::op::rename::Place;
+use crate::op::Place;
 use crate::tables::Tables;
 use crate::tree_job::{Frame, FrameKind, Phase, Scope, Task};
 
@@ -25,14 +26,19 @@ impl Walk<'_> {
         let directory = self.tables.need(parent)?;
         let row = self.tables.need(inode)?;
         self.tables.trees().check_user(user, (parent, &directory), WRITE | SEARCH)?;
-        user.actor().map_or(Ok(()), |actor| actor.check_sticky(&directory.attr(parent), &row.attr(inode)))?;
-        directory.flags.check_unrestricted().and(row.check_removable())
+        if let Some(actor) = user.actor() {
+            actor.check_sticky(&directory.attr(parent), &row.attr(inode))?;
+        }
+        directory.flags.check_unrestricted()?;
+        row.check_removable()
     }
 
     /// Returns an object's mark.
     fn mark(&self, inode: InodeId, row: &InodeRow) -> Option<bytes::Bytes> {
-        (row.xattr_names > 0)
-            .then(|| self.tables.rows.get(&key::xattr(inode, mark::name(row.kind).as_bytes())))?
+        if row.xattr_names == 0 {
+            return None;
+        }
+        self.tables.rows.get(&key::xattr(inode, mark::name(row.kind).as_bytes()))
     }
 
     /// Whether an object has not changed since it was marked.
@@ -47,10 +53,9 @@ impl Walk<'_> {
             && directory != self.job.wanted.directory
             && self.tables.inode(directory).is_some_and(|row| self.is_intact(directory, &row));
         change(self.tables);
-        if let Some(row) = keeps.then(|| self.tables.inode(directory)).flatten() {
-            self.tables
-                .rows
-                .put(&key::xattr(directory, mark::NAME.as_bytes()), mark_for(directory, &row).into());
+        if keeps && let Some(row) = self.tables.inode(directory) {
+            let mark_key = key::xattr(directory, mark::NAME.as_bytes());
+            self.tables.rows.put(&mark_key, mark_for(directory, &row).into());
         }
     }
 
@@ -99,12 +104,16 @@ impl Walk<'_> {
         Ok(Frame::new(FrameKind::Removed { is_intact }, entry.inode, entry.inode))
     }
 
+    /// Removes one entry. For a directory, it returns the frame in which the walk empties it first.
     pub(super) fn remove_entry(&mut self, frame: &Frame, entry: &Entry) -> Visited {
         let row = self.tables.need(entry.inode)?;
         self.spend(2);
         if self.job.phase == Phase::Check {
             self.check_removal(frame, entry, &row)?;
-            return Ok(entry.is_dir().then(|| self.enter_to_remove(frame, entry, &row)).transpose()?);
+            if !entry.is_dir() {
+                return Ok(None);
+            }
+            return Ok(Some(self.enter_to_remove(frame, entry, &row)?));
         }
         let result = if self.is_stage(&entry.name) {
             Err(FsError::InUse)
@@ -113,7 +122,14 @@ impl Walk<'_> {
         } else {
             self.remove(frame, entry, &row).map(|()| None)
         };
-        Ok(result.map_err(|error| self.leave_alone(error)).ok().flatten())
+        match result {
+            Ok(inner) => Ok(inner),
+            // Like `rm -r`, the job goes on after an entry that it may not remove.
+            Err(error) => {
+                self.skip_entry(error);
+                Ok(None)
+            }
+        }
     }
 
     /// Removes the object of the innermost frame, after its entries.
@@ -126,10 +142,12 @@ impl Walk<'_> {
         };
         if !row.is_dir() || row.size == 0 {
             let entry = Entry { name, inode: frame.target, kind: row.kind };
-            self.remove(&parent, &entry, &row).unwrap_or_else(|error| self.leave_alone(error));
+            if let Err(error) = self.remove(&parent, &entry, &row) {
+                self.skip_entry(error);
+            }
         } else if self.job.left == 0 {
             // Otherwise an entry that has stayed is the cause.
-            self.leave_alone(FsError::NotEmpty);
+            self.skip_entry(FsError::NotEmpty);
         }
     }
 
@@ -139,7 +157,9 @@ impl Walk<'_> {
         let is_kept = self.scope() == Some(Scope::All) || self.job.phase == Phase::Prune;
         let disposal = if is_kept { Disposal::Trash } else { Disposal::Delete };
         self.drop_entry(Place { dir: parent.target, name: &entry.name }, disposal);
-        self.job.objects += u64::from(self.scope().is_some());
+        if self.scope().is_some() {
+            self.job.objects += 1;
+        }
         Ok(())
     }
 }

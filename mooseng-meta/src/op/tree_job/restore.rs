@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use mooseng_types::quota::Account;
 use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, TimeNs};
 
-use super::entries::Entry;
 use super::original::Original;
+use super::walk::Entry;
 use super::walk::{CHANGE_COST, Halt, Visited, Walk};
 use crate::codec::v1::row::decode;
 use crate::inode::Dentry;
 use crate::key;
+use crate::op::Place;
 use crate::op::create::LINKS_MAX;
 use crate::op::quota;
-use crate::op::rename::Place;
 use crate::quota::Quota;
 use crate::tables::Trees;
-use crate::tree_job::{Frame, FrameKind, Note, Task};
+use crate::tree_job::{Frame, FrameKind, ObjectState, Task};
 
 /// The before-images that are read at a time.
 const IMAGES_MAX: usize = 128;
@@ -75,7 +75,7 @@ impl Walk<'_> {
         let kept = self.in_safety(place.dir).and_then(|directory| self.tables.dentry(directory, place.name));
         kept.is_some_and(|dentry| Some(dentry.inode) == self.in_safety(inode))
             || self.tables.inode(inode).is_some_and(|row| row.is_dir())
-                && matches!(self.note(inode), Some(Note::Name(_)))
+                && matches!(self.object_state(inode), Some(ObjectState::Name(_)))
     }
 
     /// Whether a live object has a name in the restored tree.
@@ -90,11 +90,11 @@ impl Walk<'_> {
     pub(super) fn find_changes(&mut self) -> Result<bool, FsError> {
         let sides = (self.job.wanted.task.source().ok_or(FsError::Invalid)?, self.job.wanted.directory);
         let (found, next) =
-            self.tables
-                .trees()
-                .changes_between(sides, &self.job.cursor, IMAGES_MAX, |inode| self.note(inode).is_some())?;
+            self.tables.trees().changes_between(sides, &self.job.cursor, IMAGES_MAX, |inode| {
+                self.object_state(inode).is_some()
+            })?;
         for inode in found {
-            self.put_note(inode, &Note::Changed);
+            self.put_object_state(inode, &ObjectState::Changed);
         }
         self.spend(IMAGES_MAX * CHANGE_COST);
         self.job.cursor = next;
@@ -118,9 +118,9 @@ impl Walk<'_> {
             .filter(|dentry| frame.source != frame.target && dentry.kind == entry.kind);
         if let Some(shown) = self.in_snapshot(entry.inode) {
             if wanted.is_none_or(|dentry| dentry.inode != shown) {
-                self.put_note(entry.inode, &Note::Name(entry.name.clone()));
+                self.put_object_state(entry.inode, &ObjectState::Name(entry.name.clone()));
             }
-            return Ok(self.note(shown).map(|_| enter(shown)));
+            return Ok(self.object_state(shown).map(|_| enter(shown)));
         }
         let predecessor = match wanted {
             Some(dentry) if !self.is_in_tree(self.original(dentry.inode)?.1) => dentry.inode,
@@ -146,14 +146,14 @@ impl Walk<'_> {
         }
         let usable = self.usable_for(entry.inode, present)?;
         if usable.is_some() && usable == present.map(|dentry| dentry.inode)
-            || !self.make_way(place, present)?
+            || !self.free_name(place, present)?
         {
             return Ok(None);
         }
         let Some(usable) = usable else {
             return self.copy_leaf(place, Original::read(self.tables, entry.inode)?);
         };
-        self.vacate(place);
+        self.trash_existing(place);
         self.add_link(place, usable);
         self.job.objects += 1;
         Ok(None)
@@ -161,7 +161,7 @@ impl Walk<'_> {
 
     /// Returns the live object that can stand for one of the snapshot: its copy, or its unchanged original in the tree.
     fn usable_for(&mut self, shown: InodeId, present: Option<Dentry>) -> Result<Option<InodeId>, FsError> {
-        if self.note(shown).is_some() {
+        if self.object_state(shown).is_some() {
             return Ok(self.earlier_copy(shown));
         }
         let (number, original) = self.original(shown)?;
@@ -178,28 +178,28 @@ impl Walk<'_> {
     }
 
     /// Moves a directory away from a name, to be moved back elsewhere or pruned. Returns `false` if the name's object stays.
-    pub(super) fn make_way(&mut self, place: Place<'_>, present: Option<Dentry>) -> Result<bool, FsError> {
+    pub(super) fn free_name(&mut self, place: Place<'_>, present: Option<Dentry>) -> Result<bool, FsError> {
         let Some(Dentry { inode, kind }) = present else { return Ok(true) };
         let aside =
             FileName::parse(format!(".mooseng-{:016x}-{}", self.job.wanted.token, inode.raw()).as_bytes())?;
         if self.has_flag(inode, InodeFlags::PINNED) || self.is_stage(place.name) {
-            self.leave_alone(FsError::InUse);
+            self.skip_entry(FsError::InUse);
             return Ok(false);
         }
         if !self.is_kept_safe(place, inode) || self.tables.dentry(place.dir, &aside).is_some() {
-            self.leave_alone(FsError::Exists);
+            self.skip_entry(FsError::Exists);
             return Ok(false);
         }
         if kind == FileKind::Directory {
             self.move_entry(place, Place { dir: place.dir, name: &aside });
-            self.put_note(inode, &Note::Name(aside));
+            self.put_object_state(inode, &ObjectState::Name(aside));
         }
         Ok(true)
     }
 
     /// Returns the place of a renamed directory that can move into another.
     fn renamed(&mut self, directory: InodeId, into: InodeId) -> Option<(InodeId, FileName)> {
-        let Note::Name(name) = self.note(directory)? else { return None };
+        let ObjectState::Name(name) = self.object_state(directory)? else { return None };
         let row = self.tables.inode(directory)?;
         let is_there = self.tables.dentry(row.parent, &name).is_some_and(|dentry| dentry.inode == directory);
         let can_move = !row.flags.has(InodeFlags::PINNED)
@@ -216,10 +216,12 @@ impl Walk<'_> {
         match directory {
             Some(present) if self.has_flag(present, InodeFlags::JUNCTION) => return Ok(None),
             Some(present) if !self.is_kept_safe(place, present) => {
-                self.leave_alone(FsError::Exists);
+                self.skip_entry(FsError::Exists);
                 return Ok(None);
             }
-            Some(present) if present == original => return Ok(self.note(shown).map(|_| enter(present))),
+            Some(present) if present == original => {
+                return Ok(self.object_state(shown).map(|_| enter(present)));
+            }
             _ => {}
         }
         let renamed = self.renamed(original, place.dir);
@@ -228,10 +230,10 @@ impl Walk<'_> {
             self.restore_quota((number, original), successor);
             return Ok(Some(enter(successor)));
         }
-        if !self.make_way(place, present)? {
+        if !self.free_name(place, present)? {
             return Ok(None);
         }
-        self.vacate(place);
+        self.trash_existing(place);
         if let Some((dir, name)) = renamed {
             self.move_entry(Place { dir, name: &name }, place);
             self.job.objects += 1;
@@ -247,11 +249,8 @@ impl Walk<'_> {
     fn restore_quota(&mut self, (number, original): (u64, InodeId), directory: InodeId) {
         let key = key::usage::quota(self.tables.cell, Account::Directory(original));
         let account = Account::Directory(directory);
-        if let Some(value) = self
-            .tables
-            .rows
-            .get_in(number, &key)
-            .filter(|_| !self.tables.quotas.limits.contains_key(&account))
+        if let Some(value) = self.tables.rows.get_in(number, &key)
+            && !self.tables.quotas.limits.contains_key(&account)
         {
             quota::put(self.tables, account, Some(&decode::<Quota>(&key, &value)));
         }
@@ -266,7 +265,8 @@ impl Walk<'_> {
         if !entry.is_dir() || wanted.kind != entry.kind || self.has_flag(entry.inode, InodeFlags::JUNCTION) {
             return Ok(None);
         }
-        let may_differ = self.original(wanted.inode)?.1 != entry.inode || self.note(wanted.inode).is_some();
+        let may_differ =
+            self.original(wanted.inode)?.1 != entry.inode || self.object_state(wanted.inode).is_some();
         let place = Place { dir: frame.target, name: &entry.name };
         let was_moved_in =
             may_differ && self.in_safety(entry.inode).is_some() && !self.is_kept_safe(place, entry.inode);

@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 
 use mooseng_types::permission::Actor;
 use mooseng_types::quota::Account;
-use mooseng_types::{Accessor, AclKind, FileName, FsError, InodeId, SYMLINK_MAX, TimeNs};
+use mooseng_types::{Accessor, AclKind, FileKind, FileName, FsError, InodeId, SYMLINK_MAX, TimeNs};
 
-use super::entries::Entry;
 use crate::codec::v1::row::tree::Fields as _;
 use crate::inode::InodeRow;
 use crate::key::{self, tree};
 use crate::op::{acl, links};
 use crate::tables::{Tables, Trees};
-use crate::tree_job::{DEPTH_MAX, Frame, FrameKind, Job, Note, Outcome, Phase, Problem, Task, User};
+use crate::tree_job::{DEPTH_MAX, Frame, FrameKind, Job, ObjectState, Outcome, Phase, Problem, Task, User};
 
 /// The work of one step, which bounds the delay of other commands. A unit is about one row that is read or written.
 const BUDGET: usize = 2048;
@@ -30,7 +29,7 @@ const STAGE_PREFIX: &str = ".mooseng-";
 pub(super) enum Halt {
     Failed(FsError),
     /// Sessions hold the credit that the next object needs.
-    Short(Account),
+    AwaitsCredit(Account),
 }
 
 impl From<FsError> for Halt {
@@ -39,9 +38,23 @@ impl From<FsError> for Halt {
     }
 }
 
+/// An entry of the directory that a job lists.
+pub(super) struct Entry {
+    pub(super) name: FileName,
+    pub(super) inode: InodeId,
+    pub(super) kind: FileKind,
+}
+
+impl Entry {
+    pub(super) fn is_dir(&self) -> bool {
+        self.kind == FileKind::Directory
+    }
+}
+
 /// The result of a visit of an entry: the frame to enter, if any.
 pub(super) type Visited = Result<Option<Frame>, Halt>;
 
+/// A job during one step.
 pub(super) struct Walk<'a> {
     pub(super) tables: &'a mut Tables,
     pub(super) job: &'a mut Job,
@@ -66,14 +79,13 @@ impl Trees<'_> {
         (inode, row): (InodeId, &InodeRow),
         wanted: u16,
     ) -> Result<(), FsError> {
-        let permits = |actor: Actor<'_>| {
-            actor.permits(
-                &row.attr(inode),
-                acl::get(self.tables, (inode, row), AclKind::Access).as_ref(),
-                wanted,
-            )
-        };
-        if user.actor().is_none_or(permits) { Ok(()) } else { Err(FsError::AccessDenied) }
+        let Some(actor) = user.actor() else { return Ok(()) };
+        let access_acl = acl::get(self.tables, (inode, row), AclKind::Access);
+        if actor.permits(&row.attr(inode), access_acl.as_ref(), wanted) {
+            Ok(())
+        } else {
+            Err(FsError::AccessDenied)
+        }
     }
 }
 
@@ -102,22 +114,24 @@ impl<'a> Walk<'a> {
         token.is_some_and(|token| self.tables.rows.trees.running_jobs.contains_key(&token))
     }
 
-    pub(super) fn note(&self, inode: InodeId) -> Option<Note> {
-        self.tables.row(&tree::note(self.job.wanted.token, inode))
+    pub(super) fn object_state(&self, inode: InodeId) -> Option<ObjectState> {
+        self.tables.row(&tree::object_state(self.job.wanted.token, inode))
     }
 
-    pub(super) fn put_note(&mut self, inode: InodeId, note: &Note) {
+    pub(super) fn put_object_state(&mut self, inode: InodeId, state: &ObjectState) {
         self.spend(1);
-        self.tables.rows.put(&tree::note(self.job.wanted.token, inode), note.to_row());
+        self.tables.rows.put(&tree::object_state(self.job.wanted.token, inode), state.to_row());
     }
 
     pub(super) fn begin(&mut self, phase: Phase) {
         let directory = self.job.wanted.directory;
         let source = self.job.wanted.task.source();
         let kind = if self.is_restore() { FrameKind::Existing } else { FrameKind::Top };
-        let walks = !matches!(phase, Phase::FindChanges | Phase::Forget | Phase::Ended);
-        self.job.stack =
-            Vec::from_iter(walks.then(|| Frame::new(kind, source.unwrap_or(directory), directory)));
+        self.job.stack = match phase {
+            // These phases scan rows, and walk no tree.
+            Phase::FindChanges | Phase::Forget | Phase::Ended => Vec::new(),
+            _ => vec![Frame::new(kind, source.unwrap_or(directory), directory)],
+        };
         self.job.phase = phase;
         self.job.cursor = Vec::new();
     }
@@ -160,12 +174,17 @@ impl<'a> Walk<'a> {
             .is_some_and(|dentry| dentry.inode == frame.target)
     }
 
+    /// Works until the budget of the step is spent. One long step would delay the requests of all clients.
     pub(super) fn run(&mut self) {
         while self.spent < BUDGET && self.job.phase != Phase::Ended {
             match self.advance() {
                 Ok(()) => {}
                 Err(Halt::Failed(error)) => self.stop(Some(error)),
-                Err(Halt::Short(account)) => return self.job.short_of = Some(account),
+                Err(Halt::AwaitsCredit(account)) => {
+                    // The leader recalls the credit, and the next step visits the same entry again.
+                    self.job.short_of = Some(account);
+                    return;
+                }
             }
         }
     }
@@ -179,6 +198,7 @@ impl<'a> Walk<'a> {
         let Some(level) = self.job.stack.iter().position(Frame::is_staged) else {
             return self.begin(Phase::Forget);
         };
+        // An incomplete copy would otherwise stay forever under its temporary name.
         let parent = self.job.stack[level - 1].target;
         let stage = self.job.stack[level].target;
         let top = Frame { last: self.temporary_name().ok(), ..Frame::new(FrameKind::Top, parent, parent) };
@@ -194,10 +214,12 @@ impl<'a> Walk<'a> {
     }
 
     /// Records that the entry which is being visited stays as it is.
-    pub(super) fn leave_alone(&mut self, error: FsError) {
+    pub(super) fn skip_entry(&mut self, error: FsError) {
         if self.job.outcome == Outcome::Done {
             self.job.left += 1;
-            self.job.problem = self.job.problem.take().or_else(|| Some(self.problem(error)));
+            if self.job.problem.is_none() {
+                self.job.problem = Some(self.problem(error));
+            }
         }
     }
 
@@ -222,15 +244,21 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Deletes some notes, and returns whether none is left.
+    /// Deletes some object states, and returns whether none is left.
     fn forget(&mut self) -> bool {
-        let prefix = tree::numbered(tree::NOTES, self.job.wanted.token);
+        let prefix = tree::numbered(tree::OBJECT_STATES, self.job.wanted.token);
         let mut keys = self.tables.rows.collect(&prefix, &self.job.cursor, LISTED_MAX, |key, _| key.to_vec());
         for key in &keys {
             self.tables.rows.delete(key);
         }
         self.spend(keys.len());
-        keys.pop().map(|last| self.job.cursor = last).is_none()
+        match keys.pop() {
+            Some(last) => {
+                self.job.cursor = last;
+                false
+            }
+            None => true,
+        }
     }
 
     /// Visits some entries of the innermost frame, or leaves it.
@@ -254,7 +282,8 @@ impl<'a> Walk<'a> {
                 Ok(None) => break,
                 Ok(Some(inner)) => return self.enter(inner),
                 Err(halt) => {
-                    if matches!(halt, Halt::Short(_)) {
+                    // Otherwise the next step would skip the entry that waits for credit.
+                    if matches!(halt, Halt::AwaitsCredit(_)) {
                         self.set_last(previous);
                     }
                     return Err(halt);
@@ -282,31 +311,36 @@ impl<'a> Walk<'a> {
 
     /// Returns the next entries of a frame.
     fn entries(&self, frame: &Frame) -> Vec<Entry> {
-        let reads_source =
-            matches!(self.job.phase, Phase::Check | Phase::Copy) && self.job.wanted.task.source().is_some();
         if frame.kind == FrameKind::Top {
-            let name = self.job.wanted.task.name().filter(|_| frame.last.is_none());
-            let inode = |name| {
-                if reads_source {
-                    Some(frame.source)
-                } else {
-                    Some(self.tables.dentry(frame.target, name)?.inode)
-                }
-            };
-            let entry = |name: &FileName, inode| {
-                // A source that is gone fails when it is read.
-                let kind = self.tables.inode(inode).map_or(mooseng_types::FileKind::File, |row| row.kind);
-                Entry { name: name.clone(), inode, kind }
-            };
-            return name.and_then(|name| Some(entry(name, inode(name)?))).into_iter().collect();
+            return Vec::from_iter(self.top_entry(frame));
         }
-        let directory = if reads_source { frame.source } else { frame.target };
+        let directory = if self.reads_source() { frame.source } else { frame.target };
         let prefix = key::dentries(directory);
-        let from =
-            frame.last.as_ref().map_or(prefix.to_vec(), |last| key::after(&key::dentry(directory, last)));
+        let from = match &frame.last {
+            Some(last) => key::after(&key::dentry(directory, last)),
+            None => prefix.to_vec(),
+        };
         let found =
             self.tables.rows.collect(&prefix, &from, LISTED_MAX, links::parse_entry).into_iter().flatten();
         found.map(|(_, name, dentry)| Entry { name, inode: dentry.inode, kind: dentry.kind }).collect()
+    }
+
+    /// Returns the one entry that the job is about, unless the walk has visited it.
+    fn top_entry(&self, frame: &Frame) -> Option<Entry> {
+        if frame.last.is_some() {
+            return None;
+        }
+        let name = self.job.wanted.task.name()?;
+        let inode =
+            if self.reads_source() { frame.source } else { self.tables.dentry(frame.target, name)?.inode };
+        // A source that is gone fails when it is read.
+        let kind = self.tables.inode(inode).map_or(FileKind::File, |row| row.kind);
+        Some(Entry { name: name.clone(), inode, kind })
+    }
+
+    /// Whether this phase lists the directories of the source, and not those of the target.
+    fn reads_source(&self) -> bool {
+        matches!(self.job.phase, Phase::Check | Phase::Copy) && self.job.wanted.task.source().is_some()
     }
 
     fn visit(&mut self, frame: &Frame, entry: &Entry) -> Visited {

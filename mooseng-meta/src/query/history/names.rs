@@ -98,7 +98,7 @@ impl NameCache {
             if let Some(name) = &name {
                 self.remember(inode, name);
             }
-            found = name.filter(|_| inode == object);
+            found = if inode == object { name } else { None };
             rows += 1;
             let goes_on = found.is_none() && rows < self.rows_left;
             if !goes_on {

@@ -101,8 +101,8 @@ fn snapshot_after_a_restore_has_no_inode_number_of_a_lost_one() {
     let [old, new] = [lost, restored].map(|mut world| {
         world.done(create(PRIMARY.root(), "s", Origin::Manual));
         assert_clean(&world);
-        let portal = world.state.trees().snapshot_directory(PRIMARY.root(), false).unwrap().inode;
-        [portal, world.state.trees().tree_snapshots()[&1].shown(file).unwrap()]
+        let snapshots_dir = world.state.trees().snapshot_directory(PRIMARY.root(), false).unwrap().inode;
+        [snapshots_dir, world.state.trees().tree_snapshots()[&1].shown(file).unwrap()]
     });
     assert!(old.iter().all(|inode| !new.contains(inode)), "{old:?} and {new:?}");
 }

@@ -8,7 +8,7 @@ use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::sharing::{PendingCopy, Reference};
 use crate::tree_snapshot::{
-    Counters, Cover, Head, NewSnapshot, Origin, Portal, Retention, Schedule, TreeImage, TreeSnapshot,
+    Counters, Cover, Head, NewSnapshot, Origin, Retention, Schedule, SnapshotsDir, TreeImage, TreeSnapshot,
 };
 
 /// A value that has the same fields in a row, inside another value, and in a command.
@@ -120,17 +120,17 @@ impl Fields for Schedule {
 
 impl Fields for Counters {
     fn write(&self, w: &mut Writer) {
-        for number in [self.last_snapshot, self.next_page, self.next_portal] {
+        for number in [self.last_snapshot, self.next_page, self.next_snapshots_dir] {
             w.var(number);
         }
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, CodecError> {
-        Ok(Self { last_snapshot: r.var()?, next_page: r.var()?, next_portal: r.var()? })
+        Ok(Self { last_snapshot: r.var()?, next_page: r.var()?, next_snapshots_dir: r.var()? })
     }
 }
 
-impl Fields for Portal {
+impl Fields for SnapshotsDir {
     fn write(&self, w: &mut Writer) {
         w.u8(self.inherits.into());
         w.inode(self.directory);

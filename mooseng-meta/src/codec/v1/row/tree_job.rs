@@ -6,7 +6,7 @@ use mooseng_types::quota::Account;
 use super::tree::Fields;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::tree_job::{
-    Existing, Frame, FrameKind, Job, NewJob, Note, Outcome, Phase, Problem, Scope, Style, Task, User,
+    Existing, Frame, FrameKind, Job, NewJob, ObjectState, Outcome, Phase, Problem, Scope, Style, Task, User,
 };
 
 /// Stores each variant as one byte.
@@ -138,7 +138,7 @@ impl Fields for Frame {
     }
 }
 
-impl Fields for Note {
+impl Fields for ObjectState {
     fn write(&self, w: &mut Writer) {
         match self {
             Self::Changed => w.u8(0),

@@ -101,7 +101,9 @@ pub(crate) fn touched_by_next(tables: &Tables, source: CellId, budget: usize) ->
         // The step may create the directory, or remove it with its last entry.
         let is_lasting =
             row.entry.has_directory() && remote.merged(tables, &parent, &row.entry).has_directory();
-        pending.extend((!is_lasting && !shared::is_root(&parent)).then_some(parent));
+        if !is_lasting && !shared::is_root(&parent) {
+            pending.push(parent);
+        }
     }
     inodes.into_iter().collect()
 }

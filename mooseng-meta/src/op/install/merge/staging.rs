@@ -128,7 +128,7 @@ fn note_entry(tables: &mut Tables, remote: &Remote, EntryRecord { key, entry, ob
     }
     // A new version most resembles the one that it supersedes.
     let base = row.files.iter().min_by_key(|file| merged.version(file.dot).is_some());
-    let base = base.filter(|_| tables.format_version >= FormatVersion::RESILIENCE);
+    let base = if tables.format_version >= FormatVersion::RESILIENCE { base } else { None };
     for (_, object) in objects.iter().filter(|(dot, _)| is_new(*dot)) {
         tables.rows.put(&keys::needed(source, object.count()), PRESENT);
         if let Some(base) = base {

@@ -1,13 +1,13 @@
 //! The changes of the running entry, before they enter the history.
 
-use super::{Action, Author, Note, Users};
+use super::{Action, Author, ObjectChange, Users};
 
-/// How many notes apart the two halves of a rename can be. An exchange has four.
+/// How many changes apart the two halves of a rename can be. An exchange has four.
 const HALVES_APART_MAX: usize = 3;
 
 /// What is known about the running entry.
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct PendingHistory {
     pub(crate) users: Users,
     /// The position of the running change in its batch.
     pub(crate) position: usize,
@@ -16,29 +16,31 @@ pub(crate) struct Notes {
     /// What a new name means for the running command, unless it is a creation.
     pub(crate) naming: Option<Action>,
     /// The changes of the running command, whose halves of renames may yet meet.
-    pub(crate) pending: Vec<Note>,
+    pub(crate) pending: Vec<ObjectChange>,
     /// The number of changes that the entry has added to the history.
     pub(crate) added: u32,
 }
 
-impl Notes {
+impl PendingHistory {
     /// Adds one half of a change of names, and joins it with the other half of a rename.
-    pub(crate) fn add(&mut self, mut note: Note) {
-        let is_other_half = |other: &Note| {
+    pub(crate) fn add(&mut self, mut change: ObjectChange) {
+        let is_other_half = |other: &ObjectChange| {
             let is_opposite =
-                (other.from.is_some(), other.to.is_some()) == (note.to.is_some(), note.from.is_some());
-            other.object == note.object && is_opposite && (&other.from, &other.to) != (&note.to, &note.from)
+                (other.from.is_some(), other.to.is_some()) == (change.to.is_some(), change.from.is_some());
+            other.object == change.object
+                && is_opposite
+                && (&other.from, &other.to) != (&change.to, &change.from)
         };
         let recent = self.pending.len().saturating_sub(HALVES_APART_MAX)..self.pending.len();
         if let Some(at) = recent.rev().find(|at| is_other_half(&self.pending[*at])) {
             let other = self.pending.remove(at);
-            note = Note {
+            change = ObjectChange {
                 action: Action::Rename,
-                from: note.from.or(other.from),
-                to: note.to.or(other.to),
-                ..note
+                from: change.from.or(other.from),
+                to: change.to.or(other.to),
+                ..change
             };
         }
-        self.pending.push(note);
+        self.pending.push(change);
     }
 }

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use mooseng_types::{FileName, FsError, InodeFlags, InodeId, TimeNs};
 
-use super::{AttrCommand, Command, NameCommand, tag};
+use super::NameCommand;
 use crate::codec::{CodecError, Reader, Writer};
+use crate::command::{AttrCommand, Command, tag};
 use crate::op::view::View;
 use crate::op::xattr::{self, XattrMode};
 use crate::op::{create, unlink};
@@ -24,7 +25,7 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    pub(super) fn check(&self) -> Result<(), FsError> {
+    pub(in crate::command) fn check(&self) -> Result<(), FsError> {
         match &self.new {
             Some((_, name, value)) if name.starts_with(b"user.") => xattr::check(name, value),
             Some(_) => Err(FsError::Invalid),
@@ -33,20 +34,20 @@ impl Replacement {
     }
 
     /// Returns the commands whose limits apply to the new file.
-    pub(super) fn steps(&self) -> impl Iterator<Item = Command> {
+    pub(in crate::command) fn steps(&self) -> impl Iterator<Item = Command> {
         self.new.clone().into_iter().flat_map(|(inode, name, value)| {
             let link = NameCommand::Link { inode, new_parent: self.parent, new_name: self.name.clone() };
             [AttrCommand::SetXattr { inode, name, value, mode: XattrMode::Any }.into(), link.into()]
         })
     }
 
-    pub(super) fn admit(&self, view: &View<'_>) -> Result<(), FsError> {
+    pub(in crate::command) fn admit(&self, view: &View<'_>) -> Result<(), FsError> {
         view.check_entries(self.parent)?;
         view.check_removal(self.parent, &self.name, false)?;
         self.steps().try_for_each(|step| view.check_command(&step))
     }
 
-    pub(super) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+    pub(in crate::command) fn run(&self, tables: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
         tables.need_live_dir(self.parent)?.flags.check_mutable()?;
         let old = tables.dentry(self.parent, &self.name).map(|dentry| dentry.inode);
@@ -68,7 +69,7 @@ impl Replacement {
         create::link(tables, stamp, *inode, self.parent, &self.name).map(|_| Reply::Done)
     }
 
-    pub(super) fn encode(&self, w: &mut Writer) {
+    pub(in crate::command) fn encode(&self, w: &mut Writer) {
         w.u8(tag::REPLACE);
         w.inode(self.parent);
         w.name(&self.name);
@@ -83,7 +84,7 @@ impl Replacement {
         });
     }
 
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub(in crate::command) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(Self {
             parent: r.inode()?,
             name: r.name()?,
