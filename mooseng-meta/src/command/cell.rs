@@ -2,7 +2,7 @@
 
 use mooseng_types::{CellId, FileName, FsError, InodeId, TimeNs};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::cells::MirrorSettings;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::members::MemberSite;

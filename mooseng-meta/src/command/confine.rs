@@ -3,7 +3,7 @@
 use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs};
 
 use super::admission::Admission;
-use super::{ClusterCommand, Command, NameCommand, TrashCommand, tag};
+use super::{Command, NameCommand, TrashCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::confinement::Confinement;
 use crate::history::Action;

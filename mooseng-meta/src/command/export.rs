@@ -2,7 +2,7 @@
 
 use mooseng_types::{Export, ExportId, FsError};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{export_table, rate_limit, s3_key};
 use crate::rate_limit::RateChange;

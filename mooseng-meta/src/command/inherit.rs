@@ -2,7 +2,7 @@
 
 use mooseng_types::{ClassId, ClusterId, FsError, TimeNs};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::inheritance::{InheritedRow, RootDirectory, RootPosition};
 use crate::members::NewMember;

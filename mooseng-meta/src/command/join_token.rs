@@ -2,7 +2,7 @@
 
 use mooseng_types::FsError;
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::join_token::{JoinToken, TokenUse};
 use crate::op::join_token;

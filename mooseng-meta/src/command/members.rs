@@ -2,7 +2,7 @@
 
 use mooseng_types::{CellId, FsError};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::members;
 use crate::reply::Reply;

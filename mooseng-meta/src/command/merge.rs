@@ -2,7 +2,7 @@
 
 use mooseng_types::{FormatVersion, FsError};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::crdt::{PathKey, VersionVector};
 use crate::op::install::merge::tree;

@@ -2,7 +2,7 @@
 
 use mooseng_types::{ChunkId, FsError, ServerId};
 
-use super::{ClusterCommand, Command, LeaseChanges, tag};
+use super::{LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::detached::DetachedGoal;
 use crate::op::pin;

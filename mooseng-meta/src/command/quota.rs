@@ -3,7 +3,7 @@
 use mooseng_types::quota::{Account, ByteCount};
 use mooseng_types::{FormatVersion, FsError, SessionId};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::v1::row::RowValue as _;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::view::View;

@@ -2,7 +2,7 @@
 
 use mooseng_types::{FsError, RegionLayout, RegionState};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::region;
 use crate::reply::Reply;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mooseng_types::{ClassId, FormatVersion, FsError, ServerId, SessionId};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::chunk_reservation::{CHUNK_RESERVATIONS_MAX, RESERVED_CHUNKS_MAX, ReturnedChunks};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::chunk_reservation;

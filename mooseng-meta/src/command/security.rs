@@ -2,7 +2,7 @@
 
 use mooseng_types::{CellId, FormatVersion, FsError, TimeNs};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::security;
 use crate::reply::Reply;

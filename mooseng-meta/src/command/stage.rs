@@ -2,10 +2,10 @@
 
 use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, FsError, ServerId};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::mirror::OmitCause;
-use crate::op::{install, stage, staged_patch};
+use crate::op::{install, stage};
 use crate::reply::Reply;
 use crate::staged_chunks::{ChangedBlocks, Position, WantedExtent};
 use crate::tables::Tables;

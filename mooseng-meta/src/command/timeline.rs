@@ -2,7 +2,7 @@
 
 use mooseng_types::{ChunkId, FsError, SessionId};
 
-use super::{ClusterCommand, Command, tag};
+use super::tag;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{adopt, reinstate, timeline};
 use crate::reply::Reply;

@@ -3,7 +3,7 @@
 use mooseng_types::{ChunkId, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
 use super::pin::{extent, write_extent};
-use super::{ClusterCommand, Command, LeaseChanges, tag};
+use super::{LeaseChanges, tag};
 use crate::codec::v1::row::tree::Fields as _;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{adopt, private_copy, stand_in, successor, tree_job, tree_snapshot, tree_sweep};

@@ -5,14 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_types::{
-    Attr, Attributes, CellId, ChunkId, ChunkIndex, ClassId, ClassName, ClassState, Export, ExportId,
-    FileName, FsError, Goal, InodeId, ReplicaId, RequestId, ServerId, SessionId, StorageClass, Strictness,
-    TimeNs,
+    Attr, Attributes, CellId, ChunkId, ChunkIndex, ClassId, Export, ExportId, FileName, FsError, InodeId,
+    RequestId, ServerId, SessionId, TimeNs,
 };
 
 use crate::cells::CellState;
-use crate::chunk::ChunkRow;
-use crate::chunk_reservation::ChunkReservation;
 use crate::command::Command;
 use crate::confinement::Confinement;
 use crate::conflict::{Conflict, Resolution};
@@ -22,17 +19,13 @@ use crate::inheritance::{InheritedRow, RootDirectory, RootPosition};
 use crate::join_token::JoinToken;
 use crate::lease_conflict::LeaseConflict;
 use crate::locks::Locks;
-use crate::mirror::Source;
 use crate::op::view::View;
-use crate::pin::{CutBlocker, ExtentId, PendingClone, PinnedExtent};
 use crate::query::{DataMap, Listing};
 use crate::response::Response;
 use crate::role::Failback;
 use crate::security::{NodeCertificate, NodeId, Security};
 use crate::session::SessionRow;
 use crate::shared::{PathRow, SharedCounts};
-use crate::snapshot::{ContentTag, ExportCursor, ExportPage, SnapshotId, Snapshots};
-use crate::staged_chunks::{Position, StagedChunk, WantedExtent};
 use crate::state::MetaState;
 
 impl MetaState {

@@ -6,7 +6,6 @@ use mooseng_types::{
 };
 
 use super::allocation::{self, Recount};
-use super::lapse;
 use super::suspension;
 use crate::chunk::{ChunkRow, PatchBase};
 use crate::key;

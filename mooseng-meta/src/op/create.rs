@@ -3,9 +3,7 @@
 pub(crate) mod lost_found;
 
 use bytes::Bytes;
-use mooseng_types::{
-    Attributes, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
-};
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs};
 
 use super::places;
 use super::{acl, reserve, unnamed};

@@ -8,7 +8,6 @@ use mooseng_types::{
     FsError, InodeId, ServerId, SessionId,
 };
 
-use super::lapse;
 use super::suspension;
 use crate::chunk::{ChunkRow, FULL_LENGTH, PatchBase};
 use crate::layout::Layout;

@@ -4,12 +4,11 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, InodeId, SessionId, TimeNs};
 
-use super::{doubtful_holes, lease, lock, shared};
+use super::{lease, lock};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key;
 use crate::reply::Reply;
-use crate::snapshot::{ContentTag, SnapshotId};
 use crate::tables::{SessionTable, Tables};
 
 /// Marks an open session as lapsed.

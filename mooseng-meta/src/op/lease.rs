@@ -2,8 +2,8 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
+use super::doubtful_holes;
 use super::suspension;
-use super::{doubtful_holes, lapse};
 use crate::chunk::ChunkRow;
 use crate::reply::Reply;
 use crate::tables::Tables;

@@ -8,7 +8,7 @@ use mooseng_types::{
     ChunkIndex, FileKind, FileName, FsError, InodeFlags, InodeId, NAME_MAX, NewObject, TimeNs,
 };
 
-use super::{create, links, lost_found};
+use super::{links, lost_found};
 use crate::inode::InodeRow;
 use crate::key;
 use crate::tables::Tables;

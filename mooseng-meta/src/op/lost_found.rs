@@ -2,10 +2,8 @@
 //!
 //! For a confined session the alias stands for its export's subdirectory, the only part that it can see.
 
-use mooseng_types::{ExportId, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
+use mooseng_types::{ExportId, FileName, FormatVersion, FsError, InodeId};
 
-use super::create;
-use crate::reply::Reply;
 use crate::tables::Tables;
 
 pub(super) const NAME: &[u8] = b"lost+found";

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mooseng_types::{ExportId, FileName, FormatVersion, InodeId, SessionId};
+use mooseng_types::{ExportId, FileName, FormatVersion, InodeId};
 
 use super::view::{View, is_recorded};
 use crate::confinement::rows::{self, Deleted};

@@ -1,6 +1,6 @@
 //! Renames and exchanges directory entries.
 
-use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, TimeNs};
+use mooseng_types::{FileKind, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::Place;
 use super::places;

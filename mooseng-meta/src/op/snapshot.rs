@@ -2,7 +2,6 @@
 
 use mooseng_types::{CellId, ChunkId, FsError, TimeNs};
 
-use super::lapse;
 use super::suspension;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;

@@ -3,13 +3,13 @@
 //!
 //! The staged position is a holder of the chunks that it uses, so it stays valid whatever happens to the file.
 
-use mooseng_types::{BLOCK_SIZE, ByteRanges, CellId, ChunkId, InodeId, ServerId};
+use mooseng_types::{BLOCK_SIZE, ByteRanges, CellId, ChunkId, InodeId};
 
-use super::{allocation, stage};
+use super::allocation;
 use crate::chunk::{ChunkRow, PatchBase, bytes};
 use crate::sharing::{Holder, Reference};
 use crate::stack::{MergedPatch, Stack, whole_blocks};
-use crate::staged_chunks::{ChangedBlocks, Position, WantedExtent};
+use crate::staged_chunks::{Position, WantedExtent};
 use crate::tables::{Imports, Tables};
 
 /// A chunk of up to this length is imported whole, because a patch would save too little.

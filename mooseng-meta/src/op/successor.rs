@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 
-use super::{adopt, doubtful_holes, private_copy};
+use super::{adopt, doubtful_holes};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::codec::v1::row::tree::Fields as _;

@@ -4,8 +4,8 @@
 use mooseng_types::{CHUNK_SIZE, ChunkId, FsError, InodeId, SessionId, TimeNs};
 
 use super::allocation::Recount;
+use super::lease;
 use super::suspension;
-use super::{lapse, lease};
 use crate::chunk::{ChunkRow, Tail};
 use crate::key;
 use crate::reply::Reply;

@@ -4,7 +4,7 @@ use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, TimeNs};
 
 use super::Place;
 use super::places;
-use super::{DirChange, change_dir, snapshot};
+use super::{DirChange, change_dir};
 use crate::codec::v1::row::class::TrashRetention;
 use crate::history::Author;
 use crate::inode::{Dentry, InodeRow};

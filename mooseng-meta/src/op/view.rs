@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use mooseng_types::permission::{Actor, READ, SEARCH, WRITE};
 use mooseng_types::{Acl, AclKind, Attr, Attributes, ChunkIndex, ExportId, FsError, InodeId, SessionId};
 
-use super::{acl, lost_found, places, reserve};
+use super::{acl, lost_found, reserve};
 use crate::confinement::rows::Deleted;
 use crate::confinement::{Confinement, DEPTH_MAX, rows};
 use crate::inode::InodeRow;

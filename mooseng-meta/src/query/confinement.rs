@@ -6,7 +6,6 @@ use crate::cells::Junction;
 use crate::codec::v1::row::Number;
 use crate::confinement::{Confinement, nowhere};
 use crate::key;
-use crate::op::places;
 use crate::op::view::View;
 use crate::session::SessionRecord;
 use crate::state::MetaState;

@@ -53,7 +53,7 @@ impl Cuts<'_> {
         let is_shared = self.tables.is_shared();
         let subscriber = self.snapshots().subscriber(cell).ok_or(FsError::NotFound)?;
         let mut export = Export {
-            tables: &self.tables,
+            tables: self.tables,
             snapshot: subscriber.open.ok_or(FsError::NotFound)?,
             base: subscriber.base,
             member: is_shared.then_some(cell),

@@ -10,7 +10,6 @@ use super::stored::{FormatError, needed, stored};
 use super::{MetaState, cells, exports, security, trees, usage};
 use crate::cells::{CellMap, CellState};
 use crate::clock::LogClock;
-use crate::codec::CodecError;
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number, RowValue};
 use crate::confinement::ConfinedSessions;

@@ -9,7 +9,7 @@ use crate::crdt::{Attributes, PathKey, is_conflict_name};
 use crate::inode::InodeRow;
 use crate::journal::{ChangedName, Journal};
 use crate::op::links;
-use crate::shared::{self, PlacedVersion};
+use crate::shared::{self};
 use crate::snapshot::ObjectId;
 use crate::tables::Tables;
 

@@ -3,12 +3,12 @@
 use mooseng_types::{ChunkIndex, FileKind, FileName, FsError, InodeId, NewObject};
 
 use super::attributes::{apply_attributes, attributes_of};
+use super::moves;
 use super::versions;
-use super::{capture, moves};
 use crate::crdt::{Attributes, PathHash, PathKey, conflict_name};
 use crate::inode::InodeRow;
 use crate::key::shared as keys;
-use crate::op::{class, create, links};
+use crate::op::{class, links};
 use crate::shared::{Displaced, PlacedVersion};
 use crate::snapshot::ObjectId;
 use crate::tables::{PathTable, PathTableMut, Tables};

@@ -1,6 +1,6 @@
 //! The changes of directory entries that jobs make. The callers check permissions and flags.
 
-use mooseng_types::{FileKind, FileName, InodeFlags, InodeId};
+use mooseng_types::{FileKind, InodeFlags, InodeId};
 
 use super::walk::{CHANGE_COST, Walk};
 use crate::inode::Dentry;
