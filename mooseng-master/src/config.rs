@@ -285,13 +285,17 @@ impl ConfigFile {
         })?;
         Ok(Config {
             secret: Secret::load(&self.key_file, secret::REMEDY)?,
-            certificate_file: Some(self.certificate_file).filter(|path| !path.as_os_str().is_empty()),
+            certificate_file: if self.certificate_file.as_os_str().is_empty() {
+                None
+            } else {
+                Some(self.certificate_file)
+            },
             accept_revoked_keys: self.accept_revoked_keys,
             name: self.name,
             number,
             data: self.data,
             listen: self.listen,
-            grpc_listen: Some(self.grpc_listen).filter(|address| !address.is_empty()),
+            grpc_listen: if self.grpc_listen.is_empty() { None } else { Some(self.grpc_listen) },
             cluster,
             peers: self.peers,
             bootstrap: self.bootstrap,

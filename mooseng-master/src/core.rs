@@ -136,11 +136,11 @@ impl MasterCore {
                 return;
             }
             if group.cell() != CellId::ROOT {
-                group.inherit_rtt(rtt);
+                group.region_handler().inherit_rtt(rtt);
             }
             group.tick(now);
             if !group.is_removed() {
-                group.poll_clock(agreed);
+                group.clock_handler().poll(agreed);
                 self.service.tick(group, root, &reports, agreed);
             }
             self.touched.insert(group.cell());
@@ -200,7 +200,7 @@ impl MasterCore {
         let links = self.links();
         if self.linked != links {
             self.linked.clone_from(&links);
-            self.groups.root_mut().linked(&links);
+            self.groups.root_mut().address_handler().linked(&links);
             self.effects.push(Effect::Link(links));
         }
     }
@@ -262,7 +262,7 @@ impl MasterCore {
 
     /// Reports that a master has answered at the address that it claims.
     pub(crate) fn probe_answered(&mut self, peer: MasterId, address: &str) {
-        self.groups.root_mut().probe_answered(peer, address);
+        self.groups.root_mut().address_handler().probe_answered(peer, address);
     }
 
     /// Reports that the log is durable up to this batch of a cell.
@@ -307,7 +307,7 @@ impl MasterCore {
 
     /// Reports the total and free bytes of the disk that holds the metadata.
     pub fn set_disk_space(&mut self, space: (u64, u64)) {
-        self.groups.root_mut().set_disk_space(space);
+        self.groups.root_mut().region_handler().set_disk_space(space);
     }
 
     /// Handles a closed connection.

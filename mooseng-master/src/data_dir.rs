@@ -259,7 +259,10 @@ fn open_replica(
         Ok(state) => return reconcile_log(&config.data, config.levels, state, segments, recovered),
         Err(error) => error.downcast()?,
     };
-    let log = recovered.remove(&store.cell).filter(|_| has_peers(config) || store.cell != CellId::ROOT);
+    let log = recovered.remove(&store.cell);
+    if !has_peers(config) && store.cell == CellId::ROOT {
+        return Err(store.into());
+    }
     let Some(replica) = log.and_then(|log| storeless(store.cell, log)) else { return Err(store.into()) };
     tracing::error!(dir = %store.dir.display(), why = store.why, "the metadata store is damaged; waiting for a copy from the leader. If there is none, see docs/masters.md");
     damaged.push(store);

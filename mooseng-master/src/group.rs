@@ -3,7 +3,11 @@
 //! A group knows nothing of connections or requests. Its inputs are commands, each with a [`Ticket`], peer messages and
 //! the time. It reports the outcome of commands as [`Event`], which the service reads in order, and requests disk and
 //! network I/O from the runtime as an [`Effect`].
+//!
+//! A command goes through `propose`, `append` and `apply`; `flush` then writes its rows to the store. The other subjects
+//! each have a handler that borrows only the fields that it needs, such as `membership_handler()` or `clock_handler()`.
 
+mod append;
 mod apply;
 mod assignment;
 mod clock;
@@ -12,12 +16,12 @@ mod dependencies;
 mod divergence;
 mod effect;
 mod event;
-mod fitness;
 mod flush;
 mod groups;
 mod install;
 mod invariants;
 mod leaderless;
+mod leadership;
 mod membership;
 mod message;
 mod moves;
@@ -33,6 +37,7 @@ mod storage;
 mod supersede;
 #[cfg(test)]
 pub(crate) mod testing;
+mod ticket;
 mod unready;
 
 use std::collections::BTreeMap;
@@ -42,6 +47,17 @@ use std::time::Duration;
 use mooseng_env::Entropy;
 use mooseng_meta::{Command, Membership, MetaState};
 use mooseng_types::{CellId, FormatVersions, MasterId, TimeNs};
+
+use self::clock::Clocks;
+use self::committed::Committed;
+use self::divergence::digests::Digests;
+use self::flush::Flushing;
+use self::install::Received;
+use self::leaderless::Leaderless;
+use self::regions::Regional;
+use self::routes::Routes;
+use self::storage::Storage;
+use crate::raft::{Message, Node, Output, Recovered, Role};
 
 pub use self::apply::required_version;
 pub use self::dependencies::Dependencies;
@@ -58,26 +74,17 @@ pub use self::unready::Unready;
 #[expect(deprecated, reason = "released names")]
 pub use crate::compat::{Differing, Greeting, level_needed};
 
+pub(crate) use self::append::ENTRY_MAX;
 pub(crate) use self::assignment::{Assignment, follows_map};
 pub(crate) use self::event::Event;
 pub(crate) use self::membership::change::known_group;
 pub(crate) use self::membership::{JoinRequest, MembershipState};
-pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
+pub(crate) use self::propose::Proposal;
 pub(crate) use self::pulse::GroupPulse;
 pub(crate) use self::routes::AddressClaim;
 pub(crate) use self::storage::Impairment;
 pub(crate) use self::supersede::first_term;
-
-use self::clock::Clocks;
-use self::committed::Committed;
-use self::divergence::digests::Digests;
-use self::flush::Flushing;
-use self::install::Received;
-use self::leaderless::Leaderless;
-use self::regions::Regional;
-use self::routes::Routes;
-use self::storage::Storage;
-use crate::raft::{Message, Node, Output, Recovered, Role};
+pub(crate) use self::ticket::Ticket;
 
 /// The current time: `mono` for timeouts and leases, `wall` for user-visible timestamps.
 #[derive(Clone, Copy, Debug)]
@@ -183,7 +190,7 @@ impl Group {
             now,
             &entropy,
         );
-        node.set_snapshot_point(Some(applied).filter(|applied| *applied > 0));
+        node.set_snapshot_point((applied > 0).then_some(applied));
         let mut group = Self {
             config,
             members,
@@ -212,8 +219,8 @@ impl Group {
             recovered_epoch: 0,
         };
         group.storage.is_storeless = is_storeless;
-        group.poll_routes(now);
-        group.relink();
+        group.address_handler().poll(now);
+        group.effects.push(Effect::Relink);
         group
     }
 
@@ -226,16 +233,21 @@ impl Group {
         if !self.is_superseded() {
             self.node.tick(now.mono);
         }
-        self.check_leader(now.mono);
-        self.poll_membership(now.mono);
-        self.poll_routes(now.mono);
-        self.flush_if_due(now.mono);
+        let has_leader = self.is_outside() || self.node.leader().is_some();
+        self.leaderless.check(&self.node, has_leader, now.mono);
+        if self.membership_handler().poll(now.mono) {
+            self.bootstrap(now.mono);
+        }
+        self.address_handler().poll(now.mono);
+        if self.flushing.is_due(&self.state, &self.node, now.mono) {
+            self.flush(now.mono);
+        }
     }
 
     /// Handles messages from another master.
     pub fn receive(&mut self, now: Duration, mut batch: PeerMessages) {
-        self.receive_membership(now, &mut batch);
-        if self.membership.removed || !self.is_of_this_epoch(&batch) {
+        self.membership_handler().receive(now, &mut batch);
+        if self.membership.removed || !self.membership_handler().is_of_this_epoch(&batch) {
             return;
         }
         if let Some(read_index) = batch.read_index {
@@ -243,12 +255,12 @@ impl Group {
             return self.receive_read_index(now, read_index);
         }
         self.withhold_votes(&mut batch);
-        self.receive_digest(&batch);
+        self.divergence_check().receive(&batch);
         if let Some(probe) = batch.probe.take() {
             self.regional.manager.receive(now, *probe);
         }
         self.node.set_all_have(batch.all_have);
-        if self.is_saturated() {
+        if self.storage().is_saturated() {
             batch.messages.retain(|message| message.entries.is_empty());
         }
         for message in batch.messages {
@@ -267,7 +279,7 @@ impl Group {
     pub fn peer_lost(&mut self, now: Duration, peer: MasterId) {
         self.node.peer_lost(now, peer);
         if self.routes.disconnected(peer.number()) && !self.membership.join_requests.is_empty() {
-            self.relink();
+            self.effects.push(Effect::Relink);
         }
     }
 
@@ -299,7 +311,7 @@ impl Group {
             self.follow_role();
             return !self.events.is_empty();
         }
-        self.follow_clock(now.mono);
+        self.clock_handler().follow(now.mono);
         true
     }
 
@@ -338,20 +350,26 @@ impl Group {
         std::mem::take(&mut self.effects)
     }
 
+    /// Reports a change of the leadership to the service.
     fn follow_role(&mut self) {
-        let leads = (self.node.role() == Role::Leader).then(|| self.node.term());
-        if leads == self.led_term {
+        let leading_term = (self.node.role() == Role::Leader).then(|| self.node.term());
+        if leading_term == self.led_term {
             return;
         }
-        let led = self.led_term.is_some();
-        self.led_term = leads;
+        let was_leader = self.led_term.is_some();
+        self.led_term = leading_term;
         tracing::info!(role = self.node.role().name(), term = self.node.term(), "role changed");
-        if led {
-            let tickets = std::mem::take(&mut self.waiting).into_values().filter_map(|(_, ticket)| ticket);
-            self.events.extend(tickets.map(|ticket| Event::Refused(ticket, Unready::LeaderChanged)));
+
+        if was_leader {
+            // The next leader may yet commit these entries. Clients repeat them under the same numbers, so none is applied twice.
+            for (_, ticket) in std::mem::take(&mut self.waiting).into_values() {
+                if let Some(ticket) = ticket {
+                    self.events.push(Event::Refused(ticket, Unready::LeaderChanged));
+                }
+            }
             self.events.push(Event::LostLeadership);
         }
-        if leads.is_some() {
+        if leading_term.is_some() {
             self.events.push(Event::BecameLeader);
         }
     }
@@ -366,13 +384,10 @@ impl Group {
             let digest = self.digests.latest();
             let epoch = self.peer_epoch();
             let promise = Some(self.node.timers().promise());
-            let batch = PeerMessages { messages, all_have, digest, epoch, promise, ..self.empty_batch() };
+            let batch =
+                PeerMessages { messages, all_have, digest, epoch, promise, ..PeerMessages::of(self.cell()) };
             self.effects.push(Effect::Send(MasterId::from_raw(to), batch));
         }
-    }
-
-    fn empty_batch(&self) -> PeerMessages {
-        PeerMessages::of(self.cell())
     }
 
     /// Returns the group's cell.
@@ -431,8 +446,7 @@ impl Group {
     /// Returns the leader's address, if another master leads.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
-        let leader = self.node.leader().filter(|id| *id != self.config.id)?;
-        Some(self.members.get(leader)?.address.clone())
+        other_leader_address(&self.node, &self.members, self.config.id)
     }
 
     /// Returns the error with which a non-leader refuses requests.
@@ -454,7 +468,18 @@ impl Group {
     /// Fails unless this master is certain to be the only leader, as reads require.
     pub(crate) fn must_serve_reads(&self, now: Duration) -> Result<(), Unready> {
         self.must_lead()?;
-        let sure = self.node.may_serve_reads(now) && self.state.settings().is_some();
-        if sure { Ok(()) } else { Err(Unready::NoMajority) }
+        if is_confirmed(&self.node, &self.state, now) { Ok(()) } else { Err(Unready::NoMajority) }
     }
+}
+
+/// Returns the leader's address, unless the master `own` leads.
+fn other_leader_address(node: &Node, members: &Membership, own: MasterId) -> Option<String> {
+    let leader = node.leader().filter(|id| *id != own)?;
+    Some(members.get(leader)?.address.clone())
+}
+
+/// Whether a leader holds its lease and has a bootstrapped state. Without the lease, another leader may have
+/// acknowledged changes that this one lacks.
+fn is_confirmed(node: &Node, state: &MetaState, now: Duration) -> bool {
+    node.may_serve_reads(now) && state.settings().is_some()
 }

@@ -34,7 +34,9 @@ mod recall;
 mod reservations;
 mod rights;
 mod table;
+mod tail_wait;
 mod tails;
+mod term;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -46,6 +48,7 @@ pub(crate) use self::holder::InvalidationBatch;
 pub(crate) use self::pushes::Written;
 pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations, SpaceCheck};
 pub(crate) use self::rights::Rights;
-pub(crate) use self::table::{FENCE, LeaseTable, TERM, epoch_at};
+pub(crate) use self::table::{LeaseTable, epoch_at};
 pub(crate) use self::tails::{CopyStatus, TailStep};
+pub(crate) use self::term::{FENCE, TERM};
 pub(crate) use self::waiters::{Waiters, WaitingReply, WaitingRequest, Waits};

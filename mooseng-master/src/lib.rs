@@ -10,7 +10,8 @@
 //!   nothing of connections or requests.
 //! - [`wire`]: converts peer messages to and from the schema.
 //! - [`multiregion`]: the placement of copies.
-//! - `chunk_table` and `debris`: compact tables by chunk, and their gradual freeing.
+//! - `chunk_table` and `deferred_drops`: compact tables by chunk, and their gradual freeing.
+//! - `failure_table`: failed transfers between chunkservers, by source and target.
 //! - [`registry`]: the leader's current view of chunkservers, client sessions and their format versions.
 //! - `lease`: the rights of sessions to cache inodes and to buffer their changes.
 //! - `lock`: the requests that wait for file locks.
@@ -36,7 +37,8 @@ mod conn;
 pub mod core;
 pub mod daemon;
 mod data_dir;
-mod debris;
+mod deferred_drops;
+mod failure_table;
 pub mod group;
 mod invariants;
 mod lease;

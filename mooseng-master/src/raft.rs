@@ -14,6 +14,7 @@ mod message;
 pub mod node;
 mod validate;
 
+pub(crate) use self::node::BacklogHandler;
 pub use message::{Message, SnapshotMeta};
 #[doc(hidden)]
 pub use node::{BacklogWork, Block};

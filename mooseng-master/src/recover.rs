@@ -169,8 +169,10 @@ fn changes_cells(entry: &LogEntry) -> bool {
 }
 
 fn stamp_of(entry: &LogEntry) -> Option<TimeNs> {
-    let command = entry.kind == COMMAND && !entry.data.is_empty();
-    command.then(|| LoggedEntry::decode(&entry.data).ok()).flatten().map(|logged| logged.entry.stamp)
+    if entry.kind != COMMAND || entry.data.is_empty() {
+        return None;
+    }
+    LoggedEntry::decode(&entry.data).ok().map(|logged| logged.entry.stamp)
 }
 
 fn change_group(group: &mut Membership, entry: &LogEntry) -> anyhow::Result<()> {

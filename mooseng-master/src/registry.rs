@@ -5,8 +5,7 @@
 
 mod capacity;
 mod cells;
-mod chunkserver;
-pub(crate) mod clones;
+pub(crate) mod chunkserver;
 mod congestion;
 mod copies;
 mod hosts;
@@ -14,7 +13,6 @@ mod invariants;
 pub(crate) mod lag;
 pub(crate) mod log_probes;
 mod outlier;
-pub(crate) mod problems;
 mod regions;
 mod reports;
 pub(crate) mod security;
@@ -31,11 +29,14 @@ use mooseng_erasure::Sketch;
 use mooseng_meta::{MetaState, ServerMode, ServerRow};
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId, Site, Topology};
 
+use self::chunkserver::coverage::Coverage;
+use crate::conn::ConnId;
+use crate::deferred_drops::DeferredDrops;
+use crate::failure_table::FailureTable;
+use crate::multiregion::placement::{Candidate, Distance, Links, Place};
+
 pub(crate) use self::cells::chunk_ids;
 pub use self::chunkserver::KnownServer;
-use crate::conn::ConnId;
-use crate::debris::Debris;
-use crate::multiregion::placement::{Candidate, Distance, Links, Place};
 
 /// The free space that counts as ample, however small a fraction of the total it is.
 const AMPLE_BYTES: u64 = 64 << 30;
@@ -128,8 +129,10 @@ pub struct Registry {
     copies: copies::Copies,
     /// The servers that have reported damaged replicas.
     with_damage: BTreeSet<ServerId>,
+    /// The write chains that have broken between two servers, although the second was up.
+    broken_chains: FailureTable,
     /// The tables of ended terms.
-    pub(crate) debris: Debris,
+    pub(crate) deferred_drops: DeferredDrops,
     /// When the servers' probes are compared next.
     next_comparison: Duration,
 }
@@ -201,6 +204,7 @@ impl Registry {
         let known: BTreeSet<ServerId> = rows.iter().map(|row| row.server).collect();
         for (removed, _) in self.servers.extract_if(.., |id, _| !known.contains(id)) {
             self.copies.remove_server(removed);
+            self.broken_chains.forget_server(removed);
             // It may have been the only server of the second host.
             self.placement_version += 1;
         }
@@ -233,7 +237,7 @@ impl Registry {
             // A new connection may be a new process, which must report its copies again.
             server.conn = Some(conn);
             server.has_placed = false;
-            server.coverage = cells::Coverage::default();
+            server.coverage = Coverage::default();
             server.reported = false;
             server.reporting_at = None;
             server.deleting.clear();

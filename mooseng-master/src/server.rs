@@ -58,6 +58,7 @@ use mooseng_env::config::listen_address;
 use mooseng_env::daemon::open_files_limit;
 use mooseng_env::metrics::Source;
 use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
+use mooseng_meta::MetaState;
 use mooseng_meta::cells::CELLS_MAX;
 use mooseng_protocol::grpc::{ADMIN, Gateway, Relay};
 use mooseng_protocol::rpc_metrics::RpcMetrics;
@@ -85,11 +86,11 @@ use self::stores::Stores;
 use self::warm_up::Hot;
 use crate::cache_enhanced::RowCache;
 use crate::config::Config;
-use crate::core::{ConnId, MasterCore, Now, StoreEffect};
+use crate::core::{ConnId, CoreConfig, MasterCore, Now, StoreEffect};
 use crate::data_dir::{Opened, SEGMENT_BYTES, open};
 use crate::multiregion::raft_multiregion::{KEEP_FACTOR, exchange_limit};
-use crate::raft::Persist;
 use crate::raft::log::LogWriter;
+use crate::raft::{Persist, Recovered};
 use crate::store::StorePlace;
 
 pub use self::inbox::{FacadeReply, Inbox};
@@ -211,12 +212,8 @@ impl Server {
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
         let snapshots = Snapshots::start(threads, &inbox, &clock, to_peer.clone(), incoming)?;
         let hot = Arc::new(hot);
-        let key = TokenKey::new(config.secret.bytes());
         let now = clock.monotonic();
-        let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
-        let mut core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
-        core.enable_authority(config.secret.bytes());
-        core.service.cluster.daemons.host = mooseng_env::host::name();
+        let mut core = new_core(config, &config.core(id, lost_group), root, others, now);
         for cell in closed {
             core.store_closed(Now { mono: now, wall: clock.wall() }, cell);
         }
@@ -340,4 +337,20 @@ fn full_segments_max(config: &Config) -> usize {
 
 fn conn_of(token: Token) -> ConnId {
     ConnId::Framed(token.0)
+}
+
+/// Creates the core from the recovered replicas.
+fn new_core(
+    config: &Config,
+    core_config: &CoreConfig,
+    root: (MetaState, Recovered),
+    others: Vec<(MetaState, Recovered)>,
+    now: Duration,
+) -> MasterCore {
+    let key = TokenKey::new(config.secret.bytes());
+    let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
+    let mut core = MasterCore::new(core_config, key, root, others, now, &entropy);
+    core.enable_authority(config.secret.bytes());
+    core.service.cluster.daemons.host = mooseng_env::host::name();
+    core
 }

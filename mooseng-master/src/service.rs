@@ -5,76 +5,98 @@
 //! event of a group (`events`) and for a tick (`background`). A part owns its state, or is a handler that borrows only
 //! the fields that it needs.
 //!
-//! - `cluster`: the state that all cells share; `cells`: that of each cell, and its handlers; `overview`: a read-only
-//!   view of both.
-//! - `pending`: the proposals in flight; `reply`: builds their replies.
-//! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
-//! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
-//! - `placement`: the servers of new chunks and of write chains; `locate`: those from which a session reads.
+//! Imports run one way, from the later groups of this list to the earlier ones.
+//!
+//! The basis:
+//! - `action`: what a handler decides; `decoding`: its arguments; `reply_parts`: fields that replies share.
+//! - `cluster`: the state that all cells share; `fitness`: the masters that cannot serve.
+//! - `outbox`: outgoing frames; `server_commands`: the commands for chunkservers; `cell_messages`: messages between masters.
+//! - `pending`: the proposals in flight; `trace`: spans, and the requests that wait too long.
+//! - `space`: free-space checks; `tokens`: chunk access tokens; `screen`: hides the outside of an export.
+//! - `audit`: the event log; `timelines`: detects that a cell is behind the chunkservers; `scan` and `scans`: full scans.
 //! - `binding`: the Hello, which binds a connection to a cell, and redirects to that cell's masters.
-//! - `locks`: file locks; `confine`: screens the requests of an export's clients.
-//! - `cell_messages`: messages between masters about cells; `cell_reports`: the reports of their leaders.
-//! - `rounds`: replication between the cells of a junction.
-//! - `dependencies`: what cells need of servers, classes and clients, and the root cell's decisions on it.
-//! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
-//! - `join`: join tokens, and the machines that present them.
-//! - `audit`: records administrators' changes as events; `eviction`: ends sessions at their request.
-//! - `security`: the TLS policy, certificate authorities and the nodes' certificates.
-//! - `protection`: the rule of regions for write grants.
-//! - `snapshots`: cuts, and clones of pinned chunks.
-//! - `restore`: detects that a cell is behind the chunkservers.
-//! - `storage`: the masters' full disks and damaged stores; `fitness`: the masters that cannot serve.
-//! - `report`: the state that monitoring exports; `trace`: spans, and warnings about slow requests.
-//! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
+//!
+//! The parts of a cell:
+//! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases; `lock_handler`: file locks.
+//! - `placement`: the servers of new chunks and of write chains; `lost_chunks`: the writes that wait for a lost one.
+//! - `snapshots`: cuts, clones of pinned chunks, and jobs on trees; `rounds`: replication between the cells of a junction.
+//! - `follower_reads`: reads at the weaker consistency levels; `eviction`: sessions that are about to be ended.
+//! - `rate_shares`: the clients' shares of rate limits; `dependencies`: what a cell needs of servers, classes and clients.
+//! - `cells`: owns these parts, and lends their handlers; `overview`: a read-only view of all cells.
+//!
+//! The handlers of requests:
+//! - `metadata` and `locks` for clients, `chunkserver` for chunkservers, and `admin` for administrators.
+//! - `locate`: where a session reads chunks; `restore`: the requests after a restore; `rate_limits` and `roles`.
+//! - `security`: the TLS policy and certificates; `join`: join tokens; `storage`: the masters' full or damaged disks.
+//!
+//! The steps of the service itself:
+//! - `requests`, `dispatch` and `confine`: route a request; `audit_requests`: gives an administrator's change its event.
+//! - `events`, `reply` and `leader_change`: handle what a group reports.
+//! - `background`, `round_handler`, `fitness_checks`, `slow_requests`, `cell_reports` and `report`: periodic work and reports.
 
+mod action;
 mod admin;
 mod audit;
+mod audit_requests;
 mod background;
 mod binding;
 mod cell_messages;
+mod cell_report_wire;
 mod cell_reports;
 mod cells;
 mod chunkserver;
 mod cluster;
 mod confine;
-mod daemons;
+mod decoding;
 mod dependencies;
 mod dispatch;
 mod effect;
 mod events;
 mod eviction;
 mod fitness;
+mod fitness_checks;
 mod follower_reads;
 mod join;
 mod last_copy;
+mod leader_change;
 mod leases;
 mod locate;
+mod lock_handler;
 mod locks;
+mod lost_chunks;
 mod metadata;
 mod outbox;
 mod overview;
 mod paths;
 mod pending;
 mod placement;
-mod protection;
 mod rate_limits;
+mod rate_shares;
 mod reply;
+mod reply_parts;
 mod report;
 mod requests;
 pub(crate) mod restore;
 mod role_reports;
 mod roles;
+mod round_handler;
 mod rounds;
+mod scan;
 mod scans;
+mod screen;
 pub(crate) mod security;
+mod server_commands;
+mod slow_requests;
 mod snapshots;
 mod space;
 mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
+mod timelines;
 mod tokens;
 mod trace;
 mod trash_claims;
+mod unlinked;
 mod write_leases;
 
 use std::sync::Arc;
@@ -92,24 +114,26 @@ use mooseng_types::{CellId, ChunkId, ClusterId, invariant};
 use self::cell_messages::CellMessages;
 use self::cells::{CellState, Cells};
 use self::cluster::Cluster;
+use self::decoding::require_version;
 use self::dependencies::Inheritance;
-pub(crate) use self::dispatch::decode;
 use self::outbox::Outbox;
 use self::overview::Overview;
 use self::pending::{PendingProposals, Proposer};
-use self::restore::Timelines;
-use self::rounds::RoundHandler;
+use self::round_handler::RoundHandler;
 use self::scans::Scans;
+use self::timelines::Timelines;
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now};
+
+pub(crate) use self::decoding::decode;
 
 pub use self::cell_messages::Recipient;
 pub use self::effect::Effect;
 
 pub(crate) use self::outbox::reply_frame;
 pub(crate) use self::report::Report;
-pub(crate) use self::scans::ScanOutput;
-pub use self::scans::{Scan, ScanResult};
+pub(crate) use self::scan::ScanOutput;
+pub use self::scan::{Scan, ScanResult};
 pub(crate) use self::security::policy_version;
 
 pub use crate::repair::Limits;
@@ -177,7 +201,7 @@ impl Service {
         binding::must_host(groups, cell, &*self.cluster.entropy, now)?;
         let group = groups.of(cell)?;
         group.must_serve_reads(now)?;
-        dispatch::require_version(group.state(), mooseng_types::FormatVersion::RESILIENCE, "backups")?;
+        require_version(group.state(), mooseng_types::FormatVersion::RESILIENCE, "backups")?;
         Ok(group.state())
     }
 

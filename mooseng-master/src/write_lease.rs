@@ -12,5 +12,6 @@ pub(crate) mod trash_claims;
 pub(crate) mod tree_cuts;
 pub(crate) mod voiding;
 
-pub(crate) use self::parked::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode};
+pub(crate) use self::parked::{Parked, Waiting, blocking_lease, chunk_to_decode};
+pub(crate) use self::recalls::NO_SESSION;
 pub(crate) use self::recalls::{Recalls, is_held};

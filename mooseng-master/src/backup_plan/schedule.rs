@@ -114,7 +114,7 @@ impl Schedule {
     pub(crate) fn begin(&mut self, at: &Situation) -> Option<Task> {
         let is_short =
             self.newest.is_some_and(|newest| newest.copies < at.servers.min(at.policy.copies as usize));
-        self.short_since = self.short_since.or(Some(at.now)).filter(|_| is_short);
+        self.short_since = if is_short { self.short_since.or(Some(at.now)) } else { None };
         if self.running.is_some() {
             return None;
         }
@@ -166,10 +166,11 @@ impl Schedule {
     pub(crate) fn summary(&self, at: &Situation) -> Option<Summary> {
         self.surveyed?;
         let is_scheduled = at.policy.is_scheduled;
+        let problem = if is_scheduled && !at.is_suspended { self.problem(at) } else { None };
         Some(Summary {
             newest: self.newest,
             is_running: matches!(self.running, Some((Task::Create, _))),
-            problem: self.problem(at).filter(|_| is_scheduled && !at.is_suspended).unwrap_or_default(),
+            problem: problem.unwrap_or_default(),
         })
     }
 

@@ -49,7 +49,10 @@ impl<S: MetaStore> HotRows<S> {
         };
         let mut fetched = 0;
         for keys in keys.chunks(AT_ONCE) {
-            let Some(store) = self.store.upgrade().filter(|_| should_continue()) else { break };
+            let Some(store) = self.store.upgrade() else { break };
+            if !should_continue() {
+                break;
+            }
             fetched += store.fetch(keys);
         }
         Ok(fetched)
@@ -116,7 +119,10 @@ fn encode(keys: &[Box<[u8]>]) -> Vec<u8> {
 /// Decodes the keys, or returns `None` if the file is damaged.
 fn decode(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let (noted, crc) = bytes.split_last_chunk()?;
-    let mut rest = noted.strip_prefix(MAGIC).filter(|_| crc32c::crc32c(noted) == u32::from_le_bytes(*crc))?;
+    let mut rest = noted.strip_prefix(MAGIC)?;
+    if crc32c::crc32c(noted) != u32::from_le_bytes(*crc) {
+        return None;
+    }
     let mut keys = Vec::new();
     while let Some((length, after)) = rest.split_first_chunk() {
         let (key, after) = after.split_at_checked(u16::from_le_bytes(*length).into())?;

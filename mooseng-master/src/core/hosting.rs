@@ -111,7 +111,7 @@ impl MasterCore {
             self.assign(*cell, now.mono);
         }
         // After a restart, the map must still explain the stores and the log.
-        if self.groups.root().durable_index() < self.hosting.map.1 {
+        if self.groups.root().storage().durable_index() < self.hosting.map.1 {
             return;
         }
         for cell in running {

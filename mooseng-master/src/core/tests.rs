@@ -142,7 +142,7 @@ impl Wan {
                         self.cores[at].flushed(now, cell);
                     }
                     Effect::Group(_, group::Effect::SendSnapshot(to, message))
-                        if self.cores[index(to)].groups.root().needs_store() =>
+                        if self.cores[index(to)].groups.root().storage().needs_store() =>
                     {
                         self.rebuilds.entry(index(to)).or_insert(message);
                         self.cores[at].snapshot_sent(CellId::ROOT, to, true);

@@ -118,7 +118,7 @@ impl MasterCore {
     #[doc(hidden)]
     pub fn set_backlog_space(&mut self, has_space: bool) {
         for group in self.groups.iter_mut() {
-            group.set_backlog_space(has_space);
+            group.backlog().set_space(has_space);
         }
     }
 
@@ -127,7 +127,7 @@ impl MasterCore {
     pub fn take_backlog_work(&mut self, now: Duration) -> Vec<(CellId, BacklogWork)> {
         let mut all = Vec::new();
         for group in self.groups.iter_mut() {
-            all.extend(group.take_backlog_work(now).into_iter().map(|work| (group.cell(), work)));
+            all.extend(group.backlog().take_work(now).into_iter().map(|work| (group.cell(), work)));
         }
         all
     }

@@ -47,22 +47,30 @@ pub fn required_version(state: &MetaState, log: &[LogEntry]) -> FormatVersion {
 }
 
 impl Group {
+    /// Applies a committed entry, and reports the outcome to its originator if this master has proposed it.
     pub(super) fn apply(&mut self, logged: &LogEntry) {
-        let proposed = self.waiting.remove(&logged.index);
-        let mine = proposed.filter(|(term, _)| *term == logged.term).and_then(|(_, ticket)| ticket);
-        if let Some((term, Some(ticket))) = proposed
-            && term != logged.term
-        {
-            self.events.push(Event::Refused(ticket, Unready::Replaced));
-        }
+        let own_ticket = match self.waiting.remove(&logged.index) {
+            Some((term, ticket)) if term == logged.term => ticket,
+            // Another leader has put its own entry at this index. The originator must not get that entry's response.
+            Some((_, Some(ticket))) => {
+                self.events.push(Event::Refused(ticket, Unready::Replaced));
+                None
+            }
+            Some((_, None)) | None => None,
+        };
+
         match logged.kind {
+            // A new leader begins its term with an empty entry.
             COMMAND if logged.data.is_empty() => self.state.skip(logged.index),
-            COMMAND => self.apply_command(logged, mine),
+            COMMAND => self.apply_command(logged, own_ticket),
             _ => {
                 self.apply_change(logged);
-                self.events.extend(mine.map(Event::Changed));
+                if let Some(ticket) = own_ticket {
+                    self.events.push(Event::Changed(ticket));
+                }
             }
         }
+
         self.node.applied(logged.index);
         self.digests.record(logged.index, self.state.digest());
     }

@@ -3,7 +3,7 @@
 use mooseng_meta::MetaState;
 use mooseng_types::CellId;
 
-use super::{Event, Group, Peer, PeerMessages, Unready};
+use super::{Effect, Event, Group, Peer, PeerMessages, Unready};
 
 /// The parameters of a group whose cell is in the cell map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -27,7 +27,7 @@ impl Group {
         self.assignment = Some(assignment);
         if self.config.peers != peers {
             self.config.peers = peers;
-            self.relink();
+            self.effects.push(Effect::Relink);
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use mooseng_meta::{ClusterCommand, Command, Entry, MetaState};
 use mooseng_types::{FormatVersion, TimeNs};
 
-use super::{Group, Now, Unready};
+use super::append::Appender;
+use super::{Group, Now, Unready, is_confirmed};
 use crate::multiregion::hybrid_clock::{Adjustment, CHECKPOINT_EVERY, HybridClock, later};
 
 /// A group's clocks.
@@ -31,11 +32,24 @@ impl Clocks {
     }
 }
 
+/// Stamps the leader's entries, and logs the adjustments of its clock.
+pub(crate) struct ClockHandler<'a> {
+    clocks: &'a mut Clocks,
+    log: Appender<'a>,
+    leads: bool,
+}
+
 impl Group {
+    pub(crate) fn clock_handler(&mut self) -> ClockHandler<'_> {
+        let leads = self.leads();
+        let Self { clocks, node, state, members, config, .. } = self;
+        ClockHandler { clocks, log: Appender { node, state, members, own: config.id }, leads }
+    }
+
     /// Returns the steady time, which no step of a wall clock advances.
     #[must_use]
     pub fn steady_time(&self, now: Now) -> TimeNs {
-        if self.has_clock() {
+        if has_clock(&self.state) {
             return self.clocks.hybrid.steady(now.mono);
         }
         let first = self.clocks.first_tick.unwrap_or(now);
@@ -46,27 +60,26 @@ impl Group {
     pub(crate) fn stamps_ahead(&self, wall: TimeNs) -> Duration {
         self.clocks.hybrid.ahead(wall)
     }
+}
 
-    fn has_clock(&self) -> bool {
-        self.state.format_version() >= FormatVersion::REGIONS
-    }
-
+impl ClockHandler<'_> {
     fn is_stamping(&self) -> bool {
-        self.leads() && self.clocks.resumed_in == Some(self.node.term())
+        self.leads && self.clocks.resumed_in == Some(self.log.node.term())
     }
 
     /// Follows the applied entries, unless this master has stamped them.
-    pub(super) fn follow_clock(&mut self, now: Duration) {
+    pub(super) fn follow(&mut self, now: Duration) {
         if !self.is_stamping() {
-            self.clocks.hybrid.follow(self.state.clock(), now);
+            self.clocks.hybrid.follow(self.log.state.clock(), now);
         }
     }
 
     /// Logs a new era or a checkpoint if one is due.
-    pub(crate) fn poll_clock(&mut self, now: Now) {
+    pub(crate) fn poll(&mut self, now: Now) {
         self.clocks.first_tick.get_or_insert(now);
-        let needs_era = self.has_clock() && self.clocks.hybrid.tick(now.mono, now.wall);
-        if !self.has_clock() || self.must_serve_reads(now.mono).is_err() {
+        let needs_era = has_clock(self.log.state) && self.clocks.hybrid.tick(now.mono, now.wall);
+        if !has_clock(self.log.state) || !self.leads || !is_confirmed(self.log.node, self.log.state, now.mono)
+        {
             return;
         }
         if needs_era {
@@ -76,7 +89,7 @@ impl Group {
             && self.clocks.hybrid.idle(now.mono) >= CHECKPOINT_EVERY
         {
             self.clocks.next_checkpoint = now.mono + CHECKPOINT_EVERY;
-            if self.state.has_retention() {
+            if self.log.state.has_retention() {
                 self.resume_clock(now.mono);
                 let mut clock = self.clocks.hybrid;
                 let adjustment = clock.checkpoint(now.mono, now.wall);
@@ -87,13 +100,13 @@ impl Group {
 
     /// Prepares the clock for a batch of entries. If this fails, none may be proposed.
     pub(super) fn prepare_stamps(&mut self, now: Now) -> Result<(), Unready> {
-        if !self.has_clock() || !self.leads() {
+        if !has_clock(self.log.state) || !self.leads {
             return Ok(());
         }
         self.resume_clock(now.mono);
-        let state = &self.state;
+        let state = self.log.state;
         let mut clock = self.clocks.hybrid;
-        let is_applied = self.node.last_index() == state.applied_index();
+        let is_applied = self.log.node.last_index() == state.applied_index();
         let is_unused = || is_applied && !state.has_retention() && !state.has_reservations();
         match clock.prepare(now.mono, now.wall, is_unused) {
             Some(adjustment) => self.adjust_clock(clock, adjustment)?,
@@ -113,7 +126,7 @@ impl Group {
         adjusted: HybridClock,
         Adjustment { stamp, steady }: Adjustment,
     ) -> Result<(), Unready> {
-        self.propose(
+        self.log.append(
             Entry { stamp, request: None, command: ClusterCommand::AdjustClock { steady }.into() }.encode(),
         )?;
         let back = self.clocks.hybrid.ahead(stamp);
@@ -132,8 +145,8 @@ impl Group {
         if self.is_stamping() {
             return;
         }
-        let mut log = self.state.clock();
-        let unapplied = self.node.entries_after(self.state.applied_index());
+        let mut log = self.log.state.clock();
+        let unapplied = self.log.node.entries_after(self.log.state.applied_index());
         for entry in unapplied
             .iter()
             .filter(|entry| entry.kind == 0)
@@ -145,6 +158,11 @@ impl Group {
             }
         }
         self.clocks.hybrid.follow(log, now);
-        self.clocks.resumed_in = Some(self.node.term());
+        self.clocks.resumed_in = Some(self.log.node.term());
     }
+}
+
+/// Whether the format version lets the log carry a clock.
+fn has_clock(state: &MetaState) -> bool {
+    state.format_version() >= FormatVersion::REGIONS
 }

@@ -3,15 +3,42 @@
 
 pub(crate) mod digests;
 
-use mooseng_types::MasterId;
+use mooseng_meta::Membership;
+use mooseng_types::{CellId, MasterId};
 
-use super::divergence::digests::Divergence;
-use super::{DivergenceNotice, Effect, Group, PeerMessages};
-use crate::raft::Role;
+use self::digests::{Digests, Divergence};
+use super::{DivergenceNotice, Effect, Group, GroupConfig, MembershipState, PeerMessages};
+use crate::raft::{Node, Role};
+
+/// Compares the members' state hashes, and takes a diverged replica out of service.
+pub(super) struct DivergenceCheck<'a> {
+    config: &'a GroupConfig,
+    members: &'a Membership,
+    node: &'a Node,
+    cell: CellId,
+    digests: &'a mut Digests,
+    membership: &'a mut MembershipState,
+    effects: &'a mut Vec<Effect>,
+}
 
 impl Group {
+    pub(super) fn divergence_check(&mut self) -> DivergenceCheck<'_> {
+        let cell = self.cell();
+        DivergenceCheck {
+            config: &self.config,
+            members: &self.members,
+            node: &self.node,
+            cell,
+            digests: &mut self.digests,
+            membership: &mut self.membership,
+            effects: &mut self.effects,
+        }
+    }
+}
+
+impl DivergenceCheck<'_> {
     /// Handles another master's state hash or divergence notice.
-    pub(super) fn receive_digest(&mut self, reports: &PeerMessages) {
+    pub(super) fn receive(&mut self, reports: &PeerMessages) {
         if let Some(differs) = &reports.differs
             && differs.member == self.config.id
             && self.digests.recorded(differs.index) == Some(differs.theirs)
@@ -21,9 +48,10 @@ impl Group {
         let Some(from) = reports.messages.first().map(|message| MasterId::from_raw(message.from)) else {
             return;
         };
-        let Some((index, digest)) = reports.digest.filter(|_| self.node.role() == Role::Leader) else {
+        let Some((index, digest)) = reports.digest else { return };
+        if self.node.role() != Role::Leader {
             return;
-        };
+        }
         self.digests.record_peer(from, index, digest);
         let members: Vec<MasterId> = self.members.members.iter().map(|member| member.id).collect();
         self.digests.retain(&members);
@@ -37,7 +65,7 @@ impl Group {
             return self.leave_service(at, theirs, majority);
         }
         let differs = Some(DivergenceNotice { index: at, theirs, majority, member });
-        self.effects.push(Effect::Send(member, PeerMessages { differs, ..self.empty_batch() }));
+        self.effects.push(Effect::Send(member, PeerMessages { differs, ..PeerMessages::of(self.cell) }));
     }
 
     fn leave_service(&mut self, index: u64, own: u64, others: u64) {

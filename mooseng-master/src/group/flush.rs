@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_meta::MetaState;
 use mooseng_types::MasterId;
 
 use super::{Effect, Event, Group, Now};
-use crate::raft::{BacklogWork, Block};
+use crate::raft::{BacklogHandler, Block, Node};
 
 /// The bytes of dirty rows that trigger a flush.
 const FLUSH_BYTES: usize = 8 << 20;
@@ -37,6 +38,14 @@ impl Flushing {
         Self { last: now, in_progress: None, durable, purged, group_changed: 0, release_log: 0 }
     }
 
+    /// Whether the dirty rows should be flushed now.
+    pub(super) fn is_due(&self, state: &MetaState, node: &Node, now: Duration) -> bool {
+        let is_awaited = node.wants_snapshot() || self.group_changed.max(self.release_log) > self.durable;
+        let is_old = now.saturating_sub(self.last) >= FLUSH_INTERVAL;
+        let unflushed = state.unflushed_bytes();
+        is_awaited || unflushed >= FLUSH_BYTES || (is_old && unflushed > 0)
+    }
+
     /// Whether a flush is in progress.
     pub(super) fn is_in_progress(&self) -> bool {
         self.in_progress.is_some()
@@ -44,25 +53,10 @@ impl Flushing {
 }
 
 impl Group {
-    /// Returns the applied index of the store.
-    pub(crate) fn durable_index(&self) -> u64 {
-        self.flushing.durable
-    }
-
     /// Whether a flush is in progress.
     #[must_use]
     pub fn is_flushing(&self) -> bool {
         self.flushing.is_in_progress()
-    }
-
-    pub(super) fn flush_if_due(&mut self, now: Duration) {
-        let wanted = self.flushing.group_changed.max(self.flushing.release_log);
-        let needed = self.node.wants_snapshot() || wanted > self.flushing.durable;
-        let due = now.saturating_sub(self.flushing.last) >= FLUSH_INTERVAL;
-        let unflushed = self.state.unflushed_bytes();
-        if needed || unflushed >= FLUSH_BYTES || (due && unflushed > 0) {
-            self.flush(now);
-        }
     }
 
     /// Passes all dirty rows to the store, unless it is still writing the previous ones.
@@ -99,24 +93,19 @@ impl Group {
         }
     }
 
-    /// Reports whether the disk has space for a backlog of purged entries.
-    pub(crate) fn set_backlog_space(&mut self, has_space: bool) {
-        self.node.set_backlog_space(has_space);
-    }
-
-    /// Returns the work on the backlog since the last call, in order.
-    pub(crate) fn take_backlog_work(&mut self, now: Duration) -> Vec<BacklogWork> {
-        self.node.take_backlog_work(now)
+    /// Returns the handler of the purged entries that lagging members still need.
+    pub(crate) fn backlog(&mut self) -> BacklogHandler<'_> {
+        self.node.backlog()
     }
 
     /// Sends a block of the backlog to the master for which it was read.
     pub(crate) fn backlog_read(&mut self, peer: MasterId, block: Option<Block>) {
-        let message = self.node.backlog_read(peer, block);
+        let message = self.node.backlog().block_read(peer, block);
         self.send(message.into_iter().collect());
     }
 
     fn purge(&mut self) {
-        if self.awaits_store() {
+        if self.storage().awaits_store() {
             return;
         }
         let (index, term) = self.node.purge(self.flushing.durable, self.flushing.release_log);

@@ -23,8 +23,10 @@ impl Groups {
             others: others.into_iter().map(|group| (group.cell(), group)).collect(),
             reports: CellReports::default(),
         };
-        if groups.root.was_stretched() {
-            groups.iter_mut().for_each(Group::outwait_promises);
+        if groups.root.regional.was_stretched {
+            for group in groups.iter_mut() {
+                group.region_handler().outwait_promises();
+            }
         }
         groups
     }
@@ -103,8 +105,10 @@ impl Groups {
     /// Returns this master and the members of all its groups, with one incarnation of each.
     pub(crate) fn all_masters(&self) -> Vec<MasterId> {
         let members = self.iter().flat_map(|group| &group.members().members).map(|member| member.id);
-        let reported = self.root.membership.reported_members.iter().filter(|_| self.root.needs_store());
+        let reported: &[_] =
+            if self.root.storage().needs_store() { &self.root.membership.reported_members } else { &[] };
         let by_number: BTreeMap<u64, MasterId> = reported
+            .iter()
             .map(|(id, _)| *id)
             .chain(members)
             .chain([self.root.config().id])

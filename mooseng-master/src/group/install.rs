@@ -7,7 +7,7 @@ use mooseng_meta::{MetaState, MetaStore};
 use mooseng_types::MasterId;
 
 use super::divergence::digests::Digests;
-use super::{Event, Group};
+use super::{Effect, Event, Group};
 use crate::raft::Message;
 
 /// A snapshot that another master has sent.
@@ -78,7 +78,7 @@ impl Group {
         self.flushing.purged = index;
         self.events.push(Event::Installed);
         self.node.set_snapshot_point(Some(index));
-        self.relink();
+        self.effects.push(Effect::Relink);
     }
 }
 

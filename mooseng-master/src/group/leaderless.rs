@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Group;
+use crate::raft::Node;
 
 /// The delay before the warning. It exceeds the duration of an election, even with one or two split votes.
 const WARN_AFTER: Duration = Duration::from_secs(2);
@@ -15,11 +15,26 @@ pub(super) struct Leaderless {
 }
 
 impl Leaderless {
+    /// Logs when a long time without a leader begins or ends.
+    pub(super) fn check(&mut self, node: &Node, has_leader: bool, now: Duration) {
+        match self.update(now, has_leader) {
+            None => {}
+            Some(Event::Begun) => tracing::warn!(
+                role = node.role().name(),
+                term = node.term(),
+                "the masters have no leader: more than half of them must run and reach each other"
+            ),
+            Some(Event::Ended { after }) => {
+                tracing::info!(after_ms = after.as_millis(), "the masters have a leader again");
+            }
+        }
+    }
+
     /// Records whether there is a leader. Returns the event to log, if any.
     fn update(&mut self, now: Duration, has_leader: bool) -> Option<Event> {
         if has_leader {
             let ended = std::mem::take(self);
-            return ended.since.filter(|_| ended.logged).map(|since| Event::Ended { after: now - since });
+            return if ended.logged { Some(Event::Ended { after: now - ended.since? }) } else { None };
         }
         let since = *self.since.get_or_insert(now);
         let lasts = now.saturating_sub(since) >= WARN_AFTER;
@@ -31,23 +46,6 @@ impl Leaderless {
 enum Event {
     Begun,
     Ended { after: Duration },
-}
-
-impl Group {
-    pub(super) fn check_leader(&mut self, now: Duration) {
-        let has_leader = self.is_outside() || self.node.leader().is_some();
-        match self.leaderless.update(now, has_leader) {
-            None => {}
-            Some(Event::Begun) => tracing::warn!(
-                role = self.node.role().name(),
-                term = self.node.term(),
-                "the masters have no leader: more than half of them must run and reach each other"
-            ),
-            Some(Event::Ended { after }) => {
-                tracing::info!(after_ms = after.as_millis(), "the masters have a leader again");
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ impl Group {
         let cell = self.cell();
         let epoch = self.peer_epoch();
         let takes_part = !self.membership.removed && !self.is_superseded();
-        self.node.pulses().filter(move |_| takes_part).map(move |pulse| GroupPulse { cell, epoch, pulse })
+        let pulses = takes_part.then(|| self.node.pulses());
+        pulses.into_iter().flatten().map(move |pulse| GroupPulse { cell, epoch, pulse })
     }
 }

@@ -12,7 +12,7 @@ impl Group {
     pub(crate) fn request_read_index(&mut self) -> Option<u64> {
         let leader = self.node.leader().filter(|leader| *leader != self.config.id)?;
         let number = self.entropy.next_u64();
-        self.send_read_index(leader, number, None);
+        send_read_index(self, leader, number, None);
         Some(number)
     }
 
@@ -21,15 +21,16 @@ impl Group {
             Some(index) => self.events.push(Event::ReadIndex { number, index }),
             // Without the lease, another leader may have acknowledged changes that this one lacks.
             None if self.must_serve_reads(now).is_ok() && self.members.get(from).is_some() => {
-                self.send_read_index(from, number, Some(self.state.applied_index()));
+                let applied = self.state.applied_index();
+                send_read_index(self, from, number, Some(applied));
             }
             None => {}
         }
     }
+}
 
-    fn send_read_index(&mut self, to: MasterId, number: u64, index: Option<u64>) {
-        let read_index = Some(ReadIndex { from: self.config.id, number, index });
-        let batch = PeerMessages { read_index, epoch: self.members.epoch, ..self.empty_batch() };
-        self.effects.push(Effect::Send(to, batch));
-    }
+fn send_read_index(group: &mut Group, to: MasterId, number: u64, index: Option<u64>) {
+    let read_index = Some(ReadIndex { from: group.config.id, number, index });
+    let batch = PeerMessages { read_index, epoch: group.members.epoch, ..PeerMessages::of(group.cell()) };
+    group.effects.push(Effect::Send(to, batch));
 }

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::{ClusterCommand, Command, Entry, MetaState, RegionCommand};
+use mooseng_meta::{ClusterCommand, Command, Entry, Membership, MetaState, RegionCommand};
 use mooseng_types::{CellId, FormatVersion, MasterId};
 
 use super::{Effect, Group, GroupConfig, Now, PeerMessages};
 use crate::multiregion::raft_multiregion::{self, Candidate, LeaderPlacement};
 use crate::multiregion::region_manager::RegionManager;
-use crate::raft::{LogEntry, Timers};
+use crate::raft::{LogEntry, Node, Timers};
 
 /// A group's unreplicated state about regions.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Regional {
     /// In other groups than the root's: the root group's round-trip time.
     inherited_rtt: Duration,
     /// Whether this master may ever have run with timers for a WAN, as of its start.
-    was_stretched: bool,
+    pub(super) was_stretched: bool,
 }
 
 impl Regional {
@@ -42,7 +42,26 @@ impl Regional {
     }
 }
 
+/// Takes in what this master knows of its region, and decides where the masters are and which should lead.
+pub(crate) struct RegionHandler<'a> {
+    config: &'a GroupConfig,
+    members: &'a Membership,
+    state: &'a MetaState,
+    regional: &'a mut Regional,
+    node: &'a mut Node,
+}
+
 impl Group {
+    pub(crate) fn region_handler(&mut self) -> RegionHandler<'_> {
+        RegionHandler {
+            config: &self.config,
+            members: &self.members,
+            state: &self.state,
+            regional: &mut self.regional,
+            node: &mut self.node,
+        }
+    }
+
     /// Returns the round-trip time from which timers derive; zero in a cluster with one site.
     #[must_use]
     pub fn rtt_max(&self) -> Duration {
@@ -61,33 +80,9 @@ impl Group {
         regions.is_enabled() || !regions.masters.is_empty() || !self.config.region.is_empty()
     }
 
-    /// Sets the total and free bytes of this master's metadata disk.
-    pub(crate) fn set_disk_space(&mut self, space: (u64, u64)) {
-        self.regional.manager.set_disk_space(space);
-    }
-
     /// Returns `now` with the wall time on which the masters agree.
     pub(crate) fn agreed(&self, now: Now) -> Now {
         Now { wall: self.regional.manager.agreed_time(now.mono, now.wall), ..now }
-    }
-
-    /// Whether this master may have made promises for a WAN before it started.
-    pub(super) fn was_stretched(&self) -> bool {
-        self.regional.was_stretched
-    }
-
-    /// Lets every promise expire that this master can have made before its restart.
-    pub(super) fn outwait_promises(&mut self) {
-        self.node.extend_silence(raft_multiregion::longest_promise(self.local_timers()));
-    }
-
-    /// Adopts the root group's round-trip time.
-    pub(crate) fn inherit_rtt(&mut self, rtt: Duration) {
-        self.regional.inherited_rtt = rtt;
-    }
-
-    fn local_timers(&self) -> Timers {
-        Timers::local(self.config.heartbeat, self.config.election, self.config.log_keep_bytes)
     }
 
     /// Updates the timers and, when a round of probes is due, does the other work. `now` is this master's own time.
@@ -98,7 +93,7 @@ impl Group {
         } else {
             self.rtt_max()
         };
-        self.node.set_timers(raft_multiregion::timers(self.local_timers(), rtt));
+        self.node.set_timers(raft_multiregion::timers(local_timers(&self.config), rtt));
         let regions = self.state.regions();
         // The probes also carry the clocks and the free space that the health check compares.
         let is_needed = self.knows_regions() || self.state.format_version() >= FormatVersion::OPERATIONS;
@@ -113,16 +108,36 @@ impl Group {
             self.members.members.iter().filter(|member| member.id.number() != self.config.id.number())
         {
             let probe = Some(Box::new(self.regional.manager.probe(member.id.number(), now.mono, now.wall)));
-            let batch = PeerMessages { probe, epoch: self.members.epoch, ..self.empty_batch() };
+            let batch = PeerMessages { probe, epoch: self.members.epoch, ..PeerMessages::of(self.cell()) };
             self.effects.push(Effect::Send(member.id, batch));
         }
         if self.must_serve_reads(now.mono).is_err() {
             return self.regional.placement.reset();
         }
-        if let Some(command) = self.misplaced_master(now.mono) {
-            self.propose_own(command.into());
+        if let Some(command) = self.region_handler().misplaced_master(now.mono) {
+            // The command is safe to apply twice, and needs no ticket.
+            self.own_command.get_or_insert(command.into());
         }
-        self.place_leader(now.mono);
+        if let Some(to) = self.region_handler().better_leader(now.mono) {
+            self.leadership().hand_over_to(now.mono, to);
+        }
+    }
+}
+
+impl RegionHandler<'_> {
+    /// Sets the total and free bytes of this master's metadata disk.
+    pub(crate) fn set_disk_space(&mut self, space: (u64, u64)) {
+        self.regional.manager.set_disk_space(space);
+    }
+
+    /// Lets every promise expire that this master can have made before its restart.
+    pub(super) fn outwait_promises(&mut self) {
+        self.node.extend_silence(raft_multiregion::longest_promise(local_timers(self.config)));
+    }
+
+    /// Adopts the root group's round-trip time.
+    pub(crate) fn inherit_rtt(&mut self, rtt: Duration) {
+        self.regional.inherited_rtt = rtt;
     }
 
     /// Returns the command that corrects the recorded region of one master, if any is wrong.
@@ -140,11 +155,13 @@ impl Group {
         Some(RegionCommand::PlaceMaster { number, region: region.into() })
     }
 
-    fn place_leader(&mut self, now: Duration) {
+    /// Returns a better-placed master, if the leadership should move to it now.
+    fn better_leader(&mut self, now: Duration) -> Option<MasterId> {
         let regions = self.state.regions();
-        let Regional { manager, placement, .. } = &mut self.regional;
+        let Regional { manager, placement, .. } = &mut *self.regional;
         if !regions.is_enabled() {
-            return placement.reset();
+            placement.reset();
+            return None;
         }
         let candidate = |id: MasterId| Candidate {
             id,
@@ -155,9 +172,12 @@ impl Group {
             self.node.voters().into_iter().filter(|id| *id != self.config.id && self.node.has_caught_up(*id));
         let is_sound = |id: &MasterId| !self.node.impaired.contains(id) && !self.node.unfit.contains(id);
         let others: Vec<Candidate<'_>> = ready.filter(is_sound).map(candidate).collect();
-        if let Some(to) = placement.decide(now, regions, candidate(self.config.id), &others) {
-            tracing::info!(%to, region = regions.of_master(to.number()), "transferring leadership to a better-placed master");
-            self.hand_over_to(now, to);
-        }
+        let to = placement.decide(now, regions, candidate(self.config.id), &others)?;
+        tracing::info!(%to, region = regions.of_master(to.number()), "transferring leadership to a better-placed master");
+        Some(to)
     }
+}
+
+fn local_timers(config: &GroupConfig) -> Timers {
+    Timers::local(config.heartbeat, config.election, config.log_keep_bytes)
 }

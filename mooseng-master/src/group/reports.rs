@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_protocol::health::Completeness;
+use mooseng_meta::{CellMap, Junction, MetaState, Role};
+use mooseng_protocol::health::{Completeness, installed_snapshot};
 use mooseng_types::{CellId, MasterId};
 
 /// The interval between the reports of a leader.
@@ -110,7 +111,7 @@ impl CellReports {
     /// Returns a cell's report unless it is stale. `None` means that the cell's state is unknown.
     #[must_use]
     pub fn fresh(&self, cell: CellId, now: Duration) -> Option<&CellReport> {
-        self.latest(cell).filter(|_| self.age(cell, now).is_some_and(|age| age < REPORT_STALE_AFTER))
+        if self.age(cell, now)? < REPORT_STALE_AFTER { self.latest(cell) } else { None }
     }
 
     /// Returns whether a cell has all its data, according to a recent report.
@@ -148,5 +149,35 @@ impl CellReports {
         if !self.latest.keys().all(|cell| keep(*cell)) {
             Arc::make_mut(&mut self.latest).retain(|cell, _| keep(*cell));
         }
+    }
+}
+
+impl CellReports {
+    /// Whether `cell` has the present state of `source` with all its data. An acknowledgement alone does not show that.
+    pub(crate) fn can_replace(&self, cell: CellId, source: &MetaState, now: Duration) -> bool {
+        let base = source.snapshots().subscriber(cell).and_then(|subscriber| subscriber.base);
+        source.is_caught_up(cell)
+            && base.is_some_and(|base| self.can_read(cell, (source.cell(), base.raw()), now))
+    }
+
+    /// Whether one fresh report shows both that `cell` has installed a snapshot, and that it lacks no data.
+    pub(crate) fn can_read(&self, cell: CellId, (source, snapshot): (CellId, u64), now: Duration) -> bool {
+        self.fresh(cell, now).is_some_and(|report| {
+            report.sources.iter().any(|status| installed_snapshot(status, source) >= Some(snapshot))
+                && report.completeness().is_complete()
+        })
+    }
+
+    /// Returns the greatest role of a junction in the map or in any report, however old; `None` if it is shared. A role
+    /// whose primary is not in the map does not count.
+    #[must_use]
+    pub fn greatest_role(&self, map: &CellMap, junction: &Junction) -> Option<Role> {
+        let reported = map
+            .cells_of(junction.id)
+            .filter_map(|cell| self.latest(cell.id))
+            .map(|report| report.role.state.role);
+        let valid =
+            reported.filter(|role| map.cell(role.primary).is_some_and(|cell| cell.junction == junction.id));
+        Some(valid.fold(junction.role()?, Role::max))
     }
 }

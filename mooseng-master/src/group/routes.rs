@@ -163,7 +163,10 @@ impl Routes {
         for (id, route) in
             self.members.iter_mut().filter(|(id, route)| **id != own.id && now >= route.since + patience)
         {
-            let claimed = route.claim.as_ref().filter(|_| may_follow).map(|(claim, _)| &claim.address);
+            let claimed = match &route.claim {
+                Some((claim, _)) if may_follow => Some(&claim.address),
+                _ => None,
+            };
             let configured = own.peers.iter().find(|peer| has_moved && peer.id == id.number());
             let other = claimed.or(configured.map(|peer| &peer.address));
             let detour =

@@ -7,11 +7,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use mooseng_meta::{Membership, MetaState};
 use mooseng_types::{FormatVersion, MasterId};
 
-use super::flush::UNFLUSHED_MAX;
-use super::{Effect, Group};
-use crate::raft::Message;
+use super::committed::Committed;
+use super::flush::{Flushing, UNFLUSHED_MAX};
+use super::{Effect, Group, GroupConfig};
+use crate::raft::{Message, Node, Role};
 
 /// How long a leader's storage is impaired before it hands over. Disks of one size fill at nearly the same time.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
@@ -54,66 +56,28 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn snapshot_sent(&mut self, to: MasterId) {
-        self.rebuilds.entry(to).and_modify(|rebuild| rebuild.is_sending = false);
-    }
-
-    pub(super) fn is_damaged(&self, id: MasterId) -> bool {
-        self.impaired.get(&id).is_some_and(|impairment| impairment.is_damaged)
-    }
-}
-
-impl Group {
-    /// Acts on the impairments that the masters, including this one, now report.
-    pub(crate) fn poll_storage(&mut self, now: Duration, impaired: BTreeMap<MasterId, Impairment>) {
-        self.node.impaired = impaired.keys().copied().collect();
-        self.storage.rebuilds.retain(|id, rebuild| {
-            rebuild.is_sending || impaired.get(id).is_some_and(|impairment| impairment.is_damaged)
-        });
-        self.storage.impaired = impaired;
-        self.judge_space(now);
-        if self.storage.impaired.is_empty() || self.must_serve_reads(now).is_err() {
-            self.storage.hand_over_at = None;
-            return;
-        }
-        if !self.storage.is_damaged(self.config.id) {
-            self.send_rebuilds(now);
-        }
-        match self.sounder_voter() {
-            Some(to) if now >= *self.storage.hand_over_at.get_or_insert(now + HAND_OVER_AFTER) => {
-                if self.node.has_caught_up(to) {
-                    tracing::warn!(%to, cell = %self.cell(), "this master's storage is full or damaged; transferring leadership");
-                    self.hand_over_to(now, to);
-                }
-            }
-            Some(_) => {}
-            None => self.storage.hand_over_at = None,
-        }
-    }
-
     /// Returns an active voter that can serve, and whose storage is better than this master's.
-    fn sounder_voter(&self) -> Option<MasterId> {
-        let harm = |id: &MasterId| self.storage.impaired.get(id).map(|impairment| impairment.is_damaged);
-        let active = self.node.voters().into_iter().filter(|id| self.node.is_active(*id));
+    fn sounder_voter(&self, node: &Node, own: MasterId) -> Option<MasterId> {
+        let harm = |id: &MasterId| self.impaired.get(id).map(|impairment| impairment.is_damaged);
+        let active = node.voters().into_iter().filter(|id| node.is_active(*id));
         active
-            .filter(|id| harm(id) < harm(&self.config.id) && !self.node.unfit.contains(id))
-            .min_by_key(|id| (harm(id), !self.node.has_caught_up(*id)))
+            .filter(|id| harm(id) < harm(&own) && !node.unfit.contains(id))
+            .min_by_key(|id| (harm(id), !node.has_caught_up(*id)))
     }
 
-    fn send_rebuilds(&mut self, now: Duration) {
-        let index = self.state.applied_index();
-        let Storage { impaired, rebuilds, next_rebuild, .. } = &mut self.storage;
+    /// Sends one damaged member at a time a snapshot. `index` is the last applied entry.
+    fn send_rebuilds(&mut self, node: &Node, index: u64, effects: &mut Vec<Effect>, now: Duration) {
+        let Self { impaired, rebuilds, next_rebuild, .. } = self;
         for (&to, _) in impaired.iter().filter(|(_, impairment)| impairment.is_damaged) {
             rebuilds.entry(to).or_insert(Rebuild { index, is_sending: false, not_before: now });
         }
         if now >= *next_rebuild && !rebuilds.values().any(|rebuild| rebuild.is_sending) {
             let due = rebuilds.iter_mut().filter(|(_, rebuild)| now >= rebuild.not_before);
-            let ready = due.filter_map(|(to, rebuild)| {
-                Some((*to, self.node.extra_snapshot(*to, rebuild.index)?, rebuild))
-            });
+            let ready = due
+                .filter_map(|(to, rebuild)| Some((*to, node.extra_snapshot(*to, rebuild.index)?, rebuild)));
             if let Some((to, message, rebuild)) = ready.min_by_key(|(_, _, rebuild)| rebuild.not_before) {
                 rebuild.is_sending = true;
-                self.effects.push(Effect::SendSnapshot(to, message));
+                effects.push(Effect::SendSnapshot(to, message));
             }
         }
         if let Some(rebuild) = rebuilds.values_mut().find(|rebuild| rebuild.is_sending) {
@@ -123,11 +87,11 @@ impl Group {
         }
     }
 
-    fn judge_space(&mut self, now: Duration) {
-        let leads = self.leads();
-        let Storage { impaired, silent_since, is_full, .. } = &mut self.storage;
-        let voters = || self.members.members.iter().filter(|member| member.voter).map(|member| member.id);
-        let silent = voters().filter(|id| leads && *id != self.config.id && !self.node.is_active(*id));
+    /// Decides whether a commit needs a voter whose disk is full. `leader` is this master, if it leads.
+    fn judge_space(&mut self, node: &Node, members: &Membership, leader: Option<MasterId>, now: Duration) {
+        let Self { impaired, silent_since, is_full, .. } = self;
+        let voters = || members.members.iter().filter(|member| member.voter).map(|member| member.id);
+        let silent = voters().filter(|id| leader.is_some_and(|leader| *id != leader) && !node.is_active(*id));
         *silent_since = silent.map(|id| (id, silent_since.get(&id).copied().unwrap_or(now))).collect();
         let lacks_space = |id: MasterId| impaired.get(&id).is_some_and(|impairment| impairment.is_full);
         let is_absent =
@@ -136,6 +100,67 @@ impl Group {
         *is_full = voters().any(lacks_space) && 2 * with_space.count() <= voters().count();
     }
 
+    pub(super) fn snapshot_sent(&mut self, to: MasterId) {
+        self.rebuilds.entry(to).and_modify(|rebuild| rebuild.is_sending = false);
+    }
+
+    pub(super) fn is_damaged(&self, id: MasterId) -> bool {
+        self.impaired.get(&id).is_some_and(|impairment| impairment.is_damaged)
+    }
+}
+
+/// Answers what the state of the members' storage allows.
+pub(crate) struct StorageView<'a> {
+    storage: &'a Storage,
+    config: &'a GroupConfig,
+    node: &'a Node,
+    state: &'a MetaState,
+    flushing: &'a Flushing,
+    committed: &'a Committed,
+}
+
+impl Group {
+    pub(crate) fn storage(&self) -> StorageView<'_> {
+        StorageView {
+            storage: &self.storage,
+            config: &self.config,
+            node: &self.node,
+            state: &self.state,
+            flushing: &self.flushing,
+            committed: &self.committed,
+        }
+    }
+
+    /// Acts on the impairments that the masters, including this one, now report.
+    pub(crate) fn poll_storage(&mut self, now: Duration, impaired: BTreeMap<MasterId, Impairment>) {
+        self.node.impaired = impaired.keys().copied().collect();
+        self.storage.rebuilds.retain(|id, rebuild| {
+            rebuild.is_sending || impaired.get(id).is_some_and(|impairment| impairment.is_damaged)
+        });
+        self.storage.impaired = impaired;
+        let leader = self.leads().then_some(self.config.id);
+        self.storage.judge_space(&self.node, &self.members, leader, now);
+        if self.storage.impaired.is_empty() || self.must_serve_reads(now).is_err() {
+            self.storage.hand_over_at = None;
+            return;
+        }
+        if !self.storage.is_damaged(self.config.id) {
+            self.storage.send_rebuilds(&self.node, self.state.applied_index(), &mut self.effects, now);
+        }
+        match self.storage.sounder_voter(&self.node, self.config.id) {
+            Some(to) if now >= *self.storage.hand_over_at.get_or_insert(now + HAND_OVER_AFTER) => {
+                if self.node.has_caught_up(to) {
+                    tracing::warn!(%to, cell = %self.cell(), "this master's storage is full or damaged; transferring leadership");
+                    self.leadership().hand_over_to(now, to);
+                }
+            }
+            Some(_) => {}
+            None => self.storage.hand_over_at = None,
+        }
+    }
+}
+
+impl StorageView<'_> {
     /// Whether a commit needs a voter whose disk is full.
     pub(crate) fn refuses_growth(&self) -> bool {
         self.storage.is_full && self.state.format_version() >= FormatVersion::RESILIENCE
@@ -165,5 +190,25 @@ impl Group {
         self.state.unflushed_bytes() > UNFLUSHED_MAX
             || self.committed.is_full()
             || (self.awaits_store() && self.node.log_bytes() > REBUILD_LOG_MAX)
+    }
+
+    /// Whether a transfer of the leadership to this voter would succeed.
+    pub(crate) fn can_take_over(&self, voter: MasterId) -> bool {
+        self.node.has_caught_up(voter) && !self.storage.is_damaged(voter)
+    }
+
+    /// Whether this master follows a leader, and would store an entry at once. If it lacks entries, they do not arrive.
+    pub(crate) fn awaits_entries(&self) -> bool {
+        self.node.role() == Role::Follower
+            && self.node.leader().is_some()
+            && !self.node.is_persisting()
+            && !self.node.is_installing()
+            && !self.is_saturated()
+            && !self.needs_store()
+    }
+
+    /// Returns the applied index of the store.
+    pub(crate) fn durable_index(&self) -> u64 {
+        self.flushing.durable
     }
 }

@@ -4,8 +4,6 @@
 //! a Hello confirms the later epoch, this master stops taking part in the old group and exchanges messages only with the
 //! new one, whose snapshot replaces its state. Until then the old state, with its cell map, stays readable.
 
-use mooseng_types::CellId;
-
 use super::Group;
 
 /// How many terms one epoch has, as a power of two.
@@ -17,21 +15,6 @@ pub(crate) fn first_term(epoch: u64) -> u64 {
 }
 
 impl Group {
-    /// Handles a later epoch that a known master has confirmed.
-    pub(super) fn follow_recovery(&mut self, epoch: u64) {
-        if self.cell() != CellId::ROOT || self.state.cell_map().is_empty() {
-            return self.leave_permanently(epoch);
-        }
-        if epoch > self.peer_epoch() {
-            tracing::warn!(
-                epoch,
-                "cell 0 was force-recovered; waiting for its snapshot, while the other cells continue"
-            );
-            self.recovered_epoch = epoch;
-            self.node.step_down(first_term(epoch));
-        }
-    }
-
     /// Whether the state is of an epoch that a forced recovery has ended. The master must not stand for election.
     pub(super) fn is_superseded(&self) -> bool {
         self.recovered_epoch > self.members.epoch
@@ -45,6 +28,8 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
+    use mooseng_types::CellId;
+
     use std::collections::BTreeMap;
     use std::sync::Arc;
     use std::time::Duration;

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use mooseng_meta::MetaState;
 use mooseng_types::snapshot::{FIRST_COUNT, PAGE_BITS};
-use mooseng_types::{Attributes, CellId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId, TimeNs};
+use mooseng_types::{
+    Attributes, CellId, ChunkId, FileKind, FormatVersion, InodeFlags, InodeId, ServerId, SessionId, TimeNs,
+};
 
-use super::{LeaseTable, Rights, Waits};
+use super::tail_wait::TailId;
+use super::{CopyStatus, LeaseTable, Rights, TailStep, Waits};
 use crate::group::Now;
 
 /// The age after which an empty file is not new, and an unchanged directory is not delegated. A client uses either
@@ -58,11 +61,11 @@ impl<'a> Access<'a> {
     pub(crate) fn entries(&mut self, directory: InodeId) -> bool {
         let state = self.state;
         let now = self.now;
-        let is_new = || {
-            state.attributes(directory).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
-        };
-        let is_new = self.leases.awaits_inherited(now.mono) && is_new();
-        let leased = self.check(directory, is_new, FileKind::Directory);
+        let may_be_inherited = self.leases.awaits_inherited(now.mono)
+            && state
+                .attributes(directory)
+                .is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
+        let leased = self.check(directory, may_be_inherited, FileKind::Directory);
         if !leased && !self.must_wait() {
             self.leases.record_directory_access(directory, now.mono);
         }
@@ -96,22 +99,29 @@ impl<'a> Access<'a> {
             }
             _ => Rights::NONE,
         };
-        let by = self.by.filter(|_| {
-            delegate && leased && attr.nlink > 0 && !self.state.is_read_only() && !attr.is_in_snapshot()
-        });
-        let delegated =
-            by.map_or(Rights::NONE, |by| self.leases.delegate(by, attr.inode, wanted, self.now.mono));
+        let delegated = match self.by {
+            Some(by)
+                if delegate
+                    && leased
+                    && attr.nlink > 0
+                    && !self.state.is_read_only()
+                    && !attr.is_in_snapshot() =>
+            {
+                self.leases.delegate(by, attr.inode, wanted, self.now.mono)
+            }
+            _ => Rights::NONE,
+        };
         Rights::CACHE.when(leased) | delegated
     }
 
-    fn check(&mut self, inode: InodeId, is_new: bool, kind: FileKind) -> bool {
+    fn check(&mut self, inode: InodeId, may_be_inherited: bool, kind: FileKind) -> bool {
         if kind == FileKind::Directory && self.state.format_version() >= FormatVersion::SITES {
             let state = self.state;
             let is_large = || state.attributes(inode).is_ok_and(|attr| attr.size >= LARGE_DIRECTORY);
             self.leases.downgrade_directory(inode, self.by, self.now.mono, is_large);
         }
         if self.state.format_version() >= FormatVersion::DELEGATIONS {
-            self.leases.check_conflict(inode, is_new, self.by, self.now.mono, &mut self.waits);
+            self.leases.check_conflict(inode, may_be_inherited, self.by, self.now.mono, &mut self.waits);
         }
         self.leases.tails.check(self.state, inode, self.by, &mut self.waits);
         let grant = if kind == FileKind::File { LeaseTable::grant_file } else { LeaseTable::grant };
@@ -144,11 +154,11 @@ impl LeaseTable {
     }
 
     /// Checks a read or change of an inode; `by` is the session, if any. Recalls another session's buffer rights and adds
-    /// the acknowledgement to `waits`. `is_new` means that an earlier leader may have delegated the inode.
+    /// the acknowledgement to `waits`. `may_be_inherited` means that an earlier leader may have delegated the inode.
     pub(crate) fn check_conflict(
         &mut self,
         inode: InodeId,
-        is_new: bool,
+        may_be_inherited: bool,
         by: Option<SessionId>,
         now: Duration,
         waits: &mut Waits,
@@ -156,7 +166,7 @@ impl LeaseTable {
         match self.delegations.get(inode, now) {
             Some((holder, _)) if Some(holder) == by => {}
             Some((holder, rights)) => self.recall_delegation(holder, rights, inode, now, waits),
-            None if is_new && waits.inherited.is_none() => self.wait_for_inherited(waits, by, now),
+            None if may_be_inherited && waits.inherited.is_none() => self.wait_for_inherited(waits, by, now),
             None => {}
         }
     }
@@ -173,15 +183,33 @@ impl LeaseTable {
     /// of them is delegated again, so that busy clients cannot prolong the wait.
     pub(crate) fn recall_all(&mut self, inodes: &[InodeId], now: Duration) -> bool {
         let mut waits = Waits::default();
-        let is_new = self.awaits_inherited(now);
+        let may_be_inherited = self.awaits_inherited(now);
         for &inode in inodes {
-            self.check_conflict(inode, is_new, None, now, &mut waits);
+            self.check_conflict(inode, may_be_inherited, None, now, &mut waits);
         }
-        for &inode in inodes.iter().filter(|_| !waits.is_empty()) {
+        if waits.is_empty() {
+            return false;
+        }
+
+        for &inode in inodes {
             self.record_directory_access(inode, now);
             self.record_file_access(inode, now);
         }
-        !waits.is_empty()
+        true
+    }
+
+    /// Advances the recoveries of open tails, and returns the steps that are due. `copies_of` names the copies that may
+    /// have a length.
+    pub(crate) fn poll_tails(
+        &mut self,
+        state: &MetaState,
+        copies_of: impl Fn(ChunkId) -> Vec<(ServerId, CopyStatus)>,
+        now: Duration,
+    ) -> Vec<(TailId, TailStep)> {
+        let mut tails = std::mem::take(&mut self.tails);
+        let steps = tails.poll(state, copies_of, |inode| self.recall_all(&[inode], now), now);
+        self.tails = tails;
+        steps
     }
 
     /// Records that a directory is being returned to a client without a read lease.

@@ -35,14 +35,12 @@ struct Index {
     sweep_at: Duration,
 }
 
-impl super::LeaseTable {
-    /// Returns the objects that may be delegated.
-    pub(crate) fn delegated(&self) -> impl Iterator<Item = InodeId> {
-        self.delegations.content.by_inode.keys().chain(self.delegations.attributes.by_inode.keys()).copied()
-    }
-}
-
 impl Delegations {
+    /// Returns the inodes with a delegation, including expired ones.
+    pub(super) fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.content.by_inode.keys().chain(self.attributes.by_inode.keys()).copied()
+    }
+
     /// Returns the session that may have buffered changes of an inode, and the unexpired buffer rights on the inode.
     pub(super) fn get(&self, inode: InodeId, now: Duration) -> Option<(SessionId, Rights)> {
         let indexes = [&self.content, &self.attributes].into_iter();

@@ -8,7 +8,7 @@ use mooseng_protocol::limits::INVALIDATE_MAX;
 use mooseng_types::{FileName, InodeId, SessionId};
 
 use super::pushes::{Part, Written};
-use super::table::FENCE;
+use super::term::FENCE;
 use crate::conn::ConnId;
 
 /// The interval for resending unacknowledged invalidations.
@@ -86,15 +86,24 @@ impl Holder {
         now: Duration,
         rtt: Duration,
     ) -> Vec<InvalidationBatch> {
-        let from = match self.sent {
-            Some((over, at, up_to)) if over == conn && now.saturating_sub(at) < RESEND_EVERY + rtt => up_to,
+        // A message may have been lost, so all are sent again on a new connection or after a while.
+        let sent_up_to = match self.sent {
+            Some((sent_on, sent_at, number))
+                if sent_on == conn && now.saturating_sub(sent_at) < RESEND_EVERY + rtt =>
+            {
+                number
+            }
             _ => 0,
         };
-        let events: Vec<&Invalidation> = self.pending.iter().filter(|recall| recall.number > from).collect();
-        if let Some(last) = events.last() {
+        let unsent: Vec<&Invalidation> =
+            self.pending.iter().filter(|recall| recall.number > sent_up_to).collect();
+        if let Some(last) = unsent.last() {
             self.sent = Some((conn, now, last.number));
         }
-        events.chunks(INVALIDATE_MAX).map(|some| InvalidationBatch::new(session, self.epoch, some)).collect()
+        unsent
+            .chunks(INVALIDATE_MAX)
+            .map(|batch| InvalidationBatch::new(session, self.epoch, batch))
+            .collect()
     }
 }
 

@@ -112,9 +112,9 @@ impl LeaseTable {
             self.directory_backoff.add(inode, now);
         }
         let epoch = client.epoch;
-        if let Some(number) =
-            self.unacknowledged.get(&(inode, session)).copied().or_else(|| self.recall(session, inode))
-        {
+        // A recall that is on its way serves this request too.
+        let pending = self.unacknowledged.get(&(inode, session)).copied();
+        if let Some(number) = pending.or_else(|| self.recall(session, inode)) {
             waits.add_ack(session, epoch, number);
         }
     }
@@ -223,8 +223,8 @@ impl LeaseTable {
                 self.clients.get(&session).filter(|client| client.epoch == epoch && client.is_live(now));
             client.and_then(|client| client.pending.front()).is_none_or(|first| first.number > number)
         };
-        let silent = waits.acks.iter().filter(move |ack| !is_acknowledged(ack)).map(|ack| ack.0);
-        silent.chain(waits.inherited.into_iter().flat_map(move |but| self.inheritors(but, now)))
+        let silent = waits.acks.iter().filter(move |ack| !is_acknowledged(ack)).map(|(session, ..)| *session);
+        silent.chain(waits.inherited.into_iter().flat_map(move |except| self.earlier_holders(except, now)))
     }
 
     /// Returns the invalidations to send now. `conn` maps a session to its connection.
@@ -235,6 +235,7 @@ impl LeaseTable {
     ) -> Vec<(ConnId, InvalidationBatch)> {
         let mut due = Vec::new();
         for (&session, client) in self.clients.iter_mut().filter(|(_, client)| !client.pending.is_empty()) {
+            // Its leases have expired. Without this, a dead client would be sent invalidations forever.
             if !client.is_live(now) {
                 client.end();
                 self.unresponsive.push(session);

@@ -11,11 +11,8 @@ use super::delegations::Delegations;
 use super::holder::Holder;
 use super::pushes::Pushes;
 use super::tails::Tails;
+use super::term::FENCE;
 
-/// How long a client may use its read leases after sending a resume that succeeded.
-pub(crate) const TERM: Duration = Duration::from_secs(2);
-/// How long the leader honors read leases after that resume arrived. This allows clock rates to differ by a fifth.
-pub(crate) const FENCE: Duration = Duration::from_millis(2500);
 /// The maximum number of read leases per session. A session that exceeds it must start a new epoch.
 pub(super) const LEASES_MAX: usize = 1 << 18;
 /// The read leases of all sessions beyond which those with the most must start a new epoch.
@@ -125,6 +122,7 @@ impl LeaseTable {
         self.delegations.remove_session(session);
         self.stale += old.as_ref().map_or(0, |old| old.leases);
         self.sweep();
+        // Only now has the session given up what an earlier leader granted, or it takes no leases at all.
         if old.is_some() || epoch == 0 {
             self.inherited.remove(&session);
         }
@@ -153,6 +151,11 @@ impl LeaseTable {
         self.clients.get(&session).filter(|client| client.is_live(now)).map_or(0, |client| client.leases)
     }
 
+    /// Returns the objects that may be delegated.
+    pub(crate) fn delegated(&self) -> impl Iterator<Item = InodeId> {
+        self.delegations.inodes()
+    }
+
     /// Returns the number of objects that are delegated to each session.
     pub(crate) fn delegations_by_session(&self, now: Duration) -> BTreeMap<SessionId, u64> {
         self.delegations.count_by_session(now)
@@ -163,14 +166,18 @@ impl LeaseTable {
         now < self.inherited_until && !self.inherited.is_empty()
     }
 
-    pub(super) fn has_inherited(&self, but: SessionId, now: Duration) -> bool {
-        self.inheritors(but, now).next().is_some()
+    pub(super) fn has_inherited(&self, except: SessionId, now: Duration) -> bool {
+        self.earlier_holders(except, now).next().is_some()
     }
 
     /// Iterates over the other sessions that may hold leases from an earlier leader.
-    pub(super) fn inheritors(&self, but: SessionId, now: Duration) -> impl Iterator<Item = SessionId> {
+    pub(super) fn earlier_holders(
+        &self,
+        except: SessionId,
+        now: Duration,
+    ) -> impl Iterator<Item = SessionId> {
         let unexpired = (now < self.inherited_until).then_some(&self.inherited);
-        unexpired.into_iter().flatten().copied().filter(move |session| *session != but)
+        unexpired.into_iter().flatten().copied().filter(move |session| *session != except)
     }
 
     /// Continues a sweep, and keeps the total of read leases within its limit.

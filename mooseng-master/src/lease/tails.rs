@@ -6,7 +6,8 @@ use std::time::Duration;
 use mooseng_meta::{ChunkRow, MetaState};
 use mooseng_types::{ChunkId, ChunkVersion, InodeId, ServerId, SessionId};
 
-use super::{LeaseTable, Waits};
+use super::Waits;
+use super::tail_wait::{Progress, TailId, TailWait};
 
 /// A tail that has been open for this long is recovered. Its writer would have closed it after a second.
 const AGE_MAX: Duration = Duration::from_secs(3);
@@ -25,17 +26,6 @@ pub(crate) enum CopyStatus {
     /// Its server runs and has not reported it. The report may be late, so only the server's denial makes it lost.
     Unreported,
     Lost,
-}
-
-/// How a recovery is getting on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Progress {
-    #[default]
-    Running,
-    /// No server answers, but one may at any moment.
-    Stalled,
-    /// Only failed disks may have the length. As for any chunk on them, its users get an error.
-    Unreadable,
 }
 
 /// How far the length of a copy counts. Only the most trusted copies are considered.
@@ -57,16 +47,6 @@ pub(crate) enum TailStep {
     /// Propose this length; `None` if every copy is lost.
     Close(Option<u32>),
 }
-
-/// A request's wait for a recovery. It also ends when the recovery's progress changes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct TailWait {
-    tail: TailId,
-    progress: Progress,
-}
-
-/// A file, and the log entry that has opened its tail.
-type TailId = (InodeId, u64);
 
 #[derive(Debug, Default)]
 struct Recovery {
@@ -199,9 +179,14 @@ impl Tails {
         let is_of_chunk =
             |(inode, _): &TailId| state.tails().get(inode).is_some_and(|tail| tail.chunk == chunk);
         // Most reports of lost copies confirm deletions, and need no lookup.
-        let Some(row) = (!self.recoveries.is_empty()).then(|| state.chunk(chunk)).flatten() else { return };
+        if self.recoveries.is_empty() {
+            return;
+        }
+        let Some(row) = state.chunk(chunk) else { return };
         for (tail, recovery) in self.recoveries.range_mut((row.inode, 0)..=(row.inode, u64::MAX)) {
-            recovery.denials.extend(is_of_chunk(tail).then_some(server));
+            if is_of_chunk(tail) {
+                recovery.denials.insert(server);
+            }
         }
     }
 }
@@ -213,30 +198,31 @@ impl Waits {
     }
 }
 
-impl LeaseTable {
+impl Tails {
     /// Advances the recoveries, and returns the steps that are due. `copies_of` names the copies that may have a length.
-    pub(crate) fn poll_tails(
+    /// `recall` recalls the delegation of a file, and returns whether that has yet to come back.
+    pub(super) fn poll(
         &mut self,
         state: &MetaState,
         copies_of: impl Fn(ChunkId) -> Vec<(ServerId, CopyStatus)>,
+        mut recall: impl FnMut(InodeId) -> bool,
         now: Duration,
     ) -> Vec<(TailId, TailStep)> {
-        let mut tails = std::mem::take(&mut self.tails);
         let mut steps = Vec::new();
-        if now >= tails.next_sweep.0 {
-            let (_, old) = std::mem::replace(&mut tails.next_sweep, (now + AGE_MAX, state.applied_index()));
+        if now >= self.next_sweep.0 {
+            let (_, old) = std::mem::replace(&mut self.next_sweep, (now + AGE_MAX, state.applied_index()));
             for (inode, _) in state.tails().iter().filter(|(_, tail)| tail.opened <= old) {
-                tails.recover(state, *inode);
+                self.recover(state, *inode);
             }
         }
-        tails.recoveries.retain(|&(inode, opened), recovery| {
+        self.recoveries.retain(|&(inode, opened), recovery| {
             let Some(chunk) =
                 state.tails().get(&inode).filter(|tail| tail.opened == opened).map(|tail| tail.chunk)
             else {
                 return false;
             };
             let is_due = now >= recovery.ask_at || !recovery.lengths.is_empty();
-            if is_due && (recovery.recalled_at.is_some() || !self.recall_all(&[inode], now)) {
+            if is_due && (recovery.recalled_at.is_some() || !recall(inode)) {
                 let copies = copies_of(chunk);
                 steps.extend(
                     recovery.poll(chunk, &copies, now).into_iter().map(|step| ((inode, opened), step)),
@@ -244,7 +230,6 @@ impl LeaseTable {
             }
             true
         });
-        self.tails = tails;
         steps
     }
 }

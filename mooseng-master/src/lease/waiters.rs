@@ -6,7 +6,7 @@ use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_types::SessionId;
 
-use super::tails::TailWait;
+use super::tail_wait::TailWait;
 use crate::conn::ConnId;
 
 /// The acknowledgements that a request or a reply waits for.

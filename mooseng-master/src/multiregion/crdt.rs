@@ -93,7 +93,8 @@ impl Collector {
             self.has_found = false;
         }
         let page = scan(self.cursor.as_ref(), Self::STEP_MAX);
-        self.cursor = page.last().filter(|_| page.len() >= Self::STEP_MAX).map(|last| last.key.clone());
+        let may_have_more = page.len() >= Self::STEP_MAX;
+        self.cursor = if may_have_more { page.last().map(|last| last.key.clone()) } else { None };
         let may_go = |found: &Tombstone| !found.has_entries_below && found.entry.is_collectable(stable);
         let paths: Vec<_> = page.into_iter().filter(may_go).map(|found| found.key).collect();
         self.has_found |= !paths.is_empty();

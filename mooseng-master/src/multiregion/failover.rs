@@ -259,7 +259,7 @@ impl Failover {
     pub fn decide(&mut self, now: Duration, seen: &Observation<'_>) -> Option<RegionState> {
         self.led_since.get_or_insert(now);
         self.follow_outage(now, seen);
-        let lost = self.lost_region(now, seen).filter(|_| seen.policy == LossPolicy::Auto);
+        let lost = if seen.policy == LossPolicy::Auto { self.lost_region(now, seen) } else { None };
         if let RegionState::Degraded { by_operator, .. } = seen.state {
             return self.is_back(now, seen, *by_operator, lost).then_some(RegionState::Recovering);
         }

@@ -144,7 +144,9 @@ impl HybridClock {
         self.log.adjust(stamp, steady);
         self.steady = steady;
         self.seen_at = now;
-        self.ahead_since = self.ahead_since.filter(|_| self.log.era == era);
+        if self.log.era != era {
+            self.ahead_since = None;
+        }
         Adjustment { stamp, steady }
     }
 }

@@ -225,9 +225,7 @@ fn problem<'a>(
     let in_use = |(at, server): (usize, &Candidate<'_>)| {
         if at < request.taken.len() {
             slots.taken
-        } else if server.free_bytes == 0 {
-            Use::Not
-        } else if server.is_overloaded && !accepts_overloaded {
+        } else if server.free_bytes == 0 || (server.is_overloaded && !accepts_overloaded) {
             Use::Not
         } else if server.is_overloaded || !capacity::has_space_for_chunk(server) {
             Use::Reluctant
@@ -241,7 +239,10 @@ fn problem<'a>(
 
 /// Returns the servers near the writer, one of which should get a copy of a new chunk.
 fn near_writer(request: &PlacementRequest<'_>, problem: &Problem<'_>) -> Vec<usize> {
-    let Some(writer) = request.writer.filter(|_| request.taken.is_empty()) else { return Vec::new() };
+    let Some(writer) = request.writer else { return Vec::new() };
+    if !request.taken.is_empty() {
+        return Vec::new();
+    }
     let is_ready = |(at, _): &(usize, Candidate<'_>)| problem.uses[*at] == Use::Ready;
     let ready: Vec<_> = problem.servers.iter().copied().enumerate().filter(is_ready).collect();
     network::near(&writer, &ready)

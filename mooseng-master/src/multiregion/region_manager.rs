@@ -108,7 +108,7 @@ struct Peer {
 impl Peer {
     /// Returns its last probe, if the link is up.
     fn fresh(&self, now: Duration) -> Option<&Probe> {
-        self.last.as_ref().filter(|_| now.saturating_sub(self.since) < DOWN_AFTER)
+        if now.saturating_sub(self.since) < DOWN_AFTER { self.last.as_ref() } else { None }
     }
 
     fn rtt(&self) -> Option<Duration> {
@@ -327,7 +327,8 @@ impl RegionManager {
         let silent = now.saturating_sub(peer.since);
         let skew_ns = peer.skew(now, wall).map(|(ns, _)| ns);
         let is_known = peer.last.is_some() || silent >= DOWN_AFTER;
-        is_known.then(|| LinkReport { from, silent, rtt: skew_ns.and(peer.rtt()), skew_ns })
+        let rtt = if skew_ns.is_some() { peer.rtt() } else { None };
+        is_known.then_some(LinkReport { from, silent, rtt, skew_ns })
     }
 
     /// Returns what another master has recently reported about the link from `from` to it.

@@ -20,7 +20,7 @@ const OFFER_VALID_FOR: Duration = Duration::from_secs(3);
 const FAILURE_VALID_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-struct Sought {
+struct WantedSource {
     wanted: WantedExtent,
     requested_at: Duration,
     ask_at: Duration,
@@ -31,7 +31,7 @@ struct Sought {
     offers: Vec<(ExtentSource, Duration)>,
 }
 
-impl Sought {
+impl WantedSource {
     fn has_failed(&self, now: Duration) -> bool {
         self.failed_at.is_some_and(|at| now < at + FAILURE_VALID_FOR)
     }
@@ -39,7 +39,7 @@ impl Sought {
 
 /// The extents that a cell's leader seeks for readers.
 #[derive(Debug, Default)]
-pub(crate) struct RemoteReads(BTreeMap<Position, Sought>);
+pub(crate) struct RemoteReads(BTreeMap<Position, WantedSource>);
 
 impl RemoteReads {
     /// Records that a reader could not read an extent. Returns for how long readers have waited, unless there is an offer.
@@ -69,9 +69,10 @@ impl RemoteReads {
     /// Returns up to `max` extents for which all cells must be asked now, the most overdue first.
     pub(crate) fn take_due(&mut self, now: Duration, max: usize) -> Vec<WantedExtent> {
         self.0.retain(|_, sought| now < sought.requested_at + SOUGHT_FOR);
-        let mut due: Vec<&mut Sought> = self.0.values_mut().filter(|sought| sought.ask_at <= now).collect();
+        let mut due: Vec<&mut WantedSource> =
+            self.0.values_mut().filter(|sought| sought.ask_at <= now).collect();
         due.sort_by_key(|sought| sought.ask_at);
-        let ask = |sought: &mut Sought| {
+        let ask = |sought: &mut WantedSource| {
             sought.ask_at = now + ASK_EVERY;
             sought.wanted
         };
@@ -94,7 +95,7 @@ impl RemoteReads {
     }
 
     /// Returns the record of an extent, without outdated offers.
-    fn seek(&mut self, wanted: WantedExtent, now: Duration) -> &mut Sought {
+    fn seek(&mut self, wanted: WantedExtent, now: Duration) -> &mut WantedSource {
         let at = wanted.position();
         let obsolete = match self.0.get(&at) {
             Some(sought) => (sought.wanted != wanted).then_some(at),
@@ -104,7 +105,7 @@ impl RemoteReads {
         if let Some(obsolete) = obsolete {
             self.0.remove(&obsolete);
         }
-        let sought = self.0.entry(at).or_insert(Sought {
+        let sought = self.0.entry(at).or_insert(WantedSource {
             wanted,
             requested_at: now,
             ask_at: Duration::ZERO,

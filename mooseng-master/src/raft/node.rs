@@ -21,6 +21,7 @@ mod snapshot;
 mod testing;
 mod timers;
 
+pub(crate) use backlog::BacklogHandler;
 #[doc(hidden)]
 pub use backlog::{BacklogWork, Block};
 pub use group::{ChangeError, MembershipChange};
@@ -340,7 +341,7 @@ impl Node {
         let term = message.term;
         self.record_contact(now, from);
         match message.msg_type {
-            MessageType::MsgAppendResponse if message.reject => self.record_rejection(now, from),
+            MessageType::MsgAppendResponse if message.reject => self.backlog().record_rejection(now, from),
             MessageType::MsgAppendResponse => self.record_ack(from, message.index),
             _ => {}
         }

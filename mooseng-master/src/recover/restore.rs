@@ -50,8 +50,8 @@ pub fn restore(
 /// Returns the id of the backup that [`restore`] has put in place, unless [`finish_restore`] has followed.
 #[must_use]
 pub fn unfinished_restore(config: &Config) -> Option<String> {
-    let id = std::fs::read_to_string(config.data.join(UNFINISHED)).ok();
-    id.filter(|_| !config.data.join(OUT_OF_SERVICE).exists())
+    let id = std::fs::read_to_string(config.data.join(UNFINISHED)).ok()?;
+    if config.data.join(OUT_OF_SERVICE).exists() { None } else { Some(id) }
 }
 
 /// Records that the caller has completed its own steps after [`restore`].

@@ -21,36 +21,6 @@ pub(super) struct Kept {
     removed: BTreeSet<CellId>,
 }
 
-/// The cells that a server's last full report did not cover.
-#[derive(Debug, Default)]
-pub(super) struct Coverage {
-    awaited: BTreeSet<CellId>,
-    /// While a full report arrives: the cells that became awaited after its first page, and that it cannot cover.
-    late: Option<BTreeSet<CellId>>,
-}
-
-impl Coverage {
-    /// Records a page of a full report.
-    pub(super) fn page(&mut self, is_last: bool) {
-        self.late.get_or_insert_default();
-        if is_last {
-            self.awaited = self.late.take().unwrap_or_default();
-        }
-    }
-
-    /// Whether some pages of a full report have arrived, but not the last.
-    pub(super) fn is_arriving(&self) -> bool {
-        self.late.is_some()
-    }
-
-    fn await_cell(&mut self, cell: CellId) {
-        self.awaited.insert(cell);
-        if let Some(late) = &mut self.late {
-            late.insert(cell);
-        }
-    }
-}
-
 /// Returns the chunk ids of a cell.
 pub(crate) fn chunk_ids(cell: CellId) -> Range<ChunkId> {
     let first = |cell: CellId| cell.root().raw() - 1;
@@ -102,7 +72,7 @@ impl Registry {
         if self.kept.led.is_empty() {
             self.discard_reports();
         } else if !(self.kept.removed.contains(&cell) && self.kept.led.contains(&CellId::ROOT)) {
-            self.copies.remove_cell(cell, &mut self.debris);
+            self.copies.remove_cell(cell, &mut self.deferred_drops);
             for server in self.servers.values_mut() {
                 server.drop_cell(cell);
             }
@@ -122,7 +92,7 @@ impl Registry {
         }
         let is_due = (has_changed || !stopped.is_empty()) && self.kept.led.contains(&CellId::ROOT);
         // Any removed cell stands for all of them, because a full report covers them all.
-        if let Some(&cell) = map.removed.last().filter(|_| is_due) {
+        if is_due && let Some(&cell) = map.removed.last() {
             for server in self.servers.values_mut() {
                 server.coverage.await_cell(cell);
             }

@@ -1,6 +1,9 @@
 //! The registry's record of one chunkserver.
 
+pub(crate) mod clones;
+pub(super) mod coverage;
 mod damaged;
+pub(crate) mod problems;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -73,11 +76,9 @@ pub struct KnownServer {
     pub(crate) has_stalled_disk: bool,
     /// The chunks whose fetches were progressing at its last heartbeat.
     pub(crate) fetching: Vec<ChunkId>,
-    /// When a write chain last broke after it, although the next server was up.
-    pub(crate) broke_chain_at: Option<Duration>,
-    pub(super) claims: super::clones::Claims,
-    pub(super) coverage: super::cells::Coverage,
-    pub(super) probes: super::problems::Probes,
+    pub(super) claims: clones::Claims,
+    pub(super) coverage: coverage::Coverage,
+    pub(super) probes: problems::Probes,
     pub(super) recently_given: u64,
     /// When it was admitted to report over this connection, or last sent a page of a full report.
     pub(super) reporting_at: Option<Duration>,

@@ -11,7 +11,7 @@ use mooseng_types::{CellId, ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::Copy;
 use crate::chunk_table::ChunkTable;
-use crate::debris::Debris;
+use crate::deferred_drops::DeferredDrops;
 
 const IN_DOUBT: u8 = 1;
 const VERIFIED: u8 = 2;
@@ -85,16 +85,16 @@ impl Copies {
     }
 
     /// Drops the copies of a cell.
-    pub(super) fn remove_cell(&mut self, cell: CellId, debris: &mut Debris) {
+    pub(super) fn remove_cell(&mut self, cell: CellId, deferred_drops: &mut DeferredDrops) {
         if let Some(copies) = self.cells.remove(&cell) {
-            debris.add(copies.table.into_debris());
+            deferred_drops.add(copies.table.into_debris());
         }
     }
 
     /// Drops all copies.
-    pub(super) fn clear(&mut self, debris: &mut Debris) {
+    pub(super) fn clear(&mut self, deferred_drops: &mut DeferredDrops) {
         for copies in std::mem::take(self).cells.into_values() {
-            debris.add(copies.table.into_debris());
+            deferred_drops.add(copies.table.into_debris());
         }
     }
 

@@ -80,6 +80,13 @@ impl Registry {
         found.unwrap_or(Place { region, rack: "", host: "" })
     }
 
+    /// Records that a write chain has broken between two servers. [`Self::chain`] then puts the sender late.
+    pub(crate) fn record_broken_chain(&mut self, sender: ServerId, successor: ServerId, now: Duration) {
+        if self.servers.contains_key(&sender) {
+            self.broken_chains.record(Some(sender), successor, now);
+        }
+    }
+
     /// Like [`Self::addresses`], but the usable servers start in the writer's region and cross each link once. A server
     /// after which a chain has broken comes late, so that it need not forward.
     pub(crate) fn chain(
@@ -95,7 +102,7 @@ impl Registry {
         };
         let usable = chain.iter().take_while(is_usable).count();
         let broke_at =
-            |id: &ServerId| self.servers.get(id)?.broke_chain_at.filter(|at| now < *at + CHAIN_END_FOR);
+            |id: &ServerId| self.broken_chains.last_as_source(*id).filter(|at| now < *at + CHAIN_END_FOR);
         chain[..usable].sort_by_key(|(id, _)| broke_at(id));
         if !self.links.is_empty() {
             self.links.order_chain(writer, &mut chain[..usable], |(id, _)| self.region_of(*id));

@@ -28,8 +28,12 @@ impl Registry {
             return true;
         }
         let reporting = self.servers.values().filter(|server| server.is_reporting(now, PAGE_WITHIN)).count();
-        let admitted = self.servers.get_mut(&id).filter(|_| reporting < REPORTING_MAX);
-        admitted.map(|server| server.reporting_at = Some(now)).is_some()
+        if reporting >= REPORTING_MAX {
+            return false;
+        }
+        let Some(server) = self.servers.get_mut(&id) else { return false };
+        server.reporting_at = Some(now);
+        true
     }
 
     /// Whether full reports are arriving, or will shortly.
@@ -43,7 +47,9 @@ impl Registry {
     pub(crate) fn receive(&mut self, id: ServerId, report: &Report, now: Option<Duration>) -> bool {
         let Some(server) = self.servers.get_mut(&id) else { return false };
         // Earlier releases send no heartbeat during a full report, and a long link holds heartbeats back.
-        if let Some(now) = now.filter(|_| report.full || !self.links.is_empty()) {
+        if let Some(now) = now
+            && (report.full || !self.links.is_empty())
+        {
             server.heard = Some(now);
         }
         if report.full {
@@ -75,12 +81,12 @@ impl Registry {
 
     /// Discards all reports, because another leader may decide deletions without this master.
     pub(crate) fn discard_reports(&mut self) {
-        self.copies.clear(&mut self.debris);
+        self.copies.clear(&mut self.deferred_drops);
         for server in self.servers.values_mut() {
             server.reported = false;
             server.reporting_at = None;
             server.deleting.clear();
-            self.debris.add(std::mem::take(&mut server.confirmed).into_iter().map(drop));
+            self.deferred_drops.add(std::mem::take(&mut server.confirmed).into_iter().map(drop));
         }
     }
 

@@ -70,7 +70,7 @@ impl Credentials {
     }
 
     /// Keeps a certificate for recording, if it is its node's newest.
-    pub(crate) fn notice(&mut self, state: &MetaState, seen: NodeCertificate) {
+    pub(crate) fn queue_for_recording(&mut self, state: &MetaState, seen: NodeCertificate) {
         let is_news = |known: Option<&NodeCertificate>| is_newer(state.security(), &seen, known);
         let waiting = self.unrecorded.get(&seen.node);
         if is_news(state.node_certificates().get(&seen.node))

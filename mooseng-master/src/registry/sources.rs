@@ -71,10 +71,10 @@ impl Registry {
     /// the copy which readers get.
     fn stored_version(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> ChunkVersion {
         let mut reported = row.layout.replicas(chunk).filter_map(|(server, replica)| {
-            let copy = self
-                .copy(server, replica)
-                .filter(|_| self.get(server).is_some_and(|server| server.is_up(now)))?;
-            Some(copy.version).filter(|version| (row.committed..=row.granted).contains(version))
+            let copy = self.copy(server, replica)?;
+            let is_usable =
+                self.get(server)?.is_up(now) && (row.committed..=row.granted).contains(&copy.version);
+            is_usable.then_some(copy.version)
         });
         reported.next().unwrap_or(row.committed)
     }

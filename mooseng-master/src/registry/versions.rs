@@ -188,8 +188,9 @@ impl NodeVersions {
             behind: Vec::new(),
         };
         for member in group.members().members.iter().filter(|member| member.id != id) {
-            let levels = self.versions_of_master(member.id).filter(|_| group.node().is_active(member.id));
-            survey.note(own, levels, || format!("{} (master at {})", member.name, member.address));
+            let levels =
+                if group.node().is_active(member.id) { self.versions_of_master(member.id) } else { None };
+            survey.add_node(own, levels, || format!("{} (master at {})", member.name, member.address));
         }
         survey
     }
@@ -212,8 +213,10 @@ impl NodeVersions {
         let own = group.config().levels;
         let mut survey = self.survey_masters(group);
         for (id, server) in registry.iter() {
-            let levels = self.levels(server.conn).filter(|_| server.is_up(now));
-            survey.note(own, levels, || format!("{} (chunkserver {id} at {})", server.name, server.address));
+            let levels = if server.is_up(now) { self.levels(server.conn) } else { None };
+            survey.add_node(own, levels, || {
+                format!("{} (chunkserver {id} at {})", server.name, server.address)
+            });
         }
         survey
     }
@@ -233,7 +236,7 @@ impl NodeVersions {
         for row in group.state().sessions().iter().filter(|row| group.state().session_is_active(row.session))
         {
             let levels = self.levels(sessions.and_then(|sessions| sessions.conn(row.session)));
-            survey.note(own, levels, || format!("{} (client, session {})", row.name, row.session));
+            survey.add_node(own, levels, || format!("{} (client, session {})", row.name, row.session));
         }
     }
 
@@ -270,7 +273,12 @@ impl NodeVersions {
 
 impl Survey {
     /// Records a node's format versions; `levels` is `None` if the node is not connected.
-    fn note(&mut self, own: FormatVersions, levels: Option<FormatVersions>, name: impl FnOnce() -> String) {
+    fn add_node(
+        &mut self,
+        own: FormatVersions,
+        levels: Option<FormatVersions>,
+        name: impl FnOnce() -> String,
+    ) {
         match levels {
             None => self.missing.push(name()),
             Some(levels) if levels.highest() < own.highest() => {

@@ -6,10 +6,8 @@
 
 use mooseng_types::{ChunkVersion, ServerId};
 
-use mooseng_meta::Layout;
-use mooseng_meta::timeline::Adoption;
-
-use super::{Availability, Build, ChunkView, CopyState, Job, ReservedVersion};
+use super::step::{Step, Urgency};
+use super::{Availability, ChunkView, CopyState, ReservedVersion};
 
 /// The user-visible condition of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -43,112 +41,6 @@ pub(crate) struct Tally {
     pub(crate) live: u8,
     /// A bit for each [`Condition`] that applies.
     conditions: u8,
-}
-
-/// The next repair step for a chunk.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Step {
-    /// Add this intact, verified copy to the row.
-    Add {
-        /// Its server.
-        server: ServerId,
-        /// Its version.
-        version: ChunkVersion,
-    },
-    /// Have another server fetch a copy from one of these sources.
-    Fetch {
-        /// Servers with good copies.
-        sources: Vec<(ServerId, ChunkVersion)>,
-    },
-    /// Have this server fetch its copy again, because it is in doubt or on a draining disk.
-    Refetch {
-        /// The server.
-        server: ServerId,
-        /// Servers with good copies.
-        sources: Vec<(ServerId, ChunkVersion)>,
-    },
-    /// Verify these replicas.
-    Verify {
-        /// The server and shard index of each replica; index 0 is a full copy.
-        copies: Vec<(ServerId, u8)>,
-    },
-    /// Ask for the encoding of shards that a lost history has made.
-    Describe {
-        /// The server and index of each.
-        shards: Vec<(ServerId, u8)>,
-    },
-    /// Point the row at the replicas of a lost history.
-    Adopt(Adoption),
-    /// Replace a patch by the successor that a lost history has left on these servers.
-    FollowMerge(Vec<ServerId>),
-    /// Keep the patch over a chunk, because a lost history may have converted the chunk without it.
-    KeepPatch,
-    /// Have servers create shards of a chunk, or decode its shards into full copies.
-    Build(Build),
-    /// Replace the row's layout with this one.
-    Reshape {
-        /// The version of all replicas in the new layout.
-        version: ChunkVersion,
-        /// The new layout.
-        layout: Layout,
-    },
-    /// Point the row at another server's shard.
-    MoveShard {
-        /// The shard index.
-        index: u8,
-        /// Its server.
-        server: ServerId,
-        /// Its version.
-        version: ChunkVersion,
-    },
-    /// Reserve a version that no writer gets, because the copies may differ.
-    BeginReconcile {
-        /// The last granted version.
-        granted: ChunkVersion,
-    },
-    /// Make this server's copy authoritative by having it adopt the reserved version.
-    Reconcile {
-        /// The server.
-        server: ServerId,
-        /// The version.
-        version: ChunkVersion,
-    },
-    /// Finish reconciliation: all present copies match the chosen one.
-    EndReconcile {
-        /// Their version.
-        version: ChunkVersion,
-    },
-    /// Remove this server from the row.
-    Remove {
-        /// The server.
-        server: ServerId,
-    },
-    /// Quarantine these copies.
-    Quarantine {
-        /// Their servers, indexes and versions.
-        copies: Vec<(ServerId, u8, ChunkVersion)>,
-    },
-}
-
-/// The priority of a repair step.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Urgency {
-    /// One copy is left, or none that the row counts.
-    LastCopy,
-    /// Copies are missing.
-    TooFew,
-    /// A copy that was thought to be good may not be.
-    Doubt,
-    /// A copy is in the wrong place.
-    Misplaced,
-    /// There are surplus copies.
-    TooMany,
-}
-
-impl Urgency {
-    /// All priorities, the most urgent first.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::LastCopy, Self::TooFew, Self::Doubt, Self::Misplaced, Self::TooMany];
 }
 
 impl Tally {
@@ -203,7 +95,11 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
     } else {
         improve(view, sources)
     };
-    let urgency = |step: &Step| match step {
+    Some((tally, step.map(|step| (urgency(view, tally, &step), step))))
+}
+
+fn urgency(view: &ChunkView, tally: Tally, step: &Step) -> Urgency {
+    match step {
         Step::Remove { .. } | Step::Quarantine { .. } => Urgency::TooMany,
         Step::Fetch { .. } | Step::Add { .. } if view.moves.is_exposed => Urgency::TooFew,
         Step::Verify { .. } if tally.live >= tally.wanted && view.differs => Urgency::Doubt,
@@ -216,15 +112,18 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
         | Step::Reconcile { .. }
         | Step::EndReconcile { .. } => Urgency::Doubt,
         _ => Urgency::TooFew,
-    };
-    Some((tally, step.map(|step| (urgency(&step), step))))
+    }
 }
 
 /// Reconciles copies that may differ in uncommitted data, or in data that a dead writer left. Readers use the first
 /// good copy in the row, so that one is chosen and the others are rebuilt from it; no reader sees a difference
 /// meanwhile.
 fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
-    let &(first, _) = sources.first().filter(|_| view.granted.raw() < u32::MAX)?;
+    let &(first, _) = sources.first()?;
+    if view.granted.raw() == u32::MAX {
+        // No version is left to reserve.
+        return None;
+    }
     // A briefly absent copy may be the one that readers have seen.
     if view.listed.iter().any(|(_, state)| state.may_return()) {
         return None;
@@ -273,8 +172,8 @@ fn adopt(view: &ChunkView) -> Option<Step> {
     let is_awaited = |state: &CopyState| {
         state.may_return() && !(view.is_quiet() && *state == CopyState::Away(Availability::Missed))
     };
-    let is_hope = view.listed.iter().any(|(_, state)| is_awaited(state) || has_more(state));
-    if is_hope {
+    let may_get_better_copy = view.listed.iter().any(|(_, state)| is_awaited(state) || has_more(state));
+    if may_get_better_copy {
         return None;
     }
     if let Some(step) = add_unlisted(view, |_| true) {
@@ -344,25 +243,26 @@ fn add_unlisted(view: &ChunkView, is_accepted: impl Fn(ServerId) -> bool) -> Opt
     Some(if verified { Step::Add { server, version } } else { Step::Verify { copies: vec![(server, 0)] } })
 }
 
-/// Returns the next step for a chunk whose row has a good copy.
+/// Returns the next step for a chunk whose row has a good copy. It adds and replaces copies before it removes any.
 fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     let wanted = view.wanted;
     let live = sources.len();
-    let find = |test: fn(&CopyState) -> bool| {
-        view.listed.iter().find(|(_, state)| test(state)).map(|(server, _)| *server)
-    };
 
     // A lost or stale copy is useless, and removing it lets its server receive the copy again.
-    if let Some(server) = find(|state| matches!(state, CopyState::Lost | CopyState::Stale { .. })) {
+    if let Some(server) =
+        first_listed(view, |state| matches!(state, CopyState::Lost | CopyState::Stale { .. }))
+    {
         return Some(Step::Remove { server });
     }
-    if let Some(server) = find(|state| matches!(state, CopyState::InDoubt { .. })) {
+    if let Some(server) = first_listed(view, |state| matches!(state, CopyState::InDoubt { .. })) {
         return Some(Step::Refetch { server, sources });
     }
-    let patience = if live <= 1 { Availability::Missed } else { Availability::Gone };
-    let hoped =
-        view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Away(away) if *away < patience));
-    if live + hoped.count() < wanted {
+
+    // An absent copy counts for a while, or every restart of a server would copy all its chunks. A last copy waits less.
+    let replaced_when = if live <= 1 { Availability::Missed } else { Availability::Gone };
+    let may_return = |state: &CopyState| matches!(state, CopyState::Away(away) if *away < replaced_when);
+    let awaited = view.listed.iter().filter(|(_, state)| may_return(state)).count();
+    if live + awaited < wanted {
         return add_unlisted(view, |_| true).or_else(|| fetch(view, sources));
     }
     if live < wanted {
@@ -374,7 +274,7 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
     }
 
     // There are enough copies, so the remaining steps remove surplus ones.
-    if let Some(server) = find(|state| matches!(state, CopyState::Away(Availability::Gone))) {
+    if let Some(server) = first_listed(view, |state| matches!(state, CopyState::Away(Availability::Gone))) {
         return (view.listed.len() > wanted).then_some(Step::Remove { server });
     }
     let good: Vec<ServerId> = sources.iter().map(|(server, _)| *server).collect();
@@ -385,9 +285,16 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
             .or_else(|| fetch(view, sources));
     }
     let surplus = if live > wanted { view.moves.first_to_remove(&good) } else { None };
+    remove_surplus(view, surplus)
+}
+
+/// Removes the `surplus` copy from the row, or else quarantines the copies that the row does not list.
+fn remove_surplus(view: &ChunkView, surplus: Option<ServerId>) -> Option<Step> {
     if surplus.is_none() && view.unlisted.is_empty() {
         return None;
     }
+
+    // The staying copies are verified first. Otherwise the only intact copy could be the one that goes.
     let staying = view.listed.iter().filter(|(server, _)| Some(*server) != surplus);
     let unverified: Vec<_> = staying
         .filter(|(_, state)| matches!(state, CopyState::Good { verified: false, .. }))
@@ -396,12 +303,18 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
     if !unverified.is_empty() {
         return Some(Step::Verify { copies: unverified });
     }
+
     if let Some(server) = surplus {
         return Some(Step::Remove { server });
     }
     let copies =
         view.unlisted.iter().filter_map(|(server, state)| Some((*server, 0, state.version()?))).collect();
     Some(Step::Quarantine { copies })
+}
+
+/// Returns the first server in the row whose copy is in such a state.
+fn first_listed(view: &ChunkView, is_wanted: impl Fn(&CopyState) -> bool) -> Option<ServerId> {
+    view.listed.iter().find(|(_, state)| is_wanted(state)).map(|(server, _)| *server)
 }
 
 /// Returns the step that fetches another copy of the committed version.
@@ -416,67 +329,4 @@ fn good(copies: &[(ServerId, CopyState)]) -> Vec<(ServerId, ChunkVersion)> {
         _ => None,
     };
     copies.iter().filter_map(good).collect()
-}
-
-fn newest(sources: &[(ServerId, ChunkVersion)]) -> Option<ChunkVersion> {
-    sources.iter().map(|(_, version)| *version).max()
-}
-
-impl Step {
-    /// Whether it changes the row.
-    pub(crate) fn is_change(&self) -> bool {
-        matches!(
-            self,
-            Self::Add { .. }
-                | Self::Adopt(_)
-                | Self::FollowMerge(_)
-                | Self::KeepPatch
-                | Self::Remove { .. }
-                | Self::BeginReconcile { .. }
-                | Self::EndReconcile { .. }
-                | Self::Reshape { .. }
-                | Self::MoveShard { .. }
-        )
-    }
-
-    /// Returns this step without the work that `jobs` deferred because a server is busy. A step that creates shards is
-    /// kept intact, and its remainder waits for the job to end; otherwise other servers would create the same shards
-    /// again.
-    pub(crate) fn given(mut self, jobs: &[Job]) -> Self {
-        match &mut self {
-            Self::Verify { copies } => {
-                copies.retain(|&(server, index)| jobs.contains(&Job::Verify { server, index }))
-            }
-            Self::Describe { shards } => {
-                shards.retain(|&(server, index)| jobs.contains(&Job::Describe { server, index }))
-            }
-            Self::Quarantine { copies } => copies.retain(|&(server, index, version)| {
-                jobs.contains(&Job::Quarantine { server, index, version })
-            }),
-            _ => {}
-        }
-        self
-    }
-
-    /// Whether the commands for `self` still cover the current step.
-    pub(crate) fn covers(&self, now: &Self) -> bool {
-        match (self, now) {
-            (Self::Verify { copies }, Self::Verify { copies: left })
-            | (Self::Describe { shards: copies }, Self::Describe { shards: left }) => {
-                left.iter().all(|copy| copies.contains(copy))
-            }
-            (Self::Build(build), Self::Build(left)) => {
-                build.version == left.version
-                    && left.indexes.iter().all(|index| build.indexes.contains(index))
-            }
-            (Self::Quarantine { copies }, Self::Quarantine { copies: left }) => {
-                left.iter().all(|copy| copies.contains(copy))
-            }
-            (Self::Fetch { sources }, Self::Fetch { sources: now }) => newest(sources) >= newest(now),
-            (Self::Refetch { server, sources }, Self::Refetch { server: other, sources: now }) => {
-                server == other && newest(sources) >= newest(now)
-            }
-            _ => self == now,
-        }
-    }
 }

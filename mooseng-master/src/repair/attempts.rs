@@ -10,6 +10,7 @@ use mooseng_types::{ChunkId, ServerId};
 
 use super::job::RunningJob;
 use crate::chunk_table::ChunkSet;
+use crate::failure_table::FailureTable;
 
 /// The maximum number of times that the timeout of a chunk's transfers doubles.
 const DOUBLINGS_MAX: u32 = 4;
@@ -26,19 +27,16 @@ const LATE_FOR: Duration = Duration::from_secs(60);
 
 /// The unsuccessful attempts at one chunk.
 #[derive(Debug, Default)]
-struct OfChunk {
+struct ChunkAttempts {
     failures_in_a_row: u32,
     timeouts: u32,
     has_failed_build: bool,
-    /// The servers to which a transfer has failed.
-    targets: BTreeSet<ServerId>,
-    /// When an attempt next avoids them.
+    failures: FailureTable,
+    /// When an attempt next avoids the targets that have failed.
     other_target_at: Option<Duration>,
-    /// The failed transfers from each source to each target. A faulty target must not discredit its sources for others.
-    sources: BTreeMap<ServerId, BTreeMap<ServerId, u32>>,
 }
 
-impl OfChunk {
+impl ChunkAttempts {
     fn needs_other_target(&self, now: Duration) -> bool {
         self.other_target_at.is_some_and(|at| at <= now)
     }
@@ -47,8 +45,9 @@ impl OfChunk {
 /// The unsuccessful attempts at the chunks that still need repair.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
-    chunks: BTreeMap<ChunkId, OfChunk>,
-    late_until: BTreeMap<ServerId, Duration>,
+    chunks: BTreeMap<ChunkId, ChunkAttempts>,
+    /// The transfers of any chunk that have taken [`SLOW_FAILURE`] to fail.
+    slow_failures: FailureTable,
     /// The chunks that may have become stuck or unstuck since the last [`Self::update`].
     changed: BTreeSet<ChunkId>,
 }
@@ -58,8 +57,8 @@ impl Attempts {
         if let Some(known) = self.chunks.get_mut(&chunk).filter(|known| known.needs_other_target(now)) {
             known.other_target_at = Some(now + OTHER_TARGET_EVERY);
             // No other target was left, so each gets another turn.
-            if targets.iter().any(|server| known.targets.contains(server)) {
-                known.targets.clear();
+            if targets.iter().any(|server| known.failures.last_as_target(*server).is_some()) {
+                known.failures.forget_targets();
             }
         }
     }
@@ -79,17 +78,15 @@ impl Attempts {
         source: Option<ServerId>,
         now: Duration,
     ) {
-        let targets = &job.targets;
-        if now >= job.since + SLOW_FAILURE {
-            self.late_until.extend(targets.iter().map(|server| (*server, now + LATE_FOR)));
-        }
         let known = self.chunks.entry(chunk).or_default();
         known.failures_in_a_row += 1;
-        known.targets.extend(targets);
         known.other_target_at.get_or_insert(now + OTHER_TARGET_AFTER);
-        if let Some(source) = source {
-            for target in targets {
-                *known.sources.entry(source).or_default().entry(*target).or_default() += 1;
+
+        let is_slow = now >= job.since + SLOW_FAILURE;
+        for &target in &job.targets {
+            known.failures.record(source, target, now);
+            if is_slow {
+                self.slow_failures.record(None, target, now);
             }
         }
         self.changed.insert(chunk);
@@ -106,12 +103,14 @@ impl Attempts {
 
     /// Forgets a chunk that needs no more repair.
     pub(super) fn forget(&mut self, chunk: ChunkId) {
-        self.changed.extend(self.chunks.remove(&chunk).map(|_| chunk));
+        if self.chunks.remove(&chunk).is_some() {
+            self.changed.insert(chunk);
+        }
     }
 
     /// Forgets that a server was late.
     pub(super) fn forget_server(&mut self, server: ServerId) {
-        self.late_until.remove(&server);
+        self.slow_failures.forget_server(server);
     }
 
     /// Updates the set of the chunks whose transfers keep failing.
@@ -136,7 +135,7 @@ impl Attempts {
     }
 
     pub(super) fn is_late(&self, server: ServerId, now: Duration) -> bool {
-        self.late_until.get(&server).is_some_and(|until| now < *until)
+        self.slow_failures.last_as_target(server).is_some_and(|at| now < at + LATE_FOR)
     }
 
     /// Keeps the `needed` best sources of a chunk, and all that are as good: those that have failed this target least
@@ -150,9 +149,10 @@ impl Attempts {
         server_of: impl Fn(&T) -> ServerId,
     ) {
         let Some(known) = self.chunks.get(&chunk) else { return };
+        // A faulty target must not discredit its sources for other targets, so the count with this one comes first.
         let failures = |source: &T| {
-            let failed = known.sources.get(&server_of(source));
-            failed.map_or((0, 0), |targets| (targets.get(&target).copied().unwrap_or(0), targets.len()))
+            let source = server_of(source);
+            (known.failures.count(source, target), known.failures.count_targets_of(source))
         };
         let mut counts: Vec<(u32, usize)> = sources.iter().map(failures).collect();
         counts.sort_unstable();
@@ -163,7 +163,9 @@ impl Attempts {
 
     /// Returns the targets that an attempt at a chunk should avoid now.
     pub(super) fn failing(&self, chunk: ChunkId, now: Duration) -> Vec<ServerId> {
-        let known = self.chunks.get(&chunk).filter(|known| known.needs_other_target(now));
-        known.into_iter().flat_map(|known| known.targets.iter().copied()).collect()
+        match self.chunks.get(&chunk) {
+            Some(known) if known.needs_other_target(now) => known.failures.targets().collect(),
+            _ => Vec::new(),
+        }
     }
 }

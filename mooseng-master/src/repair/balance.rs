@@ -104,7 +104,7 @@ impl Fills {
 
     /// Accounts for what the servers have yet to report of a transfer, given which of them have its chunk. Counting a
     /// copy twice would make a small server seem too full, and move another copy back.
-    pub(crate) fn anticipate(&mut self, transfer: &Transfer, has_chunk: impl Fn(ServerId) -> bool) {
+    pub(crate) fn count_pending(&mut self, transfer: &Transfer, has_chunk: impl Fn(ServerId) -> bool) {
         if has_chunk(transfer.from) {
             self.remove(transfer.from, transfer.bytes);
         }
@@ -264,7 +264,7 @@ mod tests {
         let transfer = Transfer { from: server(1), to: server(2), bytes: 8, until: Duration::ZERO };
         for (used, holders) in [([50, 30], &[1][..]), ([50, 38], &[1, 2]), ([42, 38], &[2])] {
             let mut seen = fills(used);
-            seen.anticipate(&transfer, |server| holders.contains(&server.raw()));
+            seen.count_pending(&transfer, |server| holders.contains(&server.raw()));
             assert_eq!(seen, fills([42, 38]));
         }
     }

@@ -109,7 +109,10 @@ impl<'a> Inspector<'a> {
         let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
         let Ok(servers) = row.layout.copies() else {
             // Only the writer knows the state of an uncommitted chunk.
-            let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return ChunkState::Nothing };
+            let code = match code {
+                Some(code) if !row.is_uncommitted() => code,
+                _ => return ChunkState::Nothing,
+            };
             let mut view = Box::new(shards());
             self.hide_badly_placed_shards(goal, code, &mut view);
             self.move_misplaced_shard(chunk, &row, goal, &mut view);
@@ -120,11 +123,8 @@ impl<'a> Inspector<'a> {
             view.salvage = Salvage::of_shards(&damaged, row.committed, &good, code.data());
             return ChunkState::Encoded { row, code, view };
         };
-        let reported: Vec<(ServerId, Copy)> = replicas
-            .iter()
-            .filter(|(_, index, _)| *index == 0)
-            .map(|(server, _, copy)| (*server, *copy))
-            .collect();
+        let full_copies = replicas.iter().filter(|(_, index, _)| *index == 0);
+        let reported: Vec<(ServerId, Copy)> = full_copies.map(|(server, _, copy)| (*server, *copy)).collect();
         let full: Vec<Goal> = goals.iter().map(Goal::while_written).collect();
         let wanted = full[0].copies().len();
         let reserved = ledger.reserved(chunk);
@@ -320,7 +320,10 @@ fn shard_view(
         .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));
     ShardView {
         // A patch is merged into its underlying chunk instead of being encoded.
-        wanted: goal.code().filter(|_| row.below.is_none() && !ledger.is_decode_wanted(chunk)),
+        wanted: match goal.code() {
+            Some(code) if row.below.is_none() && !ledger.is_decode_wanted(chunk) => Some(code),
+            _ => None,
+        },
         copies_wanted: goal.while_written().copies().len().min(places.max(1)),
         code: row.layout.code(),
         committed: row.committed,

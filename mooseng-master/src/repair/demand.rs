@@ -54,7 +54,7 @@ impl Inspector<'_> {
         }
         let (mut classes, more) = state.holder_classes(chunk, row, &[], HOLDERS_AT_ONCE, now);
         let needs_scan = !more.is_empty();
-        if let Some(scanned) = ledger.holder_scans.result(chunk).filter(|_| needs_scan) {
+        if needs_scan && let Some(scanned) = ledger.holder_scans.result(chunk) {
             classes.extend(scanned);
         }
         Demand { needs_scan, ..Demand::of(state.goals_of_holders(row, &classes, now)) }

@@ -88,7 +88,7 @@ impl RunningJob {
             }
         }
         Self {
-            step: step.given(jobs),
+            step: step.limited_to(jobs),
             tasks: tasks.clone(),
             targets,
             deferred,
@@ -103,5 +103,26 @@ impl RunningJob {
             left.len() <= self.deferred.len() && left.iter().all(|index| self.deferred.contains(index))
         };
         self.step.covers(step) && !matches!(step, Step::Build(left) if is_all_deferred(&left.indexes))
+    }
+}
+
+impl Step {
+    /// Returns this step without the work that `jobs` deferred because a server is busy. A step that creates shards is
+    /// kept intact, and its remainder waits for the job to end; otherwise other servers would create the same shards
+    /// again.
+    fn limited_to(mut self, jobs: &[Job]) -> Self {
+        match &mut self {
+            Self::Verify { copies } => {
+                copies.retain(|&(server, index)| jobs.contains(&Job::Verify { server, index }))
+            }
+            Self::Describe { shards } => {
+                shards.retain(|&(server, index)| jobs.contains(&Job::Describe { server, index }))
+            }
+            Self::Quarantine { copies } => copies.retain(|&(server, index, version)| {
+                jobs.contains(&Job::Quarantine { server, index, version })
+            }),
+            _ => {}
+        }
+        self
     }
 }

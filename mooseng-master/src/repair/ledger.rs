@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_types::validate::{Validate, Violation};
-use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, ServerId, invariant};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, ServerId, invariant};
 
+use super::view::ReservedVersion;
 use super::{
     Availabilities, Condition, Encoding, Expectations, Forecast, HolderScans, Obstacle, Pace, Quiescer,
     Scope, Stuck, Sweeps, Tally, Transfer, TrashSearch, Urgency,
@@ -100,19 +101,6 @@ pub(crate) struct Ledger {
     decode_requests: BTreeMap<ChunkId, Duration>,
     /// The copies that an administrator has chosen for chunks without a good one.
     accepted: BTreeMap<ChunkId, ServerId>,
-}
-
-/// A version reserved for repair, to reconcile differing copies or to change a chunk's layout. All replicas created
-/// under it must be consistent even if the file or its class changes, so the parameters are fixed at reservation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ReservedVersion {
-    pub(crate) version: ChunkVersion,
-    /// The length of the chunk at that time.
-    pub(crate) length_bytes: u64,
-    /// The code that was wanted, if any.
-    pub(crate) code: Option<Code>,
-    /// The server that was commanded to adopt the version. It may have done so without reporting it yet.
-    pub(crate) chosen: Option<ServerId>,
 }
 
 impl Ledger {

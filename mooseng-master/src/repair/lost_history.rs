@@ -6,29 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_meta::timeline::{Adoption, is_unmerged};
 use mooseng_meta::{ChunkRow, Layout, Stripe};
-use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
 
+use super::encoding::Encoding;
 use super::{Availability, Inspector, Step, Urgency};
 use crate::registry::Copy;
-
-/// What the shards of one version have said of their encoding.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Encoding {
-    /// A bit for each shard index that has answered.
-    answered: u64,
-    code: Option<Code>,
-    /// The length of the copy that was encoded; 0 if no shard knows it.
-    chunk_length: u32,
-}
-
-impl Encoding {
-    /// Adds the answer of one shard.
-    pub(crate) fn add(&mut self, index: u8, code: Option<Code>, chunk_length: u32) {
-        self.answered |= 1 << index;
-        self.code = self.code.or(code);
-        self.chunk_length = self.chunk_length.max(chunk_length);
-    }
-}
 
 /// The state of a search that has not ended. Other repair of the chunk waits for it, and so do writers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -135,16 +117,16 @@ impl Inspector<'_> {
             let is_noted = (row.holes.is_empty() || row.is_shared())
                 && self.state.is_changed_file(self.state.position_of(chunk, row).0);
             let is_done = has_newest && (is_noted || self.never_changes(row));
-            return adopt_copies(&newer, version).filter(|_| !is_done).map(Search::Next);
+            return if is_done { None } else { adopt_copies(&newer, version).map(Search::Next) };
         }
         if has_committed_data(row, &others) && !self.has_lost_patch(chunk, row) {
             return None;
         }
 
         let versions: BTreeSet<ChunkVersion> = newer.iter().map(|replica| replica.2.version).collect();
-        let step = versions.into_iter().rev().find_map(|version| {
-            let copies = adopt_copies(&newer, version).filter(|_| !self.state.has_new_patch(chunk, row));
-            copies.or_else(|| self.adopt_shards(chunk, row, &newer, version))
+        let step = versions.into_iter().rev().find_map(|version| match adopt_copies(&newer, version) {
+            Some(step) if !self.state.has_new_patch(chunk, row) => Some(step),
+            _ => self.adopt_shards(chunk, row, &newer, version),
         })?;
         if self.may_return(chunk, row) {
             return Some(Search::Waiting);
@@ -159,8 +141,10 @@ impl Inspector<'_> {
     /// Returns what must precede the adoption of a converted chunk, which would replace its patch. A chunk that a lost
     /// history has shared was converted without the patch, which its versions show.
     fn secure_patch(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
-        let (patch, over) =
-            self.state.patch_over(chunk, row).filter(|_| !self.state.has_new_patch(chunk, row))?;
+        let (patch, over) = self.state.patch_over(chunk, row)?;
+        if self.state.has_new_patch(chunk, row) {
+            return None;
+        }
         if self.present(chunk).any(|(.., copy)| is_unmerged(copy.version)) || self.exists(patch, &over) {
             return Some(Search::Next(Step::KeepPatch));
         }

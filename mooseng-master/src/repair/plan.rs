@@ -145,6 +145,8 @@ fn is_held(ledger: &Ledger, step: &Step) -> bool {
 
 impl Jobs {
     /// Takes a reassessed chunk's next step, and ends a job that no longer serves it.
+    ///
+    /// This is how a job completes: a report or an applied entry has the chunk assessed again, and its step has changed.
     pub(crate) fn follow(&mut self, chunk: ChunkId, step: Option<&Step>) {
         if step.is_none() {
             self.attempts.forget(chunk);
@@ -157,7 +159,9 @@ impl Jobs {
         if self.end(chunk).is_some_and(|job| is_transfer(&job.tasks)) {
             self.attempts.succeeded(chunk);
         }
-        self.continued.extend(step.map(|_| chunk));
+        if step.is_some() {
+            self.continued.insert(chunk);
+        }
     }
 
     /// Tells the servers' limits how long a chunk's job has taken.
@@ -207,9 +211,9 @@ impl Jobs {
     pub(crate) fn forget_server(&mut self, server: ServerId) {
         self.attempts.forget_server(server);
         let concerns = |job: &RunningJob| job.tasks.iter().any(|(other, _)| *other == server);
-        let over: Vec<ChunkId> =
+        let ended: Vec<ChunkId> =
             self.running.iter().filter(|(_, job)| concerns(job)).map(|(chunk, _)| *chunk).collect();
-        for chunk in over {
+        for chunk in ended {
             drop(self.end(chunk));
         }
     }
@@ -271,18 +275,20 @@ impl Jobs {
         self.proposed.clear();
         self.open = Urgency::ALL.to_vec();
         self.passes_left = PASSES_MAX;
+
         let mut plan = Plan::default();
         let most = usize::MAX;
         let unlimited =
             Limits { fetches: most, fetch_bytes: u64::MAX, verifications: most, removals: most, ..*limits };
-        for chunk in
-            ledger.quiescer.held().filter(|chunk| !self.running.contains_key(chunk)).collect::<Vec<_>>()
-        {
+        let quiesced: Vec<ChunkId> =
+            ledger.quiescer.held().filter(|chunk| !self.running.contains_key(chunk)).collect();
+        for chunk in quiesced {
             let next = cluster.step(chunk, &self.attempts.failing(chunk, now));
             if let Some((step, bytes)) = next.filter(|(step, _)| !is_held(ledger, step)) {
-                self.take(now, &unlimited, chunk, (step, bytes), cluster, &mut plan);
+                self.try_start(now, &unlimited, chunk, (step, bytes), cluster, &mut plan);
             }
         }
+
         let more = self.plan_more(now, limits, ledger, cluster);
         plan.jobs.extend(more.jobs);
         Plan { stale: more.stale, ..plan }
@@ -308,19 +314,20 @@ impl Jobs {
             std::iter::from_fn(|| self.continued.pop_first()).take(EXAMINED_MAX).collect();
         let open = std::mem::take(&mut self.open);
         for urgency in Urgency::ALL {
-            let mut list: BTreeSet<ChunkId> =
+            let mut candidates: BTreeSet<ChunkId> =
                 continued.iter().copied().filter(|chunk| ledger.needs(*chunk, urgency)).collect();
             let waiting =
                 if open.contains(&urgency) { self.next_waiting(ledger, urgency) } else { Vec::new() };
-            list.extend(&waiting);
+            candidates.extend(&waiting);
             let jobs_before = plan.jobs.len();
             let placements_before = cluster.placements();
-            for chunk in list {
+            for chunk in candidates {
                 if self.running.contains_key(&chunk) || self.proposed.contains(&chunk) {
                     continue;
                 }
                 if cluster.placements() - placements_before >= PLACEMENTS_MAX {
                     if waiting.binary_search(&chunk).is_ok() {
+                        // The next pass resumes at this chunk, which would otherwise lose its turn.
                         self.cursors.insert(urgency, ChunkId::from_raw(chunk.raw().saturating_sub(1)));
                         break;
                     }
@@ -334,12 +341,14 @@ impl Jobs {
                 if is_held(ledger, &step) || (is_change && changes == CHANGES_MAX) {
                     continue;
                 }
-                let taken = self.take(now, limits, chunk, (step, bytes), cluster, &mut plan);
-                changes += usize::from(taken && is_change);
+                let has_started = self.try_start(now, limits, chunk, (step, bytes), cluster, &mut plan);
+                if has_started && is_change {
+                    changes += 1;
+                }
             }
-            let is_fruitful =
+            let has_progressed =
                 plan.jobs.len() > jobs_before || (waiting.is_empty() && open.contains(&urgency));
-            if (is_fruitful && self.cursors.contains_key(&urgency)) || !self.continued.is_empty() {
+            if (has_progressed && self.cursors.contains_key(&urgency)) || !self.continued.is_empty() {
                 self.open.push(urgency);
             }
         }
@@ -362,7 +371,7 @@ impl Jobs {
     }
 
     /// Starts a step if its servers have capacity. Returns whether it did.
-    fn take(
+    fn try_start(
         &mut self,
         now: Duration,
         limits: &Limits,
@@ -372,9 +381,13 @@ impl Jobs {
         plan: &mut Plan,
     ) -> bool {
         let Some(assigned) = self.assign(now, chunk, &step, bytes, limits, cluster) else { return false };
-        let factor = if is_transfer(&assigned.1) { self.attempts.timeout_factor(chunk) } else { 1 };
-        self.proposed.extend(step.is_change().then_some(chunk));
-        let job = RunningJob::new(step, &assigned, now, limits.job_timeout * factor);
+        let (_, tasks) = &assigned;
+        let timeout_factor = if is_transfer(tasks) { self.attempts.timeout_factor(chunk) } else { 1 };
+        if step.is_change() {
+            self.proposed.insert(chunk);
+        }
+
+        let job = RunningJob::new(step, &assigned, now, limits.job_timeout * timeout_factor);
         if is_transfer(&job.tasks) {
             self.attempts.started(chunk, &job.targets, now);
         }
@@ -382,7 +395,9 @@ impl Jobs {
             self.loads.entry(*server).or_default().set_disks(cluster.disks(*server));
         }
         self.begin(chunk, job);
-        plan.jobs.extend(assigned.0.into_iter().map(|job| (chunk, job)));
+
+        let (jobs, _) = assigned;
+        plan.jobs.extend(jobs.into_iter().map(|job| (chunk, job)));
         true
     }
 }

@@ -30,6 +30,6 @@ impl Inspector<'_> {
 }
 
 /// Breaks ties between targets. Every assessment must choose the same server, and different chunks different ones.
-pub(super) fn lot(chunk: ChunkId, target: ServerId) -> u64 {
+pub(super) fn tie_breaker(chunk: ChunkId, target: ServerId) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((chunk, target))
 }

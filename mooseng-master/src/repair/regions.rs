@@ -94,7 +94,10 @@ impl ShardView {
     /// After a timeout more copies are built than needed, and the first to finish may share a region.
     fn await_other_region(&mut self, rule: Protection<'_>, registry: &Registry) {
         let is_decoding = self.code.is_some() && self.wanted != self.code && self.copies_wanted > 1;
-        let Some(version) = self.build().filter(|_| is_decoding && rule.is_protected()) else { return };
+        let Some(version) = self.build() else { return };
+        if !is_decoding || !rule.is_protected() {
+            return;
+        }
         let finished = CopyState::Good { version, verified: true };
         let is_finished = |&(_, index, state): &(ServerId, u8, CopyState)| index == 0 && state == finished;
         let servers: Vec<ServerId> =

@@ -4,35 +4,12 @@
 //! second are thus always behind its row. Such a copy counts as good while it keeps up: it must reach each version that
 //! an assessment has seen in the row within the report lag.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ReplicaId, ServerId};
 
+use super::expectations::Expectation;
 use super::{ChunkView, CopyState, Inspector};
-
-/// A version that a server must report.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Expectation {
-    server: ServerId,
-    version: ChunkVersion,
-    due: Duration,
-}
-
-/// The expectations of the chunks whose rows were still changing at their last assessment.
-#[derive(Debug, Default)]
-pub(crate) struct Expectations(BTreeMap<ChunkId, Vec<Expectation>>);
-
-impl Expectations {
-    /// Replaces the expectations of a chunk.
-    pub(crate) fn set(&mut self, chunk: ChunkId, expected: Vec<Expectation>) {
-        if expected.is_empty() {
-            self.0.remove(&chunk);
-        } else {
-            self.0.insert(chunk, expected);
-        }
-    }
-}
 
 fn seems_old(state: CopyState) -> bool {
     matches!(state, CopyState::Lost | CopyState::Stale { .. })
@@ -68,17 +45,12 @@ impl Inspector<'_> {
 
     /// Whether a chunk was missing before its row began to change. A writer's retries create no copy.
     fn is_known_lost(self, chunk: ChunkId) -> bool {
-        self.ledger.is_missing(chunk) && !self.ledger.expectations.0.contains_key(&chunk)
+        self.ledger.is_missing(chunk) && self.ledger.expectations.of(chunk).is_none()
     }
 
     fn unmet(self, chunk: ChunkId, server: ServerId) -> Option<Expectation> {
-        let expected = self
-            .ledger
-            .expectations
-            .0
-            .get(&chunk)?
-            .iter()
-            .find(|expectation| expectation.server == server)?;
+        let expected =
+            self.ledger.expectations.of(chunk)?.iter().find(|expectation| expectation.server == server)?;
         let reported = self.registry.copy(server, ReplicaId::full_copy(chunk));
         reported.is_none_or(|copy| copy.version < expected.version).then_some(*expected)
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use mooseng_meta::{ChunkRow, ServerMode};
 use mooseng_types::{ChunkId, Code, Goal, ServerId};
 
-use super::readiness::{Readiness, lot};
+use super::readiness::{Readiness, tie_breaker};
 use super::{
     ChunkState, ChunkView, CopyState, Inspector, Obstacle, ShardView, is_no_worse, is_shard_no_worse,
     keeps_labels,
@@ -218,7 +218,13 @@ impl Inspector<'_> {
             }
         }
         targets.sort_by_cached_key(|&(readiness, id)| {
-            (readiness, !has_arrived(id), self.avoided.contains(&id), spread.neighbours(id), lot(chunk, id))
+            (
+                readiness,
+                !has_arrived(id),
+                self.avoided.contains(&id),
+                spread.neighbours(id),
+                tie_breaker(chunk, id),
+            )
         });
         for (readiness, to) in targets {
             let Some(from) = spread.crowded().find(|from| allows(*from, to)) else { continue };

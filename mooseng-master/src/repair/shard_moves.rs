@@ -4,7 +4,7 @@ use mooseng_meta::{ChunkRow, ServerMode};
 use mooseng_types::{ChunkId, Goal, ServerId};
 
 use super::moves::has_rules;
-use super::readiness::{Readiness, lot};
+use super::readiness::{Readiness, tie_breaker};
 use super::shard_places::{ShardPlaces, VACANT};
 use super::{CopyState, Inspector, Obstacle, ShardView, keeps_labels};
 use crate::multiregion::placement::protection::{ShardRoom, takes_data};
@@ -116,7 +116,12 @@ impl Mover<'_> {
     fn best(&self, shard: usize, targets: impl IntoIterator<Item = ServerId>) -> Option<ServerId> {
         targets.into_iter().min_by_key(|&id| {
             let is_avoided = self.inspector.avoided.contains(&id);
-            (!self.has_arrived(shard, id), is_avoided, self.places.crowding(shard, id), lot(self.chunk, id))
+            (
+                !self.has_arrived(shard, id),
+                is_avoided,
+                self.places.crowding(shard, id),
+                tie_breaker(self.chunk, id),
+            )
         })
     }
 

@@ -22,8 +22,11 @@ impl<'a> ShardPlaces<'a> {
     pub(super) fn of(goal: &'a Goal, servers: &'a [ServerId], registry: &'a Registry) -> Self {
         let mut places = Self { goal, servers, registry, in_place: Vec::new() };
         for (shard, server) in servers.iter().enumerate() {
-            let known = registry.get(*server).filter(|_| places.suits(shard, *server, None));
-            places.in_place.extend(known.map(|known| (shard, known)));
+            if let Some(known) = registry.get(*server)
+                && places.suits(shard, *server, None)
+            {
+                places.in_place.push((shard, known));
+            }
         }
         places
     }

@@ -15,6 +15,7 @@ use mooseng_erasure::{Agreement, Sketch, compare};
 use mooseng_meta::{Layout, Stripe};
 use mooseng_types::{ChunkVersion, Code, ServerId};
 
+use super::step::{Build, Origin};
 use super::view::Salvage;
 use super::{Availability, Condition, CopyState, Obstacle, ReservedVersion, Step, Tally, Urgency};
 
@@ -59,35 +60,6 @@ pub(crate) struct ShardView {
     pub(crate) places: usize,
     /// The salvage options from its damaged shards.
     pub(crate) salvage: Salvage,
-}
-
-/// The source from which replicas are built.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Origin {
-    /// Any of these full copies.
-    Copies(Vec<ServerId>),
-    /// As many of these shards as there are data shards. Damaged shards, which the command also lists, make up for any
-    /// shortfall.
-    Shards(Vec<(ServerId, u8)>),
-}
-
-/// Replicas to be built on other servers.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Build {
-    /// The shard indexes. A full copy is 0 and may occur several times.
-    pub(crate) indexes: Vec<u8>,
-    /// The version that they get.
-    pub(crate) version: ChunkVersion,
-    /// The code of the shards being built, or of the source shards.
-    pub(crate) code: Code,
-    /// The source replicas.
-    pub(crate) origin: Origin,
-    /// The version of the source replicas.
-    pub(crate) made_of: ChunkVersion,
-    /// The target server, or `None` for any server without a replica.
-    pub(crate) to: Option<ServerId>,
-    /// Whether the result replaces that server's existing replica.
-    pub(crate) replaces: bool,
 }
 
 impl ShardView {
@@ -228,14 +200,18 @@ pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urg
         (Availability::Gone, Availability::Missed)
     };
     let lost = view.lost(patience);
-    let step = match () {
-        () if let Agreement::AllBut(shard) = agreement => quarantine_outlier(view, shard),
+    let step = if let Agreement::AllBut(shard) = agreement {
+        quarantine_outlier(view, shard)
+    } else if !is_wanted && live >= needed {
         // A client may be waiting to write the chunk, and there may be no server for the lost shards.
-        () if !is_wanted && live >= needed => decode(view, code, good),
-        () if !lost.is_empty() && view.clearing.is_none() => replace(view, code, &lost, soon, good),
-        () if live < needed => None,
-        () => move_away(view, code, &good)
-            .or_else(|| if live == all && agreement == Agreement::All { clear(view) } else { None }),
+        decode(view, code, good)
+    } else if !lost.is_empty() && view.clearing.is_none() {
+        replace(view, code, &lost, soon, good)
+    } else if live < needed {
+        None
+    } else {
+        move_away(view, code, &good)
+            .or_else(|| if live == all && agreement == Agreement::All { clear(view) } else { None })
     };
     let urgency = match step {
         _ if agreement != Agreement::All => Urgency::Doubt,
@@ -299,7 +275,7 @@ fn replace(
     let found = lost.iter().find_map(|index| {
         let spare = view.spare(*index).max_by_key(|(_, verified)| *verified);
         // Two shards on one server are better than too few.
-        let any = || view.unlisted(*index, view.committed).next().filter(|_| !is_enough);
+        let any = || if is_enough { None } else { view.unlisted(*index, view.committed).next() };
         let (server, verified) = spare.or_else(any)?;
         Some(take(*index, server, verified, view.committed))
     });

@@ -130,8 +130,9 @@ impl Sweeps {
     pub(crate) fn follow_server(&mut self, server: ServerId, availability: Availability) {
         let is_lost = availability >= Availability::Missed;
         let count = self.queue.iter().find(|sweep| sweep.scope == Scope::All && !self.has_counted);
-        let Some(passed) = count.map(|sweep| sweep.chunks.start).filter(|_| !is_lost) else {
-            return self.request_below(Scope::Server(server), END, Some(availability));
+        let passed = match count {
+            Some(sweep) if !is_lost => sweep.chunks.start,
+            _ => return self.request_below(Scope::Server(server), END, Some(availability)),
         };
         if passed > FIRST {
             self.request_below(Scope::Server(server), passed, Some(availability));

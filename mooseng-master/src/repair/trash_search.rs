@@ -129,7 +129,7 @@ impl TrashSearch {
         self.has_succeeded = true;
         self.wanted_bytes = self.wanted_bytes.saturating_sub(bytes);
         if self.wanted_bytes == 0 {
-            self.rest();
+            self.pause();
         }
     }
 
@@ -140,10 +140,10 @@ impl TrashSearch {
                 self.exhausted.insert(*server, pass.begun);
             }
         }
-        self.rest();
+        self.pause();
     }
 
-    fn rest(&mut self) {
+    fn pause(&mut self) {
         self.wanted.clear();
         self.has_succeeded = false;
     }

@@ -47,12 +47,17 @@ impl Inspector<'_> {
             None => (1, state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len())),
         };
         let live = replicas.iter().filter(|(.., state)| matches!(state, CopyState::Good { .. })).count();
-        let condition = match () {
+        let condition = if row.lease.is_some_and(|holder| !state.session_is_active(holder)) {
             // The writer may be dead, and then the chunk never becomes part of a file.
-            () if row.lease.is_some_and(|holder| !state.session_is_active(holder)) => None,
-            () if live < needed => Some(Condition::Missing),
-            () if live == needed && live < wanted => Some(Condition::Endangered),
-            () => (live < wanted).then_some(Condition::UnderGoal),
+            None
+        } else if live < needed {
+            Some(Condition::Missing)
+        } else if live >= wanted {
+            None
+        } else if live == needed {
+            Some(Condition::Endangered)
+        } else {
+            Some(Condition::UnderGoal)
         };
         let tally = Tally::with(wanted, live, condition.into_iter());
         Some(Uncommitted { row, replicas, tally, blocks_drain })

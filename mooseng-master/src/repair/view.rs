@@ -3,12 +3,13 @@
 mod salvage;
 
 use mooseng_meta::ChunkRow;
-use mooseng_types::{ChunkVersion, ServerId};
+use mooseng_types::{ChunkVersion, Code, ServerId};
+
+use super::Availability;
+use super::moves::Moves;
+use crate::registry::Copy;
 
 pub(super) use self::salvage::Salvage;
-use super::moves::Moves;
-use super::{Availability, ReservedVersion};
-use crate::registry::Copy;
 
 /// A copy, as far as this leader knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -181,4 +182,17 @@ impl ChunkView {
     pub(crate) fn is_quiet(&self) -> bool {
         !self.leased && !self.differs && self.committed == self.granted
     }
+}
+
+/// A version reserved for repair, to reconcile differing copies or to change a chunk's layout. All replicas created
+/// under it must be consistent even if the file or its class changes, so the parameters are fixed at reservation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ReservedVersion {
+    pub(crate) version: ChunkVersion,
+    /// The length of the chunk at that time.
+    pub(crate) length_bytes: u64,
+    /// The code that was wanted, if any.
+    pub(crate) code: Option<Code>,
+    /// The server that was commanded to adopt the version. It may have done so without reporting it yet.
+    pub(crate) chosen: Option<ServerId>,
 }

@@ -91,7 +91,9 @@ impl Server {
         let reply = reply
             .inspect_err(|error| tracing::warn!(%error, peer = %principal, "a connection was rejected"))?;
         self.core.admitted(conn, &principal);
-        if let Some(issued) = admitted.peer.certificate.as_ref().filter(|_| !granted.chain.is_empty()) {
+        if let Some(issued) = &admitted.peer.certificate
+            && !granted.chain.is_empty()
+        {
             self.core.certificate_seen(issued);
         }
         let pb::HelloReply { chain, policy, token_key, .. } = granted;

@@ -111,7 +111,7 @@ impl Server {
             Awaited::Tails(..) => state.applied_index(),
             Awaited::Entry(index) => index,
         };
-        if self.core.groups.of(cell)?.durable_index() < index {
+        if self.core.groups.of(cell)?.storage().durable_index() < index {
             self.core.flush(now.mono);
             self.backup_views.waiting.push((request, Awaited::Entry(index)));
             return Ok(());

@@ -39,11 +39,13 @@ impl Space {
         }
         let margin = (total_bytes / 20).clamp(MARGIN_BYTES.0, MARGIN_BYTES.1);
         let reserve_bytes = margin + store_bytes;
-        let needed = match () {
-            () if self.is_full => reserve_bytes + margin / 8,
+        let needed = if self.is_full {
+            reserve_bytes + margin / 8
+        } else if is_reclaiming {
             // The second copy is being written.
-            () if is_reclaiming => margin,
-            () => reserve_bytes,
+            margin
+        } else {
+            reserve_bytes
         };
         Self { total_bytes, free_bytes, reserve_bytes, is_full: free_bytes < needed }
     }

@@ -2,22 +2,23 @@
 //! results and the stop request.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use bytes::{Bytes, BytesMut};
 use mio::{Token, Waker};
+use mooseng_meta::{MetaState, MetaStore};
 use mooseng_protocol::frame::{self, FLAG_ERROR, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, MasterId};
 use parking_lot::Mutex;
-use prost::Message;
+use prost::Message as _;
 
-use super::snapshots::Arrived;
-use super::stores::StoreEvent;
-use crate::raft::Block;
 use crate::raft::log::Written;
+use crate::raft::{Block, Message, Recovered};
 use crate::service::ScanOutput;
 
 /// Facade requests that may wait for the loop.
@@ -195,4 +196,31 @@ pub(super) fn reply_to_facade(reply: FacadeReply, bytes: &[u8]) {
     };
     // The caller may have gone away.
     drop(reply.send(result));
+}
+
+/// A completely received snapshot, in its own store.
+pub(crate) struct Arrived {
+    pub(crate) cell: CellId,
+    pub(crate) message: Message,
+    pub(crate) store: Arc<dyn MetaStore>,
+    pub(crate) dir: PathBuf,
+}
+
+impl std::fmt::Debug for Arrived {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Arrived").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+/// The result of a [`StoreEffect`].
+#[derive(Debug)]
+pub(super) enum StoreEvent {
+    Opened(Box<(MetaState, Recovered)>),
+    /// The store is closed and marked. The log remains to be emptied.
+    Marked {
+        is_final: bool,
+    },
+    Closed,
+    Discarded,
+    Failed,
 }

@@ -113,7 +113,10 @@ impl Worker {
 
     /// Ends the slow reads that keep replaced tables on a disk which is running short of space.
     fn revoke_views(&self, stores: &[FjallStore]) {
-        for store in stores.iter().filter(|_| !self.space.latest().has_spare()) {
+        for store in stores {
+            if self.space.latest().has_spare() {
+                continue;
+            }
             let views = store.revoke_costly_views();
             if views > 0 {
                 tracing::warn!(dir = %store.dir().display(), views, "the disk is short of space; ended slow backups, checks or snapshot transfers");

@@ -114,7 +114,9 @@ impl Peers {
         self.follow_paths(now, registry);
         let mut lost = Vec::new();
         for link in self.links.values_mut() {
-            lost.extend(link.take_loss(now, registry).then_some(link.id));
+            if link.take_loss(now, registry) {
+                lost.push(link.id);
+            }
             link.dial_if_due(now, registry, &self.caller, self.rtt);
         }
         for probe in self.probes.values_mut().chain(self.successors.values_mut()) {

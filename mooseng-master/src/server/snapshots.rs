@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::Token;
 use mooseng_env::{Clock, Threads};
-use mooseng_meta::{MetaStore, StoreView, applied_index_of};
+use mooseng_meta::{StoreView, applied_index_of};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
@@ -19,6 +19,7 @@ use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{CellId, FormatVersions, MasterId};
 
 use super::Inbox;
+use super::inbox::Arrived;
 use super::outgoing::{Outgoing, Wanted};
 use crate::cache_enhanced::RowCache;
 use crate::core::MasterCore;
@@ -37,20 +38,6 @@ const RECEIVING_MAX: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The send rate limit in bytes per second, so that a snapshot does not slow concurrent writes.
 const BYTES_PER_SECOND: f64 = 128e6;
-
-/// A completely received snapshot, in its own store.
-pub(crate) struct Arrived {
-    pub(crate) cell: CellId,
-    pub(crate) message: Message,
-    pub(crate) store: Arc<dyn MetaStore>,
-    pub(crate) dir: PathBuf,
-}
-
-impl std::fmt::Debug for Arrived {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Arrived").field("dir", &self.dir).finish_non_exhaustive()
-    }
-}
 
 /// A frame of a snapshot, or the end of the connection that it came over.
 enum Event {

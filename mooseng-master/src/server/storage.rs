@@ -7,7 +7,7 @@ use mooseng_protocol::pb;
 use mooseng_types::CellId;
 
 use super::Server;
-use super::snapshots::Arrived;
+use super::inbox::Arrived;
 use crate::core::{Group, Now};
 
 impl Server {
@@ -44,12 +44,12 @@ impl Server {
         now: Now,
         Arrived { cell, message, store, dir }: Arrived,
     ) -> io::Result<()> {
-        let Some(group) = self.core.groups().get(cell).filter(|group| group.needs_store()) else {
+        let Some(group) = self.core.groups().get(cell).filter(|group| group.storage().needs_store()) else {
             self.incoming.insert(cell, dir);
             self.core.snapshot_received(now, cell, message, store);
             return Ok(());
         };
-        if group.can_restart_from(&message) {
+        if group.storage().can_restart_from(&message) {
             // After a failure either store may be current, and the log continues both.
             match self.place.of(cell).switch(&dir) {
                 Ok(_) => {

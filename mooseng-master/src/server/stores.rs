@@ -6,10 +6,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Threads};
-use mooseng_meta::MetaState;
 use mooseng_meta::cells::CELLS_MAX;
 use mooseng_types::CellId;
 
+use super::inbox::StoreEvent;
 use super::{Inbox, Server};
 use crate::cache_enhanced::RowCache;
 use crate::core::{Now, StoreEffect};
@@ -24,19 +24,6 @@ const QUEUE_MAX: usize = 4 * CELLS_MAX;
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// The number of intervals for which closing waits for scans of the store.
 const READER_WAITS_MAX: usize = 50;
-
-/// The result of a [`StoreEffect`].
-#[derive(Debug)]
-pub(super) enum StoreEvent {
-    Opened(Box<(MetaState, Recovered)>),
-    /// The store is closed and marked. The log remains to be emptied.
-    Marked {
-        is_final: bool,
-    },
-    Closed,
-    Discarded,
-    Failed,
-}
 
 /// The state of the thread.
 pub(super) struct Stores {

@@ -5,6 +5,7 @@ pub(crate) mod cells;
 pub(crate) mod classes;
 pub(crate) mod conflicts;
 pub(crate) mod event_log;
+pub(super) mod eviction;
 pub(crate) mod exports;
 pub(crate) mod health;
 pub(crate) mod history;
@@ -18,6 +19,7 @@ pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod snapshots;
 pub(crate) mod topology;
+mod totals;
 pub(crate) mod trash;
 pub(crate) mod tree_jobs;
 pub(crate) mod usage;
@@ -31,13 +33,13 @@ use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{FormatVersion, MasterId, ServerId};
 
-use super::dispatch::{Action, Context, respond};
+use super::action::{Action, Context, respond};
 use super::overview::Overview;
 use super::scans::Scans;
 use super::storage::StorageReports;
 use crate::group::{Group, Groups, Now};
 use crate::registry::KnownServer;
-use crate::registry::problems::DiskProblem;
+use crate::registry::chunkserver::problems::DiskProblem;
 use crate::worker::WorkerStatus;
 
 /// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
@@ -110,7 +112,11 @@ fn server_status(
         free_bytes,
         clock_skew_ms: server.clock_skew_ms,
         slow_link_ms: if server.is_up(now) { server.slow_link_ms() } else { 0 },
-        disk_problems: server.disk_problems().into_iter().filter(|_| server.is_up(now)).map(disk).collect(),
+        disk_problems: if server.is_up(now) {
+            server.disk_problems().into_iter().map(disk).collect()
+        } else {
+            Vec::new()
+        },
         chunks: server.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add),
         disks: server.disks.len() as u64,
         disks_failed: server.disks.iter().filter(|disk| disk.failed).count() as u64,
@@ -187,11 +193,11 @@ fn masters(
         };
         let own = id == group.config().id;
         let (disk_total_bytes, disk_free_bytes) = root.region_manager().disk_space(id.number(), now);
-        let lag = view
-            .cells
-            .get(group.cell())
-            .filter(|_| leads && !own)
-            .map_or(Duration::ZERO, |cell| cell.commits.lag(now, group.node().matched(id)));
+        let led_cell = if leads { view.cells.get(group.cell()) } else { None };
+        let lag = match led_cell {
+            Some(cell) if !own => cell.commits.lag(now, group.node().matched(id)),
+            _ => Duration::ZERO,
+        };
         pb::MasterStatus {
             id: id.number(),
             name: member.name.clone(),
@@ -201,11 +207,7 @@ fn masters(
             commit_index: group.node().commit_index(),
             applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
             voter: member.voter,
-            slow_log_ms: view
-                .cells
-                .get(group.cell())
-                .filter(|_| leads)
-                .map_or(0, |cell| cell.log_probes.slow_ms(id)),
+            slow_log_ms: led_cell.map_or(0, |cell| cell.log_probes.slow_ms(id)),
             disk_total_bytes,
             disk_free_bytes,
             storage: storage.of(id).cloned(),

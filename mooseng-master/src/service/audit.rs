@@ -3,28 +3,24 @@
 //! A change is described before it is proposed, while the state still has the names that it removes. Once it has been
 //! applied, its event is proposed, and the reply waits for that.
 //!
-//! - `requests`: gives each change its event and actor; `bursts`: bounds the events of bulk requests.
+//! `audit_requests` gives each change its event and actor.
+//!
+//! - `bursts`: bounds the events of bulk requests.
 //! - `relay`: the actions that need no command, on any master or on a chunkserver.
 
 mod bursts;
 mod relay;
-mod requests;
 
-use mooseng_meta::NameCommand;
-use mooseng_meta::event::{Event, EventRecord};
-use mooseng_meta::{
-    ClassCommand, ClusterCommand, Command, MetaState, RegionCommand, ServerMode, TokenCommand, TrashCommand,
-};
-use mooseng_types::{FormatVersion, ServerId};
+use mooseng_meta::event::{Event, EventRecord, TEXT_MAX};
+use mooseng_meta::{ClusterCommand, Command, MetaState};
+use mooseng_types::FormatVersion;
+
+use super::action::{Action, Context};
+use crate::group::Group;
 
 pub(super) use self::relay::{AuditState, master_subject};
-pub(super) use self::requests::changed_membership;
 
-use super::dispatch::{Action, Context};
-use crate::group::Group;
-use crate::multiregion::region_manager::layout;
-
-/// Creates the event of an administrator's request. `requests` adds the actor.
+/// Creates the event of an administrator's request. `audit_requests` adds the actor.
 pub(super) fn event(kind: &str, subject: &str, message: &str) -> Event {
     Event::new(kind, subject, message)
 }
@@ -46,91 +42,7 @@ pub(super) fn reply_after(root: &Group, event: Event, body: Vec<u8>) -> Action {
     }
 }
 
-/// Returns the subject and the message.
-fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
-    let class = |name: String, done: &str| Some((name.clone(), format!("storage class {name} was {done}")));
-    match command {
-        Command::Cluster(command) => describe_cluster(state, command),
-        Command::Class(ClassCommand::Create { class: new }) => class(new.name.to_string(), "created"),
-        Command::Class(ClassCommand::Change { id, .. }) => {
-            class(state.class(*id)?.name.to_string(), "changed")
-        }
-        Command::Class(ClassCommand::Import { classes, .. }) => match classes.as_slice() {
-            [] => None,
-            [only] => class(only.name.to_string(), "imported"),
-            [first, rest @ ..] => {
-                class(first.name.to_string(), &format!("imported with {} more", rest.len()))
-            }
-        },
-        Command::Class(ClassCommand::Remove { id }) => class(state.class(*id)?.name.to_string(), "removed"),
-        Command::Class(ClassCommand::Set { id, inodes }) => class(
-            state.class(*id)?.name.to_string(),
-            &format!("assigned to {} objects, the first {}", inodes.len(), inodes.first()?),
-        ),
-        Command::Trash(TrashCommand::Restore { inode, parent, .. }) => {
-            Some(("trash".into(), format!("{inode} was restored into {parent}")))
-        }
-        Command::Batch(batch) => {
-            let (subject, first) = describe(state, batch.changes().first()?)?;
-            match batch.changes().len() - 1 {
-                0 => Some((subject, first)),
-                others => Some((subject, format!("{first}, with {others} more"))),
-            }
-        }
-        Command::Name(NameCommand::Resolve(resolution)) => Some((
-            "conflict".into(),
-            format!(
-                "a conflict in {} was resolved, discarding {} versions",
-                resolution.parent,
-                resolution.discard.len()
-            ),
-        )),
-        Command::Trash(TrashCommand::Purge { inodes }) => {
-            Some(("trash".into(), format!("a purge of {} deleted objects was requested", inodes.len())))
-        }
-        _ => None,
-    }
-}
-
-fn describe_cluster(state: &MetaState, command: &ClusterCommand) -> Option<(String, String)> {
-    let server = |id: &ServerId, done: &str| {
-        let name = state.servers().into_iter().find(|row| row.server == *id)?.name;
-        Some((name.clone(), format!("{name} {done}")))
-    };
-    Some(match command {
-        ClusterCommand::SetValue { name, value } => {
-            (name.clone(), format!("setting {name} was set to {}", value.as_deref().unwrap_or("its default")))
-        }
-        ClusterCommand::Security(command) => super::security::describe(state, command)?,
-        ClusterCommand::Role(command) => super::roles::describe(state, command)?,
-        ClusterCommand::Cell(command) => super::admin::cells::describe(state, command)?,
-        ClusterCommand::Export(command) => super::admin::exports::describe(state, command)?,
-        ClusterCommand::Quota(command) => super::admin::quotas::describe(command)?,
-        ClusterCommand::Tree(command) => super::admin::snapshots::describe(state, command)?,
-        ClusterCommand::SetTopology { .. } => ("topology".into(), "the topology was replaced".into()),
-        ClusterCommand::RaiseLevel { level } => (
-            "cluster".into(),
-            format!("the format version was raised from {} to {level}", state.format_version()),
-        ),
-        ClusterCommand::SetServerMode { server: id, mode } => match mode {
-            ServerMode::Normal => server(id, "was returned to normal mode")?,
-            ServerMode::Draining => server(id, "was set to drain")?,
-            ServerMode::Maintenance { .. } => server(id, "was put into maintenance")?,
-        },
-        ClusterCommand::JoinToken(TokenCommand::Create(token)) => {
-            ("token".into(), format!("join token {:016x} was created", token.id))
-        }
-        ClusterCommand::JoinToken(TokenCommand::Revoke { id }) => {
-            ("token".into(), format!("join token {id:016x} was revoked"))
-        }
-        ClusterCommand::ForgetServer { server: id } => server(id, "was removed")?,
-        ClusterCommand::Region(RegionCommand::Configure { layout: new, .. }) => {
-            ("regions".into(), layout::describe(&state.regions().layout, new).join("; "))
-        }
-        ClusterCommand::Region(RegionCommand::SetState { state: new, .. }) => match new.degraded() {
-            Some(region) => ("regions".into(), format!("a failover from region {region} was declared")),
-            None => ("regions".into(), "a failback was declared".into()),
-        },
-        _ => return None,
-    })
+/// Cuts a text to what an event can hold.
+pub(super) fn cut(text: &str) -> String {
+    text.split_at(text.floor_char_boundary(TEXT_MAX)).0.to_owned()
 }

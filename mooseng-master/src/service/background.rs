@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use mooseng_meta::{ClusterCommand, Command};
 
-use super::chunkserver::commands::send_command;
 use super::cluster::Cluster;
 use super::leases::delegation_conflicts;
 use super::overview::Overview;
 use super::pending::Proposer;
+use super::server_commands::send_command;
 use super::write_leases::Parking;
 use super::{Service, roles};
 use crate::group::{CellReports, Group, Groups, Now, Proposal};
@@ -54,7 +54,7 @@ impl Service {
             if group.state().settings().is_none() && !group.leads() {
                 self.cluster.started = now.mono;
             }
-            self.cluster.registry.debris.tick();
+            self.cluster.registry.deferred_drops.tick();
             let Cluster { security, registry, .. } = &mut self.cluster;
             security.tick(&mut registry.credentials, &mut self.cell_messages, group, now);
             self.audit.tick(&*self.cluster.entropy, &mut self.cell_messages, &mut self.out, group, now);

@@ -9,9 +9,9 @@ use mooseng_protocol::transport::greet;
 use mooseng_types::{CellId, FormatVersions, MasterId};
 
 use super::cluster::Cluster;
-use super::dispatch::rejected;
+use super::decoding::rejected;
 use super::outbox::Outbox;
-use super::reply;
+use super::reply_parts;
 use crate::conn::ConnId;
 use crate::group::{Acknowledged, Group, Groups};
 use crate::wire::read_cell;
@@ -34,7 +34,7 @@ pub(super) fn welcome(
     let is_master = hello.role() == pb::Role::Master;
     must_exist(groups, cell, now)?;
     if let Some(group) = groups.get_mut(cell)
-        && group.is_of_an_earlier_epoch(hello.epoch)
+        && group.membership_handler().is_of_an_earlier_epoch(hello.epoch)
         && !is_master
     {
         let message = format!("this master's group has epoch {}, not {}", group.members().epoch, hello.epoch);
@@ -49,14 +49,19 @@ pub(super) fn welcome(
     }
     out.bind(conn, cell, hello.wants_index);
     let acknowledged = |group: &Group| {
-        let Acknowledged { index, term, epoch } = group.acknowledged_by(id).filter(|_| is_master)?;
+        if !is_master {
+            return None;
+        }
+        let Acknowledged { index, term, epoch } = group.acknowledged_by(id)?;
         Some(pb::Acknowledged { index, term, epoch, cell: group.cell().raw().into() })
     };
     let root = groups.root();
     let (leader, epoch, regions) = match hosted(groups, cell) {
-        Some(group) => (group.leader_address(), group.members().epoch, reply::region_map_for(root, group)),
+        Some(group) => {
+            (group.leader_address(), group.members().epoch, reply_parts::region_map_for(root, group))
+        }
         // This master only redirects, so it does not dispute the caller's epoch.
-        None => (reported_leader(groups, cell, now), hello.epoch, reply::region_map(root)),
+        None => (reported_leader(groups, cell, now), hello.epoch, reply_parts::region_map(root)),
     };
     Ok(pb::HelloReply {
         leader_address: leader.unwrap_or_default(),

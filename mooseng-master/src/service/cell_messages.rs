@@ -9,7 +9,6 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, MasterId};
 use prost::Message as _;
 
-use super::cell_reports;
 use crate::group::{AddressClaim, Group, Groups};
 
 /// The maximum size of an encoded message.
@@ -31,7 +30,7 @@ pub enum Recipient {
 pub(crate) struct CellMessages {
     queued: Vec<(Recipient, Body)>,
     /// For each cell that this master has led: its last report.
-    pub(super) reported: BTreeMap<CellId, cell_reports::Sent>,
+    pub(super) reported: BTreeMap<CellId, Sent>,
     /// The root directory in each cell's latest report. Masters only pass it on to mounts.
     pub(super) roots: BTreeMap<CellId, pb::PinnedDirectory>,
 }
@@ -46,7 +45,9 @@ impl CellMessages {
 
     /// Sends this master's address to the others, if that is due.
     pub(crate) fn claim_address(&mut self, root: &mut Group, now: Duration) {
-        if let Some(AddressClaim { address, last_index, follows, reached }) = root.take_claim(now) {
+        if let Some(AddressClaim { address, last_index, follows, reached }) =
+            root.address_handler().take_claim(now)
+        {
             self.send(
                 Recipient::All,
                 Body::Address(pb::AddressClaim { address, last_index, follows, reached }),
@@ -74,4 +75,12 @@ impl CellMessages {
         }
         addressed
     }
+}
+
+/// The last report that this master sent for a cell.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub(super) at: Duration,
+    /// Its term, whether it was ready, its number of members and its role. A change is reported at once.
+    pub(super) summary: (u64, bool, usize, mooseng_meta::RoleState),
 }

@@ -1,26 +1,24 @@
-//! Builds the report of each cell that this master leads, and converts reports to and from the schema.
+//! Builds the report of each cell that this master leads, and lists the cells with their reports.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_meta::Member;
-use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{AclKind, CellId, MasterId};
 use prost::Message as _;
 
-use super::cell_messages::{CellMessages, Recipient};
+use super::action::{Action, respond};
+use super::admin::cells::map::{directories, info, junction, master, with_report};
+use super::admin::health::chunk_health;
+use super::cell_messages::{CellMessages, Recipient, Sent};
+use super::cell_report_wire::{from_wire, to_wire};
 use super::overview::Overview;
-use crate::group::{CellMaster, CellReport, Group, Groups, Now, REPORT_EVERY};
+use crate::group::{CellMaster, CellReport, Group, Groups, Now, REPORT_EVERY, Unready};
 
 /// A root directory with a longer ACL is not reported, since every mount reads all reports once a second.
 const ACL_BYTES_MAX: usize = 4096;
-
-/// The last report that this master sent for a cell.
-#[derive(Debug)]
-pub(super) struct Sent {
-    at: Duration,
-    /// Its term, whether it was ready, its number of members and its role. A change is reported at once.
-    summary: (u64, bool, usize, mooseng_meta::RoleState),
-}
 
 impl CellMessages {
     /// Sends the reports that are due. Only a leader that holds its lease reports.
@@ -78,11 +76,16 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
         chunks: totals.chunks,
         used_bytes: totals.used_bytes,
         dependencies: view.dependencies(group),
-        chunk_health: super::report::chunk_summary(view, group, now),
-        sources: super::rounds::source_statuses(view.cells.get(group.cell()), group, groups.root(), now),
+        chunk_health: chunk_summary(view, group, now),
+        sources: super::rounds::source_statuses(
+            view.cells.get(group.cell()).map(|cell| (&cell.rounds, &cell.imports)),
+            group,
+            groups.root(),
+            now,
+        ),
         shared: super::rounds::shared_status(state, groups.reports(), now)
             .map(|status| status.encode_to_vec().into()),
-        unreachable: super::report::unreachable_members(group),
+        unreachable: unreachable_members(group),
         is_sealed: state.cell_state().is_sealed,
         answered_attempt: state.cell_state().answered_attempt,
         role: super::role_reports::build(state),
@@ -107,73 +110,63 @@ fn is_ready(group: &Group) -> bool {
     group.state().settings().is_some()
 }
 
-/// Converts a report to its wire form.
-pub(super) fn to_wire(report: &CellReport) -> pb::CellReport {
-    let master = |CellMaster { number, name, address, region, voter }| pb::CellMaster {
-        number,
-        name,
-        address,
-        region,
-        voter,
-    };
-    pb::CellReport {
-        cell: report.cell.raw().into(),
-        epoch: report.epoch,
-        term: report.term,
-        applied_index: report.applied_index,
-        leader: report.leader.raw(),
-        leader_address: report.leader_address.clone(),
-        masters: report.masters.iter().cloned().map(master).collect(),
-        ready: report.ready,
-        level: report.level,
-        inodes: report.inodes,
-        chunks: report.chunks,
-        used_bytes: report.used_bytes,
-        dependencies: report.dependencies.as_ref().map(super::dependencies::to_wire),
-        chunk_health: report.chunk_health.clone(),
-        sources: report
-            .sources
-            .iter()
-            .filter_map(|source| pb::SourceStatus::decode(source.clone()).ok())
-            .collect(),
-        shared: report.shared.clone().and_then(|shared| pb::SharedStatus::decode(shared).ok()),
-        unreachable: report.unreachable.clone(),
-        root: None,
-        role: super::role_reports::to_wire(report.cell, &report.role),
-        is_sealed: report.is_sealed,
-        answered_attempt: report.answered_attempt,
-    }
+/// The most clients whose losses or held space a cell's report lists. All reports must fit in one reply.
+const REPORTED_LOSSES_MAX: usize = 4;
+
+/// Returns the encoded chunk totals for the report of a cell that this master leads.
+pub(super) fn chunk_summary(view: Overview<'_>, group: &Group, now: Now) -> Option<Bytes> {
+    let Ok(Action::Reply(reply)) = chunk_health(view, group, now) else { return None };
+    let mut totals = schema::ChunkHealthReply::decode(&reply[..]).ok()?;
+    totals.losses.truncate(REPORTED_LOSSES_MAX);
+    totals.held.truncate(REPORTED_LOSSES_MAX);
+    totals.paths.clear();
+    Some(totals.encode_to_vec().into())
 }
 
-/// Decodes a report, or returns `None` if it is invalid.
-pub(super) fn from_wire(report: pb::CellReport) -> Option<CellReport> {
-    let master = |pb::CellMaster { number, name, address, region, voter }| CellMaster {
-        number,
-        name,
-        address,
-        region,
-        voter,
-    };
-    Some(CellReport {
-        cell: crate::wire::read_cell(report.cell).ok()?,
-        epoch: report.epoch,
-        term: report.term,
-        applied_index: report.applied_index,
-        leader: MasterId::from_raw(report.leader),
-        leader_address: report.leader_address,
-        masters: report.masters.into_iter().map(master).collect(),
-        ready: report.ready,
-        level: report.level,
-        inodes: report.inodes,
-        chunks: report.chunks,
-        used_bytes: report.used_bytes,
-        dependencies: report.dependencies.and_then(super::dependencies::from_wire),
-        chunk_health: report.chunk_health,
-        sources: report.sources.iter().map(|source| source.encode_to_vec().into()).collect(),
-        shared: report.shared.map(|shared| shared.encode_to_vec().into()),
-        unreachable: report.unreachable,
-        role: super::role_reports::from_wire(report.role)?,
-        is_sealed: report.is_sealed,
-        answered_attempt: report.answered_attempt,
+/// Returns the node numbers of the members that do not answer this leader.
+pub(super) fn unreachable_members(group: &Group) -> Vec<u64> {
+    let ids = group.members().members.iter().map(|member| member.id);
+    ids.filter(|id| *id != group.config().id && !group.node().is_active(*id)).map(MasterId::number).collect()
+}
+
+/// Replies with this master's copy of the map.
+pub(crate) fn list(
+    view: Overview<'_>,
+    messages: &CellMessages,
+    groups: &Groups,
+    now: Now,
+    request: &pb::ListCellsRequest,
+) -> Result<Action, CallError> {
+    let root = groups.root();
+    let state = groups.root().state();
+    if request.current {
+        root.must_serve_reads(now.mono)?;
+    }
+    // An empty state must not pass for a cluster without cells.
+    if state.settings().is_none() {
+        return Err(Unready::Founding.into());
+    }
+    let members = root.members().members.iter();
+    let masters = members.map(|member| master(state, member.id.number(), member.voter)).collect();
+    let mut first =
+        with_report(groups, now.mono, CellId::ROOT, pb::CellInfo { masters, ..Default::default() });
+    // A cluster without cells exchanges no reports.
+    if state.cell_map().is_empty() && root.leads() {
+        first.report = Some(to_wire(&build(view, groups, root, now)));
+        first.report_age_ms = Some(0);
+    }
+    let others = state.cell_map().cells.values().map(|cell| {
+        let mut info = info(groups, now.mono, cell);
+        if let Some(report) = &mut info.report {
+            report.root = messages.roots.get(&cell.id).cloned();
+        }
+        info
+    });
+    respond(&pb::CellMap {
+        epoch: root.members().epoch,
+        index: state.applied_index(),
+        junctions: state.cell_map().junctions.values().map(|entry| junction(groups, entry)).collect(),
+        cells: std::iter::once(first).chain(others).collect(),
+        directories: directories(state)?,
     })
 }

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use mooseng_types::validate::{Validate, Violation};
-use mooseng_types::{CellId, ServerId, SessionId, invariant};
+use mooseng_types::{CellId, SessionId, invariant};
 
-use super::chunkserver::{FailedFetch, ReportScope};
 use super::cluster::Cluster;
 use super::eviction::Eviction;
 use super::follower_reads::FollowerReads;
 use super::leases::grant::Delegator;
 use super::leases::invalidate::Invalidator;
-use super::locks::notify::LockHandler;
+use super::lock_handler::LockHandler;
 use super::outbox::Outbox;
 use super::pending::PendingProposals;
 use super::placement::Placer;
@@ -28,7 +27,7 @@ use crate::multiregion::importer::Imports;
 use crate::registry::lag::CommitHistory;
 use crate::registry::log_probes::LogProbes;
 use crate::registry::sessions::Sessions;
-use crate::repair::{Availability, Ledger, Urgency};
+use crate::repair::{Ledger, Urgency};
 use crate::worker::Supervisor;
 use crate::write_lease::{Parked, Recalls};
 
@@ -99,43 +98,6 @@ impl Cells {
         cell.is_some_and(|cell| cell.workers.has_spare_work(now, group, &cell.ledger))
     }
 
-    /// Handles a chunkserver's report of its copies.
-    pub(super) fn chunks_reported(&mut self, now: Duration, server: ServerId, scope: &ReportScope) {
-        for cell in self.iter_mut().filter(|cell| cell.leads && scope.everything) {
-            cell.ledger.sweeps.follow_server(server, Availability::Serving);
-        }
-        for &(owner, chunk) in &scope.chunks {
-            if let Some(cell) = self.led_mut(owner) {
-                cell.ledger.mark(chunk, now);
-                cell.snapshots.is_copy_due |= cell.snapshots.copier.is_merging_into(chunk);
-            }
-        }
-        for &(chunk, bytes) in &scope.imported {
-            if let Some(cell) = self.led_mut(chunk.cell()) {
-                cell.imports.received(server, chunk, bytes);
-            }
-        }
-        for (chunk, changes) in &scope.compared {
-            if let Some(cell) = self.led_mut(chunk.cell()) {
-                cell.imports.compared(now, server, *chunk, changes);
-            }
-        }
-        for (chunk, version, zeros) in &scope.holes {
-            if let Some(cell) = self.led_mut(chunk.cell()) {
-                cell.ledger.confirm_holes(*chunk, *version, zeros.clone());
-                cell.ledger.mark(*chunk, now);
-            }
-        }
-        for &FailedFetch { chunk, is_full, source } in &scope.failed {
-            if let Some(cell) = self.led_mut(chunk.cell()) {
-                cell.snapshots.copier.failed(chunk);
-                cell.workers.failed(now, chunk, source);
-                cell.parked.shortages.fetch_failed(chunk);
-                cell.imports.failed(now, server, chunk, is_full);
-            }
-        }
-    }
-
     /// Returns the repair progress of a cell, if this master leads it.
     pub(crate) fn repair_progress(&self, cell: CellId) -> Option<RepairProgress> {
         let ledger = &self.led(cell)?.ledger;
@@ -169,7 +131,7 @@ pub(crate) struct CellState {
     pub(super) imports: Imports,
     pub(super) rounds: Rounds,
     pub(super) recent: crate::recent::Recent,
-    pub(super) shares: super::rate_limits::Shares,
+    pub(super) shares: super::rate_shares::Shares,
     /// Whether this master leads the cell's group, according to the events processed so far.
     pub(super) leads: bool,
 }

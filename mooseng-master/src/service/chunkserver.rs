@@ -1,27 +1,23 @@
 //! Handlers of chunkserver requests.
 
-pub(super) mod commands;
 pub(super) mod registration;
+pub(super) mod reports;
 
-use std::time::Duration;
-
-use mooseng_erasure::Sketch;
-use mooseng_meta::staged_chunks::ChangedBlocks;
-use mooseng_protocol::convert::replica;
 use mooseng_protocol::limits::{DISKS_MAX, FETCHING_MAX, TEXT_MAX};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
-use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, FormatVersion, ServerId};
 
+use super::action::{Action, respond};
 use super::audit::AuditState;
 use super::cluster::Cluster;
-use super::dispatch::{Action, at_most, respond};
-use super::reply::{addresses, master_addresses, region_map};
-use super::restore::Timelines;
+use super::decoding::at_most;
+use super::reply_parts::{addresses, master_addresses, region_map};
+use super::timelines::Timelines;
 use crate::conn::ConnId;
 use crate::group::{Groups, Now};
-use crate::registry::problems::DiskReading;
-use crate::registry::{Copy, Disk, DiskLabel, Registry, Report, Scrubbed};
+use crate::registry::chunkserver::problems::DiskReading;
+use crate::registry::{Disk, DiskLabel, Scrubbed};
 
 /// Handles a chunkserver's heartbeat.
 pub(super) fn heartbeat(
@@ -102,134 +98,6 @@ pub(super) fn heartbeat(
         slow_disks,
         packing: root.state().format_version() >= FormatVersion::PACKED,
     })
-}
-
-/// A replica that a server could not fetch.
-#[derive(Debug)]
-pub(super) struct FailedFetch {
-    pub(super) chunk: ChunkId,
-    /// Whether the server lacked space.
-    pub(super) is_full: bool,
-    /// Otherwise, the server that it was reading.
-    pub(super) source: Option<ServerId>,
-}
-
-impl FailedFetch {
-    fn of(failure: &pb::FetchFailure, registry: &Registry) -> Self {
-        let is_full = failure.reason() == pb::FetchFailureReason::NoSpace;
-        let source = if is_full { None } else { registry.server_at(&failure.source) };
-        Self { chunk: ChunkId::from_raw(failure.chunk), is_full, source }
-    }
-}
-
-/// The scope of a chunk report.
-#[derive(Debug)]
-pub(crate) struct ReportScope {
-    /// Whether it covers all copies on the server.
-    pub(super) everything: bool,
-    /// The chunks that it covers, each with the cell that is responsible for it.
-    pub(super) chunks: Vec<(CellId, ChunkId)>,
-    pub(super) failed: Vec<FailedFetch>,
-    /// The bytes that imports have received from other cells.
-    pub(super) imported: Vec<(ChunkId, u64)>,
-    /// The imports that have ended with a comparison.
-    pub(super) compared: Vec<(ChunkId, ChangedBlocks)>,
-    /// The holes that hold only zeros in reconciled copies of these versions.
-    pub(super) holes: Vec<(ChunkId, ChunkVersion, ByteRanges)>,
-}
-
-fn confirmed_holes(
-    answer: &mooseng_protocol::schema::ConfirmedHoles,
-) -> Result<(ChunkId, ChunkVersion, ByteRanges), CallError> {
-    let zeros = mooseng_protocol::convert::ranges(&answer.zeros)?;
-    Ok((ChunkId::from_raw(answer.chunk), ChunkVersion::from_raw(answer.version), zeros))
-}
-
-fn comparison(message: &mooseng_protocol::schema::Comparison) -> Result<(ChunkId, ChangedBlocks), CallError> {
-    let base = (
-        ChunkId::from_raw(message.base_chunk),
-        ChunkVersion::from_raw(message.base_version),
-        message.base_length,
-    );
-    Ok((
-        ChunkId::from_raw(message.chunk),
-        ChangedBlocks { base, ranges: mooseng_protocol::convert::ranges(&message.changed)? },
-    ))
-}
-
-/// Handles a server's report of its copies.
-pub(super) fn report(
-    registry: &mut Registry,
-    groups: &Groups,
-    now: Duration,
-    request: &mooseng_protocol::schema::ChunkReportRequest,
-) -> Result<ReportScope, CallError> {
-    if !groups.lead_any() {
-        return Err(groups.root().not_leader().into());
-    }
-    let copy = |copy: &pb::CopyStatus| {
-        let version = ChunkVersion::from_raw(copy.version);
-        let &pb::CopyStatus { in_doubt, verified, leaving, .. } = copy;
-        let sketch = copy.sketch.map(|sketch| Sketch(sketch.to_le_bytes()));
-        replica(copy.chunk, copy.part)
-            .map(|part| (part, Copy { version, in_doubt, verified, leaving, sketch }))
-    };
-    let lost = request.lost.iter().map(|chunk| replica(*chunk, 0));
-    let lost = lost.chain(request.lost_parts.iter().map(|lost| ReplicaId::try_from(*lost)));
-    let mut report = Report {
-        full: request.full,
-        last: request.last,
-        copies: request.chunks.iter().map(copy).collect::<Result<_, _>>()?,
-        lost: lost.collect::<Result<_, _>>()?,
-    };
-    let damaged = |chunk: &pb::DamagedReplica| {
-        replica(chunk.chunk, chunk.index)
-            .map(|part| (part, (ChunkVersion::from_raw(chunk.version), chunk.bad_blocks.clone())))
-    };
-    let mut damaged: Vec<_> = request.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
-    let map = groups.root().state().cell_map();
-    let is_kept = |replica: &ReplicaId| registry.keeps(replica.chunk().cell(), map);
-    report.copies.retain(|(replica, _)| is_kept(replica));
-    report.lost.retain(is_kept);
-    damaged.retain(|(replica, _)| is_kept(replica));
-    let owned =
-        |chunk: ChunkId| (if map.was_removed(chunk.cell()) { CellId::ROOT } else { chunk.cell() }, chunk);
-    if let Some(server) = registry.get_mut(ServerId::from_raw(request.server)) {
-        server.report_damaged(&report, damaged);
-    }
-    let named = report.copies.iter().map(|(part, _)| part).chain(&report.lost).map(|part| part.chunk());
-    let scope = ReportScope {
-        everything: report.full && report.last,
-        chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
-        imported: request
-            .imported
-            .iter()
-            .map(|chunk| (ChunkId::from_raw(chunk.chunk), chunk.bytes))
-            .collect(),
-        compared: request.comparisons.iter().map(comparison).collect::<Result<_, _>>()?,
-        holes: request.holes.iter().map(confirmed_holes).collect::<Result<_, _>>()?,
-        failed: request.failed.iter().map(|failure| FailedFetch::of(failure, registry)).collect(),
-    };
-    let mut failed =
-        request.failed.iter().filter(|chunk| registry.keeps(ChunkId::from_raw(chunk.chunk).cell(), map));
-    if let Some(first) = failed.next() {
-        let reason = first.reason().as_str_name();
-        let source = &first.source;
-        let more = failed.count();
-        tracing::warn!(
-            server = request.server,
-            chunk = first.chunk,
-            source,
-            reason,
-            more,
-            "a chunkserver failed to fetch a copy; repair will retry"
-        );
-    }
-    if !registry.receive(ServerId::from_raw(request.server), &report, Some(now)) {
-        let message = format!("server {} is not known here yet: register first", request.server);
-        return Err(CallError::Unavailable { message });
-    }
-    Ok(scope)
 }
 
 /// Returns the scrub status of a server, determined by its least recently scrubbed disk in use.

@@ -1,5 +1,7 @@
 //! The state that all cells of a master share: its configuration, and what it knows about the other nodes.
 
+mod daemons;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +11,9 @@ use mooseng_protocol::paths::Board;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::Tuning;
 
+use self::daemons::Daemons;
 use super::ServiceConfig;
-use super::daemons::Daemons;
 use super::fitness::Fitness;
-use super::security::SecurityWork;
 use super::tokens::Tokens;
 use crate::conn::ConnId;
 use crate::multiregion::placement::Place;
@@ -91,4 +92,12 @@ impl Cluster {
             tracing::info!("many nodes are connecting; silent ones get up to a minute more to do so");
         }
     }
+}
+
+/// The state of the periodic work of `security`.
+#[derive(Debug, Default)]
+pub(super) struct SecurityWork {
+    pub(super) next_forward: Duration,
+    /// The policy's version, and an index of the root cell at which it was in force.
+    pub(super) applied: (Option<(u64, u64)>, u64),
 }

@@ -4,81 +4,42 @@
 //! each inode number that the client may not see by one that does not exist, so that the ordinary handlers cannot
 //! disturb or reveal anything outside. The state machine checks changes again when it applies them.
 //!
-//! `requests` applies each request's `screen`, `queries` does so for follower reads, `replies` filters the results of
+//! `requests` passes each request through the [screen](super::screen), `replies` filters the results of
 //! changes, `admin` handles the administrative requests that a mount sends, and `provision` those that only the export's
 //! administrator may send.
 
 mod admin;
 mod provision;
-mod queries;
 mod replies;
 mod requests;
-mod screen;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
-
 use bytes::Bytes;
-use mooseng_meta::{ConfineCommand, Confinement, MetaState};
+use mooseng_meta::{ConfineCommand, Confinement};
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
-use mooseng_types::{CellId, ExportId, FormatVersion, FsError, SessionId};
+use mooseng_types::{CellId, ExportId, FormatVersion};
 
-use super::Service;
+use super::action::{Action, Context, Envelope};
 use super::binding::must_host;
-use super::dispatch::{self as route, Action, Context, Envelope, decode, rejected};
+use super::decoding::{decode, rejected};
+use super::screen::{ConfinedClient, Screen, is_denial};
+use super::{Service, dispatch as route};
 use crate::group::{Group, Groups, Now};
-use crate::registry::sessions::{ClientId, export_of, stored_client};
+use crate::registry::sessions::stored_client;
 
-pub(super) use self::queries::answer_for_follower;
 pub(super) use self::replies::confine_reply;
-pub(super) use self::screen::{Screen, Screened};
-
-/// A confined client in one cell.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Guest {
-    confinement: Confinement,
-    /// Its stored id; `None` if it acts for all clients of the export.
-    client: Option<ClientId>,
-}
-
-impl Guest {
-    fn screen<'a>(&self, state: &'a MetaState, named: Option<SessionId>) -> Screen<'a> {
-        let session = named.or_else(|| state.session_of(&self.client?));
-        // A new leader's copy of the exports may be older than its predecessor's.
-        let stored = session.and_then(|session| state.confinement(session));
-        let confinement = stored
-            .filter(|stored| stored.generation > self.confinement.generation)
-            .unwrap_or(self.confinement);
-        Screen { state, view: state.view(confinement, session), session, hidden: Cell::new(None) }
-    }
-
-    /// Returns the open session that a request names, and refuses another client's.
-    fn own_session(&self, state: &MetaState, raw: u64) -> Result<Option<SessionId>, CallError> {
-        let session = SessionId::from_raw(raw);
-        let is_own = |client: ClientId| {
-            export_of(&client) == Some(self.confinement.export) && self.client.is_none_or(|own| own == client)
-        };
-        match state.client_of(session) {
-            Some(client) if is_own(client) => Ok(Some(session)),
-            None if raw == 0 || (session.cell() == state.cell() && state.session_has_ended(session)) => {
-                Ok(None)
-            }
-            _ => rejected(format!("session {session} is another client's")),
-        }
-    }
-}
 
 /// A request of a confined client, on its way to the ordinary handlers.
-struct GuestCall<'a> {
+struct ConfinedCall<'a> {
     service: &'a mut Service,
     groups: &'a mut Groups,
     /// Its sender has the stored client id.
     envelope: Envelope<'a>,
-    guest: Guest,
+    confined: ConfinedClient,
 }
 
 /// The result of a screened request.
@@ -88,7 +49,7 @@ enum Outcome {
     Prepare(ConfineCommand),
 }
 
-impl GuestCall<'_> {
+impl ConfinedCall<'_> {
     /// Passes the request on with this body.
     fn forward(&mut self, body: impl Into<Bytes>) -> Result<Action, CallError> {
         route::dispatch(self.service, self.groups, self.envelope, body.into())
@@ -122,11 +83,6 @@ impl GuestCall<'_> {
     }
 }
 
-/// Whether an error means that the export's options or a permission forbid the request.
-fn is_denial(error: FsError) -> bool {
-    matches!(error, FsError::AccessDenied | FsError::NotPermitted | FsError::ReadOnly)
-}
-
 /// Like [`route::dispatch`], for a client of this export.
 pub(super) fn dispatch(
     service: &mut Service,
@@ -140,9 +96,9 @@ pub(super) fn dispatch(
     let result = confinement(groups, export, cell, now).and_then(|confinement| {
         let client = from.client.map(|client| stored_client(export, client));
         let from = Principal { client, ..from.clone() };
-        let guest = Guest { confinement, client };
+        let confined = ConfinedClient { confinement, client };
         let envelope = Envelope { from: &from, ..envelope };
-        screen(&mut GuestCall { service, groups, envelope, guest }, body.clone())
+        screen(&mut ConfinedCall { service, groups, envelope, confined }, body.clone())
     });
     match result {
         Ok(Outcome::Done(action)) => Ok(action),
@@ -181,7 +137,7 @@ fn confinement(groups: &Groups, export: ExportId, cell: CellId, now: Now) -> Res
 }
 
 /// Routes a request to its screen. A kind that is not listed here or in `requests` is refused.
-fn screen(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
+fn screen(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
     match call.envelope.header.kind {
         // These name no object and reveal none.
         pb::GetExportRequest::KIND
@@ -204,7 +160,7 @@ fn screen(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
             let group = call.groups.of(call.envelope.cell)?;
             let reads = &mut call.service.cells.state(group.cell()).follower_reads;
             let action =
-                reads.read(&call.service.metrics, group, call.envelope, decode(body)?, Some(call.guest));
+                reads.read(&call.service.metrics, group, call.envelope, decode(body)?, Some(call.confined));
             action.map(Outcome::Done)
         }
         _ => requests::dispatch(call, body),

@@ -1,180 +1,24 @@
 //! Routes requests to their handlers. Generated protocol types do not go beyond the service.
 //!
-//! [`dispatch`] replies to reads immediately, and turns changes into a [`Command`] to propose.
+//! [`dispatch`] replies to reads immediately, and turns changes into a command to propose.
 
 use bytes::Bytes;
-use mooseng_meta::event::Event;
-use mooseng_meta::{Command, Member, MetaState, Request};
-use mooseng_protocol::convert::{BadMessage, request_id};
-use mooseng_protocol::frame::Header;
-use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
-use mooseng_types::quota::Account;
-use mooseng_types::{CellId, ChunkId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId};
-use prost::Message;
+use mooseng_types::{CellId, InodeId, ServerId};
 
+use super::action::{Action, Envelope, respond};
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
 use super::binding::must_host;
-use super::chunkserver::registration;
-use super::join::{self, TokenReply};
-use super::locks::{self, LockAttempt};
+use super::chunkserver::{self, registration, reports};
+use super::decoding::{at_most, decode, rejected};
 use super::metadata::call::Call;
 use super::rounds::await_round;
-use super::scans::{PATHS_MAX, Requester, Scan};
-use super::{Service, chunkserver, metadata};
-use crate::conn::ConnId;
+use super::scan::{PATHS_MAX, Scan};
+use super::scans::Requester;
+use super::{Service, cell_reports, join, locks, metadata};
 use crate::group::{Group, Groups, Now, Unready};
-use crate::lease::{Creation, EntryChange, Waits};
-use crate::raft::MembershipChange;
-use crate::registry::sessions::ClientId;
-
-/// The sender and the header of a request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Envelope<'a> {
-    pub(super) from: &'a Principal,
-    pub(super) conn: ConnId,
-    pub(super) header: Header,
-    /// The cell to which the connection is bound.
-    pub(super) cell: CellId,
-    pub(super) now: Now,
-}
-
-/// The outcome of dispatching a request.
-#[derive(Debug)]
-pub(crate) enum Action {
-    /// The reply's body.
-    Reply(Vec<u8>),
-    /// Other sessions have buffered changes of the requested objects in this cell. Dispatch the request again once the
-    /// masters have them.
-    Await(CellId, Waits),
-    /// The reply is sent later, and this cell's group needs processing.
-    Later(CellId),
-    /// A command must be committed first.
-    Propose {
-        /// The cell whose group commits the command.
-        cell: CellId,
-        /// The identity of the request.
-        request: Option<Request>,
-        /// The command.
-        command: Box<Command>,
-        /// The data needed to build the reply.
-        context: Context,
-    },
-    /// A membership change of a cell's group that must be committed first, with a human-readable description.
-    MembershipChange(CellId, MembershipChange, Member, String),
-}
-
-/// The data needed to reply once the command is applied.
-#[derive(Debug)]
-pub(crate) enum Context {
-    /// An empty reply.
-    Empty,
-    /// The attributes.
-    Attr,
-    /// The attributes of a new file whose delegation this session returns.
-    Returning(SessionId),
-    /// The attributes after a commit that has asked to open the tail of this chunk.
-    Tail(ChunkId),
-    /// The attributes of an object that got a new link in this directory.
-    Linked(InodeId),
-    /// The attributes of a created object, and its creator's rights.
-    Creation(Creation),
-    /// The post-operation attributes of the two directories, which may be the same.
-    EntryChange(EntryChange),
-    /// The attributes. A conflicting lease is recalled.
-    Recalling(InodeId, ChunkIndex),
-    /// The attributes of a file being resized to this size. Leases past the lower of the old and new sizes conflict.
-    Resized(InodeId, u64),
-    /// A write lease.
-    Grant(SessionId, InodeId, ChunkIndex),
-    /// A new session, with its read lease epoch and the regions to tell its client.
-    OpenedSession(ClientId, u64, Option<Box<pb::RegionMap>>),
-    /// The end of a session.
-    ClosedSession(SessionId),
-    /// A chunkserver's number.
-    Registered(Box<schema::RegisterServerRequest>),
-    /// The membership of the master group changed.
-    Changed(String),
-    /// A storage class was created or changed.
-    PutClass,
-    /// A class was created for a request that assigns it.
-    DerivedClass,
-    /// Objects were assigned a class.
-    SetClass,
-    /// A deleted object was restored.
-    Restored,
-    /// Several were. The results that are known already are between those of the batch.
-    RestoredBatch(Vec<Option<schema::RestoredObject>>),
-    /// Deleted objects were purged.
-    Purged,
-    /// A setting was changed.
-    Setting(&'static str),
-    /// A join token was created, used or revoked.
-    JoinToken(TokenReply),
-    /// The security policy or a certificate was changed.
-    Security(Box<super::security::SecurityReply>),
-    /// An export was created, changed or removed, as planned here.
-    Export(pb::Export),
-    /// The topology was changed.
-    Topology,
-    /// The regions were changed, as these notes describe.
-    Regions(Vec<String>),
-    /// The cell map was changed. The reply lacks only a created cell.
-    Cells(pb::ChangeCellsReply),
-    /// The cluster's format version was raised.
-    Upgraded(pb::UpgradeReply),
-    /// The context of each change in a batch.
-    Batch(Vec<Context>),
-    /// A change that the event log records, with its own context.
-    Audited(Box<(Event, Context)>),
-    /// The finished reply to a change, which waits only until its event is recorded.
-    Recorded(Vec<u8>),
-    /// A request with this sender and body is dispatched again.
-    Again(Box<(Principal, Bytes)>),
-    /// The reply if the command succeeds.
-    Prepared(Vec<u8>),
-    /// A session asked for credit.
-    Credit(SessionId, Account),
-    /// Reserved inode numbers.
-    Reserved,
-    /// A chunk reservation of this session, which asked for this many ids.
-    ReservedChunks(SessionId, u32),
-    /// A lock was requested or released.
-    Lock(LockAttempt),
-    /// The revocations that this session has yet to acknowledge.
-    Revocations(SessionId),
-}
-
-/// Decodes a body.
-pub(crate) fn decode<R: Rpc>(body: Bytes) -> Result<R, CallError> {
-    R::decode(body).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
-}
-
-/// Refuses a length above its limit.
-pub(super) fn at_most(length: usize, limit: usize, field: &'static str) -> Result<(), BadMessage> {
-    if length <= limit { Ok(()) } else { Err(BadMessage { field }) }
-}
-
-pub(super) fn rejected<T>(message: String) -> Result<T, CallError> {
-    Err(CallError::Rejected { message })
-}
-
-/// Refuses a feature that needs a higher format version; the error explains how to upgrade.
-pub(super) fn require_version(state: &MetaState, needed: FormatVersion, what: &str) -> Result<(), CallError> {
-    let level = state.format_version();
-    if level >= needed {
-        return Ok(());
-    }
-    rejected(format!(
-        "the cluster is at format version {level}, {what} need format version {needed}: mooseng cluster upgrade"
-    ))
-}
-
-pub(super) fn respond(reply: &impl Message) -> Result<Action, CallError> {
-    Ok(Action::Reply(reply.encode_to_vec()))
-}
 
 /// Replies to a request, or returns the command to propose for it.
 pub(super) fn dispatch(
@@ -187,10 +31,12 @@ pub(super) fn dispatch(
     if header.kind == pb::GetExportRequest::KIND {
         return admin::exports::get(groups.root().state(), from);
     }
-    if header.kind & 0xff00 == 0x0100 || is_in_cell(header.kind) {
+
+    let is_metadata_request = header.kind & 0xff00 == 0x0100;
+    if is_metadata_request || is_in_cell(header.kind) {
         must_host(groups, cell, &*service.cluster.entropy, now.mono)?;
     }
-    if header.kind & 0xff00 == 0x0100 {
+    if is_metadata_request {
         super::roles::must_know_role(&service.cluster, groups, cell, now.mono)?;
     }
     let view = service.overview();
@@ -210,7 +56,7 @@ pub(super) fn dispatch(
             regions::dispatch(view.cluster, ledger, groups.root(), now, kind, body)
         }
         pb::ListCellsRequest::KIND => {
-            admin::cells::map::list(view, &service.cell_messages, groups, now, &decode(body)?)
+            cell_reports::list(view, &service.cell_messages, groups, now, &decode(body)?)
         }
         0x05d1..=0x05d7 | 0x05e4..=0x05e5 => {
             let leases = &mut service.cells.state(CellId::ROOT).leases;
@@ -249,9 +95,7 @@ pub(super) fn dispatch(
             let mut call = Call { cluster, cells, pending, out, metrics, groups, from, conn, now };
             metadata::dispatch(&mut call, header.kind, body)
         }
-        kind => Err(CallError::Rejected {
-            message: format!("a master does not serve {} ({kind:#x})", rpc::name(kind)),
-        }),
+        kind => rejected(format!("a master does not serve {} ({kind:#x})", rpc::name(kind))),
     }
 }
 
@@ -332,9 +176,13 @@ fn ask_group(
         pb::BalanceStatusRequest::KIND => balance::status(view, group, now, &decode(body)?),
         pb::ListChunksRequest::KIND => health::list_chunks(view, group, now, &decode(body)?),
         pb::ListSessionsRequest::KIND => admin::sessions::list(view, group, now.mono, &decode(body)?),
-        pb::EvictSessionRequest::KIND => {
-            super::eviction::begin(&mut service.cells, groups, now.mono, (conn, header), &decode(body)?)
-        }
+        pb::EvictSessionRequest::KIND => super::admin::eviction::begin(
+            &mut service.cells,
+            groups,
+            now.mono,
+            (conn, header),
+            &decode(body)?,
+        ),
         pb::RestoreReportRequest::KIND => super::restore::report::page(view, group, now.mono, &decode(body)?),
         pb::ConfirmRestoreRequest::KIND => super::restore::confirm(group, now.mono),
         pb::ListEventsRequest::KIND => admin::event_log::list(group, now.mono, &decode(body)?),
@@ -367,10 +215,10 @@ fn receive_report(
     now: Now,
     report: &schema::ChunkReportRequest,
 ) -> Result<Action, CallError> {
-    let scope = chunkserver::report(&mut service.cluster.registry, groups, now.mono, report)?;
+    let scope = reports::record_in_registry(&mut service.cluster.registry, groups, now.mono, report)?;
     service.cells.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
-    super::restore::chunks::described(&mut service.cells, now.mono, &report.described);
-    super::leases::tails::measured(&mut service.cells, groups, report);
+    super::restore::chunks::record_encodings(&mut service.cells, now.mono, &report.described);
+    reports::record_tail_lengths(&mut service.cells, groups, report);
     respond(&pb::ChunkReportReply {})
 }
 
@@ -409,10 +257,4 @@ fn is_in_cell(kind: u16) -> bool {
             | pb::AwaitRoundRequest::KIND
             | 0x0580..=0x058f | pb::SetClassRequest::KIND | pb::ExplainClassRequest::KIND
     )
-}
-
-/// Converts the request's identity to the form that the state uses.
-pub(super) fn request(meta: Option<&pb::RequestMeta>) -> Result<Request, BadMessage> {
-    let (id, acked_below) = request_id(meta)?;
-    Ok(Request { id, acked_below })
 }

@@ -3,60 +3,43 @@
 use std::time::Duration;
 
 use mooseng_meta::command::{QuotaCommand, TreeCommand};
-use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Reply};
-use mooseng_protocol::pb;
-use mooseng_types::{CellId, ChunkId, FormatVersion};
+use mooseng_meta::{
+    ChangeSet, ClassCommand, ClusterCommand, Command, MetaState, RepairCommand, Reply, TimelineCommand,
+};
+use mooseng_protocol::frame::Header;
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, SessionId};
 
+use super::action::Context;
+use super::admin::eviction;
+use super::cells::CellState;
 use super::confine::confine_reply;
 use super::dependencies::Inheritance;
-use super::dispatch::Context;
 use super::pending::Proposer;
 use super::reply::{Applied, Replier};
 use super::rounds::Failure;
-use super::{Service, audit, eviction};
+use super::{Service, audit};
+use crate::conn::ConnId;
 use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
-use crate::lease::{Reservations, WaitingRequest, Waits, Written};
-use crate::registry::lag::CommitHistory;
+use crate::lease::{WaitingRequest, Waits, Written};
 use crate::repair::{Inspector, Ledger, ReservedVersion, Scope};
 
 impl Service {
     /// Handles an event of the group.
     pub(crate) fn handle_event(&mut self, group: &mut Group, now: Now, event: Event) {
-        let is_root = group.cell() == CellId::ROOT;
         self.out.set_index(group.cell(), group.members().epoch, group.state().applied_index());
         match event {
-            Event::ReadIndex { number, index } => {
-                self.cell(group.cell()).follower_reads.confirmed(number, index)
-            }
             Event::Applied { index, command, response, session, ticket, mut touched } => {
-                self.touched(group, &touched.chunks, now.mono);
-                let waits = match self.cells.led_mut(group.cell()) {
-                    Some(cell) => {
-                        if super::snapshots::trees::may_remove(group.state(), &command) {
-                            touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
-                        }
-                        let waits = cell.invalidator(&mut self.out).invalidate_changed(
-                            &touched,
-                            || Written::by(&command, &response),
-                            session,
-                            now.mono,
-                        );
-                        cell.recent.record(&command, &response, &touched);
-                        let applied = (&command, &response);
-                        cell.snapshots.note_unseen((group.state(), &cell.leases), applied, &waits, now.mono);
-                        waits
-                    }
-                    None => Waits::default(),
-                };
-                // Applications have long seen a delegated operation, and its client waits for this reply before it
-                // acknowledges any invalidation. Delaying the reply could deadlock two clients.
-                let waits = if command.is_delegated() { Waits::default() } else { waits };
+                self.mark_changed_chunks(group, &touched.chunks, now.mono);
+                let waits =
+                    self.invalidate_caches(group, now.mono, &command, &response, session, &mut touched);
                 if !matches!(response, Reply::Refused(_)) {
-                    let is_served = session.is_some() && ticket.is_none();
-                    self.timelines.follow(self.cells.state(group.cell()), group, index, &command, is_served);
+                    let is_served_by_other = session.is_some() && ticket.is_none();
+                    self.timelines.follow(group, index, &command, is_served_by_other);
+                    follow_timeline(self.cells.state(group.cell()), &command);
                 }
                 self.announce_quotas(group, &command);
-                self.applied(group, now, &command, &response, ticket.is_some());
+                self.follow_command(group, now, &command, &response, ticket);
+
                 if let Some(ticket) = ticket {
                     let applied = Applied { response, session, changed: &touched.inodes };
                     self.complete(group, now, ticket, applied, waits);
@@ -67,42 +50,62 @@ impl Service {
                 self.complete(group, now, ticket, applied, Waits::default());
             }
             Event::Refused(ticket, why) => self.refuse(ticket, &why),
+            Event::ReadIndex { number, index } => {
+                self.cell(group.cell()).follower_reads.confirmed(number, index)
+            }
             // The registry follows the root group's rows.
-            Event::Installed if is_root => {
+            Event::Installed if group.cell() == CellId::ROOT => {
                 self.cluster.registry.set_topology(group.state().topology(), &group.state().servers());
                 self.inheritance = Inheritance::changed(group.state(), now.mono);
                 // The snapshot may cover the entry that raised the format version.
                 self.disconnect_below(group.state().format_version());
             }
-            Event::Flushed => self.scans.begin(group, now.mono, &mut self.out),
             Event::Installed => {}
+            Event::Flushed => self.scans.begin(group, now.mono, &mut self.out),
             Event::BecameLeader => self.become_leader(group, now),
-            Event::LostLeadership => {
-                self.cluster.registry.end_leading(group.cell());
-                let error = Unready::LeaderChanged.into();
-                self.scans.refuse_waiting(group.cell(), &error, &mut self.out);
-                self.discard_tables(group.cell());
-                let cell = self.cell(group.cell());
-                cell.leads = false;
-                cell.snapshots = super::snapshots::SnapshotWork::default();
-                cell.rounds = Default::default();
-                cell.recalls.end();
-                cell.arbiter.reset();
-                let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|mem| mem.caller);
-                let waiters = cell.waiters.take_all().into_iter().chain(evictions);
-                for ticket in cell.parked.take_all() {
-                    self.pending.fail(&mut self.out, ticket, &error);
-                }
-                for (conn, to) in waiters {
-                    self.out.reply(conn, to, Err(&error));
-                }
-            }
+            Event::LostLeadership => self.end_leadership(group.cell()),
         }
         self.cells.state(group.cell()).follower_reads.poll(&mut self.out, &self.metrics, group, now.mono);
     }
 
-    /// Handles an applied command, regardless of which master proposed it.
-    fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Reply, mine: bool) {
+    /// As leader, sends the other sessions invalidations for an applied command. Returns what its reply must wait for.
+    /// Without that wait, a client could read the old state from its cache after the change has returned.
+    fn invalidate_caches(
+        &mut self,
+        group: &Group,
+        now: Duration,
+        command: &Command,
+        response: &Reply,
+        session: Option<SessionId>,
+        touched: &mut ChangeSet,
+    ) -> Waits {
+        let Some(cell) = self.cells.led_mut(group.cell()) else { return Waits::default() };
+        let state = group.state();
+        if super::snapshots::trees::may_remove(state, command) {
+            touched.inodes.extend(cell.leases.in_removed_snapshots(state));
+        }
+
+        let written = || Written::by(command, response);
+        let waits = cell.invalidator(&mut self.out).invalidate_changed(touched, written, session, now);
+        cell.recent.record(command, response, touched);
+        if super::snapshots::trees::has_created(command, response) {
+            cell.snapshots.record_new_snapshot(state, &cell.leases, &waits, now);
+        }
+
+        // Applications have long seen a delegated operation, and its client waits for this reply before it
+        // acknowledges any invalidation. Delaying the reply could deadlock two clients.
+        if command.is_delegated() { Waits::default() } else { waits }
+    }
+
+    /// Updates the unreplicated state after an applied command. That has a `ticket` if this master has proposed it.
+    fn follow_command(
+        &mut self,
+        group: &mut Group,
+        now: Now,
+        command: &Command,
+        response: &Reply,
+        ticket: Option<Ticket>,
+    ) {
         if group.cell() == CellId::ROOT && command.changes_inherited_rows() {
             self.inheritance = Inheritance::changed(group.state(), now.mono);
         }
@@ -124,17 +127,7 @@ impl Service {
             }
             // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
             Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Reply::Done => {
-                let state = group.state();
-                let cell = self.cells.state(group.cell());
-                if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
-                    let inspector =
-                        Inspector::new(state, &self.cluster.registry, &cell.ledger, now.wall, now.mono);
-                    let code = inspector.demand(*chunk, &row).goal().code();
-                    let length_bytes = state.copy_length(&row);
-                    let version = state.next_version(*chunk, *granted);
-                    let reserved = ReservedVersion { version, length_bytes, code, chosen: None };
-                    cell.ledger.reserve_version(*chunk, reserved);
-                }
+                self.record_reserved_version(group.state(), now, *chunk, *granted);
             }
             Command::Cluster(ClusterCommand::CloseSession { session })
                 if !group.state().session_exists(*session) =>
@@ -160,7 +153,9 @@ impl Service {
         }
         // Track a session that an earlier leader opened and that was applied only now.
         let cell = self.cells.state(group.cell());
-        if let (false, true, Reply::Session(session)) = (mine, cell.leads, response)
+        if ticket.is_none()
+            && cell.leads
+            && let Reply::Session(session) = response
             && let Command::Cluster(ClusterCommand::OpenSession { client, .. }) = command
         {
             cell.sessions.known(*session, *client, now.mono);
@@ -174,18 +169,35 @@ impl Service {
         cell.parking(&mut self.out).leases_moved(group, command.lease_changes(), now.mono);
     }
 
+    /// As leader, tells repair of the version that a reconciliation has reserved after `granted`.
+    fn record_reserved_version(
+        &mut self,
+        state: &MetaState,
+        now: Now,
+        chunk: ChunkId,
+        granted: ChunkVersion,
+    ) {
+        let Some(cell) = self.cells.led_mut(state.cell()) else { return };
+        let Some(row) = state.chunk(chunk) else { return };
+        let inspector = Inspector::new(state, &self.cluster.registry, &cell.ledger, now.wall, now.mono);
+        let code = inspector.demand(chunk, &row).goal().code();
+        let length_bytes = state.copy_length(&row);
+        let version = state.next_version(chunk, granted);
+        cell.ledger.reserve_version(chunk, ReservedVersion { version, length_bytes, code, chosen: None });
+    }
+
     /// Tells the clients of a changed quota, before the administrator gets the reply.
     fn announce_quotas(&mut self, group: &Group, command: &Command) {
         if matches!(command, Command::Cluster(ClusterCommand::Quota(quota)) if matches!(**quota, QuotaCommand::Set(..)))
             && group.leads()
-            && let Some(notice) = super::metadata::credit::notice(group.state(), [])
+            && let Some(notice) = super::reply_parts::quota_notice(group.state(), [])
         {
             self.out.announce(group.cell(), &notice);
         }
     }
 
     /// Marks chunks whose rows changed. The servers' reports on them arrive later.
-    fn touched(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
+    fn mark_changed_chunks(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
         let report_lag = self.cluster.config.repair.report_lag;
         if let Some(cell) = self.cells.led_mut(group.cell()) {
             cell.leases.tails.chunks_changed(group.state(), chunks);
@@ -209,7 +221,7 @@ impl Service {
         }
     }
 
-    /// Completes the applied proposal with this ticket.
+    /// Passes the outcome of an applied proposal to its originator.
     fn complete(
         &mut self,
         group: &mut Group,
@@ -232,30 +244,7 @@ impl Service {
                     &mut context,
                     &mut applied.response,
                 );
-                let (record, context) = match context {
-                    Context::Audited(audited) => (audit::command(group.state(), audited.0), audited.1),
-                    context => (None, context),
-                };
-                let Self { cluster, cells, pending, out, .. } = self;
-                let cell = cells.state(group.cell());
-                let reply =
-                    Replier { cluster, cell, pending, out, group, now, conn }.complete(context, applied);
-                match (record, reply) {
-                    (Some(command), Ok(body)) if waits.is_empty() => {
-                        let ticket = self.pending.enter(Proposer::Client {
-                            conn,
-                            header,
-                            context: Context::Recorded(body),
-                        });
-                        group.enqueue(Proposal::own(command, ticket));
-                    }
-                    (record, reply) => {
-                        if let Some(command) = record.filter(|_| reply.is_ok()) {
-                            group.enqueue(Proposal::own(command, Ticket::UNAWAITED));
-                        }
-                        cell.invalidator(out).reply_to_change(conn, header, reply, waits);
-                    }
-                }
+                self.reply_to_client(group, now, (conn, header), context, applied, waits);
             }
             Some(Proposer::Worker(cell, worker)) => {
                 self.cell(cell).workers.applied(worker, &applied.response)
@@ -265,6 +254,43 @@ impl Service {
                 rounds.proposal_ended(term, purpose, Failure::of(&applied.response), self.last_tick);
             }
             None => {}
+        }
+    }
+
+    /// Builds the reply to an applied command, and sends it once `waits` are satisfied. An administrator's successful
+    /// change is also recorded in the event log.
+    fn reply_to_client(
+        &mut self,
+        group: &mut Group,
+        now: Now,
+        (conn, header): (ConnId, Header),
+        context: Context,
+        applied: Applied<'_>,
+        waits: Waits,
+    ) {
+        let (audit_command, context) = match context {
+            Context::Audited(audited) => {
+                let (event, context) = *audited;
+                (audit::command(group.state(), event), context)
+            }
+            context => (None, context),
+        };
+        let Self { cluster, cells, pending, out, .. } = self;
+        let cell = cells.state(group.cell());
+        let reply = Replier { cluster, cell, pending, out, group, now, conn }.complete(context, applied);
+
+        match (audit_command, reply) {
+            (Some(command), Ok(body)) if waits.is_empty() => {
+                // The reply follows when the event is in the log.
+                let ticket =
+                    pending.enter(Proposer::Client { conn, header, context: Context::Recorded(body) });
+                group.enqueue(Proposal::own(command, ticket));
+            }
+            (Some(command), Ok(body)) => {
+                group.enqueue(Proposal::own(command, Ticket::UNAWAITED));
+                cell.invalidator(out).reply_to_change(conn, header, Ok(body), waits);
+            }
+            (_, reply) => cell.invalidator(out).reply_to_change(conn, header, reply, waits),
         }
     }
 
@@ -293,40 +319,6 @@ impl Service {
             self.out.cut(conn);
         }
     }
-
-    /// Empties the tables that belong to one term and grow with the cell.
-    fn discard_tables(&mut self, cell: CellId) {
-        let cell = self.cell(cell);
-        cell.recent = Default::default();
-        let pieces = cell.ledger.reset().chain(cell.leases.discard_holders());
-        self.cluster.registry.debris.add(pieces);
-    }
-
-    fn become_leader(&mut self, group: &Group, Now { mono: now, wall }: Now) {
-        let steady = group.steady_time(Now { mono: now, wall });
-        self.cluster.registry.begin_leading(group.cell());
-        self.discard_tables(group.cell());
-        let cell = self.cell(group.cell());
-        cell.leads = true;
-        let sessions = group.state().sessions();
-        let ids = sessions.iter().map(|row| row.session);
-        // A lapsed session has no read leases, so no change waits for it.
-        cell.leases.begin(ids.clone().filter(|id| group.state().session_is_active(*id)), now);
-        cell.sessions.begin(now, sessions.iter().map(|row| (row.session, row.client)));
-        for (id, at) in ids.filter_map(|id| Some((id, group.state().session_lapsed_at(id)?))) {
-            cell.sessions.lapsed(id, Duration::from_secs(steady.seconds_since(at)), now);
-        }
-        cell.reservations = Reservations::default();
-        cell.snapshots = super::snapshots::SnapshotWork::default();
-        cell.workers.begin();
-        cell.ledger.sweep_rows();
-        cell.imports = Default::default();
-        cell.recalls.begin(group.node().term());
-        cell.commits = CommitHistory::default();
-        cell.log_probes = Default::default();
-        let leader_address = group.config().address.clone();
-        self.out.announce(group.cell(), &pb::LeaderChanged { leader_address });
-    }
 }
 
 /// Tells repair of an applied command that changes goals, or voids its work.
@@ -342,6 +334,25 @@ fn follow_in_ledger(ledger: &mut Ledger, command: &Command, response: &Reply, no
         {
             ledger.sweeps.request(Scope::Mixed);
         }
+        _ => {}
+    }
+}
+
+/// Applies the start or the confirmation of a timeline to the sessions and to repair.
+fn follow_timeline(cell: &mut CellState, command: &Command) {
+    let Command::Cluster(ClusterCommand::Timeline(command)) = command else { return };
+    match &**command {
+        TimelineCommand::Begin { ended, start, .. } => {
+            if start.is_rollback() {
+                // More versions now belong to the lost history.
+                cell.ledger.sweep_rows();
+            }
+            for session in ended {
+                cell.session_closed(*session);
+            }
+        }
+        // Repair has deferred some of its work.
+        TimelineCommand::Confirm => cell.ledger.sweep_rows(),
         _ => {}
     }
 }

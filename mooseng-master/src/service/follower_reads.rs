@@ -14,10 +14,11 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{Consistency, FileName, FsError, InodeId, NAME_MAX};
 use prost::Message as _;
 
-use super::confine::{Guest, answer_for_follower};
-use super::dispatch::{Action, Envelope};
+use super::action::{Action, Envelope};
 use super::outbox::Outbox;
-use super::reply::attr_reply;
+use super::reply_parts::attr_reply;
+use super::screen::ConfinedClient;
+use super::screen::queries::answer_for_follower;
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::multiregion::consistency::{Decision, Freshness, Position, Read, Replica, decide};
@@ -32,7 +33,7 @@ struct Waiting {
     header: Header,
     read: Read,
     query: Query,
-    guest: Option<Guest>,
+    confined: Option<ConfinedClient>,
 }
 
 /// A cell's waiting reads, and how current the state is.
@@ -72,7 +73,7 @@ impl FollowerReads {
         group: &Group,
         envelope: Envelope<'_>,
         request: pb::FollowerReadRequest,
-        guest: Option<Guest>,
+        confined: Option<ConfinedClient>,
     ) -> Result<Action, CallError> {
         let Envelope { conn, header, now: Now { mono: now, .. }, .. } = envelope;
         let level = match request.consistency() {
@@ -86,8 +87,9 @@ impl FollowerReads {
         let read = Read { level, seen: Position { epoch, index }, max_staleness, arrived: now };
         let query = request.query.ok_or(BadMessage { field: "query" })?;
         let (object, name_bytes) = subject(&query);
-        let replica = self.replica(group, now).filter(|_| object.cell() == group.cell());
-        let waiting = Waiting { conn, header, read, query, guest };
+        let replica = self.replica(group, now);
+        let replica = if object.cell() == group.cell() { replica } else { None };
+        let waiting = Waiting { conn, header, read, query, confined };
         if let Some(result) = resolve(group, replica.as_ref(), &waiting, metrics, now) {
             return result.map(Action::Reply);
         }
@@ -143,7 +145,7 @@ fn subject(query: &Query) -> (InodeId, usize) {
 fn resolve(
     group: &Group,
     replica: Option<&Replica>,
-    Waiting { read, query, guest, .. }: &Waiting,
+    Waiting { read, query, confined, .. }: &Waiting,
     metrics: &RpcMetrics,
     now: Duration,
 ) -> Option<Result<Vec<u8>, CallError>> {
@@ -153,8 +155,8 @@ fn resolve(
         Decision::Redirect => return Some(Err(group.not_leader().into())),
     };
     let state = group.state();
-    let answered = match guest {
-        Some(guest) => answer_for_follower(state, metrics, guest, query, |query| answer(state, query)),
+    let answered = match confined {
+        Some(confined) => answer_for_follower(state, metrics, confined, query, |query| answer(state, query)),
         None => Some(answer(state, query)),
     };
     let (reply, refusal) = match answered {
@@ -197,7 +199,7 @@ fn readdir(
     let listing = state.readdir(directory, request.cookie, entries_max)?;
     let entries = listing.entries.into_iter().map(|entry| pb::DirEntry {
         inode: entry.inode.raw(),
-        attr: request.plus.then(|| state.attributes(entry.inode).ok()).flatten().map(Into::into),
+        attr: if request.plus { state.attributes(entry.inode).ok().map(Into::into) } else { None },
         name: entry.name.into_bytes().into(),
         kind: entry.kind.raw().into(),
         cookie: entry.cookie,

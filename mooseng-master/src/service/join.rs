@@ -17,8 +17,9 @@ use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::{ExportId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
+use super::action::{Action, Context, TokenReply, respond};
 use super::cluster::Cluster;
-use super::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use super::decoding::{decode, rejected, require_version};
 use crate::group::{Group, Now};
 
 /// The longest life of a token.
@@ -26,15 +27,6 @@ const TTL_MAX_S: u64 = 30 * 24 * 3600;
 /// The number of machines named in a token's status.
 const HOSTS_LISTED: usize = 8;
 const REMEDY: &str = "create a new one with `mooseng cluster token` on a master";
-
-/// What a committed token command is answered with.
-#[derive(Debug)]
-pub(crate) enum TokenReply {
-    /// The status of this token.
-    Status { id: u64, with_secret: bool },
-    /// This machine's keys, and its certificates unless it gets shared keys in their place.
-    Grant(Box<Application>, Option<Vec<pb::JoinCertificate>>),
-}
 
 /// Replies to an administrator's request, or returns the command to propose.
 pub(super) fn dispatch(
@@ -179,7 +171,7 @@ pub(super) fn reply(
     let (application, certificates) = match wanted {
         TokenReply::Status { id, with_secret } => {
             let token = token(*id)?;
-            let roles = Roles::from_bits(token.roles.into()).filter(|_| *with_secret);
+            let roles = if *with_secret { Roles::from_bits(token.roles.into()) } else { None };
             let secret = roles.map(|roles| issuer.secret(*id, roles)).unwrap_or_default();
             return Ok(pb::JoinTokenStatus { secret, ..status(&token, now.wall) }.encode_to_vec());
         }
@@ -195,7 +187,7 @@ pub(super) fn reply(
     // A master could derive the key.
     let allows_gateway = token.export == s3::GATEWAY_TOKEN || application.token.roles.has(Role::Master);
     let gateway_key =
-        cluster.registry.credentials.cluster_key().filter(|_| allows_gateway).map(s3::gateway_key);
+        if allows_gateway { cluster.registry.credentials.cluster_key().map(s3::gateway_key) } else { None };
     let grant = schema::JoinGrant {
         gateway_key: gateway_key.map(|key| Bytes::copy_from_slice(&key)).unwrap_or_default(),
         cluster_id: Bytes::copy_from_slice(&cluster.config.cluster.bytes()),

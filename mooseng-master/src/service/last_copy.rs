@@ -62,7 +62,7 @@ mod tests {
                 }],
                 ..Default::default()
             };
-            reports.record(crate::service::cell_reports::from_wire(wire).unwrap(), Duration::ZERO);
+            reports.record(crate::service::cell_report_wire::from_wire(wire).unwrap(), Duration::ZERO);
         }
         reports
     }

@@ -10,7 +10,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{FileKind, FormatVersion, SessionId};
 use prost::Message;
 
-use super::dispatch::{Action, respond};
+use super::action::{Action, respond};
 use crate::group::Now;
 use crate::lease::{Access, LeaseTable, Waits, may_be_delegated};
 
@@ -47,21 +47,21 @@ pub(super) fn delegation_conflicts(
     // A delegated operation was permitted by an earlier leader. Clients send such operations before they resume, so
     // they would wait for each other.
     let awaits_inherited = leases.awaits_inherited(now.mono) && !command.is_delegated();
-    let mut access = |inode| {
-        let is_new =
-            || state.attributes(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
-        leases.check_conflict(inode, awaits_inherited && is_new(), by, now.mono, &mut waits);
+    let mut check_object = |inode| {
+        let may_be_inherited = awaits_inherited
+            && state.attributes(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
+        leases.check_conflict(inode, may_be_inherited, by, now.mono, &mut waits);
         if !command.is_delegated() && !leases.tails.is_stalled(inode) {
             leases.tails.check(state, inode, by, &mut waits);
         }
     };
-    command.each_object(&mut access);
+    command.each_object(&mut check_object);
     command.each_name(&mut |directory, name| {
         // The content of a file is irrelevant at this point.
         if let Ok(attr) = state.attributes_at(directory, name)
             && attr.kind == FileKind::Directory
         {
-            access(attr.inode);
+            check_object(attr.inode);
         }
     });
     if let Some(inode) = state.awaited_tail(command) {

@@ -10,8 +10,8 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FileKind, FsError, ServerId, SessionId};
 
 use super::cluster::Cluster;
-use super::metadata::changes::inode;
-use super::reply::{addresses, unknown_servers};
+use super::decoding::inode;
+use super::reply_parts::{addresses, unknown_servers};
 use super::restore::chunks::may_be_found;
 use crate::conn::ConnId;
 use crate::group::Now;
@@ -35,33 +35,39 @@ impl Locator<'_> {
         Inspector::new(self.state, &self.cluster.registry, self.ledger, self.now.wall, self.now.mono)
     }
 
+    /// Returns a file's attributes, its inline data, and where the requested chunks can be read.
     pub(super) fn locate(
         &self,
         conn: ConnId,
         request: &schema::LocateRequest,
     ) -> Result<pb::LocateReply, CallError> {
         let state = self.state;
-        let target = inode(request.inode);
-        let attr = state.attributes(target)?;
-        let found =
-            state.locate(target, ChunkIndex::from_raw(request.first_index), request.count.min(LOCATE_MAX))?;
+        let file = inode(request.inode);
+        let attr = state.attributes(file)?;
+        let located =
+            state.locate(file, ChunkIndex::from_raw(request.first_index), request.count.min(LOCATE_MAX))?;
+
+        // After a restore, a reader would take a chunk for lost that repair may yet find.
         let inspector = self.inspector();
-        if found.iter().any(|(_, chunk, row)| may_be_found(inspector, *chunk, row)) {
+        if located.iter().any(|(_, chunk, row)| may_be_found(inspector, *chunk, row)) {
             // The clients of all releases repeat the request.
             return Err(FsError::LeaseHeld.into());
         }
-        let covers_start = u64::from(request.first_index) * CHUNK_SIZE == 0;
-        let inline = if covers_start { state.inline(target) } else { None };
-        // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a
-        // patch.
-        let committed = found.into_iter().filter_map(|(index, chunk, row)| match &row.below {
-            _ if !row.is_uncommitted() => Some((index, chunk, row)),
-            Some(below) => Some((index, below.chunk, state.base_of(&row)?.1)),
-            None => None,
-        });
+
+        let inline = if request.first_index == 0 { state.inline(file) } else { None };
         let reader = self.cluster.location_of(conn);
-        let chunks =
-            committed.map(|found| self.location(reader.as_ref(), &found)).collect::<Result<_, _>>()?;
+        let mut chunks = Vec::new();
+        for (index, chunk, row) in &located {
+            // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a
+            // patch.
+            if !row.is_uncommitted() {
+                chunks.push(self.location(reader.as_ref(), *index, *chunk, row)?);
+            } else if let Some(below) = &row.below
+                && let Some((_, base)) = state.base_of(row)
+            {
+                chunks.push(self.location(reader.as_ref(), *index, below.chunk, &base)?);
+            }
+        }
         Ok(pb::LocateReply { attr: Some(attr.into()), inline, chunks })
     }
 
@@ -84,60 +90,70 @@ impl Locator<'_> {
         reader: Option<&Place<'_>>,
         row: &ChunkRow,
     ) -> Result<Option<pb::Below>, CallError> {
-        let parts = row.below.as_ref().and_then(|below| Some((below, self.state.base_of(row)?.1)));
-        let Some((below, parts)) = parts else { return Ok(None) };
-        let chunk = self.location(reader, &(row.index, below.chunk, parts))?;
+        let Some(below) = &row.below else { return Ok(None) };
+        let Some((_, base)) = self.state.base_of(row) else { return Ok(None) };
+        let chunk = self.location(reader, row.index, below.chunk, &base)?;
         Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
     }
 
     /// Returns the location of a file's chunk for a session, the nearest copy first.
     fn location(
         &self,
-        place: Option<&Place<'_>>,
-        found: &(ChunkIndex, ChunkId, ChunkRow),
+        reader: Option<&Place<'_>>,
+        index: ChunkIndex,
+        chunk: ChunkId,
+        row: &ChunkRow,
     ) -> Result<pb::ChunkLocation, CallError> {
         let Self { cluster, state, now, session, .. } = *self;
-        let (index, chunk, row) = found;
-        // A reader whose location is unknown avoids slow servers too.
-        let is_slow = |(server, _)| cluster.registry.get(server).is_some_and(|server| server.is_slow());
-        let nowhere = &Place { region: "", rack: "", host: "" };
-        let reader = place.or_else(|| row.layout.replicas(*chunk).any(is_slow).then_some(nowhere));
-        let (servers, nearest) = match &row.layout {
-            Layout::Striped(stripe) => (cluster.registry.in_order(stripe.servers()), 0),
-            // If copies differ or may diverge, all readers must try them in the same order.
-            Layout::Copies(copies) => match reader.filter(|_| row.is_quiet()) {
-                Some(reader) => cluster.registry.nearest_first(reader, *chunk, copies, now.mono),
-                None => (cluster.registry.addresses(*chunk, copies, now.mono), 0),
-            },
-        };
-        if servers.iter().all(|(_, address)| address.is_empty()) {
-            return Err(unknown_servers());
-        }
-        let (servers, nearest) = self.own_copies_first(*chunk, row, (servers, nearest));
-        let (servers, nearest) = match self.substitute(*chunk, row) {
-            Some(server) => ([cluster.registry.in_order(&[server]), servers].concat(), 1),
-            None => (servers, nearest),
-        };
-        let (servers, nearest) = match row.layout {
-            Layout::Copies(_) => {
-                cluster.registry.with_damaged_copies((servers, nearest), *chunk, row.committed)
-            }
-            Layout::Striped(_) => (servers, nearest),
-        };
-        let servers = addresses(cluster, state, servers);
-        let code = row.layout.code();
+        let (servers, nearest) = self.rank_servers(reader, chunk, row)?;
         Ok(pb::ChunkLocation {
             index: index.raw(),
             chunk: chunk.raw(),
             version: row.committed.raw(),
             valid_length: row.valid_length,
-            servers,
+            servers: addresses(cluster, state, servers),
             nearest,
-            token: cluster.tokens.for_reading(now, session, *chunk, row.committed),
+            token: cluster.tokens.for_reading(now, session, chunk, row.committed),
             // A lapsed writer may have died in the middle of a write.
             differs: row.differs || row.lease.is_some_and(|holder| !state.session_is_active(holder)),
-            data_parts: code.map_or(0, |code| code.data().into()),
-            below: self.below(place, row)?.map(Box::new),
+            data_parts: row.layout.code().map_or(0, |code| code.data().into()),
+            below: self.below(reader, row)?.map(Box::new),
+        })
+    }
+
+    /// Returns the servers of a chunk, in the order in which a reader should try them.
+    fn rank_servers(
+        &self,
+        reader: Option<&Place<'_>>,
+        chunk: ChunkId,
+        row: &ChunkRow,
+    ) -> Result<Ranked, CallError> {
+        let registry = &self.cluster.registry;
+        // A reader whose location is unknown avoids slow servers too.
+        let is_slow = |(server, _)| registry.get(server).is_some_and(|server| server.is_slow());
+        let nowhere = &Place { region: "", rack: "", host: "" };
+        let reader = reader.or_else(|| row.layout.replicas(chunk).any(is_slow).then_some(nowhere));
+
+        let (servers, nearest) = match (&row.layout, reader) {
+            (Layout::Striped(stripe), _) => (registry.in_order(stripe.servers()), 0),
+            (Layout::Copies(copies), Some(reader)) if row.is_quiet() => {
+                registry.nearest_first(reader, chunk, copies, self.now.mono)
+            }
+            // If copies differ or may diverge, all readers must try them in the same order.
+            (Layout::Copies(copies), _) => (registry.addresses(chunk, copies, self.now.mono), 0),
+        };
+        if servers.iter().all(|(_, address)| address.is_empty()) {
+            return Err(unknown_servers());
+        }
+
+        let (mut servers, mut nearest) = self.own_copies_first(chunk, row, (servers, nearest));
+        if let Some(substitute) = self.substitute(chunk, row) {
+            servers = [registry.in_order(&[substitute]), servers].concat();
+            nearest = 1;
+        }
+        Ok(match row.layout {
+            Layout::Copies(_) => registry.with_damaged_copies((servers, nearest), chunk, row.committed),
+            Layout::Striped(_) => (servers, nearest),
         })
     }
 
@@ -167,6 +183,9 @@ impl Locator<'_> {
     fn substitute(&self, chunk: ChunkId, row: &ChunkRow) -> Option<ServerId> {
         let is_missed = |server: &ServerId| self.ledger.availabilities.of(*server) >= Availability::Missed;
         let is_needed = row.layout.copies().ok()?.iter().all(is_missed);
-        is_needed.then(|| self.cluster.registry.unlisted_copy(chunk, row, row.committed, self.now.mono))?
+        if !is_needed {
+            return None;
+        }
+        self.cluster.registry.unlisted_copy(chunk, row, row.committed, self.now.mono)
     }
 }

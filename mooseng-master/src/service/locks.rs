@@ -2,47 +2,31 @@
 //! waiter's first reply waits for another client, and only for a moment.
 
 pub(super) mod admin;
-pub(super) mod notify;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use mooseng_meta::{Command, LockCommand, MetaState, Reply};
+use mooseng_meta::{LockCommand, MetaState, Reply};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::limits::{LOCK_FILES_MAX, REVOKED_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::lock::{Lock, LockMode, LockOwner};
+use mooseng_types::lock::{Lock, LockMode};
 use mooseng_types::{FormatVersion, FsError, InodeId, SessionId};
 use prost::Message as _;
 
-use self::notify::LockHandler;
-use super::confine::{Screen, Screened};
-use super::dispatch::{Action, Context, at_most, request, respond};
+use super::action::{Action, ChangeRequest, Context, LockAttempt, respond};
+use super::decoding::{at_most, inode, request, session, session_of};
+use super::lock_handler::LockHandler;
 use super::metadata::call::Call;
-use super::metadata::changes::{ChangeRequest, inode, propose_change, session, session_of};
+use super::metadata::changes::propose_change;
 use super::metadata::operation::{Change, Operation};
-use super::reply::mismatched;
+use super::reply_parts::mismatched;
+use super::screen::{Screen, Screened};
 use crate::group::Group;
 use crate::lease::Waits;
 use crate::lock::{Ask, Turn, Verdict};
-
-/// The data needed to reply to a `SetLockRequest`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LockAttempt {
-    inode: InodeId,
-    owner: LockOwner,
-    /// Its place in the queue, or the number of its probe; otherwise 0.
-    ticket: u64,
-    /// The leader's decision, from which the command was chosen.
-    verdict: Result<Verdict, FsError>,
-}
-
-/// Whether the masters keep locks at this state's format version.
-pub(super) fn are_supported(state: &MetaState) -> bool {
-    state.format_version() >= FormatVersion::POSIX
-}
 
 /// Returns the state of a session's cell, if the caller may use the session for locks now.
 fn state_for<'a>(call: &Call<'a>, session: SessionId) -> Result<&'a MetaState, CallError> {
@@ -274,21 +258,4 @@ pub(super) fn reply(
 pub(super) fn revocations(state: &MetaState, session: SessionId) -> Vec<u8> {
     let revoked = state.locks().revoked(session).take(REVOKED_MAX).map(InodeId::raw).collect();
     pb::AcknowledgeRevocationReply { revoked }.encode_to_vec()
-}
-
-/// Extends a create or a batch to delegate the locks of the new files for which the client asks that.
-pub(super) fn with_delegations(
-    state: &MetaState,
-    session: SessionId,
-    command: Command,
-    context: &Context,
-) -> Command {
-    let contexts =
-        if let Context::Batch(contexts) = context { contexts } else { std::slice::from_ref(context) };
-    let wants = |(_, context): &(u16, &Context)| matches!(context, Context::Creation(creation) if creation.wants_locks);
-    let positions: Vec<u16> = (0..=u16::MAX).zip(contexts).filter(wants).map(|(at, _)| at).collect();
-    if positions.is_empty() || !are_supported(state) {
-        return command;
-    }
-    LockCommand::Create { session, positions, change: Box::new(command) }.into()
 }

@@ -11,9 +11,9 @@ mod names;
 pub(super) mod operation;
 pub(super) mod packed;
 mod reads;
+mod redirect;
 pub(crate) mod sessions;
 mod sparse;
-pub(super) mod unlinked;
 mod writes;
 
 use bytes::Bytes;
@@ -24,9 +24,9 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{FormatVersion, FsError};
 
 use self::call::Call;
-use self::changes::session;
 use self::operation::Operation;
-use super::dispatch::{Action, decode, rejected, require_version};
+use super::action::Action;
+use super::decoding::{decode, rejected, require_version, session};
 use super::trace::record_session;
 
 macro_rules! routes {

@@ -34,7 +34,7 @@ impl Outbox {
         self.unanswered.answered(conn, to, result.err());
         if to.flags & FLAG_ONE_WAY == 0 {
             let cell = self.cell_of(conn);
-            let index = self.indexes.get(&cell).filter(|_| self.indexed.contains(&(cell, conn)));
+            let index = if self.indexed.contains(&(cell, conn)) { self.indexes.get(&cell) } else { None };
             self.effects.push(Effect::Frame(conn, indexed_reply_frame(to, result, index)));
         }
     }

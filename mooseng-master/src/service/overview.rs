@@ -5,11 +5,11 @@ use std::time::Duration;
 use mooseng_meta::ServerMode;
 use mooseng_types::{CellId, ServerId};
 
-use super::cells::Cells;
+use super::cells::{CellState, Cells};
 use super::cluster::Cluster;
 use super::dependencies::Inheritance;
-use super::restore::Timelines;
-use crate::group::{Dependencies, Group, Groups};
+use super::timelines::Timelines;
+use crate::group::{Dependencies, Group, Groups, Unready};
 use crate::registry::versions::Survey;
 
 /// The maximum number of clients that a report names in each of its lists.
@@ -27,7 +27,10 @@ pub(crate) struct Overview<'a> {
 impl Overview<'_> {
     /// Returns the dependencies of a cell that this master leads; `None` for the root cell.
     pub(super) fn dependencies(&self, group: &Group) -> Option<Dependencies> {
-        let cell = self.cells.get(group.cell()).filter(|_| group.cell() != CellId::ROOT)?;
+        if group.cell() == CellId::ROOT {
+            return None;
+        }
+        let cell = self.cells.get(group.cell())?;
         let state = group.state();
         let draining = self.cluster.registry.iter().filter(|(_, known)| known.mode == ServerMode::Draining);
         let is_drained = |server: &ServerId| {
@@ -63,4 +66,10 @@ impl Overview<'_> {
         }
         survey
     }
+}
+
+/// Returns the state of a group's cell, if this master may serve reads of it.
+pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Result<&'a CellState, Unready> {
+    group.must_serve_reads(now)?;
+    view.cells.led(group.cell()).ok_or(Unready::NoMajority)
 }

@@ -11,8 +11,8 @@ use mooseng_protocol::schema::{ChunkHealthReply, ExchangePathsReply, ExchangePat
 use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 
+use super::action::{Action, respond};
 use super::cluster::Cluster;
-use super::dispatch::{Action, respond};
 use super::{Recipient, Service};
 use crate::group::Group;
 use crate::registry::sessions::display_name;

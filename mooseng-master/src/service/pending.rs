@@ -9,9 +9,8 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{CellId, InodeId, SessionId, invariant};
 
-use super::dispatch::Context;
+use super::action::Context;
 use super::outbox::Outbox;
-use super::rounds::Purpose;
 use crate::conn::ConnId;
 use crate::group::{Ticket, Unready};
 use crate::invariants::sample;
@@ -156,6 +155,25 @@ impl Validate for PendingProposals {
         }
         Ok(())
     }
+}
+
+/// The purpose of a proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// It releases or merges snapshots.
+    Release,
+    /// It advances the round from this source.
+    Step(CellId),
+    /// It publishes the round from this source.
+    Publish(CellId),
+    /// It ends the round of a former source.
+    Retire,
+    /// It merges a part of the round from this member, which may be a former one.
+    Merge(CellId),
+    /// It updates outdated names.
+    Materialize,
+    /// It collects tombstones.
+    Collect,
 }
 
 #[cfg(test)]

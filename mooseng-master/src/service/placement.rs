@@ -1,5 +1,8 @@
 //! Chooses the servers of new chunks, and decides when a writer waits for space.
 
+mod chain;
+mod protection;
+
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, ContentCommand, Layout, LeaseConflict, MetaState, Stripe};
@@ -11,14 +14,14 @@ use mooseng_types::{
     Strictness,
 };
 
+use self::chain::{ChainChange, LeasedChunk};
+use self::protection::Chain;
 use super::ServiceConfig;
+use super::action::{ChangeRequest, Context};
 use super::cluster::Cluster;
-use super::dispatch::{Context, at_most};
-use super::metadata::changes::{ChangeRequest, inode, session_of};
-use super::protection::Chain;
-use super::reply::unknown_servers;
+use super::decoding::{at_most, inode, session_of};
+use super::reply_parts::unknown_servers;
 use super::space::{EXAMINED_MAX, SPACE_WAIT_MAX, Space};
-use super::write_leases::chain::{Leased, Remedy};
 use super::write_leases::recall::Recaller;
 use crate::conn::ConnId;
 use crate::group::Now;
@@ -28,7 +31,7 @@ use crate::repair::Ledger;
 use crate::write_lease::shortages::{Shortages, Wait};
 use crate::write_lease::{NO_SESSION, chunk_to_decode};
 
-/// Decides a cell's write grants. `write_leases::chain` repairs their chains, and `protection`
+/// Decides a cell's write grants. `chain` repairs their chains, and `protection`
 /// applies the rule of regions.
 pub(super) struct Placer<'a> {
     pub(super) cluster: &'a mut Cluster,
@@ -55,15 +58,17 @@ impl Placer<'_> {
         let session = session_of(request.meta);
         let inode = inode(request.inode);
         let index = ChunkIndex::from_raw(request.index);
-        if !(request.failed_servers.is_empty() && request.full_servers.is_empty())
+
+        let reports_problem = !request.failed_servers.is_empty() || !request.full_servers.is_empty();
+        if reports_problem
             && let Some((_, chunk, row)) = state.locate(inode, index, 1).unwrap_or_default().pop()
             && row.lease == Some(session)
         {
-            match self.remedy(Leased { state, chunk, row: &row, request: &request }, now)? {
-                Remedy::AsRequested => {}
-                Remedy::DropFull => request.failed_servers.append(&mut request.full_servers),
-                Remedy::Renew => request.renew = true,
-                Remedy::Join(server, replica) => {
+            match self.decide_chain_change(LeasedChunk { state, chunk, row: &row, request: &request }, now)? {
+                ChainChange::AsRequested => {}
+                ChainChange::DropFull => request.failed_servers.append(&mut request.full_servers),
+                ChainChange::Renew => request.renew = true,
+                ChainChange::Join(server, replica) => {
                     let granted = row.granted;
                     let shard = replica.index();
                     let command = ContentCommand::JoinChain { session, inode, chunk, granted, server, shard };
@@ -78,6 +83,7 @@ impl Placer<'_> {
         self.place_grant(state, now.mono, conn, &request)
     }
 
+    /// Builds the command of a write grant. It names the servers, because every master must apply it in the same way.
     fn place_grant(
         &mut self,
         state: &MetaState,
@@ -85,78 +91,60 @@ impl Placer<'_> {
         conn: ConnId,
         request: &pb::GrantWriteRequest,
     ) -> Result<ChangeRequest, CallError> {
-        let mut failed: Vec<ServerId> =
-            request.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
-        let choice =
-            place(self.cluster, state, now, inode(request.inode), self.cluster.location_of(conn), &failed);
-        let is_as_asked = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
-        let candidates = choice.servers();
         let session = session_of(request.meta);
         let inode = inode(request.inode);
         let index = ChunkIndex::from_raw(request.index);
-        let found = state.locate(inode, index, 1);
-        let is_new = found.as_ref().is_ok_and(Vec::is_empty);
-        let layout = if is_new {
-            shard_layout(self.cluster, state, now, inode, self.cluster.location_of(conn), request.piece)
-        } else {
-            None
-        };
-        if let Some(layout) = layout {
+        let context = Context::Grant(session, inode, index);
+        let mut failed: Vec<ServerId> =
+            request.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
+        let choice = place(self.cluster, state, now, inode, self.cluster.location_of(conn), &failed);
+        let mut candidates = choice.servers();
+
+        let located = state.locate(inode, index, 1);
+        let has_no_chunk = located.as_ref().is_ok_and(Vec::is_empty);
+        if has_no_chunk
+            && let Some(layout) =
+                shard_layout(self.cluster, state, now, inode, self.cluster.location_of(conn), request.piece)
+        {
             let command = ContentCommand::GrantParts { session, inode, index, layout };
-            return Ok(ChangeRequest::new(request.meta, command, Context::Grant(session, inode, index)));
+            return Ok(ChangeRequest::new(request.meta, command, context));
         }
-        let found_one = found.iter().flatten().next();
+
+        let current = located.iter().flatten().next().map(|(_, chunk, row)| (*chunk, row));
         // A write to an erasure-coded chunk goes to a separate chunk.
-        let is_new = is_new
-            || found_one
-                .is_some_and(|(_, chunk, row)| needs_patch(state, *chunk, row, !candidates.is_empty()));
-        let having = found_one.and_then(|(_, _, row)| row.layout.copies().ok());
-        let having: Vec<ServerId> = having.into_iter().flatten().copied().collect();
-        if !self.cluster.registry.knows(&having) {
-            return Err(unknown_servers());
-        }
-        // No copy is dropped in favor of a server that has lost its disk. A copy that is being created is reported to the
-        // leader later.
-        let up = match found_one {
-            Some((_, chunk, row)) => {
-                self.cluster.registry.up_with(*chunk, !row.is_uncommitted(), &having, now)
-            }
+        let creates_chunk = has_no_chunk
+            || current.is_some_and(|(chunk, row)| needs_patch(state, chunk, row, !candidates.is_empty()));
+        let up = match current {
+            Some((chunk, row)) => self.servers_with_copy(chunk, row, now)?,
             None => Vec::new(),
         };
-        // The missing heartbeats arrive soon, whereas too few copies, wrong placement or a no-space error would be
-        // permanent.
-        if !is_as_asked && self.cluster.is_young(now) && self.cluster.registry.awaits(&failed) && is_new {
-            let message = "some chunkservers have not contacted this master yet".into();
-            return Err(CallError::Unavailable { message });
-        }
-        if choice.must_wait && is_new {
-            let message = "the chunkservers of the storage class are overloaded".into();
-            return Err(CallError::Unavailable { message });
-        }
-        if is_new && candidates.is_empty() {
-            if self.makes_room(state, (inode, index), &request.full_servers, now) {
-                return Err(FsError::LeaseHeld.into());
-            }
-            if self.space().awaits_servers(state, inode, now) {
-                let message = "the chunkservers of the storage class are down".into();
-                return Err(CallError::Unavailable { message });
-            }
+        if creates_chunk {
+            self.check_new_chunk(state, (inode, index), &choice, &failed, &request.full_servers, now)?;
         }
         if index.start() >= mooseng_types::FILE_SIZE_MAX {
             return Err(FsError::FileTooLarge.into());
         }
-        let nothing_written = request.nothing_written;
-        let mut renew = request.renew;
+
         // Only the chunk's servers have the uncommitted data. The writer waits for them instead of starting a new chunk.
-        let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
-        let candidates = if has_written { Vec::new() } else { candidates };
-        if found.is_ok() && !(is_new && candidates.is_empty() && failed.is_empty()) {
-            let existing = found_one.filter(|_| !is_new).map(|(_, chunk, row)| (*chunk, row));
-            let at = (inode, index);
-            let failed = &mut failed;
-            let renew = &mut renew;
-            self.protect(state, now, Chain { at, existing, conn, candidates: &candidates, failed, renew })?;
+        let nothing_written = request.nothing_written;
+        if !nothing_written && current.is_some_and(|(_, row)| row.lease == Some(session)) {
+            candidates.clear();
         }
+
+        let mut renew = request.renew;
+        let has_no_server = creates_chunk && candidates.is_empty() && failed.is_empty();
+        if located.is_ok() && !has_no_server {
+            let chain = Chain {
+                at: (inode, index),
+                existing: if creates_chunk { None } else { current },
+                conn,
+                candidates: &candidates,
+                failed: &mut failed,
+                renew: &mut renew,
+            };
+            self.protect(state, now, chain)?;
+        }
+
         let command = ContentCommand::GrantWrite {
             session,
             inode,
@@ -167,7 +155,57 @@ impl Placer<'_> {
             nothing_written,
             renew,
         };
-        Ok(ChangeRequest::new(request.meta, command, Context::Grant(session, inode, index)))
+        Ok(ChangeRequest::new(request.meta, command, context))
+    }
+
+    /// Returns those of a chunk's servers that are up and have their full copy.
+    fn servers_with_copy(
+        &self,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        now: Duration,
+    ) -> Result<Vec<ServerId>, CallError> {
+        let listed = row.layout.copies().unwrap_or_default();
+        if !self.cluster.registry.knows(listed) {
+            return Err(unknown_servers());
+        }
+        // No copy is dropped in favor of a server that has lost its disk. A copy that is being created is reported to the
+        // leader later.
+        Ok(self.cluster.registry.up_with(chunk, !row.is_uncommitted(), listed, now))
+    }
+
+    /// Makes the writer of a new chunk retry if a better placement than `choice` may soon be possible.
+    fn check_new_chunk(
+        &mut self,
+        state: &MetaState,
+        (inode, index): (InodeId, ChunkIndex),
+        choice: &Choice,
+        failed: &[ServerId],
+        full: &[u32],
+        now: Duration,
+    ) -> Result<(), CallError> {
+        // The missing heartbeats arrive soon, whereas too few copies, wrong placement or a no-space error would be
+        // permanent.
+        let meets_goal = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
+        if !meets_goal && self.cluster.is_young(now) && self.cluster.registry.awaits(failed) {
+            let message = "some chunkservers have not contacted this master yet".into();
+            return Err(CallError::Unavailable { message });
+        }
+        if choice.must_wait {
+            let message = "the chunkservers of the storage class are overloaded".into();
+            return Err(CallError::Unavailable { message });
+        }
+
+        if choice.placed.is_empty() {
+            if self.expects_space(state, (inode, index), full, now) {
+                return Err(FsError::LeaseHeld.into());
+            }
+            if self.space().awaits_servers(state, inode, now) {
+                let message = "the chunkservers of the storage class are down".into();
+                return Err(CallError::Unavailable { message });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the record of a writer that has found no space for this chunk of a file.
@@ -199,7 +237,7 @@ impl Placer<'_> {
     }
 
     /// Whether a writer that no server has room for should wait, because space is being freed or the trash can give way.
-    fn makes_room(
+    fn expects_space(
         &mut self,
         state: &MetaState,
         at: (InodeId, ChunkIndex),
@@ -248,22 +286,26 @@ impl Placer<'_> {
         lease: LeaseConflict,
         now: Duration,
     ) -> bool {
-        let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
-        let found = found.first().filter(|_| lease.holder == NO_SESSION);
-        found.is_some_and(|(_, chunk, row)| {
-            let at = (lease.inode, lease.index);
-            if state.needs_copy(at) {
-                return !state.awaits_clone(at, false)
-                    && state.pending_copy(at).is_none()
-                    && !self.cluster.is_young(now)
-                    && {
-                        let choice = place_copy(self.cluster, state, now, at.0, &[]);
-                        choice.placed.is_empty() && !choice.must_wait
-                    };
+        if lease.holder != NO_SESSION {
+            return false;
+        }
+        let located = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+        let Some((_, chunk, row)) = located.first() else { return false };
+
+        let at = (lease.inode, lease.index);
+        let lacks_space = if state.needs_copy(at) {
+            if state.awaits_clone(at, false) || state.pending_copy(at).is_some() || self.cluster.is_young(now)
+            {
+                return false;
             }
+            let choice = place_copy(self.cluster, state, now, lease.inode, &[]);
+            choice.placed.is_empty() && !choice.must_wait
+        } else {
             chunk_to_decode(state, *chunk, row)
                 .is_some_and(|whole| !self.space().fits_full_copies(state, whole, row, now))
-        }) && !self.makes_room(state, (lease.inode, lease.index), &[], now)
+        };
+        lacks_space
+            && !self.expects_space(state, at, &[], now)
             && !self.space().awaits_servers(state, lease.inode, now)
     }
 }
@@ -327,10 +369,16 @@ fn shard_layout(
     writer: Option<Place<'_>>,
     piece_bytes: u32,
 ) -> Option<Layout> {
-    let class = state.class_for(inode).filter(|_| state.format_version() >= FormatVersion::DIRECT)?;
+    let class = state.class_for(inode)?;
+    if state.format_version() < FormatVersion::DIRECT {
+        return None;
+    }
     let goal = class.goal(ClassState::Create);
+    let code = goal.code()?;
     // With regions the chunk is encoded later, because a writer may commit without some of its shards.
-    let code = goal.code().filter(|_| state.regions().protection().is_none())?;
+    if state.regions().protection().is_some() {
+        return None;
+    }
     let is_whole_rows = piece_bytes > 0 && u64::from(piece_bytes).is_multiple_of(code.row_bytes());
     // If parity belongs on different servers, the shards are placed when the chunk is encoded.
     let is_uniform = goal.shard_group(1).1.len() == usize::from(code.shards());

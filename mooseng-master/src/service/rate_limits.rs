@@ -1,7 +1,5 @@
 //! Serves the requests about rate limits, and tells clients their shares (docs/design/rate-limits.md).
 
-mod shares;
-
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,13 +15,13 @@ use mooseng_protocol::{s3, schema};
 use mooseng_types::{Export, ExportId, FormatVersion, FsError, SessionId};
 use prost::Message as _;
 
-use self::shares::Member;
-pub(super) use self::shares::Shares;
+use super::action::{Action, Context, respond};
 use super::admin::exports::{not_applied, propose};
 use super::cells::CellState;
 use super::cluster::Cluster;
-use super::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use super::decoding::{decode, rejected, require_version};
 use super::overview::Overview;
+use super::rate_shares::Member;
 use crate::group::Group;
 use crate::registry::sessions::{ClientId, RateUse, display_name, export_of};
 

@@ -1,20 +1,21 @@
 //! Builds replies: [`Replier`] turns the state's response to a committed command into the reply for the client.
 
 use bytes::Bytes;
-use mooseng_meta::{Member, MetaState, RESERVED_INODES, Reply, WriteGrant};
+use mooseng_meta::{RESERVED_INODES, Reply, WriteGrant};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Attributes, ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
+use mooseng_types::{ChunkIndex, FsError, InodeId, ReplicaId, SessionId};
 use prost::Message as _;
 
+use super::action::Context;
 use super::admin::{cells, classes, exports, regions, settings, topology, trash};
 use super::cells::CellState;
 use super::cluster::Cluster;
-use super::dispatch::Context;
 use super::leases::grant::Delegator;
 use super::locate::Locator;
 use super::outbox::Outbox;
 use super::pending::PendingProposals;
+use super::reply_parts::{addresses, attr_reply, leased_attr_reply, mismatched};
 use super::{chunkserver, join, locks, metadata, security};
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
@@ -50,27 +51,27 @@ impl Replier<'_> {
     pub(super) fn complete(&mut self, context: Context, applied: Applied<'_>) -> Result<Vec<u8>, CallError> {
         let Applied { response, session, changed } = applied;
         let Self { group, now, conn, .. } = *self;
-        let leases = |cell: &mut CellState, inode| {
+        let grant_read_lease = |cell: &mut CellState, inode| {
             session.is_some_and(|session| cell.leases.grant(session, inode, now.mono))
         };
         self.apply_side_effects(&context, &response);
         if let Context::Lock(attempt) = context {
             return locks::reply(&mut self.cell.locks(self.out), group, now.mono, attempt, &response);
         }
-        Ok(match unrefused(context, response)? {
+        Ok(match check_refusal(context, response)? {
             (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
             (Context::Attr | Context::Recalling(..) | Context::Resized(..), Reply::Attr(attr)) => {
-                attr_reply(attr, leases(self.cell, attr.inode)).encode_to_vec()
+                attr_reply(attr, grant_read_lease(self.cell, attr.inode)).encode_to_vec()
             }
             (Context::Tail(chunk), Reply::Attr(attr)) => {
                 let is_tail_open =
                     group.state().tails().get(&attr.inode).is_some_and(|tail| tail.chunk == chunk);
-                pb::AttrReply { is_tail_open, ..attr_reply(attr, leases(self.cell, attr.inode)) }
+                pb::AttrReply { is_tail_open, ..attr_reply(attr, grant_read_lease(self.cell, attr.inode)) }
                     .encode_to_vec()
             }
             (Context::Linked(directory), Reply::Attr(attr)) => {
                 let directories = directories(group, &[directory], changed);
-                pb::AttrReply { directories, ..attr_reply(attr, leases(self.cell, attr.inode)) }
+                pb::AttrReply { directories, ..attr_reply(attr, grant_read_lease(self.cell, attr.inode)) }
                     .encode_to_vec()
             }
             (Context::Creation(creation), Reply::Attr(attr)) => {
@@ -218,18 +219,21 @@ impl Replier<'_> {
         let state = self.group.state();
         let now = self.now;
         let conn = self.conn;
+        // Placement counts the new chunk against its servers until their next heartbeats.
         if grant.fresh {
             for server in &grant.servers {
                 self.cluster.registry.record_assignment(*server);
             }
         }
+
         let row = state.chunk(grant.chunk);
         let code = row.as_ref().filter(|row| row.lease == Some(session)).and_then(|row| row.layout.code());
         let locator = Locator { cluster: self.cluster, ledger: &self.cell.ledger, state, now, session };
         let below = row.as_ref().map(|row| locator.below(None, row)).transpose()?.flatten();
+
         let registry = &self.cluster.registry;
         let tokens = &self.cluster.tokens;
-        let writer = self.cluster.location_of(conn).map_or("", |place| place.region);
+        let writer_region = self.cluster.location_of(conn).map_or("", |place| place.region);
         let date = self.cell.snapshots.voider.date(super::tokens::unix_seconds(now));
         let (token, servers, part_tokens) = match code {
             // This is a repeated reply for a lease that has ended, and the chunk may be shared by now. It has no write
@@ -239,7 +243,7 @@ impl Replier<'_> {
             }
             None => (
                 tokens.for_writing(date, session, state, &grant, ReplicaId::full_copy(grant.chunk)),
-                registry.chain(writer, grant.chunk, &grant.servers, now.mono),
+                registry.chain(writer_region, grant.chunk, &grant.servers, now.mono),
                 Vec::new(),
             ),
             Some(code) => {
@@ -307,7 +311,7 @@ impl Replier<'_> {
 }
 
 /// Converts a refusal by the state into the error that the client sees.
-fn unrefused(context: Context, response: Reply) -> Result<(Context, Reply), CallError> {
+fn check_refusal(context: Context, response: Reply) -> Result<(Context, Reply), CallError> {
     match response {
         Reply::Refused(error) if matches!(context, Context::Regions(_)) => Err(regions::not_applied(error)),
         Reply::Refused(error) if matches!(context, Context::JoinToken(_)) => Err(join::refusal(error)),
@@ -321,76 +325,10 @@ fn unrefused(context: Context, response: Reply) -> Result<(Context, Reply), Call
     }
 }
 
-/// Reports a response of the wrong type, which is a bug, as an I/O error instead of a wrong result.
-pub(super) fn mismatched(response: &Reply) -> CallError {
-    tracing::error!(?response, "a command returned the wrong type of response; replying with an I/O error");
-    CallError::Refused(FsError::Io)
-}
-
-pub(super) fn attr_reply(attr: Attributes, leased: bool) -> pb::AttrReply {
-    pb::AttrReply { attr: Some(attr.into()), leased, ..Default::default() }
-}
-
-/// Returns the attributes of an object together with the session's rights on it.
-pub(super) fn leased_attr_reply(attr: Attributes, rights: Rights) -> pb::AttrReply {
-    let delegated = rights.intersects(Rights::BUFFER);
-    pb::AttrReply { delegated, ..attr_reply(attr, rights.intersects(Rights::CACHE)) }
-}
-
 /// Returns the current attributes of directories, and the other inodes changed with them.
 fn directories(group: &Group, inodes: &[InodeId], changed: &[InodeId]) -> Option<pb::Directories> {
     let state = group.state();
     let attrs = inodes.iter().filter_map(|inode| state.attributes(*inode).ok()).map(Into::into).collect();
     let others = changed.iter().filter(|inode| !inodes.contains(inode)).map(|inode| inode.raw()).collect();
     Some(pb::Directories { index: state.applied_index(), attrs, others })
-}
-
-pub(super) fn addresses(
-    cluster: &Cluster,
-    state: &MetaState,
-    known: Vec<(ServerId, String)>,
-) -> Vec<pb::ServerAddress> {
-    let has_regions = state.regions().is_enabled();
-    let address = |(server, address): (ServerId, String)| pb::ServerAddress {
-        server: server.raw(),
-        address,
-        region: if has_regions { cluster.registry.region_of(server).to_owned() } else { String::new() },
-    };
-    known.into_iter().map(address).collect()
-}
-
-/// Returns the error for a chunk whose servers are not yet known here. Proceeding without them would treat their copies
-/// as lost.
-pub(super) fn unknown_servers() -> CallError {
-    let message = "this master does not know the chunk's servers yet".into();
-    CallError::Unavailable { message }
-}
-
-/// Returns the addresses of all masters in the group.
-pub(super) fn master_addresses(group: &Group) -> Vec<String> {
-    group.members().members.iter().map(|member| member.address.clone()).collect()
-}
-
-/// Returns what clients and chunkservers need to know about regions, or `None` in a cluster with one site.
-pub(super) fn region_map(group: &Group) -> Option<pb::RegionMap> {
-    let regions = group.state().regions();
-    let site = |member: &Member| pb::MasterSite {
-        address: member.address.clone(),
-        region: regions.of_master(member.id.number()).to_owned(),
-    };
-    (regions.is_enabled() || !group.rtt_max().is_zero()).then(|| pb::RegionMap {
-        rtt_max_ms: group.rtt_max().as_millis() as u32,
-        regions: regions.layout.regions.iter().map(Into::into).collect(),
-        state: pb::RegionState::of(&regions.layout, &regions.state).into(),
-        degraded: regions.state.degraded().unwrap_or_default().to_owned(),
-        masters: group.members().members.iter().map(site).collect(),
-        generation: regions.generation,
-    })
-}
-
-/// Returns the cluster's regions for a client of `group`. It lists only that group's masters.
-pub(super) fn region_map_for(root: &Group, group: &Group) -> Option<pb::RegionMap> {
-    let mut map = region_map(root)?;
-    map.masters.retain(|site| group.members().members.iter().any(|member| member.address == site.address));
-    Some(map)
 }

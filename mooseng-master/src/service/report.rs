@@ -3,16 +3,14 @@
 use bytes::Bytes;
 use mooseng_meta::LockUsage;
 use mooseng_protocol::frame::Header;
+use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
-use mooseng_protocol::{pb, schema};
-use mooseng_types::{CellId, MasterId};
-use prost::Message as _;
+use mooseng_types::CellId;
 
 use super::Service;
-use super::admin::health::chunk_health;
-use super::dispatch::{Action, Envelope, dispatch};
-use super::overview::Overview;
+use super::action::{Action, Envelope};
+use super::dispatch::dispatch;
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now};
 use crate::lease::LeaseCounts;
@@ -44,25 +42,6 @@ pub(crate) struct Report {
     pub(crate) cells: Option<Vec<u8>>,
     /// The cells that this master leads.
     pub(crate) led: Vec<CellId>,
-}
-
-/// The most clients whose losses or held space a cell's report lists. All reports must fit in one reply.
-const REPORTED_LOSSES_MAX: usize = 4;
-
-/// Returns the encoded chunk totals for the report of a cell that this master leads.
-pub(super) fn chunk_summary(view: Overview<'_>, group: &Group, now: Now) -> Option<Bytes> {
-    let Ok(Action::Reply(reply)) = chunk_health(view, group, now) else { return None };
-    let mut totals = schema::ChunkHealthReply::decode(&reply[..]).ok()?;
-    totals.losses.truncate(REPORTED_LOSSES_MAX);
-    totals.held.truncate(REPORTED_LOSSES_MAX);
-    totals.paths.clear();
-    Some(totals.encode_to_vec().into())
-}
-
-/// Returns the node numbers of the members that do not answer this leader.
-pub(super) fn unreachable_members(group: &Group) -> Vec<u64> {
-    let ids = group.members().members.iter().map(|member| member.id);
-    ids.filter(|id| *id != group.config().id && !group.node().is_active(*id)).map(MasterId::number).collect()
 }
 
 impl Service {

@@ -1,4 +1,12 @@
 //! Takes in requests, join requests and cell messages, and carries out what their handlers decide.
+//!
+//! A change, such as a create, takes these steps:
+//!
+//! 1. [`Service::request`] has `dispatch` decode it into a command (for a create, in `metadata::names`).
+//! 2. [`Service::submit_change`] defers it while another client holds a delegation that conflicts with it.
+//! 3. [`Service::propose`] parks it while a write lease conflicts with it, and then queues it in the group.
+//! 4. The group replicates and applies it.
+//! 5. `events` invalidates the other clients' caches, and sends the reply that `reply` builds once they have acknowledged.
 
 use std::time::Duration;
 
@@ -15,15 +23,15 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, FormatVersion, FsError, MasterId};
 use prost::Message as _;
 
-use super::dispatch::{self, Action, Context, Envelope};
+use super::action::{Action, Context, Envelope};
 use super::leases::delegation_conflicts;
 use super::pending::Proposer;
 use super::restore::chunks::check_grant;
 use super::trace::request_span;
-use super::{Service, audit, confine, join, security, storage};
+use super::{Service, audit, audit_requests, confine, dispatch, join, security, storage};
 use crate::conn::ConnId;
 use crate::group::{AddressClaim, Group, Groups, Now, Proposal};
-use crate::lease::{WaitingRequest, Waits};
+use crate::lease::{LeaseTable, WaitingRequest, Waits};
 use crate::registry::sessions::stored_client_of;
 
 /// Returns the users that a request names, if the cell's log can hold them.
@@ -49,67 +57,83 @@ impl Service {
     ) -> Option<CellId> {
         let envelope = Envelope { from, conn, header, cell: self.out.cell_of(conn), now };
         let span = request_span(envelope).entered();
+
         let result = self.decide(groups, envelope, &body);
         self.count_operations(envelope, result.as_ref().ok());
         self.record_contact(groups, envelope, result.as_ref().err());
-        if let Ok(
-            Action::Await(cell, _) | Action::Propose { cell, .. } | Action::MembershipChange(cell, ..),
-        ) = &result
+        let action = match result {
+            Ok(action) => action,
+            Err(error) => {
+                self.out.reply(conn, header, Err(&error));
+                return None;
+            }
+        };
+
+        if let Action::Await(cell, _) | Action::Propose { cell, .. } | Action::MembershipChange(cell, ..) =
+            &action
         {
             self.out.unanswered.watch(*cell, envelope, &span);
         }
-        match result {
-            Ok(Action::Reply(body)) => {
+        match action {
+            Action::Reply(body) => {
                 self.out.reply(conn, header, Ok(&body));
                 None
             }
-            Ok(Action::Later(cell)) => Some(cell),
-            Ok(Action::Await(cell, waits)) => {
+            Action::Later(cell) => Some(cell),
+            Action::Await(cell, waits) => {
                 self.defer(cell, envelope, body, waits);
                 None
             }
-            Ok(Action::Propose { cell, request, command, context }) => {
-                let by = request.map(|request| request.id.session);
-                let state = groups.get(cell)?.state();
-                let here = self.cells.state(cell);
-                let is_new = || request.is_none_or(|request| state.stored_reply(request.id).is_none());
-                let tails = &here.leases.tails;
-                let stalled =
-                    state.awaited_tail(&command).filter(|inode| tails.is_stalled(*inode) && is_new());
-                let checked = match stalled {
-                    Some(inode) if tails.is_unreadable(inode) => Err(FsError::Io),
-                    Some(_) => Err(FsError::LeaseHeld),
-                    None => check_grant(&self.cluster, &here.ledger, state, now, &command),
-                };
-                if let Err(error) = checked {
-                    self.out.reply(conn, header, Err(&CallError::Refused(error)));
-                    return None;
-                }
-                let waits = delegation_conflicts(&mut self.cell(cell).leases, state, &command, by, now);
-                if !waits.is_empty() {
-                    self.defer(cell, envelope, body, waits);
-                    return None;
-                }
-                let proposer = Proposer::Client { conn, header, context };
-                let command = storage::admit(groups.get(cell)?, *command);
-                let numbered = request.map(|request| (request, users_of(state, &body)));
-                self.propose(groups.get_mut(cell)?, now.mono, proposer, numbered, command);
-                Some(cell)
+            Action::Propose { cell, request, command, context } => {
+                self.submit_change(groups.get_mut(cell)?, envelope, body, request, *command, context)
             }
-            Ok(Action::MembershipChange(cell, change, member, done)) => {
+            Action::MembershipChange(cell, change, member, done) => {
                 let group = groups.get_mut(cell)?;
-                let context = audit::changed_membership(from, cell, &member.name, done);
+                let context = audit_requests::changed_membership(from, cell, &member.name, done);
                 let ticket = self.pending.enter(Proposer::Client { conn, header, context });
                 if let Err(error) = group.propose_change(change, &member, Some(ticket)) {
                     self.refuse(ticket, &error);
                 }
                 Some(cell)
             }
-            Err(error) => {
-                self.out.reply(conn, header, Err(&error));
-                None
-            }
         }
+    }
+
+    /// Refuses a client's command, defers it until conflicting delegations are back, or proposes it. Returns the cell
+    /// if its group may have new work.
+    fn submit_change(
+        &mut self,
+        group: &mut Group,
+        envelope: Envelope<'_>,
+        body: Bytes,
+        request: Option<Request>,
+        command: Command,
+        context: Context,
+    ) -> Option<CellId> {
+        let Envelope { conn, header, now, .. } = envelope;
+        let state = group.state();
+        let cell = self.cells.state(group.cell());
+
+        let checked = check_tail(&cell.leases, state, request, &command)
+            .and_then(|()| check_grant(&self.cluster, &cell.ledger, state, now, &command));
+        if let Err(error) = checked {
+            self.out.reply(conn, header, Err(&CallError::Refused(error)));
+            return None;
+        }
+
+        // Without this, a create could take a name that another client has already used under its delegation.
+        let session = request.map(|request| request.id.session);
+        let waits = delegation_conflicts(&mut cell.leases, state, &command, session, now);
+        if !waits.is_empty() {
+            self.defer(group.cell(), envelope, body, waits);
+            return None;
+        }
+
+        let proposer = Proposer::Client { conn, header, context };
+        let command = storage::admit(group, command);
+        let numbered = request.map(|request| (request, users_of(state, &body)));
+        self.propose(group, now.mono, proposer, numbered, command);
+        Some(group.cell())
     }
 
     /// Returns what a request leads to, if its sender may make it.
@@ -126,6 +150,7 @@ impl Service {
             None => dispatch::dispatch(self, groups, envelope, body.clone()),
             Some(export) => confine::dispatch(self, groups, envelope, export, body.clone()),
         }?;
+        // Masters that were restored from a backup could otherwise issue an id that is already in use.
         let action = self.timelines.in_timeline(groups, now.mono, action)?;
         Ok(self.audit.audited(groups, &mut self.cells, envelope, body, action))
     }
@@ -170,26 +195,37 @@ impl Service {
         let (request, users) = numbered.unzip();
         let deadline = proposer.deadline();
         let ticket = self.pending.enter(proposer);
+        // The command has passed the conflict check, so its objects must not be delegated before it is applied.
         self.pending.track(ticket, request.map(|request| request.id.session), &command);
-        // Masters of an earlier release could not decode a command above the cluster's format version.
-        let known = command.format_version() <= group.state().format_version();
-        if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {
+
+        if let Err(error) = command.check() {
             return self.pending.fail(&mut self.out, ticket, &error.into());
         }
+        // Masters of an earlier release could not decode a command above the cluster's format version.
+        if command.format_version() > group.state().format_version() {
+            return self.pending.fail(&mut self.out, ticket, &FsError::NotSupported.into());
+        }
+
         let proposal = Proposal { request, command, users: users.unwrap_or_default(), ticket };
+        let state = group.state();
         let cell = self.cells.state(group.cell());
-        let Some(lease) = cell.parking(&mut self.out).blocking_lease(group.state(), &proposal) else {
+        let Some(lease) = cell.parking(&mut self.out).blocking_lease(state, &proposal) else {
             return group.enqueue(proposal);
         };
-        if cell.placer(&mut self.cluster, &mut self.out).cannot_merge_patch(group.state(), lease, now) {
+
+        // In these two cases the wait would not end, and the writer would retry forever.
+        if cell.placer(&mut self.cluster, &mut self.out).cannot_merge_patch(state, lease, now) {
             return self.pending.fail(&mut self.out, ticket, &FsError::NoSpace.into());
         }
-        if cell.parking(&mut self.out).awaits_lost_data(group.state(), &self.cluster.registry, lease, now) {
+        if cell.parking(&mut self.out).awaits_lost_data(state, &self.cluster.registry, lease, now) {
             return self.pending.fail(&mut self.out, ticket, &FsError::Io.into());
         }
-        cell.parking(&mut self.out).recall_blocking(group.state(), lease, now);
-        cell.snapshots.is_copy_due |= group.state().needs_copy((lease.inode, lease.index));
-        if !cell.parked.park(proposal, lease, now, deadline) {
+
+        // The state would refuse the command now. Parking it keeps that refusal out of the log, and spares the client polling.
+        cell.parking(&mut self.out).recall_blocking(state, lease, now);
+        cell.snapshots.is_copy_due |= state.needs_copy((lease.inode, lease.index));
+        let is_parked = cell.parked.park(proposal, lease, now, deadline);
+        if !is_parked {
             self.pending.fail(&mut self.out, ticket, &CallError::Refused(FsError::LeaseHeld));
         }
     }
@@ -199,7 +235,7 @@ impl Service {
         // A history that the chunkservers have yet to prove lost may have spent the token.
         let is_early = self.timelines.awaits_timeline(group, now.mono);
         let decided = join::decide(&mut self.cluster, group, now, body)
-            .and_then(|decision| if is_early { Err(super::restore::just_started()) } else { Ok(decision) });
+            .and_then(|decision| if is_early { Err(super::timelines::just_started()) } else { Ok(decision) });
         if let Some(error) = decided.as_ref().err().filter(|error| !error.is_retryable()) {
             self.metrics.rejections().unauthenticated(&"a joining machine", error);
         }
@@ -255,6 +291,7 @@ impl Service {
             }
             Body::Address(pb::AddressClaim { address, last_index, follows, reached }) => groups
                 .root_mut()
+                .address_handler()
                 .receive_claim(from, AddressClaim { address, last_index, follows, reached }, now.mono),
             Body::TrashClaim(claim) => self.answer_trash_claim(groups, from, &claim, now.mono),
             Body::TrashExhausted(answer) => self.record_trash_answer(groups, &answer, now.mono),
@@ -266,4 +303,22 @@ impl Service {
             Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),
         }
     }
+}
+
+/// Refuses a command that needs the length of an open tail whose servers do not answer.
+fn check_tail(
+    leases: &LeaseTable,
+    state: &MetaState,
+    request: Option<Request>,
+    command: &Command,
+) -> Result<(), FsError> {
+    let Some(inode) = state.awaited_tail(command) else { return Ok(()) };
+    if !leases.tails.is_stalled(inode) {
+        return Ok(());
+    }
+    // A request that has been applied before must get its stored reply, and not a refusal.
+    if request.is_some_and(|request| state.stored_reply(request.id).is_some()) {
+        return Ok(());
+    }
+    Err(if leases.tails.is_unreadable(inode) { FsError::Io } else { FsError::LeaseHeld })
 }

@@ -10,9 +10,10 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 use prost::Message as _;
 
+use super::action::{Action, Context, respond};
 use super::cell_messages::CellMessages;
 use super::cluster::Cluster;
-use super::dispatch::{Action, Context, rejected, respond};
+use super::decoding::rejected;
 use super::role_reports;
 use super::rounds::has_shipped;
 use crate::group::{Group, Groups, Now};

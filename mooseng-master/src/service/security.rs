@@ -23,26 +23,17 @@ use mooseng_protocol::tls::{self, Identity};
 use mooseng_types::CellId;
 
 use super::cell_messages::{CellMessages, Recipient};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, SecurityWork};
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::registry::security::Credentials;
 
 pub(crate) use self::convert::policy_version;
 pub(super) use self::requests::{describe, dispatch, must_be_issuable, not_applied};
-pub(crate) use self::status::SecurityReply;
 pub(super) use self::status::{reply, summary};
 
 /// The interval at which a follower sends the leader the certificates that are not recorded yet.
 const FORWARD_EVERY: Duration = Duration::from_secs(1);
-
-/// The state of the periodic work.
-#[derive(Debug, Default)]
-pub(super) struct SecurityWork {
-    next_forward: Duration,
-    /// The policy's version, and an index of the root cell at which it was in force.
-    applied: (Option<(u64, u64)>, u64),
-}
 
 /// Returns the policy in this copy of the root cell, if it has one.
 pub(crate) fn policy(cluster: &Cluster, root: &MetaState) -> Option<pb::SecurityPolicy> {
@@ -68,26 +59,26 @@ pub(crate) fn issuer(cluster: &Cluster, root: &MetaState) -> Result<tls::Authori
 pub(crate) fn admitted(cluster: &mut Cluster, root: &MetaState, conn: ConnId, from: &Principal) {
     cluster.registry.credentials.peers.insert(conn, from.clone());
     if let Some(seen) = convert::presented(from) {
-        notice(cluster, root, seen);
+        queue_for_recording(cluster, root, seen);
     }
 }
 
 /// Notes a certificate that this master has issued or verified. The leader records it soon afterwards.
 pub(crate) fn certificate_seen(cluster: &mut Cluster, root: &MetaState, identity: &Identity) {
-    notice(cluster, root, convert::issued(identity));
+    queue_for_recording(cluster, root, convert::issued(identity));
 }
 
-fn notice(cluster: &mut Cluster, root: &MetaState, seen: NodeCertificate) {
+fn queue_for_recording(cluster: &mut Cluster, root: &MetaState, seen: NodeCertificate) {
     // A command line that holds the admin key may enrol anew for every command.
     if seen.role != NodeRole::Admin || seen.enrolled_with.is_none() {
-        cluster.registry.credentials.notice(root, seen);
+        cluster.registry.credentials.queue_for_recording(root, seen);
     }
 }
 
 /// Handles the certificates that another master has seen.
 pub(super) fn certificates_forwarded(cluster: &mut Cluster, root: &MetaState, seen: &pb::SeenCertificates) {
     for seen in seen.certificates.iter().take(NODE_BATCH_MAX).filter_map(convert::from_status) {
-        notice(cluster, root, seen);
+        queue_for_recording(cluster, root, seen);
     }
 }
 

@@ -19,7 +19,7 @@ use mooseng_protocol::recall::Recalled;
 use mooseng_types::{CellId, FormatVersion, FsError};
 
 use super::cluster::Cluster;
-use super::restore::Timelines;
+use super::timelines::Timelines;
 use super::write_leases::Parking;
 use super::write_leases::recall::Recaller;
 use crate::group::{Group, Now, Proposal, Ticket};
@@ -188,7 +188,7 @@ impl SnapshotHandler<'_> {
                 recalled.into_iter().chain(passed.iter().map(|blocker| blocker.lease))
             {
                 if !self.recaller.sessions.is_lapsed(holder) {
-                    self.recaller.recalls.ask(Recalled::Chunk { inode, index }, holder, now);
+                    self.recaller.recalls.request(Recalled::Chunk { inode, index }, holder, now);
                 }
             }
         }

@@ -9,11 +9,12 @@ use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, MasterId};
 
-use super::audit::AuditState;
+use super::Recipient;
+use super::action::{Action, respond};
+use super::audit::{self, AuditState};
 use super::cell_messages::CellMessages;
 use super::cells::Cells;
-use super::dispatch::{Action, rejected, respond};
-use super::{Recipient, audit};
+use super::decoding::rejected;
 use crate::group::{Group, Groups, Impairment, Proposal, REPORT_EVERY, REPORT_STALE_AFTER, Ticket};
 
 /// The most reports that are kept. No cluster has as many masters.
@@ -135,7 +136,7 @@ impl StorageReports {
         for group in groups.iter_mut() {
             group.poll_storage(now, self.impairments(group.cell()));
             if let Some(cell) = cells.get_mut(group.cell()) {
-                cell.reservations.is_metadata_full = group.refuses_growth();
+                cell.reservations.is_metadata_full = group.storage().refuses_growth();
             }
         }
     }
@@ -143,6 +144,6 @@ impl StorageReports {
 
 /// Returns the command to propose for a request: its own, or its refusal if the masters have no space for it.
 pub(super) fn admit(group: &Group, command: Command) -> Command {
-    let is_refused = group.refuses_growth() && group.state().is_refusable_growth(&command);
+    let is_refused = group.storage().refuses_growth() && group.state().is_refusable_growth(&command);
     if is_refused { ClusterCommand::RefuseGrowth.into() } else { command }
 }

@@ -144,7 +144,7 @@ fn removed_leader_stops_claiming_leadership() {
     let server = leader.serve_chunks(1);
     let heartbeat = pb::HeartbeatRequest { server, ..Default::default() };
     assert!(leader.call(101, &heartbeat).unwrap().leader);
-    leader.core.groups.root_mut().leave_permanently(9);
+    leader.core.groups.root_mut().membership_handler().leave_permanently(9);
     let reply = leader.call(101, &heartbeat).unwrap();
     assert!(!reply.leader && !reply.want_full_report && reply.masters.is_empty(), "{reply:?}");
 }

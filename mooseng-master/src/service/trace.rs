@@ -3,21 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::Member;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, SessionId};
+use mooseng_types::CellId;
 use tracing::{Level, Span, field};
 
-use super::cells::CellState;
-use super::dispatch::Envelope;
-use super::pending::PendingProposals;
+use super::action::Envelope;
 use crate::conn::ConnId;
 use crate::group::Group;
-use crate::registry::sessions::display_name;
-use crate::write_lease::NO_SESSION;
 
 /// The wait after which a request is slow. It is below the time for which a request is parked.
 const SLOW_AFTER: Duration = Duration::from_millis(750);
@@ -29,8 +24,6 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The most requests that are watched. Further ones are served all the same.
 const WATCHED_MAX: usize = 16_384;
-/// The most sessions that a warning names.
-const NAMED_MAX: usize = 3;
 
 /// Returns the span of a request. Its id is the frame's request number, which is unique on its connection.
 pub(super) fn request_span(envelope: Envelope<'_>) -> Span {
@@ -74,7 +67,7 @@ pub(super) struct Unanswered {
 #[derive(Debug)]
 pub(super) struct SlowRequest {
     pub(super) conn: ConnId,
-    header: Header,
+    pub(super) header: Header,
     waited: Duration,
     /// The number of other slow requests.
     others: usize,
@@ -138,43 +131,6 @@ impl Unanswered {
 }
 
 impl SlowRequest {
-    /// Says what or whom the request is waiting for.
-    pub(super) fn cause(
-        &self,
-        group: &Group,
-        cell: &CellState,
-        pending: &PendingProposals,
-        now: Duration,
-    ) -> String {
-        let conn = self.conn;
-        let request = self.header.request;
-        if let Some(waits) = cell.waiters.requests.waits_of(conn, request) {
-            return format!("write-back by {}", name_sessions(group, cell.leases.blockers(waits, now)));
-        }
-        if let Some(waits) = cell.waiters.replies.waits_of(conn, request) {
-            return format!(
-                "cache invalidation by {}",
-                name_sessions(group, cell.leases.blockers(waits, now))
-            );
-        }
-        let parked = cell
-            .parked
-            .requests
-            .iter()
-            .find(|waiting| pending.is_request(waiting.proposal.ticket, conn, request));
-        match parked.map(|parked| parked.lease) {
-            Some(lease) if lease.holder == NO_SESSION => {
-                format!("a snapshot or the repair of a chunk of inode {}", lease.inode.raw())
-            }
-            Some(lease) => format!(
-                "the write lease of {} on inode {}",
-                name_sessions(group, [lease.holder]),
-                lease.inode.raw()
-            ),
-            None => describe_log(group),
-        }
-    }
-
     pub(super) fn warn(&self, cell: CellId, peer: Option<&Principal>, cause: &str) {
         tracing::warn!(
             id = self.header.request,
@@ -187,33 +143,6 @@ impl SlowRequest {
             others = self.others,
             "a request is slow"
         );
-    }
-}
-
-fn name_sessions(group: &Group, sessions: impl IntoIterator<Item = SessionId>) -> String {
-    let rows = group.state().sessions();
-    let name = |session: SessionId| {
-        let name = rows.iter().find(|row| row.session == session).map_or("", |row| display_name(&row.name));
-        format!("session {} ({name})", session.raw())
-    };
-    let names: Vec<_> = sessions.into_iter().take(NAMED_MAX).map(name).collect();
-    if names.is_empty() { "a session that has just answered or timed out".into() } else { names.join(", ") }
-}
-
-/// Says what keeps a group from completing its proposals.
-fn describe_log(group: &Group) -> String {
-    let node = group.node();
-    let lags = |member: &&Member| member.voter && node.matched(member.id) < node.last_index();
-    let lagging: Vec<_> =
-        group.members().members.iter().filter(lags).map(|member| member.name.as_str()).collect();
-    if !group.leads() || node.is_handing_over() {
-        "a change of the leader".into()
-    } else if group.has_unapplied() {
-        "this master to apply earlier entries".into()
-    } else if lagging.is_empty() || node.commit_index() == node.last_index() {
-        format!("the log of {}", group.config().name)
-    } else {
-        format!("the log of {}", lagging.join(", "))
     }
 }
 

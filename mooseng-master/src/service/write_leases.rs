@@ -1,7 +1,6 @@
 //! Handles requests that conflict with a chunk write lease: recalls the lease, and proposes the parked request once the
 //! lease is gone.
 
-pub(super) mod chain;
 pub(super) mod recall;
 
 use std::time::Duration;
@@ -11,8 +10,8 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{FsError, InodeId};
 
 use self::recall::Recaller;
+use super::lost_chunks::{blocking_loss, missing_at};
 use super::pending::PendingProposals;
-use super::rounds::{blocking_loss, missing_at};
 use crate::group::{Group, Proposal};
 use crate::multiregion::importer::Search;
 use crate::registry::Registry;
@@ -56,7 +55,7 @@ impl Parking<'_> {
             && missing_at(state, self.ledger, at).is_some_and(is_lost)
             && state.needs_copy(at)
             && !self.ledger.holds_deletions
-            && !self.search.is_some_and(|search| search.has_hope(at))
+            && !self.search.is_some_and(|search| search.may_supply(at))
     }
 
     /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked
@@ -66,17 +65,17 @@ impl Parking<'_> {
             return;
         }
         self.recaller.end_recalls(group, moved);
-        let mut proposed: Vec<InodeId> = Vec::new();
+        let mut resumed_files: Vec<InodeId> = Vec::new();
         for mut waiting in std::mem::take(&mut self.parked.requests) {
             let inode = waiting.lease.inode;
-            let touched = moved == LeaseChanges::Any || moved == LeaseChanges::Of(inode);
-            if !touched || proposed.contains(&inode) || is_held(group.state(), waiting.lease) {
+            let is_affected = moved == LeaseChanges::Any || moved == LeaseChanges::Of(inode);
+            if !is_affected || resumed_files.contains(&inode) || is_held(group.state(), waiting.lease) {
                 self.parked.requests.push(waiting);
                 continue;
             }
             match self.blocking_lease(group.state(), &waiting.proposal) {
                 None => {
-                    proposed.push(inode);
+                    resumed_files.push(inode);
                     group.enqueue(waiting.proposal);
                 }
                 Some(lease) => {
@@ -96,15 +95,15 @@ impl Parking<'_> {
         if parked.requests.is_empty() {
             return;
         }
-        let over: Vec<Waiting> = parked.requests.extract_if(.., |request| request.until <= now).collect();
-        let recheck = now.saturating_sub(parked.checked_at) >= RECHECK_EVERY;
-        if recheck {
+        let expired: Vec<Waiting> = parked.requests.extract_if(.., |request| request.until <= now).collect();
+        let is_recheck_due = now.saturating_sub(parked.checked_at) >= RECHECK_EVERY;
+        if is_recheck_due {
             parked.checked_at = now;
         }
-        for waiting in over {
+        for waiting in expired {
             pending.fail(self.recaller.out, waiting.proposal.ticket, &CallError::Refused(FsError::LeaseHeld));
         }
-        if !recheck {
+        if !is_recheck_due {
             return;
         }
         // A proposal that was refused, or could not be made, has not woken the other waiters.

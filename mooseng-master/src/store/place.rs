@@ -103,9 +103,12 @@ impl StorePlace {
     /// store, which is then unreferenced.
     pub fn switch(&self, dir: &Path) -> io::Result<PathBuf> {
         let name = dir.file_name().and_then(|name| name.to_str()).filter(|name| number(name).is_some());
-        let Some(name) = name.filter(|_| dir.parent() == Some(&self.data) && dir.is_dir()) else {
-            let what = format!("{} is not a store in {}", dir.display(), self.data.display());
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+        let name = match name {
+            Some(name) if dir.parent() == Some(&self.data) && dir.is_dir() => name,
+            _ => {
+                let what = format!("{} is not a store in {}", dir.display(), self.data.display());
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+            }
         };
         let replaced = self.current()?;
         // The directory entry must be durable before the pointer file refers to it.

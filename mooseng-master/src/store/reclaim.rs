@@ -26,7 +26,8 @@ impl FjallStore {
     /// Revokes the views that keep more than one table's worth of replaced rows on the disk. Returns how many.
     pub(crate) fn revoke_costly_views(&self) -> usize {
         let engine = self.engine();
-        engine.views.revoke_retaining(&engine, TABLE_BYTES as u64)
+        let current = engine.rows.tree.current_version().iter_tables().map(|table| table.id()).collect();
+        engine.views.revoke_retaining(&current, TABLE_BYTES as u64)
     }
 
     /// Deletes what a failed compaction has left, and suspends compaction.

@@ -10,12 +10,11 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use fjall::AbstractTree as _;
-use lsm_tree::{InternalValue, SeqNo, Tree};
+use lsm_tree::{InternalValue, SeqNo, TableId, Tree};
 use mooseng_meta::{MetaStore, StoreView};
 use parking_lot::{Mutex, RwLock};
 
 use super::damage::stop_on;
-use super::engine::Engine;
 use super::{FjallStore, KeyRange};
 
 /// The rows in the first batch of a scan, and in the largest. The view can be revoked between two batches.
@@ -50,10 +49,8 @@ impl Views {
         }
     }
 
-    /// Revokes the views that hold more than `bytes` in tables that the engine has replaced. Returns how many.
-    pub(super) fn revoke_retaining(&self, engine: &Engine, bytes: u64) -> usize {
-        let current =
-            BTreeSet::from_iter(engine.rows.tree.current_version().iter_tables().map(|table| table.id()));
+    /// Revokes the views that hold more than `bytes` in tables that are no longer `current`. Returns how many.
+    pub(super) fn revoke_retaining(&self, current: &BTreeSet<TableId>, bytes: u64) -> usize {
         let mut views = self.open();
         views.retain(|tables| {
             let replaced = tables.bytes_by_id.iter().filter(|(id, _)| !current.contains(id));

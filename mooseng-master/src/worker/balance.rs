@@ -1,13 +1,13 @@
 //! Rebalances copies from fuller to emptier servers. [heal](super::heal) moves the selected copies by the same rules as
 //! any misplaced copy, and so after those of chunks that need repair.
 
-mod failing_routes;
+mod route_limit;
 
 use std::time::Duration;
 
 use mooseng_types::{ChunkId, FormatVersion, ServerId, Tuning};
 
-use self::failing_routes::FailingRoutes;
+use self::route_limit::RouteLimit;
 use super::{Round, Worker};
 use crate::registry::chunk_ids;
 use crate::repair::{
@@ -102,16 +102,16 @@ impl Balance {
         let Some(&from) = overfull.get(place) else { return Scan::Ended };
         let (replicas, next) = round.registry.search_replicas(Some(from), start..ids.end, EXAMINED_MAX);
         let mut window = Window::of(round, from, percent);
-        let mut failing = FailingRoutes::of(round.ledger);
+        let mut routes = RouteLimit::of(round.ledger, round.now);
         for replica in &replicas {
             self.at = Some((from, replica.chunk()));
             if !window.has_space() {
                 return Scan::Waiting;
             }
-            if let Some((to, bytes)) = target(round, fills, &failing, from, replica.chunk(), percent) {
+            if let Some((to, bytes)) = target(round, fills, &routes, from, replica.chunk(), percent) {
                 fills.transfer(from, to, bytes);
                 window.add(bytes);
-                failing.add(from, to);
+                routes.add(from, to);
                 let transfer = Transfer { from, to, bytes, until: round.now + TRANSFER_TIMEOUT };
                 round.ledger.transfers.insert(replica.chunk(), transfer);
                 round.ledger.mark(replica.chunk(), round.now);
@@ -160,7 +160,7 @@ impl Worker for Balance {
             if is_small(transfer.bytes) {
                 fills.transfer(transfer.from, transfer.to, transfer.bytes);
             } else {
-                fills.anticipate(transfer, |server| has_chunk(round, *chunk, server));
+                fills.count_pending(transfer, |server| has_chunk(round, *chunk, server));
             }
         }
         match self.choose(round, &mut fills) {
@@ -223,7 +223,7 @@ fn has_chunk(round: &Round<'_>, chunk: ChunkId, server: ServerId) -> bool {
 fn target(
     round: &Round<'_>,
     fills: &Fills,
-    failing: &FailingRoutes,
+    routes: &RouteLimit,
     from: ServerId,
     chunk: ChunkId,
     percent: u64,
@@ -237,7 +237,7 @@ fn target(
     // With regions, a copy stays in its own: that keeps the chunk protected and the links free.
     let has_regions = round.state().regions().protection().is_some();
     let is_near = |to| !has_regions || registry.region_of(to) == registry.region_of(from);
-    let is_open = |to| has_space(to) && is_near(to) && failing.admits(from, to);
+    let is_open = |to| has_space(to) && is_near(to) && routes.admits(from, to);
     match round.inspector().chunk_state(chunk) {
         ChunkState::Known { row, view, .. } => {
             let (tally, step) = assess(&view)?;

@@ -10,6 +10,7 @@ use mooseng_types::{CellId, ClusterId, FormatVersion};
 
 use super::certificates::ensure_authority;
 use super::{Round, Worker};
+use crate::group::Group;
 
 /// Proposes the first entry of a new cluster.
 #[derive(Debug)]
@@ -30,14 +31,14 @@ impl Worker for Bootstrap {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        if round.state().settings().is_some() || !round.group.is_complete() {
+        if round.state().settings().is_some() || !all_masters_vote(round.group) {
             return;
         }
         if let Some(root) = round.root.map(|root| root.group.state())
             && let Some(cell) = root.cell_map().cell(round.group.cell())
         {
             let has_inherited = round.ledger.inherited != RootPosition::default();
-            if let Some(command) = cell_bootstrap(root, cell).filter(|_| has_inherited) {
+            if has_inherited && let Some(command) = cell_bootstrap(root, cell) {
                 round.propose(command);
             }
             return;
@@ -83,4 +84,10 @@ fn cell_bootstrap(root: &MetaState, cell: &Cell) -> Option<InheritCommand> {
             is_founder: !map.is_linked(junction.id),
         }),
     })
+}
+
+/// Whether all initially configured masters are voters.
+pub(super) fn all_masters_vote(group: &Group) -> bool {
+    let votes = |number: u64| group.members().by_number(number).is_some_and(|member| member.voter);
+    group.config().peers.iter().all(|peer| votes(peer.id))
 }

@@ -1,9 +1,18 @@
 //! Repairs chunks until they meet their goal. The [repair](crate::repair) core makes the decisions; this worker
 //! supplies it with rows and reports, and turns its plan into log proposals and chunkserver commands.
+//!
+//! A repair takes these steps, and repeats them until the chunk needs no more:
+//!
+//! 1. A report or an applied entry marks the chunk in the ledger, or a sweep reaches it.
+//! 2. `examine` assesses it, and records the urgency of its next step.
+//! 3. [`Jobs::plan`] chooses the steps that may start, and their servers.
+//! 4. `commands` proposes the changes of rows, and sends the chunkservers their commands.
+//! 5. The result marks the chunk again, and [`Jobs::follow`] ends the job. A fetched copy is verified before the row lists it.
 
 mod cluster_view;
 mod commands;
 mod examine;
+mod obstacles;
 mod regions;
 mod runs;
 mod sources;
@@ -32,12 +41,16 @@ const FOUND_WITHIN: Duration = Duration::from_secs(4);
 const SCANS_PER_DELAY: u32 = 16;
 /// Minimum and maximum interval between those scans.
 const AGEING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// The least interval between sweeps of the stuck chunks while the servers stay the same, and what each chunk adds.
-const STUCK_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(1));
+/// The least interval between sweeps of the stuck chunks while the servers stay the same.
+const STUCK_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// What each stuck chunk adds to that interval.
+const STUCK_PAUSE_PER_CHUNK: Duration = Duration::from_millis(1);
 /// A pass looks for obstacles until this many of its unplaced chunks have none: the servers are then merely busy.
 const BUSY_MAX: usize = 4;
-/// Holders read per page, and pages per round.
-const HOLDERS_MAX: (usize, usize) = (256, 4);
+/// The holders of a chunk that are read at once.
+const HOLDERS_PER_PAGE: usize = 256;
+/// The pages of holders that are read per round.
+const HOLDER_PAGES_MAX: usize = 4;
 
 /// This leader's record of the commands it issued. A new leader derives its work from rows and reports.
 #[derive(Debug, Default)]
@@ -85,9 +98,12 @@ impl Heal {
                 && round.ledger.availabilities.of(*id) == Availability::Serving
         };
         round.ledger.places = round.registry.iter().filter(takes_copies).count();
+
+        // A new leader has no reports at first, so an unreported copy is not yet a lost one.
         self.awaits_reports = round.registry.is_receiving_reports(now)
             || (until < led_since + FOUND_WITHIN && round.ledger.availabilities.away() > 0);
         round.ledger.has_reports = !self.awaits_reports && until >= led_since + FOUND_WITHIN;
+
         let places = round.registry.placement_version();
         if self.places != Some(places) {
             self.places = Some(places);
@@ -134,7 +150,7 @@ impl Heal {
         let targets: Vec<_> = targets.collect();
         if round.now >= self.stuck_due || targets != self.targets {
             round.ledger.sweeps.request(Scope::Stuck);
-            self.stuck_due = round.now + STUCK_PAUSE.0 + STUCK_PAUSE.1 * stuck;
+            self.stuck_due = round.now + STUCK_PAUSE_MIN + STUCK_PAUSE_PER_CHUNK * stuck;
             self.targets = targets;
         }
     }
@@ -143,7 +159,7 @@ impl Heal {
     fn scan_holders(round: &mut Round<'_>, pages: usize) {
         for _ in 0..pages {
             if let Some(chunk) =
-                round.ledger.holder_scans.step(round.group.state(), HOLDERS_MAX.0, round.wall)
+                round.ledger.holder_scans.step(round.group.state(), HOLDERS_PER_PAGE, round.wall)
             {
                 round.ledger.mark(chunk, round.now);
             }
@@ -212,12 +228,14 @@ impl Worker for Heal {
         self.follow_servers(round);
         self.follow_time(round);
         self.follow_space(round);
+
         self.runs = Runs::default();
         round.ledger.expire_write_requests(round.now);
         self.examine_due(round, EXAMINED_MAX, Pace::Round);
         round.ledger.forecast.record(round.now, round.ledger.backlog() as u64);
-        Self::scan_holders(round, HOLDERS_MAX.1);
+        Self::scan_holders(round, HOLDER_PAGES_MAX);
         Examiner { round, jobs: &mut self.jobs, runs: &mut self.runs, goal: None }.poll_quiesced();
+
         self.issue(round, |jobs, view| {
             jobs.plan(view.round.now, &view.round.limits, view.round.ledger, view)
         });

@@ -5,6 +5,7 @@ use std::time::Duration;
 use mooseng_meta::{ClusterCommand, InheritCommand, RootPosition};
 use mooseng_types::FormatVersion;
 
+use super::bootstrap::all_masters_vote;
 use super::{Round, Worker};
 use crate::group::Group;
 
@@ -51,7 +52,7 @@ impl Worker for Inherit {
         let own = round.group.state();
         let theirs = root.group.state();
         let from = root.position();
-        let is_started = own.settings().is_some() || round.group.is_complete();
+        let is_started = own.settings().is_some() || all_masters_vote(round.group);
         // An earlier leader may have had a newer copy of the root cell.
         let is_behind = own.inherited().is_some_and(|inherited| inherited > from);
         if theirs.cell_map().cell(own.cell()).is_none() || !is_started || is_behind {

@@ -55,7 +55,9 @@ impl Worker for RecordEvents {
         let recorded = self.recorded.get_or_insert_with(|| round.state().event_subjects());
         let mut seen = vec![leader(round)];
         let is_root = round.group.cell() == CellId::ROOT;
-        seen.extend(is_root.then(|| regions(round)));
+        if is_root {
+            seen.push(regions(round));
+        }
         seen.extend(masters(round));
         if is_root {
             seen.extend(servers(round));
@@ -145,7 +147,7 @@ fn node_of(key: &str) -> &str {
 fn departures(recorded: &BTreeMap<String, String>, seen: &[Observation]) -> Vec<EventRecord> {
     let nodes: BTreeSet<&str> = seen.iter().map(|seen| node_of(&seen.subject.key)).collect();
     let record = |(key, state): (&String, &String)| {
-        let name = state.splitn(3, ' ').nth(2).filter(|_| key.starts_with("master/"));
+        let name = if key.starts_with("master/") { state.splitn(3, ' ').nth(2) } else { None };
         let event = name.map(|name| Event::new("master", name, &format!("{name} has left the group")));
         EventRecord { event, subject: Some(SubjectState { key: key.clone(), state: String::new() }) }
     };

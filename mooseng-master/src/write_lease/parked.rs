@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseConflict, MetaState};
 use mooseng_types::validate::{Validate, Violation};
-use mooseng_types::{ChunkId, FormatVersion, SessionId, invariant};
+use mooseng_types::{ChunkId, FormatVersion, invariant};
 
 use super::cut::Cutter;
+use super::recalls::NO_SESSION;
 use super::shortages::Shortages;
 use super::tree_cuts::TreeCuts;
 use crate::group::{Proposal, Ticket};
@@ -20,8 +21,6 @@ use crate::repair::Quiescer;
 pub(crate) const PARK_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of parked requests. Further ones are refused immediately.
 pub(crate) const PARKED_MAX: usize = 1024;
-/// No session has this number.
-pub(crate) const NO_SESSION: SessionId = SessionId::from_raw(0);
 
 /// The parked requests, oldest first.
 #[derive(Debug, Default)]
@@ -97,10 +96,12 @@ pub(crate) fn blocking_pin(state: &MetaState, command: &Command) -> Option<Lease
     let Command::Content(command) = command else { return None };
     match command {
         ContentCommand::GrantWrite { inode, index, candidates, .. } => {
-            pinned(*inode, *index).filter(|_| state.awaits_clone((*inode, *index), !candidates.is_empty()))
+            let blocking = pinned(*inode, *index)?;
+            state.awaits_clone((*inode, *index), !candidates.is_empty()).then_some(blocking)
         }
         ContentCommand::GrantParts { inode, index, .. } => {
-            pinned(*inode, *index).filter(|_| state.awaits_clone((*inode, *index), true))
+            let blocking = pinned(*inode, *index)?;
+            state.awaits_clone((*inode, *index), true).then_some(blocking)
         }
         ContentCommand::JoinChain { inode, chunk, .. } => pinned(*inode, state.chunk(*chunk)?.index),
         ContentCommand::CommitWrite { inode, chunks, .. } => {

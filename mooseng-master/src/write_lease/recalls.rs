@@ -24,7 +24,7 @@ pub(crate) const RECALLS_MAX: usize = 4096;
 /// The outstanding recalls of a cell.
 #[derive(Debug, Default)]
 pub(crate) struct Recalls {
-    out: BTreeMap<Recalled, Outstanding>,
+    outstanding: BTreeMap<Recalled, Outstanding>,
     last: u64,
     /// The number of recalls since the process started.
     begun: u64,
@@ -65,36 +65,36 @@ impl Recalls {
 
     /// Returns the number of outstanding recalls, and of all since the process started.
     pub(crate) fn counts(&self) -> (usize, u64) {
-        (self.out.len(), self.begun)
+        (self.outstanding.len(), self.begun)
     }
 
     /// Drops all recalls when this master loses leadership.
     pub(crate) fn end(&mut self) {
-        self.out.clear();
+        self.outstanding.clear();
     }
 
-    /// Records that a request waits for a lease of `holder`. Returns whether the recall is new.
-    pub(crate) fn want(&mut self, what: Recalled, holder: SessionId, now: Duration) -> bool {
+    /// Records that a request waits for a lease of `holder`, which loses it if it lapses. Returns whether the recall is new.
+    pub(crate) fn request_or_revoke(&mut self, what: Recalled, holder: SessionId, now: Duration) -> bool {
         self.add(what, holder, now, now + RESEND_ACKNOWLEDGED_EVERY)
     }
 
-    /// Like [`Self::want`], but a holder that lapses keeps the lease.
-    pub(crate) fn ask(&mut self, what: Recalled, holder: SessionId, now: Duration) {
+    /// Like [`Self::request_or_revoke`], but a holder that lapses keeps the lease.
+    pub(crate) fn request(&mut self, what: Recalled, holder: SessionId, now: Duration) {
         self.add(what, holder, now, Duration::ZERO);
     }
 
     fn add(&mut self, what: Recalled, holder: SessionId, now: Duration, revokes_until: Duration) -> bool {
-        if let Some(out) = self.out.get_mut(&what).filter(|out| out.holder == holder) {
-            out.wanted = now;
-            out.revokes_until = out.revokes_until.max(revokes_until);
+        if let Some(recall) = self.outstanding.get_mut(&what).filter(|recall| recall.holder == holder) {
+            recall.wanted = now;
+            recall.revokes_until = recall.revokes_until.max(revokes_until);
             return false;
         }
-        if self.out.len() >= RECALLS_MAX {
+        if self.outstanding.len() >= RECALLS_MAX {
             return false;
         }
         self.last += 1;
         self.begun += 1;
-        let out = Outstanding {
+        let recall = Outstanding {
             number: self.last,
             holder,
             wanted: now,
@@ -102,7 +102,7 @@ impl Recalls {
             acknowledged: false,
             revokes_until,
         };
-        self.out.insert(what, out);
+        self.outstanding.insert(what, recall);
         true
     }
 
@@ -113,13 +113,13 @@ impl Recalls {
         conn: impl Fn(SessionId) -> Option<ConnId>,
     ) -> Vec<(ConnId, Recall)> {
         let mut due = Vec::new();
-        for (what, out) in &mut self.out {
-            let Some(conn) = conn(out.holder).filter(|conn| out.is_due(*conn, now, self.rtt)) else {
+        for (what, recall) in &mut self.outstanding {
+            let Some(conn) = conn(recall.holder).filter(|conn| recall.is_due(*conn, now, self.rtt)) else {
                 continue;
             };
-            out.sent = Some((conn, now));
-            out.acknowledged = false;
-            due.push((conn, Recall { session: out.holder, number: out.number, what: *what }));
+            recall.sent = Some((conn, now));
+            recall.acknowledged = false;
+            due.push((conn, Recall { session: recall.holder, number: recall.number, what: *what }));
         }
         due.sort_unstable_by_key(|(_, recall)| recall.number);
         due
@@ -128,17 +128,17 @@ impl Recalls {
     /// Records that the holder has queued the recall, if it acknowledges over the connection on which the recall was
     /// sent.
     pub(crate) fn acknowledged(&mut self, holder: SessionId, number: u64, over: ConnId) {
-        let mut out = self.out.values_mut();
-        let out = out.find(|out| (out.number, out.holder) == (number, holder));
-        if let Some(out) = out.filter(|out| out.sent.is_some_and(|(conn, _)| conn == over)) {
-            out.acknowledged = true;
+        let mut recall = self.outstanding.values_mut();
+        let recall = recall.find(|recall| (recall.number, recall.holder) == (number, holder));
+        if let Some(recall) = recall.filter(|recall| recall.sent.is_some_and(|(conn, _)| conn == over)) {
+            recall.acknowledged = true;
         }
     }
 
     /// Ends the recalls of leases that are no longer held.
     pub(crate) fn moved(&mut self, moved: LeaseChanges, is_held: impl Fn(Recalled, SessionId) -> bool) {
         let touches = |inode| moved == LeaseChanges::Any || moved == LeaseChanges::Of(inode);
-        self.out.retain(|what, out| !touches(what.inode()) || is_held(*what, out.holder));
+        self.outstanding.retain(|what, recall| !touches(what.inode()) || is_held(*what, recall.holder));
     }
 
     /// Drops the recalls of lapsed holders, and returns the leases to revoke.
@@ -147,19 +147,19 @@ impl Recalls {
         now: Duration,
         is_lapsed: impl Fn(SessionId) -> bool,
     ) -> Vec<Recalled> {
-        let lapsed = self.out.extract_if(.., |_, out| is_lapsed(out.holder));
-        lapsed.filter(|(_, out)| now < out.revokes_until).map(|(what, _)| what).collect()
+        let lapsed = self.outstanding.extract_if(.., |_, recall| is_lapsed(recall.holder));
+        lapsed.filter(|(_, recall)| now < recall.revokes_until).map(|(what, _)| what).collect()
     }
 
     /// Returns the number of outstanding recalls.
     #[cfg(test)]
     pub(crate) fn count(&self) -> usize {
-        self.out.len()
+        self.outstanding.len()
     }
 
     /// Drops the recalls that no request has wanted recently.
     pub(crate) fn drop_unwanted(&mut self, now: Duration) {
-        self.out.retain(|_, out| now.saturating_sub(out.wanted) < RESEND_ACKNOWLEDGED_EVERY);
+        self.outstanding.retain(|_, recall| now.saturating_sub(recall.wanted) < RESEND_ACKNOWLEDGED_EVERY);
     }
 }
 
@@ -172,17 +172,24 @@ pub(crate) fn is_held(state: &MetaState, lease: LeaseConflict) -> bool {
 
 impl Validate for Recalls {
     fn validate(&self) -> Result<(), Violation> {
-        invariant!(self.out.len() <= RECALLS_MAX, "{} recalls are outstanding", self.out.len());
-        for (what, out) in sample(&self.out) {
-            invariant!(out.number <= self.last, "the number of the recall of {what:?} will be used again");
+        invariant!(
+            self.outstanding.len() <= RECALLS_MAX,
+            "{} recalls are outstanding",
+            self.outstanding.len()
+        );
+        for (what, recall) in sample(&self.outstanding) {
+            invariant!(recall.number <= self.last, "the number of the recall of {what:?} will be used again");
             invariant!(
-                out.sent.is_some() || !out.acknowledged,
+                recall.sent.is_some() || !recall.acknowledged,
                 "an unsent recall of {what:?} is acknowledged"
             );
         }
         Ok(())
     }
 }
+
+/// No session has this number.
+pub(crate) const NO_SESSION: SessionId = SessionId::from_raw(0);
 
 #[cfg(test)]
 mod tests {
@@ -195,7 +202,7 @@ mod tests {
     fn reuse_of_a_number_is_detected() {
         let mut recalls = Recalls::default();
         let what = Recalled::Chunk { inode: InodeId::from_raw(2), index: ChunkIndex::from_raw(0) };
-        recalls.want(what, SessionId::from_raw(1), Duration::ZERO);
+        recalls.request_or_revoke(what, SessionId::from_raw(1), Duration::ZERO);
         assert_eq!(recalls.validate(), Ok(()));
         recalls.last = 0;
         assert_violates(recalls.validate(), "used again");

@@ -53,12 +53,15 @@ pub(crate) struct CutWork {
     /// The chunks of lapsed sessions that need a stand-in.
     pub(crate) stand_ins: Vec<ExtentId>,
     /// Whether parked writers may continue.
-    pub(crate) releases: bool,
+    pub(crate) releases_writers: bool,
 }
 
 /// The snapshots that a cell's leader has been asked for.
 #[derive(Debug, Default)]
-pub(crate) struct TreeCuts(BTreeMap<(InodeId, FileName), Cut>);
+pub(crate) struct TreeCuts {
+    /// By the snapshot's directory and name.
+    cuts: BTreeMap<(InodeId, FileName), Cut>,
+}
 
 impl Cut {
     /// Returns whether everything that was closed before the request has reached the masters.
@@ -84,20 +87,21 @@ impl Cut {
     fn awaits_stand_ins(&mut self, state: &MetaState, now: Duration, work: &mut CutWork) -> bool {
         let missing = state.missing_stand_ins(self.wanted.root, COPIES_MAX);
         let Some(first) = missing.first() else { return false };
-        work.releases |= std::mem::take(&mut self.cutter).is_holding();
+        work.releases_writers |= std::mem::take(&mut self.cutter).is_holding();
         self.blocker = Some(first.holder);
         self.turn_at = now + PAUSED_TURN;
         work.stand_ins.extend(missing.iter().map(|lease| (lease.inode, lease.index)));
         true
     }
 
-    fn turn(&mut self, state: &MetaState, now: Duration, rtt: Duration, work: &mut CutWork) {
+    /// Recalls the write leases in the tree, and has the snapshot proposed once none is left.
+    fn recall_write_leases(&mut self, state: &MetaState, now: Duration, rtt: Duration, work: &mut CutWork) {
         let blockers = state.snapshot_blockers(self.wanted.root, RECALLS_MAX);
         let was_holding = self.cutter.is_holding();
         let recalls = self.cutter.turn(now, rtt, &blockers);
         self.blocker = recalls.first().map(|recall| recall.holder);
         work.recalls.extend(recalls);
-        work.releases |= was_holding && !self.cutter.is_holding() || self.cutter.has_exemptions();
+        work.releases_writers |= was_holding && !self.cutter.is_holding() || self.cutter.has_exemptions();
         if blockers.is_empty() {
             work.proposals.push(self.wanted.clone());
             self.turn_at = now + PROPOSE_EVERY + rtt;
@@ -111,12 +115,14 @@ impl TreeCuts {
     /// Records or repeats a request. Returns a writer that it waits for.
     pub(crate) fn request(&mut self, wanted: NewSnapshot, now: Duration) -> Option<SessionId> {
         let key = (wanted.root, wanted.name.clone());
-        if let Some(cut) = self.0.get_mut(&key) {
-            cut.asked_at = if cut.wanted == wanted { now } else { cut.asked_at };
+        if let Some(cut) = self.cuts.get_mut(&key) {
+            if cut.wanted == wanted {
+                cut.asked_at = now;
+            }
             return cut.blocker;
         }
-        if self.0.len() < CUTS_MAX {
-            self.0.insert(
+        if self.cuts.len() < CUTS_MAX {
+            self.cuts.insert(
                 key,
                 Cut {
                     wanted,
@@ -134,14 +140,15 @@ impl TreeCuts {
 
     /// Returns the requests in progress.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = &NewSnapshot> {
-        self.0.values().map(|cut| &cut.wanted)
+        self.cuts.values().map(|cut| &cut.wanted)
     }
 
     /// Drops a request that has succeeded, failed for good, or is withdrawn.
     pub(crate) fn end(&mut self, wanted: &NewSnapshot) {
-        self.0.remove(&(wanted.root, wanted.name.clone()));
+        self.cuts.remove(&(wanted.root, wanted.name.clone()));
     }
 
+    /// Advances every cut that is due.
     pub(crate) fn turn(
         &mut self,
         state: &MetaState,
@@ -150,11 +157,18 @@ impl TreeCuts {
         rtt: Duration,
     ) -> CutWork {
         let mut work = CutWork::default();
-        self.0.retain(|_, cut| now < cut.asked_at + REQUEST_LIFETIME);
-        for cut in self.0.values_mut().filter(|cut| cut.turn_at <= now && cut.cutter.is_due(now)) {
-            if cut.recall_delegations(state, leases, now) && !cut.awaits_stand_ins(state, now, &mut work) {
-                cut.turn(state, now, rtt, &mut work);
+        // Without this, a command that was killed would keep pausing the writers.
+        self.cuts.retain(|_, cut| now < cut.asked_at + REQUEST_LIFETIME);
+        for cut in self.cuts.values_mut().filter(|cut| cut.turn_at <= now && cut.cutter.is_due(now)) {
+            // Without this, the snapshot would miss files that their writers have already closed.
+            if !cut.recall_delegations(state, leases, now) {
+                continue;
             }
+            if cut.awaits_stand_ins(state, now, &mut work) {
+                continue;
+            }
+            // Without this, a writer could go on changing a chunk that the snapshot shows.
+            cut.recall_write_leases(state, now, rtt, &mut work);
         }
         work
     }
@@ -169,7 +183,7 @@ impl TreeCuts {
             return None;
         };
         let is_held =
-            self.0.values().any(|cut| cut.cutter.holds(session) && state.within(cut.wanted.root)(inode))
+            self.cuts.values().any(|cut| cut.cutter.holds(session) && state.within(cut.wanted.root)(inode))
                 && state.placed_chunk((inode, index)).is_none_or(|(_, row)| row.lease.is_none())
                 && state.stored_reply(proposal.request?.id).is_none();
         is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })

@@ -83,11 +83,11 @@ pub(super) fn assignment(
 ) -> (Assignment, Vec<Peer>) {
     *was_current = *was_current || is_map_current(groups, now);
     let root = groups.root();
-    let report = groups.reports().latest(cell);
     let row = root.state().cell_map().cell(cell);
     let is_creating = row.is_some_and(|row| row.phase == CellPhase::Creating);
-    let peers: Vec<Peer> = match report.filter(|_| !is_creating) {
-        Some(report) => {
+    let report = groups.reports().latest(cell);
+    let peers: Vec<Peer> = match report {
+        Some(report) if !is_creating => {
             let masters = report.masters.iter();
             masters
                 .map(|master| Peer {
@@ -97,7 +97,7 @@ pub(super) fn assignment(
                 })
                 .collect()
         }
-        None => {
+        _ => {
             let peer = |&id: &u64| match root.members().by_number(id) {
                 Some(member) => Peer { id, name: member.name.clone(), address: member.address.clone() },
                 None => Peer { id, ..Peer::default() },

@@ -31,7 +31,7 @@ fn storeless_followers_elect_and_commit_while_they_are_rebuilt() {
     assert!(wan.serving() == Some(0) && wan.term() > term);
     for at in [1, 2] {
         let group = wan.cores[at].groups.root();
-        assert!(group.can_restart_from(&wan.rebuilds[&at]) && group.state().applied_index() == 0);
+        assert!(group.storage().can_restart_from(&wan.rebuilds[&at]) && group.state().applied_index() == 0);
         assert!(group.node().commit_index() > wan.rebuilds[&at].snapshot_index());
     }
 }
@@ -48,7 +48,7 @@ fn damaged_leader_hands_over_and_keeps_the_log_after_its_snapshot() {
         wan.stamp();
         wan.pass(11 * SECOND);
     }
-    assert!(wan.cores[0].groups.root().can_restart_from(&wan.rebuilds[&0]));
+    assert!(wan.cores[0].groups.root().storage().can_restart_from(&wan.rebuilds[&0]));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn full_minority_only_moves_the_leader() {
         wan.cores[full].service.storage.own.is_full = true;
         wan.pass(3 * SECOND);
         let leader = wan.serving().unwrap();
-        assert!(leader > full && wan.cores[leader].groups.root().refuses_growth() == refuses);
+        assert!(leader > full && wan.cores[leader].groups.root().storage().refuses_growth() == refuses);
     }
 }
 
@@ -79,11 +79,11 @@ fn space_of_an_absent_voter_does_not_count() {
     wan.cut = vec![(0, 1), (1, 0), (1, 2), (2, 1)];
     for refuses in [false, true] {
         wan.pass(3 * SECOND);
-        assert_eq!(wan.cores[0].groups.root().refuses_growth(), refuses);
+        assert_eq!(wan.cores[0].groups.root().storage().refuses_growth(), refuses);
     }
     wan.cut.clear();
     wan.pass(SECOND);
-    assert!(!wan.cores[0].groups.root().refuses_growth());
+    assert!(!wan.cores[0].groups.root().storage().refuses_growth());
 }
 
 #[test]

@@ -12,7 +12,8 @@ use mooseng_meta::{Member, Membership, MetaState};
 use mooseng_protocol::group_entry::MemberNote;
 use mooseng_types::MasterId;
 
-use crate::group::{Group, GroupConfig, JoinRequest, Peer};
+use crate::group::moves::next_move;
+use crate::group::{Effect, Group, GroupConfig, JoinRequest, Peer};
 use crate::raft::{LogEntry, MembershipChange, Node, NodeConfig, Recovered, Role};
 
 impl Group {
@@ -32,7 +33,8 @@ impl Group {
                 member,
             )
         };
-        let Some((change, member)) = self.next_move(root).map(again).or_else(|| self.next_change(now)) else {
+        let Some((change, member)) = next_move(self, root).map(again).or_else(|| next_change(self, now))
+        else {
             return true;
         };
         tracing::info!(
@@ -44,45 +46,6 @@ impl Group {
         // A change that is refused now is found again later.
         drop(self.propose_change(change, &member, None));
         false
-    }
-
-    fn next_change(&self, now: Duration) -> Option<(MembershipChange, Member)> {
-        let bootstrapping = self.state.settings().is_none();
-        let configured = |number: u64| self.config.peers.iter().any(|peer| peer.id == number);
-        let wanted = |join_request: &&JoinRequest| {
-            let old = self.members.by_number(join_request.id.number());
-            self.members.get(join_request.id).is_none()
-                && match old {
-                    Some(old) => !self.node.is_active(old.id),
-                    None => bootstrapping && configured(join_request.id.number()),
-                }
-        };
-        if let Some(join_request) = self.membership.pending_joins(now).find(wanted) {
-            let wants_vote =
-                self.members.by_number(join_request.id.number()).is_none_or(|old| old.wants_vote);
-            return Some((MembershipChange::Learner(join_request.id), learner(join_request, wants_vote)));
-        }
-        let ready = |member: &&Member| !member.voter && self.node.has_caught_up(member.id);
-        for member in self.members.members.iter().filter(ready) {
-            let old = self.members.members.iter().find(|other| {
-                other.id != member.id
-                    && other.id.number() == member.id.number()
-                    && !self.node.is_active(other.id)
-            });
-            if let Some(old) = old {
-                return Some((MembershipChange::Remove(old.id), old.clone()));
-            }
-            if member.wants_vote {
-                return Some((MembershipChange::Voter(member.id), member.clone()));
-            }
-        }
-        None
-    }
-
-    /// Whether all initially configured masters are voters.
-    pub(crate) fn is_complete(&self) -> bool {
-        let votes = |number: u64| self.members.by_number(number).is_some_and(|member| member.voter);
-        self.config.peers.iter().all(|peer| votes(peer.id))
     }
 
     /// Applies a committed membership change.
@@ -114,34 +77,15 @@ impl Group {
         self.state.set_membership(logged.index, self.members.clone());
         self.flushing.group_changed = logged.index;
         self.membership.join_requests.retain(|_, join_request| join_request.id != id);
-        self.relink();
+        self.effects.push(Effect::Relink);
         if self.node.role() == Role::Leader && change == MembershipChange::Remove(id) {
-            self.send_view(id);
+            self.membership_handler().send_view(id);
         }
-    }
-
-    /// Transfers leadership to the most up-to-date voter before this master stops. Returns the successor, or `None` if
-    /// this master does not lead or no voter qualifies.
-    pub fn hand_over(&mut self, now: Duration) -> Option<MasterId> {
-        let to = self.node.successor()?;
-        self.hand_over_to(now, to);
-        self.node.is_handing_over().then_some(to)
-    }
-
-    /// Transfers leadership to `to`.
-    pub(crate) fn hand_over_to(&mut self, now: Duration, to: MasterId) {
-        self.node.hand_over(to);
-        self.successor_until = now + self.node.timers().election;
-    }
-
-    /// Whether a new leader is expected soon, so that redirecting requests would be premature.
-    pub(crate) fn awaits_successor(&self, now: Duration) -> bool {
-        self.node.is_handing_over() || (self.node.leader().is_none() && now < self.successor_until)
     }
 }
 
 /// Returns the member details that are logged with a change.
-pub(crate) fn note(member: &Member) -> MemberNote {
+pub(crate) fn member_note(member: &Member) -> MemberNote {
     let Member { id, name, address, voter: _, wants_vote } = member;
     MemberNote { id: id.raw(), name: name.clone(), address: address.clone(), wants_vote: *wants_vote }
 }
@@ -205,4 +149,37 @@ pub(crate) fn node(
         keep_bytes: config.log_keep_bytes,
     };
     Node::new(&node_config, recovered, now, Arc::clone(entropy))
+}
+
+/// Returns the next step in admitting a master: as a learner, in place of its predecessor, or as a voter.
+fn next_change(group: &Group, now: Duration) -> Option<(MembershipChange, Member)> {
+    let bootstrapping = group.state.settings().is_none();
+    let configured = |number: u64| group.config.peers.iter().any(|peer| peer.id == number);
+    let wanted = |join_request: &&JoinRequest| {
+        let old = group.members.by_number(join_request.id.number());
+        group.members.get(join_request.id).is_none()
+            && match old {
+                Some(old) => !group.node.is_active(old.id),
+                None => bootstrapping && configured(join_request.id.number()),
+            }
+    };
+    if let Some(join_request) = group.membership.pending_joins(now).find(wanted) {
+        let wants_vote = group.members.by_number(join_request.id.number()).is_none_or(|old| old.wants_vote);
+        return Some((MembershipChange::Learner(join_request.id), learner(join_request, wants_vote)));
+    }
+    let ready = |member: &&Member| !member.voter && group.node.has_caught_up(member.id);
+    for member in group.members.members.iter().filter(ready) {
+        let old = group.members.members.iter().find(|other| {
+            other.id != member.id
+                && other.id.number() == member.id.number()
+                && !group.node.is_active(other.id)
+        });
+        if let Some(old) = old {
+            return Some((MembershipChange::Remove(old.id), old.clone()));
+        }
+        if member.wants_vote {
+            return Some((MembershipChange::Voter(member.id), member.clone()));
+        }
+    }
+    None
 }

@@ -1,14 +1,14 @@
 //! Tests of join requests, and of which peers may report a later epoch.
 
-use super::super::GroupConfig;
-use super::super::testing::{NOW, config, group, voter};
 use super::*;
+use crate::group::testing::{NOW, config, group, voter};
+use crate::group::{GroupConfig, Join, PeerMessages, View};
 use crate::raft::{LogEntry, Message};
 
 fn join_request(group: &mut Group, number: u16, lost_group: bool) {
     let id = MasterId::new(number, 7);
     let (name, address) = (format!("m{number}"), format!("m{number}:1"));
-    group.receive_join(NOW.mono, Join { id, name, address, lost_group });
+    group.membership_handler().receive_join(NOW.mono, Join { id, name, address, lost_group });
 }
 
 #[test]
@@ -27,10 +27,10 @@ fn only_known_masters_can_report_epoch_or_lost_log() {
     };
     let mut it = in_group();
     it.hello_received(&unknown);
-    it.log_claimed_epoch(99);
+    it.membership_handler().log_claimed_epoch(99);
     it.receive(NOW.mono, PeerMessages { epoch: 99, ..PeerMessages::of(CellId::ROOT) });
     let view = View { epoch: 99, index: u64::MAX, members: Vec::new() };
-    it.receive_view(&view);
+    it.membership_handler().receive_view(&view);
     assert!(!it.membership.removed);
     let known = PeerHello { address: "m2:1".into(), ..unknown };
     it.hello_received(&PeerHello {
@@ -70,17 +70,17 @@ fn undecodable_entries_are_dropped() {
 fn joining_masters_bootstrap_unless_group_was_lost() {
     let mut new = group(config(3), Recovered::default());
     join_request(&mut new, 2, false);
-    new.poll_membership(NOW.mono);
+    new.tick(NOW);
     assert!(!new.membership.bootstrapping, "the third may know of a group");
     join_request(&mut new, 3, true);
-    new.poll_membership(NOW.mono);
+    new.tick(NOW);
     assert!(!new.membership.bootstrapping, "an empty group must not replace the third master's data");
     join_request(&mut new, 3, false);
-    new.poll_membership(NOW.mono);
+    new.tick(NOW);
     assert!(new.membership.bootstrapping);
     let mut damaged = group(GroupConfig { lost_group: true, ..config(3) }, Recovered::default());
     join_request(&mut damaged, 2, false);
     join_request(&mut damaged, 3, false);
-    damaged.poll_membership(NOW.mono);
+    damaged.tick(NOW);
     assert!(!damaged.membership.bootstrapping);
 }

@@ -161,8 +161,9 @@ impl Promotion {
 
     /// Describes the mounts that have not answered, and those whose flush has failed.
     fn unflushed(&self, sessions: &[SessionRow], attempt: u64) -> (Option<String>, Option<String>) {
-        let answer =
-            |session: &SessionRow| self.answers.get(&session.session).filter(|_| self.answers_to == attempt);
+        let answer = |session: &SessionRow| {
+            if self.answers_to == attempt { self.answers.get(&session.session) } else { None }
+        };
         let silent =
             sessions.iter().filter(|session| answer(session).is_none()).map(|session| session.name.clone());
         let failed = sessions.iter().filter_map(|session| {

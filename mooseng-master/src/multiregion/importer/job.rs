@@ -208,10 +208,10 @@ impl Job {
 
     /// Whether the last commands are still without a result. This reads no rows, because it holds in most turns.
     fn is_transferring(&self, now: Duration, view: &impl ImportView) -> bool {
-        let Some(chunk) = self.chunk.filter(|_| now < self.resend_at && !self.targets.is_empty()) else {
-            return false;
-        };
-        self.targets.iter().all(|server| view.holding(*server, chunk) == Holding::Absent)
+        let Some(chunk) = self.chunk else { return false };
+        now < self.resend_at
+            && !self.targets.is_empty()
+            && self.targets.iter().all(|server| view.holding(*server, chunk) == Holding::Absent)
     }
 
     fn allocate(&mut self, now: Duration, view: &mut impl ImportView, link: &mut Link, plan: &mut Plan) {
@@ -281,10 +281,11 @@ impl Job {
     fn scope(&self, view: &impl ImportView, is_remote: bool) -> (CloneScope, Option<ExtentSource>) {
         let patched = view.patched(&self.wanted);
         let may_compare = is_remote && patched.is_none() && matches!(self.comparison, Comparison::Due);
-        match may_compare.then(|| view.patch_base(&self.wanted)).flatten() {
-            Some(base) => (CloneScope::WholeUnlessSimilar, Some(base)),
-            None => (CloneScope::of(patched), is_remote.then(|| view.base(&self.wanted)).flatten()),
+        if may_compare && let Some(base) = view.patch_base(&self.wanted) {
+            return (CloneScope::WholeUnlessSimilar, Some(base));
         }
+        let base = if is_remote { view.base(&self.wanted) } else { None };
+        (CloneScope::of(patched), base)
     }
 
     /// Takes the result of the running clone, which has only compared. The next one reads from the same location.

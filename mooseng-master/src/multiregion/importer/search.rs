@@ -76,7 +76,7 @@ impl Search {
     }
 
     /// Whether another cell may still supply an extent.
-    pub(crate) fn has_hope(&self, at: Position) -> bool {
+    pub(crate) fn may_supply(&self, at: Position) -> bool {
         self.misses.get(&at).is_none_or(|misses| *misses < MISSES_MAX)
     }
 }
@@ -106,11 +106,11 @@ mod tests {
         let mut search = Search::default();
         let at = (InodeId::from_raw(2), ChunkIndex::from_raw(0));
         for _ in 0..MISSES_MAX {
-            assert!(search.has_hope(at));
+            assert!(search.may_supply(at));
             search.asked_all(at);
         }
-        assert!(!search.has_hope(at));
+        assert!(!search.may_supply(at));
         search.found(at);
-        assert!(search.has_hope(at));
+        assert!(search.may_supply(at));
     }
 }

@@ -164,9 +164,9 @@ pub fn change(
     }
     new.regions.sort();
     if let Some(preferred) = &change.preferred {
-        new.preferred = Some(preferred.clone()).filter(|name| !name.is_empty());
+        new.preferred = if preferred.is_empty() { None } else { Some(preferred.clone()) };
     }
-    let first = Some(configured_rtt).filter(|rtt| !rtt.is_zero()).unwrap_or(RTT_DEFAULT);
+    let first = if configured_rtt.is_zero() { RTT_DEFAULT } else { configured_rtt };
     let is_first = old.regions.is_empty() && old.rtt_max.is_zero() && !new.regions.is_empty();
     let is_last = new.regions.is_empty() && !old.regions.is_empty();
     let implied = is_first.then_some(first).or(is_last.then_some(Duration::ZERO));
@@ -178,7 +178,7 @@ pub fn change(
         return Err(Refusal::Rtt { measured: census.rtt, given: new.rtt_max });
     }
     let has_voters = |name: &&String| new.get(name).is_none() && census.of(name).voters > 0;
-    if let Some(name) = change.remove.iter().find(has_voters).filter(|_| !is_last) {
+    if !is_last && let Some(name) = change.remove.iter().find(has_voters) {
         return Err(Refusal::HasVoters(name.clone()));
     }
     let known = impossibilities(old, census);

@@ -39,9 +39,16 @@ pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
         // A new member would pass a partial tree off as the directory, and one that leaves must stop changing.
         let interval = settings.interval;
         let bandwidth_limit = settings.bandwidth_limit;
-        let sources = members.peers.iter().filter(|_| own.stage != RoleStage::Frozen);
-        peers.sources.extend(sources.map(|&cell| Source { cell, interval, bandwidth_limit }));
-        peers.subscribers.extend(members.peers.iter().filter(|_| own.is_complete));
+        if own.stage != RoleStage::Frozen {
+            peers.sources.extend(members.peers.iter().map(|&cell| Source {
+                cell,
+                interval,
+                bandwidth_limit,
+            }));
+        }
+        if own.is_complete {
+            peers.subscribers.extend(members.peers.iter());
+        }
         return Some(peers);
     }
     // The cell's own log decides: the map may lag, and a primary must have recorded its role before it ships a round.

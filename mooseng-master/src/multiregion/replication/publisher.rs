@@ -116,7 +116,8 @@ impl Publisher {
     ) -> Option<Page> {
         let read = self.stream.as_mut().filter(|read| read.first < read.limit && !self.is_stream_finished)?;
         let is_held = open != 0 && (read.base, read.snapshot) == (base, open);
-        let Some((records, cursor)) = is_held.then(|| export(&read.start.cursor)).flatten() else {
+        let exported = if is_held { export(&read.start.cursor) } else { None };
+        let Some((records, cursor)) = exported else {
             self.is_stream_finished = true;
             return None;
         };

@@ -257,9 +257,13 @@ impl Subscriber {
                 self.hears_epoch(cut.epoch);
                 self.check_round(*cut, *base);
                 if cut.epoch != self.epoch || cut.snapshot == self.unusable {
-                    out.steps.extend(may_step.then_some(Step::Discard));
+                    if may_step {
+                        out.steps.push(Step::Discard);
+                    }
                 } else if position.is_none() && inputs.is_fetched {
-                    out.steps.extend(may_step.then_some(Step::Publish));
+                    if may_step {
+                        out.steps.push(Step::Publish);
+                    }
                 } else {
                     if let Some(position) = position {
                         self.poll_pages(inputs, (*base, cut.snapshot), position, now, &mut out);
@@ -271,12 +275,16 @@ impl Subscriber {
             Stage::Installing => {
                 self.problem.clear();
                 self.forget_asks(now);
-                out.steps.extend(may_step.then_some(Step::Install));
+                if may_step {
+                    out.steps.push(Step::Install);
+                }
             }
             Stage::Discarding => {
                 self.window = None;
                 self.forget_asks(now);
-                out.steps.extend(may_step.then_some(Step::Discard));
+                if may_step {
+                    out.steps.push(Step::Discard);
+                }
             }
         }
         out
@@ -355,7 +363,9 @@ impl Subscriber {
             self.window = Some(Window::new(self.term, round, staged.clone(), now));
         }
         let Some(window) = &mut self.window else { return };
-        while let Some(taken) = inputs.may_log.then(|| window.take(now).transpose()).flatten() {
+        while inputs.may_log
+            && let Some(taken) = window.take(now).transpose()
+        {
             match taken {
                 Ok((start, page)) => out.steps.push(Step::Stage(start, page)),
                 Err(_) => self.problem = "a page of records was damaged, and is read again".into(),

@@ -77,9 +77,10 @@ impl Window {
 
     /// Returns the next page in order with its start, if it has arrived.
     pub(super) fn take(&mut self, now: Duration) -> Result<Option<(Position, Page)>, BadPage> {
-        let Some(page) = self.arrived.remove(&self.read.first).filter(|_| !self.is_finished) else {
+        let Some(page) = self.arrived.remove(&self.read.first) else { return Ok(None) };
+        if self.is_finished {
             return Ok(None);
-        };
+        }
         if !page.follows(&self.read.start) {
             self.restart(now);
             return Err(BadPage);

@@ -228,10 +228,12 @@ impl Segments {
     /// fill the disk.
     #[must_use]
     pub fn holders(&self, full_max: usize) -> Vec<Holder> {
-        let oldest = self.full.front().filter(|_| self.full.len() > full_max);
+        if self.full.len() <= full_max {
+            return Vec::new();
+        }
+        let Some((_, highest)) = self.full.front() else { return Vec::new() };
         let needed = |(cell, index): &(&CellId, &u64)| **index > self.purged_of(**cell);
-        let holders = oldest.iter().flat_map(|(_, highest)| highest.iter().filter(needed));
-        holders.map(|(cell, index)| (*cell, *index)).collect()
+        highest.iter().filter(needed).map(|(cell, index)| (*cell, *index)).collect()
     }
 
     fn purged_of(&self, cell: CellId) -> u64 {

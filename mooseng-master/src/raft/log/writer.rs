@@ -170,9 +170,12 @@ impl Log {
     /// may call this.
     #[must_use]
     pub fn direct_writer(&self) -> Option<DirectWriter<'_>> {
-        let may =
+        let is_idle_and_quick =
             self.waiting.load(Ordering::Acquire) == 0 && self.quick.load(Ordering::Relaxed) >= QUICK_BATCHES;
-        let segments = may.then(|| self.segments.try_lock()).flatten()?;
+        if !is_idle_and_quick {
+            return None;
+        }
+        let segments = self.segments.try_lock()?;
         // Otherwise the writer thread must prepare a spare after each batch.
         segments.is_prepared().then_some(DirectWriter { log: self, segments })
     }

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_types::MasterId;
-use raft::ProgressState;
 use raft::eraftpb::{self, MessageType};
+use raft::{ProgressState, RawNode, StateRole};
 
-use super::{MESSAGE_MAX, Node, Role};
+use super::timers::{Timers, is_recent};
+use super::{MESSAGE_MAX, Node};
 use crate::raft::convert::to_log;
+use crate::raft::memory_log::MemoryLog;
 use crate::raft::{LogEntry, Message};
 
 /// How long a member may acknowledge nothing new before its backlog is released. It outlasts a restart.
@@ -77,18 +79,34 @@ impl Lagging {
     }
 }
 
+/// Decides which purged entries the runtime keeps, and when a lagging member gets them.
+pub(crate) struct BacklogHandler<'a> {
+    backlog: &'a mut Backlog,
+    raw: &'a mut RawNode<MemoryLog>,
+    timers: &'a Timers,
+    last_contact: &'a BTreeMap<u64, Duration>,
+    last_tick: Duration,
+}
+
 impl Node {
+    pub(crate) fn backlog(&mut self) -> BacklogHandler<'_> {
+        let Self { backlog, raw, timers, last_contact, last_tick, .. } = self;
+        BacklogHandler { backlog, raw, timers, last_contact, last_tick: *last_tick }
+    }
+}
+
+impl BacklogHandler<'_> {
     /// Reports whether the runtime has space for a backlog. Without space, an existing one is released.
-    pub(crate) fn set_backlog_space(&mut self, has_space: bool) {
+    pub(crate) fn set_space(&mut self, has_space: bool) {
         self.backlog.has_space = has_space;
     }
 
     /// Returns the work since the last call, including the reads that are due.
-    pub(crate) fn take_backlog_work(&mut self, now: Duration) -> Vec<BacklogWork> {
+    pub(crate) fn take_work(&mut self, now: Duration) -> Vec<BacklogWork> {
         if self.backlog.members.is_empty() && !self.backlog.is_stored {
             return std::mem::take(&mut self.backlog.work);
         }
-        self.forget_former_backlog();
+        self.forget_if_outdated();
         let purged = self.raw.store().purged().0;
         let progresses = self.raw.raft.prs();
         let Backlog { members, work, is_stored, .. } = &mut self.backlog;
@@ -118,11 +136,11 @@ impl Node {
     }
 
     /// Returns the message that carries a block to `peer`. Without the block, the peer gets a snapshot.
-    pub(crate) fn backlog_read(&mut self, peer: MasterId, block: Option<Block>) -> Option<Message> {
-        self.forget_former_backlog();
+    pub(crate) fn block_read(&mut self, peer: MasterId, block: Option<Block>) -> Option<Message> {
+        self.forget_if_outdated();
         let has = self.backlog.members.get(&peer.raw())?.has;
         let Some(Block { mut after, mut entries }) = block else {
-            self.release_backlog(peer.raw());
+            self.release(peer.raw());
             return None;
         };
         let known = entries.partition_point(|entry| entry.index <= has);
@@ -131,21 +149,24 @@ impl Node {
             kind: MessageType::MsgAppend as u32,
             to: peer.raw(),
             from: self.raw.raft.id,
-            term: self.term(),
+            term: self.raw.raft.term,
             index: after.0,
             log_term: after.1,
             entries,
-            commit: self.commit_index(),
+            commit: self.raw.raft.raft_log.committed,
             ..Message::default()
         })
     }
 
     /// Moves the entries that were purged after the entry `after` to the backlog, if a live member needs them.
-    pub(super) fn extend_backlog(&mut self, after: (u64, u64), purged: &[eraftpb::Entry]) {
-        self.forget_former_backlog();
-        let Some(last) = purged.last().filter(|_| self.keeps_backlog()) else { return };
+    pub(super) fn extend(&mut self, after: (u64, u64), purged: &[eraftpb::Entry]) {
+        self.forget_if_outdated();
+        let Some(last) = purged.last() else { return };
+        if !self.is_kept() {
+            return;
+        }
         for (id, progress) in self.raw.raft.prs().iter() {
-            let is_active = self.is_active(MasterId::from_raw(*id));
+            let is_active = is_recent(self.last_contact.get(id), self.last_tick, self.timers);
             if is_active && (after.0..last.index).contains(&progress.matched) {
                 self.backlog.members.entry(*id).or_insert(Lagging::new(progress.matched, self.last_tick));
             }
@@ -158,9 +179,9 @@ impl Node {
     }
 
     /// Keeps the entries after a snapshot that is about to be sent.
-    pub(super) fn begin_backlog(&mut self, snapshot: &Message) {
-        self.forget_former_backlog();
-        if self.keeps_backlog() {
+    pub(super) fn begin(&mut self, snapshot: &Message) {
+        self.forget_if_outdated();
+        if self.is_kept() {
             self.backlog.members.insert(snapshot.to, Lagging::new(snapshot.snapshot_index(), self.last_tick));
             self.withhold_snapshots();
         }
@@ -168,27 +189,27 @@ impl Node {
 
     /// Notes that a member has rejected entries.
     pub(super) fn record_rejection(&mut self, now: Duration, peer: u64) {
-        let matched = self.matched(MasterId::from_raw(peer));
+        let matched = self.raw.raft.prs().get(peer).map_or(0, |progress| progress.matched);
         let lacks_snapshot =
             |lagging: &Lagging| matched < lagging.has && now >= lagging.progress_at + REJECTING_MAX;
         if self.backlog.members.get(&peer).is_some_and(lacks_snapshot) {
-            self.release_backlog(peer);
+            self.release(peer);
         }
     }
 
     /// Keeps no more entries for this member.
-    pub(super) fn release_backlog(&mut self, peer: u64) {
+    pub(super) fn release(&mut self, peer: u64) {
         self.backlog.members.remove(&peer);
         self.withhold_snapshots();
     }
 
-    pub(super) fn keeps_backlog(&self) -> bool {
-        self.backlog.has_space && self.role() == Role::Leader
+    pub(super) fn is_kept(&self) -> bool {
+        self.backlog.has_space && self.raw.raft.state == StateRole::Leader
     }
 
-    fn forget_former_backlog(&mut self) {
-        let term = self.term();
-        if std::mem::replace(&mut self.backlog.term, term) != term || !self.keeps_backlog() {
+    fn forget_if_outdated(&mut self) {
+        let term = self.raw.raft.term;
+        if std::mem::replace(&mut self.backlog.term, term) != term || !self.is_kept() {
             self.backlog.members.clear();
             self.withhold_snapshots();
         }

@@ -11,6 +11,7 @@ use mooseng_protocol::group_entry::ChangeEntry;
 use mooseng_types::MasterId;
 use raft::eraftpb::{self, ConfChangeType};
 
+use super::timers::is_recent;
 use super::{Node, Role};
 use crate::raft::LogEntry;
 
@@ -150,9 +151,7 @@ impl Node {
     /// library's own flag is reset for all peers once per timeout, until the next heartbeat reply.)
     #[must_use]
     pub fn is_active(&self, peer: MasterId) -> bool {
-        self.last_contact
-            .get(&peer.raw())
-            .is_some_and(|last_contact| self.last_tick < *last_contact + self.timers.election)
+        is_recent(self.last_contact.get(&peer.raw()), self.last_tick, &self.timers)
     }
 
     /// Records that a message from a peer arrived.

@@ -210,9 +210,10 @@ impl Node {
     /// Records a voter's reply to a heartbeat, with the promise that it has stated.
     pub(super) fn record_confirmation(&mut self, reply: &eraftpb::Message, promise: Option<Duration>) {
         let voters = &self.raw.store().conf_state.voters;
-        let Some(request) = request_of(&reply.context).filter(|_| voters.contains(&reply.from)) else {
+        let Some(request) = request_of(&reply.context) else { return };
+        if !voters.contains(&reply.from) {
             return;
-        };
+        }
         let confirmation = Confirmation { request, promise: promise.unwrap_or(self.lease.unstated) };
         let confirmations = &mut self.lease.confirmations;
         confirmations.retain(|voter, _| voters.contains(voter));

@@ -50,7 +50,7 @@ impl Node {
             ready.take_messages().into_iter().partition(|m| m.msg_type == MessageType::MsgSnapshot);
         output.snapshots.extend(snapshots.into_iter().map(from_library));
         for snapshot in &output.snapshots {
-            self.begin_backlog(snapshot);
+            self.backlog().begin(snapshot);
         }
         output.committed = ready.committed_entries().iter().map(to_log).collect();
         let mut after = ready.take_persisted_messages();

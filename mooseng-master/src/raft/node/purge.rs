@@ -9,12 +9,15 @@ impl Node {
     pub fn purge(&mut self, durable: u64, release_log: u64) -> (u64, u64) {
         let all_have = self.all_have().max(release_log);
         // The entries after an in-flight snapshot are needed as soon as it arrives. Without a backlog, more stay in memory.
-        let progress = self.raw.raft.prs().iter();
-        let in_flight = progress.map(|(_, p)| p.pending_snapshot).filter(|index| *index > 0).min();
-        let in_flight = in_flight.filter(|_| !self.keeps_backlog());
+        let in_flight = if self.backlog().is_kept() {
+            None
+        } else {
+            let snapshots = self.raw.raft.prs().iter().map(|(_, progress)| progress.pending_snapshot);
+            snapshots.filter(|index| *index > 0).min()
+        };
         let after = self.raw.store().purged();
         let purged = self.raw.mut_store().purge(durable, all_have, in_flight);
-        self.extend_backlog(after, &purged);
+        self.backlog().extend(after, &purged);
         self.raw.store().purged()
     }
 

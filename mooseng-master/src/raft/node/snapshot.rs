@@ -57,7 +57,7 @@ impl Node {
         if !arrived
             && self.raw.raft.prs().get(peer.raw()).is_some_and(|progress| progress.pending_snapshot > 0)
         {
-            self.release_backlog(peer.raw());
+            self.backlog().release(peer.raw());
         }
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw.report_snapshot(peer.raw(), status);

@@ -86,3 +86,8 @@ impl Node {
         }
     }
 }
+
+/// Whether a member's last message arrived within the election timeout before `last_tick`.
+pub(super) fn is_recent(last_contact: Option<&Duration>, last_tick: Duration, timers: &Timers) -> bool {
+    last_contact.is_some_and(|last_contact| last_tick < *last_contact + timers.election)
+}

@@ -82,6 +82,45 @@ impl Jobs {
         build
     }
 
+    /// Chooses the target and the source of a step that fetches a full copy.
+    fn assign_fetch(
+        &self,
+        now: Duration,
+        chunk: ChunkId,
+        step: &Step,
+        task: Task,
+        limits: &Limits,
+        cluster: &mut dyn ClusterView,
+    ) -> Option<Assigned> {
+        let (Step::Fetch { sources } | Step::Refetch { sources, .. }) = step else { return None };
+        let has_capacity = |server: ServerId| self.has_space(server, task, limits);
+        // A placement considers all servers, which would be wasted while every source is busy.
+        if !sources.iter().any(|(source, _)| has_capacity(*source)) {
+            return None;
+        }
+
+        let (server, replace) = match *step {
+            Step::Refetch { server, .. } if has_capacity(server) => (server, true),
+            Step::Refetch { .. } => return None,
+            _ => {
+                let occupancy = &|server| self.occupancy(server, task, limits, now);
+                let targets = Targets { occupancy, failing: self.attempts.failing(chunk, now) };
+                let server = cluster.target(chunk, &targets)?;
+                (server, cluster.has_in_doubt(server, chunk))
+            }
+        };
+
+        let mut sources = sources.clone();
+        self.attempts.retain_sources(chunk, server, &mut sources, 1, |(source, _)| *source);
+        // Waiting for a near source is better than crossing another link.
+        let nearest = sources.iter().map(|(source, _)| cluster.distance(server, *source)).min()?;
+        sources.retain(|(source, _)| has_capacity(*source) && cluster.distance(server, *source) == nearest);
+        let (source, version) = sources.into_iter().min_by_key(|(source, _)| self.bytes_per_disk(*source))?;
+
+        let job = Job::Fetch { server, source, version, replace, small_bytes: task.batched_bytes() };
+        Some((vec![job], vec![(server, task), (source, task)]))
+    }
+
     /// Assigns a step to servers. Returns `None` if all eligible servers are busy.
     pub(super) fn assign(
         &self,
@@ -94,7 +133,7 @@ impl Jobs {
     ) -> Option<Assigned> {
         let has_space = |server: ServerId, task: Task| self.has_space(server, task, limits);
         let may_batch = cluster.has_batches();
-        let all = |servers: Vec<(ServerId, Job)>, work: Work| {
+        let on_free_servers = |servers: Vec<(ServerId, Job)>, work: Work| {
             let task = Task::new(work, bytes, may_batch);
             let (servers, jobs): (Vec<ServerId>, Vec<Job>) =
                 servers.into_iter().filter(|(server, _)| has_space(*server, task)).unzip();
@@ -122,44 +161,21 @@ impl Jobs {
             Step::FollowMerge(servers) => Some((vec![Job::FollowMerge(servers.clone())], Vec::new())),
             Step::Describe { shards } => {
                 let describe = |&(server, index): &(ServerId, u8)| (server, Job::Describe { server, index });
-                all(shards.iter().map(describe).collect(), Work::Verification)
+                on_free_servers(shards.iter().map(describe).collect(), Work::Verification)
             }
             Step::Build(build) => self.assign_build(now, chunk, build, bytes, limits, cluster),
             Step::Verify { copies } => {
                 let verify = |&(server, index): &(ServerId, u8)| (server, Job::Verify { server, index });
-                all(copies.iter().map(verify).collect(), Work::Verification)
+                on_free_servers(copies.iter().map(verify).collect(), Work::Verification)
             }
             Step::Quarantine { copies } => {
-                let condemn = |&(server, index, version): &(ServerId, u8, ChunkVersion)| {
+                let quarantine = |&(server, index, version): &(ServerId, u8, ChunkVersion)| {
                     (server, Job::Quarantine { server, index, version })
                 };
-                all(copies.iter().map(condemn).collect(), Work::Removal)
+                on_free_servers(copies.iter().map(quarantine).collect(), Work::Removal)
             }
-            Step::Fetch { sources } | Step::Refetch { sources, .. } => {
-                let task = Task::new(Work::Fetch, bytes, may_batch);
-                let has_time = |source: &&(ServerId, ChunkVersion)| has_space(source.0, task);
-                sources.iter().find(has_time)?;
-                let (server, replace) = match step {
-                    Step::Refetch { server, .. } => (has_space(*server, task).then_some(*server)?, true),
-                    _ => {
-                        let occupancy = &|server| self.occupancy(server, task, limits, now);
-                        let targets = Targets { occupancy, failing: self.attempts.failing(chunk, now) };
-                        let server = cluster.target(chunk, &targets)?;
-                        (server, cluster.has_in_doubt(server, chunk))
-                    }
-                };
-                let mut sources = sources.clone();
-                self.attempts.retain_sources(chunk, server, &mut sources, 1, |source| source.0);
-                // Waiting for a near source is better than crossing another link.
-                let nearest = sources.iter().map(|(source, _)| cluster.distance(server, *source)).min()?;
-                let near = sources
-                    .iter()
-                    .filter(has_time)
-                    .filter(|(source, _)| cluster.distance(server, *source) == nearest);
-                let &(source, version) = near.min_by_key(|(source, _)| self.bytes_per_disk(*source))?;
-                let tasks = vec![(server, task), (source, task)];
-                let small_bytes = task.batched_bytes();
-                Some((vec![Job::Fetch { server, source, version, replace, small_bytes }], tasks))
+            Step::Fetch { .. } | Step::Refetch { .. } => {
+                self.assign_fetch(now, chunk, step, Task::new(Work::Fetch, bytes, may_batch), limits, cluster)
             }
         }
     }

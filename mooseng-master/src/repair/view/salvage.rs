@@ -48,8 +48,10 @@ impl Salvage {
         }
         let is_lost = |block: &u32| replicas.iter().filter(|(.., bad)| !bad.contains(block)).count() < needed;
         let lost_block = replicas.iter().flat_map(|(.., bad)| bad.iter().copied()).filter(is_lost).min();
-        let usable = replicas.iter().filter(|_| lost_block.is_none());
-        let sources = usable.map(|(server, _, version, _)| (*server, *version)).collect();
+        if lost_block.is_some() {
+            return Self { sources: Vec::new(), lost_block, target: None };
+        }
+        let sources = replicas.iter().map(|(server, _, version, _)| (*server, *version)).collect();
         Self { sources, lost_block, target: None }
     }
 

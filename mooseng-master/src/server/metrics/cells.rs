@@ -31,7 +31,10 @@ mooseng_types::define_metrics! {
 
 /// Adds nothing for a cluster that has only the root cell.
 pub(super) fn export(map: &pb::CellMap, led: &[CellId], samples: &mut Samples) {
-    for cell in map.cells.iter().filter(|_| map.cells.len() > 1) {
+    if map.cells.len() <= 1 {
+        return;
+    }
+    for cell in &map.cells {
         let id = &cell.cell.to_string();
         let path = String::from_utf8_lossy(health::cell_path(map, cell));
         let report = health::leading_report(cell);
@@ -47,7 +50,10 @@ pub(super) fn export(map: &pb::CellMap, led: &[CellId], samples: &mut Samples) {
         if let Some(member) = health::Member::of(map, cell) {
             export_member(member, id, leads && report.is_some(), samples);
         }
-        let Some(report) = report.filter(|_| leads) else { continue };
+        let Some(report) = report else { continue };
+        if !leads {
+            continue;
+        }
         if let Some(status) = mirror.and_then(|mirror| mirror.status) {
             samples.set(&FAILING, &[id], !status.last_error.is_empty());
             samples.set(&BACKLOG, &[id], status.bytes_to_do);
@@ -68,7 +74,7 @@ pub(super) fn export(map: &pb::CellMap, led: &[CellId], samples: &mut Samples) {
 }
 
 fn export_member(member: health::Member<'_>, id: &str, leads: bool, samples: &mut Samples) {
-    if let Some(status) = member.status().filter(|_| leads) {
+    if leads && let Some(status) = member.status() {
         samples.set(&CONFLICTS, &[id], status.conflicts);
         samples.set(&TOMBSTONES, &[id], status.tombstones);
     }
@@ -77,7 +83,7 @@ fn export_member(member: health::Member<'_>, id: &str, leads: bool, samples: &mu
         if let Some(age) = peer.recovery_point_age_ms() {
             samples.set(&PEER_RECOVERY_POINT, &labels, std::time::Duration::from_millis(age));
         }
-        if let Some(status) = peer.status.filter(|_| leads) {
+        if leads && let Some(status) = peer.status {
             samples.set(&PEER_FAILING, &labels, !status.last_error.is_empty());
             samples.set(&PEER_BACKLOG, &labels, status.bytes_to_do);
             samples.set(&PEER_FETCHED, &labels, status.fetched_bytes);

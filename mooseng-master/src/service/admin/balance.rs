@@ -4,11 +4,10 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::ServerId;
 
-use super::health::led;
 use crate::group::{Group, Now};
 use crate::repair::{Fill, Fills};
-use crate::service::dispatch::{Action, respond};
-use crate::service::overview::Overview;
+use crate::service::action::{Action, respond};
+use crate::service::overview::{Overview, led};
 
 /// Returns the current utilization, and the projected one for the requested threshold.
 pub(crate) fn status(

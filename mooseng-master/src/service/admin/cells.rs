@@ -3,6 +3,7 @@
 pub(crate) mod map;
 mod members;
 mod mirrors;
+mod replication_settings;
 #[cfg(test)]
 mod tests;
 mod voters;
@@ -21,8 +22,9 @@ use prost::Message as _;
 use self::voters::Candidate;
 use crate::group::{Group, Groups, Now};
 use crate::lease::{Access, LeaseTable};
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use crate::service::decoding::{decode, rejected, require_version};
 
 /// Each name of a path, with the directory that holds it.
 type Path = Vec<(InodeId, FileName)>;

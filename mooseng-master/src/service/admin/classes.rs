@@ -13,8 +13,9 @@ use mooseng_types::{CLASSES_MAX, ClassId, ClassName, ClassState, FormatVersion, 
 use crate::group::{Group, Groups};
 use crate::multiregion::placement::protection::check_goal;
 use crate::multiregion::placement::{Fit, Placed};
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+use crate::service::decoding::{at_most, decode, rejected, require_version};
 use crate::service::overview::Overview;
 use crate::service::placement::place;
 

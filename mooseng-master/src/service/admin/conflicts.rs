@@ -12,7 +12,8 @@ use mooseng_types::{Attr, FileName, FsError};
 use prost::Message as _;
 
 use crate::group::Group;
-use crate::service::dispatch::{Action, Context, at_most, rejected, respond};
+use crate::service::action::{Action, Context, respond};
+use crate::service::decoding::{at_most, rejected};
 
 /// The conflicts that one request examines.
 const PAGE_MAX: usize = 256;

@@ -8,7 +8,8 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::FormatVersion;
 
 use crate::group::Group;
-use crate::service::dispatch::{Action, require_version, respond};
+use crate::service::action::{Action, respond};
+use crate::service::decoding::require_version;
 
 /// The maximum number of events in one reply.
 const LIST_MAX: u32 = 1000;

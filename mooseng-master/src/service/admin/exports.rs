@@ -16,7 +16,8 @@ use prost::Message as _;
 
 use crate::group::{Group, Groups, Now};
 use crate::lease::{Access, LeaseTable};
-use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+use crate::service::action::{Action, Context, respond};
+use crate::service::decoding::{at_most, decode, rejected, require_version};
 
 /// Replies to a request about exports, or returns the command to propose.
 pub(crate) fn dispatch(
@@ -199,9 +200,8 @@ pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(St
             let done = if *is_valid { "created" } else { "revoked" };
             return Some((name.clone(), format!("S3 key {name} of user {} was {done}", key.uid)));
         }
-        ExportCommand::SetRateLimit(change) => {
-            return Some(crate::service::rate_limits::describe(state, change));
-        }
+        // `rate_limits::describe` describes it.
+        ExportCommand::SetRateLimit(_) => return None,
         ExportCommand::Remove(id) => (&state.export_by_id(*id)?.name, "removed".to_owned()),
         ExportCommand::Put(export) => {
             let done = if export.id == ExportId::NEW { "created" } else { "changed" };

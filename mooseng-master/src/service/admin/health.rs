@@ -8,26 +8,20 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ReplicaId, ServerId};
 
-use crate::group::{Group, Now, Unready};
+use crate::group::{Group, Now};
 use crate::registry::KnownServer;
 use crate::registry::sessions::{Machine, display_name};
 use crate::repair::{
     Availability, ChunkState, Condition, CopyState, Inspector, Ledger, Obstacle, Tally, assess, assess_shards,
 };
-use crate::service::cells::CellState;
-use crate::service::dispatch::{Action, rejected, respond};
-use crate::service::overview::Overview;
+use crate::service::action::{Action, respond};
+use crate::service::decoding::rejected;
+use crate::service::overview::{Overview, led};
 
 /// The maximum number of chunks in one reply.
 const LIST_MAX: u32 = 1000;
 /// The clients whose machines one reply names.
 const MACHINES_MAX: usize = 32;
-
-/// Returns the state of a group's cell, if this master may serve reads of it.
-pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Result<&'a CellState, Unready> {
-    group.must_serve_reads(now)?;
-    view.cells.led(group.cell()).ok_or(Unready::NoMajority)
-}
 
 /// Returns health totals over a cell's chunks.
 pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Result<Action, CallError> {

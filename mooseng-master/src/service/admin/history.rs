@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use mooseng_meta::View;
-use mooseng_meta::history::{Action as Done, Author, Permissions, Position};
+use mooseng_meta::history::{Action as Done, Permissions, Position};
 use mooseng_meta::query::history::{Change, Query};
 use mooseng_protocol::schema::{self, HistoryAction};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{InodeId, TimeNs};
 
 use crate::group::Group;
+use crate::service::action::{Action, respond};
 use crate::service::cells::CellState;
-use crate::service::dispatch::{Action, at_most, respond};
+use crate::service::decoding::at_most;
+use crate::service::reply_parts::author;
 
 /// The longest path that selects changes.
 const PATH_MAX: usize = 4096;
@@ -43,10 +45,6 @@ pub(crate) fn list(
         has_more: page.has_more,
         gap_until_ns: page.gap_until.map(TimeNs::raw),
     })
-}
-
-pub(crate) fn author(given: &Author) -> schema::Author {
-    schema::Author { client: given.client.to_string(), user: given.user }
 }
 
 fn change(given: Change) -> schema::HistoryChange {

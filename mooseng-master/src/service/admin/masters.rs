@@ -10,9 +10,10 @@ use mooseng_types::{CellId, MasterId};
 use super::regions;
 use crate::group::{Group, Groups};
 use crate::raft::MembershipChange;
+use crate::service::action::{Action, respond};
 use crate::service::binding::members_of;
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, rejected, respond};
+use crate::service::decoding::rejected;
 
 /// Admits a master as a learner: to the root group one with a pending join request, to another cell one of the root
 /// group. It is promoted to voter automatically, unless it is to
@@ -76,8 +77,8 @@ pub(crate) fn remove_master(
             left.len()
         ));
     }
-    let warning =
-        is_root.then(|| regions::removal_warning(cluster, group, member, now)).flatten().unwrap_or_default();
+    let warning = if is_root { regions::removal_warning(cluster, group, member, now) } else { None };
+    let warning = warning.unwrap_or_default();
     let done =
         format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, left.len());
     change(group, request.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
@@ -120,7 +121,7 @@ pub(crate) fn transfer_leader(
         return rejected(format!("{} does not respond, or lags behind", member.name));
     }
     if !request.dry_run {
-        group.hand_over_to(now, member.id);
+        group.leadership().hand_over_to(now, member.id);
     }
     respond(&pb::TransferLeaderReply { to: member.name })
 }

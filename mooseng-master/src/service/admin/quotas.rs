@@ -11,12 +11,13 @@ use mooseng_types::{FileName, FormatVersion, InodeId, SYMLINK_MAX, TimeNs};
 use prost::Message as _;
 
 use super::exports::walk_from;
-use super::usage::{junctions_below, require_totals};
+use super::totals::{junctions_below, require_totals};
 use crate::group::{Group, Now};
 use crate::lease::{Access, LeaseTable};
 use crate::registry::sessions::Sessions;
-use crate::service::dispatch::{Action, Context, at_most, rejected, require_version, respond};
-use crate::service::metadata::unlinked;
+use crate::service::action::{Action, Context, respond};
+use crate::service::decoding::{at_most, rejected, require_version};
+use crate::service::unlinked;
 
 /// The quotas in a page of the list, and in the health report.
 const PAGE: usize = 200;
@@ -120,8 +121,10 @@ pub(crate) fn get(
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     let attr = group.state().attributes(InodeId::from_raw(request.inode))?;
-    let owners = [Account::User(attr.uid), Account::Group(attr.gid)].into_iter().filter(|_| request.owners);
-    reply((group, sessions), now, group.state().quotas_around(attr.inode).into_iter().chain(owners))
+    let owners: &[Account] =
+        if request.owners { &[Account::User(attr.uid), Account::Group(attr.gid)] } else { &[] };
+    let accounts = group.state().quotas_around(attr.inode).into_iter().chain(owners.iter().copied());
+    reply((group, sessions), now, accounts)
 }
 
 /// Returns the quotas for the health report. A mirror would repeat those of its primary.

@@ -18,8 +18,9 @@ use crate::multiregion::region_manager::LinkHealth;
 use crate::multiregion::region_manager::findings::{Finding, Survey};
 use crate::multiregion::region_manager::layout::{self, Census, Change, Refusal};
 use crate::repair::Ledger;
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+use crate::service::decoding::{at_most, decode, rejected, require_version};
 
 /// Replies to a region request, or returns the command to propose.
 pub(crate) fn dispatch(
@@ -90,12 +91,15 @@ fn change(
 
 /// Makes a change wait for the first probes of a new member, since the layout is judged by the masters' regions.
 fn must_know_masters(group: &Group, now: Duration) -> Result<(), CallError> {
+    if group.config().region.is_empty() {
+        return Ok(());
+    }
     let own = group.config().id.number();
     let is_new = |member: &&Member| {
         let number = member.id.number();
         number != own && group.region_manager().master_link(number, own, now) == LinkHealth::Unknown
     };
-    match group.members().members.iter().find(is_new).filter(|_| !group.config().region.is_empty()) {
+    match group.members().members.iter().find(is_new) {
         Some(member) => {
             Err(CallError::Unavailable { message: format!("the region of {} is not known yet", member.name) })
         }
@@ -203,8 +207,11 @@ pub(crate) fn removal_warning(
     member: &Member,
     now: Duration,
 ) -> Option<String> {
+    if !member.voter {
+        return None;
+    }
     let mut census = census(cluster, group, now);
-    census.nodes.get_mut(region_of(group, member, now)).filter(|_| member.voter)?.voters -= 1;
+    census.nodes.get_mut(region_of(group, member, now))?.voters -= 1;
     let region = census
         .indispensable()
         .0
@@ -276,7 +283,7 @@ fn links(group: &Group, now: Now, regions: &Regions) -> Vec<pb::LinkStatus> {
             LinkHealth::Up => pb::LinkHealth::Up,
             LinkHealth::Down => pb::LinkHealth::Down,
         };
-        let rtt = manager.rtt(from, to).filter(|_| health == pb::LinkHealth::Up);
+        let rtt = if health == pb::LinkHealth::Up { manager.rtt(from, to) } else { None };
         pb::LinkStatus {
             from: from.into(),
             to: to.into(),

@@ -4,17 +4,17 @@
 use std::collections::BTreeSet;
 
 use mooseng_protocol::pb;
-use mooseng_protocol::schema::CopyChunk;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
+use mooseng_types::{ChunkId, Code, FormatVersion, ServerId};
 use prost::Message as _;
 
 use crate::group::{Group, Now};
 use crate::registry::Registry;
 use crate::repair::{ChunkState, ChunkView, CopyState, Inspector, ShardView};
+use crate::service::action::{Action, respond};
 use crate::service::audit;
 use crate::service::cells::Cells;
-use crate::service::dispatch::{Action, rejected, require_version, respond};
+use crate::service::decoding::{rejected, require_version};
 
 /// The reply while the masters try a block-level repair.
 const REBUILDING: &str =
@@ -29,24 +29,6 @@ const NOT_HERE: &str = "if a disk that had it can still be read, mount it on any
      otherwise take the file from a backup";
 
 const GIVEN_UP: &str = "it still has no copy, and its last appends are now given up for good; the file's other chunks can be read";
-
-/// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
-pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: CopyChunk) -> CopyChunk {
-    let is_plain_copy = command.data_parts == 0;
-    let version = ChunkVersion::from_raw(if is_plain_copy { command.version } else { command.made_of });
-    for (address, index) in registry.repair_sources(ChunkId::from_raw(command.chunk), version, now.mono) {
-        let index = u32::from(index);
-        if is_plain_copy && index == command.part && address != command.source {
-            command.fallbacks.push(address);
-        } else if command.source.is_empty()
-            && index > 0
-            && command.parts.iter().all(|part| part.index != index)
-        {
-            command.parts.push(pb::PartSource { address, index });
-        }
-    }
-    command
-}
 
 /// Accepts the most complete copy as the chunk's content and rebuilds the others from it. Data missing from that copy
 /// is lost.
@@ -193,6 +175,8 @@ fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> Stri
 
 #[cfg(test)]
 mod tests {
+    use mooseng_types::ChunkVersion;
+
     use super::*;
     use crate::repair::{Availability, Moves};
 

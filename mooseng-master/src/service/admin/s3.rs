@@ -10,8 +10,9 @@ use prost::Message as _;
 
 use super::exports::{not_applied, propose};
 use crate::group::{Group, Now};
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+use crate::service::decoding::{at_most, decode, rejected, require_version};
 
 const NOT_A_GATEWAY: &str = "only a gateway with this cluster's gateway key may read the S3 secrets: join with a token from \
                              `mooseng cluster token --role s3`, or set gateway_key_file to a file from `mooseng key s3 --to FILE`";

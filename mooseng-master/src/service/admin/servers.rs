@@ -12,8 +12,9 @@ use mooseng_types::{CHUNK_SIZE, CellId, ClassId, ClassState, FormatVersion, Serv
 use crate::group::{Groups, Now};
 use crate::multiregion::placement::Fit;
 use crate::registry::KnownServer;
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use crate::service::decoding::{decode, rejected, require_version};
 use crate::service::overview::Overview;
 
 /// The maximum duration of maintenance mode.

@@ -8,13 +8,12 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, schema};
 use mooseng_types::InodeId;
 
-use super::health::led;
 use crate::group::Group;
 use crate::registry::sessions::display_name;
+use crate::service::action::{Action, respond};
 use crate::service::cells::CellState;
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, respond};
-use crate::service::overview::Overview;
+use crate::service::overview::{Overview, led};
 
 /// The maximum number of sessions in one reply, and of inodes and write leases per session.
 const LIST_MAX: usize = 1000;

@@ -12,8 +12,9 @@ use mooseng_types::tuning::{BACKUP_SETTINGS, S3_OPEN_SECRETS, S3_OPEN_SECRETS_DE
 use mooseng_types::{FormatVersion, Setting, SettingError};
 
 use crate::group::Group;
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use crate::service::decoding::{decode, rejected, require_version};
 
 /// Replies to a settings request, or returns the command to propose.
 pub(crate) fn dispatch(

@@ -5,6 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use bytes::Bytes;
 use mooseng_meta::MetaState;
 use mooseng_meta::command::TreeCommand;
+use mooseng_meta::tree_job::{NewJob, Task};
 use mooseng_meta::tree_snapshot::{
     NewSnapshot, Origin, PER_DIRECTORY_MAX, Retention, SCHEDULES_MAX, SNAPSHOTS_MAX, Schedule, TEMPORARY_MAX,
     TEMPORARY_S, TreeSnapshot,
@@ -17,12 +18,12 @@ use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs, snapshot};
 use prost::Message;
 
 use super::quotas::{directory_at, is_at};
-use super::usage::{junctions_below, require_totals};
+use super::totals::{junctions_below, require_totals};
 use crate::group::{Group, Now};
 use crate::repair::Condition;
+use crate::service::action::{Action, Context, respond};
 use crate::service::cells::CellState;
-use crate::service::dispatch::{Action, Context, at_most, decode, rejected, respond};
-use crate::service::metadata::changes::inode;
+use crate::service::decoding::{at_most, decode, inode, rejected};
 
 /// The snapshots or schedules in a page, and the overdue schedules in the health report.
 const PAGE: usize = 200;
@@ -41,8 +42,10 @@ pub(crate) fn dispatch(
     match kind {
         pb::CreateSnapshotRequest::KIND => {
             let request: pb::CreateSnapshotRequest = decode(body)?;
-            directory_at(&mut cell.leases, state, now, state.cell().root(), &request.path)?
-                .map_or_else(Ok, |root| create(cell, state, now, root, &request))
+            match directory_at(&mut cell.leases, state, now, state.cell().root(), &request.path)? {
+                Ok(root) => create(cell, state, now, root, &request),
+                Err(wait) => Ok(wait),
+            }
         }
         pb::SetScheduleRequest::KIND => {
             let request: pb::SetScheduleRequest = decode(body)?;
@@ -113,33 +116,24 @@ pub(crate) fn create(
     state: &MetaState,
     now: Now,
     root: InodeId,
-    snapshot_request: &pb::CreateSnapshotRequest,
+    request: &pb::CreateSnapshotRequest,
 ) -> Result<Action, CallError> {
-    let name = FileName::parse(&snapshot_request.name)
+    let name = FileName::parse(&request.name)
         .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
-    if snapshot_request.backups_kept > 0 && (state.is_read_only() || state.is_shared()) {
+    if request.backups_kept > 0 && (state.is_read_only() || state.is_shared()) {
         // The primary's snapshot keeps the files, or the other members do.
         return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
     }
-    let origin = if snapshot_request.backups_kept > 0 {
-        Origin::Backup(snapshot_request.backups_kept)
-    } else {
-        Origin::Manual
-    };
-    let new = NewSnapshot {
-        root,
-        path: Bytes::copy_from_slice(&snapshot_request.path),
-        name,
-        origin,
-        token: snapshot_request.token,
-    };
+    let origin = if request.backups_kept > 0 { Origin::Backup(request.backups_kept) } else { Origin::Manual };
+    let new =
+        NewSnapshot { root, path: Bytes::copy_from_slice(&request.path), name, origin, token: request.token };
     if let Some(wait) = await_clients(cell, state, now, &new) {
         return Ok(wait);
     }
-    if snapshot_request.backups_kept == 0 {
+    if request.backups_kept == 0 {
         require_visible(state, &new)?;
     }
-    respond(&request(cell, state, now, new, snapshot_request.dry_run)?)
+    respond(&request_snapshot(cell, state, now, new, Mode::of(request.dry_run))?)
 }
 
 /// Refuses a snapshot that no mount could show.
@@ -162,15 +156,30 @@ pub(super) fn temporary(root: InodeId, token: u64) -> Result<NewSnapshot, FsErro
 /// Defers the news that a snapshot is taken until every client sees it.
 fn await_clients(cell: &CellState, state: &MetaState, now: Now, new: &NewSnapshot) -> Option<Action> {
     let (number, _) = state.snapshot_named(new.root, &new.name)?;
-    Some(Action::Await(state.cell(), cell.snapshots.awaited(&cell.leases, number, now.mono)?))
+    let waits = cell.snapshots.awaited(&cell.leases, number, now.mono)?;
+    Some(Action::Await(state.cell(), waits))
 }
 
-pub(super) fn request(
+/// Whether a request starts a snapshot, or only checks that it could.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Mode {
+    Take,
+    DryRun,
+}
+
+impl Mode {
+    pub(super) fn of(is_dry_run: bool) -> Self {
+        if is_dry_run { Self::DryRun } else { Self::Take }
+    }
+}
+
+/// Starts or continues taking a snapshot. The caller repeats this until the reply says that it is taken.
+pub(super) fn request_snapshot(
     cell: &mut CellState,
     state: &MetaState,
     now: Now,
     new: NewSnapshot,
-    dry_run: bool,
+    mode: Mode,
 ) -> Result<pb::CreateSnapshotReply, CallError> {
     let is_taken =
         state.snapshot_named(new.root, &new.name).is_some_and(|(_, snapshot)| snapshot.wanted == new);
@@ -179,9 +188,11 @@ pub(super) fn request(
         blocking_session: 0,
         junctions: junctions_below(state, new.root),
     };
+    // Without this, a repeated request would be refused because of its own snapshot.
     if is_taken {
         return Ok(reply);
     }
+
     require_snapshots(state)?;
     state.check_snapshot(&new).or_else(|error| match error {
         FsError::Exists => rejected("the directory has a snapshot of that name: choose another".into()),
@@ -190,6 +201,7 @@ pub(super) fn request(
         )),
         other => Err(other.into()),
     })?;
+
     // After a restore, a snapshot would keep the chunks that the search is about to replace.
     let ledger = &cell.ledger;
     let is_searching =
@@ -200,7 +212,7 @@ pub(super) fn request(
             "files are missing after the restore, and an absent chunkserver may have them: start it, or run `mooseng cluster confirm-restore`".into(),
         );
     }
-    if !dry_run && !is_searching {
+    if mode == Mode::Take && !is_searching {
         reply.blocking_session = cell.parked.tree_cuts.request(new, now.mono).map_or(0, SessionId::raw);
     }
     Ok(reply)
@@ -210,14 +222,14 @@ fn hold(
     cell: &mut CellState,
     group: &Group,
     now: Now,
-    snapshot_request: pb::HoldSnapshotRequest,
+    request: pb::HoldSnapshotRequest,
 ) -> Result<Action, CallError> {
     let state = group.state();
-    let new = temporary(inode(snapshot_request.inode), snapshot_request.token)?;
+    let new = temporary(inode(request.inode), request.token)?;
     let taken = state
         .snapshot_named(new.root, &new.name)
-        .filter(|(_, taken)| taken.wanted == new && !snapshot_request.dry_run);
-    if snapshot_request.release {
+        .filter(|(_, taken)| taken.wanted == new && !request.dry_run);
+    if request.release {
         let reply = pb::CreateSnapshotReply::default();
         return taken.map_or_else(
             || respond(&reply),
@@ -228,7 +240,7 @@ fn hold(
         return Ok(wait);
     }
     require_visible(state, &new)?;
-    let reply = request(cell, state, now, new, snapshot_request.dry_run)?;
+    let reply = request_snapshot(cell, state, now, new, Mode::of(request.dry_run))?;
     match taken
         .filter(|(_, snapshot)| group.steady_time(now).seconds_since(snapshot.renewed) > TEMPORARY_S / 20)
     {
@@ -349,7 +361,7 @@ pub(super) fn overdue(state: &MetaState, now: TimeNs) -> Vec<pb::SnapshotRoot> {
 /// Returns the subject and the message of a command's event.
 pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(String, String)> {
     let message = match command {
-        TreeCommand::StartJob(job) => return Some(super::tree_jobs::describe(job)),
+        TreeCommand::StartJob(job) => return Some(describe_job(job)),
         TreeCommand::Remove(number) => {
             let wanted = &state.tree_snapshots().get(number)?.wanted;
             format!(
@@ -372,4 +384,20 @@ pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(Stri
         _ => return None,
     };
     Some(("snapshot".into(), message))
+}
+
+/// Returns the subject and the message of a job's event.
+fn describe_job(job: &NewJob) -> (String, String) {
+    let directory = job.directory;
+    let uid = job.user.uid;
+    let message = match &job.task {
+        Task::Clone { name, .. } => {
+            format!("user {uid} started the clone {} in {directory}", name.as_bytes().escape_ascii())
+        }
+        Task::Restore { .. } => format!("a restore of {directory} was started"),
+        Task::Remove { name, .. } => {
+            format!("user {uid} started to remove {} from {directory}", name.as_bytes().escape_ascii())
+        }
+    };
+    ("snapshot".into(), message)
 }

@@ -11,8 +11,9 @@ use mooseng_types::{FormatVersion, Topology};
 
 use crate::group::Group;
 use crate::registry::Registry;
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use crate::service::decoding::{decode, rejected, require_version};
 
 /// Replies to a topology request, or returns the command to propose.
 pub(crate) fn dispatch(

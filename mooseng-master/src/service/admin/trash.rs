@@ -9,7 +9,8 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{Attributes, FileKind, FileName, FormatVersion, FsError, InodeId};
 
 use crate::group::Group;
-use crate::service::dispatch::{Action, Context, at_most, require_version, respond};
+use crate::service::action::{Action, Context, respond};
+use crate::service::decoding::{at_most, require_version};
 
 /// The objects of one batch, which bounds the delay of other commands.
 const BATCH_MAX: usize = 256;

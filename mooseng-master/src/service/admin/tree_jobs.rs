@@ -20,19 +20,19 @@ use mooseng_types::{
     Attributes, FileKind, FileName, FsError, InodeFlags, InodeId, SYMLINK_MAX, TimeNs, snapshot,
 };
 
-use super::snapshots::{self, propose};
+use super::snapshots::{self, Mode, propose, request_snapshot};
 use crate::group::{Group, Now};
 use crate::lease::Access;
 use crate::registry::sessions::{display_name, stored_client_of};
+use crate::service::action::{Action, Envelope, respond};
 use crate::service::cells::CellState;
-use crate::service::dispatch::{Action, Envelope, at_most, rejected, respond};
-use crate::service::metadata::changes::inode;
+use crate::service::decoding::{at_most, inode, rejected};
 
 /// Linux's limit on the groups of a process.
 const GROUPS_MAX: usize = 1 << 16;
 
 /// A job as it was asked for. The source of a clone may be a live directory.
-struct Asked {
+struct RequestedJob {
     job: NewJob,
     /// The directory whose snapshot a clone needs first.
     to_freeze: Option<InodeId>,
@@ -47,6 +47,8 @@ pub(crate) fn serve(
     group.must_serve_reads(now.mono)?;
     let state = group.state();
     let user = user(request, client_name(group.state(), from))?;
+
+    // The token identifies the job, so a repeated request follows it instead of starting another.
     let result = match (state.job(request.token), request.action()) {
         (Some(job), action) => follow(cell, state, now, job, (inode(request.directory), &user), action),
         (None, TreeJobAction::Check | TreeJobAction::Start) => begin(cell, group, now, request, user),
@@ -84,6 +86,7 @@ fn user(request: &schema::TreeJobRequest, client: Arc<str>) -> Result<User, BadM
     Ok(User { uid, gid, groups, is_privileged, client })
 }
 
+/// Replies with the status of a known job, and cancels it if asked to.
 fn follow(
     cell: &CellState,
     state: &MetaState,
@@ -97,6 +100,7 @@ fn follow(
         return Err(FsError::NotPermitted.into());
     }
     if job.outcome().is_some() {
+        // Without this wait, another client could still show the old tree after the command has returned.
         if let Some(waits) = cell.snapshots.jobs.awaited(&cell.leases, *token, now.mono) {
             return Ok(Action::Await(state.cell(), waits));
         }
@@ -135,6 +139,7 @@ fn status(state: &MetaState, job: &Job) -> schema::TreeJobReply {
     }
 }
 
+/// Checks a new job and proposes it. A clone of a live directory first waits for a temporary snapshot.
 fn begin(
     cell: &mut CellState,
     group: &Group,
@@ -145,38 +150,49 @@ fn begin(
     let state = group.state();
     let mut access = Access::new(&mut cell.leases, state, None, now);
     let parsed = parse(state, &mut access, request, user);
+    // The wait comes before an error, since a missing name may only be buffered by another client.
     if access.must_wait() {
         return Ok(access.wait());
     }
-    let Asked { mut job, to_freeze } = parsed?;
-    if let Some(running) = running_twin(state, &job)? {
+    let RequestedJob { mut job, to_freeze } = parsed?;
+
+    // Without this, a command that is run again would start the same work twice.
+    if let Some(running) = running_duplicate(state, &job)? {
         return respond(&status(state, running));
     }
     check(state, &job, group.steady_time(now))?;
-    if group.refuses_growth() && job.task.source().is_some() {
+    if group.storage().refuses_growth() && job.task.source().is_some() {
         return Err(FsError::NoSpace.into());
     }
+
+    // The clone reads a snapshot, so that it shows one instant although it takes many log entries.
     let is_dry_run = request.action() == TreeJobAction::Check;
     if let (Some(root), Task::Clone { source, .. }) = (to_freeze, &mut job.task) {
         let new = snapshots::temporary(root, request.token)?;
-        let taken = snapshots::request(cell, state, now, new.clone(), true)?;
-        if let Some(junction) = taken.junctions.first().filter(|_| *source == root) {
+        let checked = request_snapshot(cell, state, now, new.clone(), Mode::DryRun)?;
+        if *source == root
+            && let Some(junction) = checked.junctions.first()
+        {
             return rejected(format!(
                 "its subdirectory {} is another cell: use cp",
                 junction.path.escape_ascii()
             ));
         }
-        let Some((_, frozen)) = state.snapshot_named(root, &new.name).filter(|_| taken.is_taken) else {
-            let blocking_session = snapshots::request(cell, state, now, new, is_dry_run)?.blocking_session;
-            return respond(&schema::TreeJobReply {
-                blocking_session,
-                ..reply(request.token, TreeJobState::Waiting)
-            });
+
+        let frozen = match state.snapshot_named(root, &new.name) {
+            Some((_, frozen)) if checked.is_taken => frozen,
+            _ => {
+                let blocking_session =
+                    request_snapshot(cell, state, now, new, Mode::of(is_dry_run))?.blocking_session;
+                let waiting = reply(request.token, TreeJobState::Waiting);
+                return respond(&schema::TreeJobReply { blocking_session, ..waiting });
+            }
         };
         let top = frozen.shown(root).ok_or(FsError::NotFound)?;
         // Another file may have taken the name since the snapshot.
         *source = if *source == root { top } else { state.attributes_at(top, &last_name(request)?)?.inode };
     }
+
     if is_dry_run {
         return respond(&reply(request.token, TreeJobState::Waiting));
     }
@@ -188,7 +204,7 @@ fn parse(
     access: &mut Access<'_>,
     request: &schema::TreeJobRequest,
     user: User,
-) -> Result<Asked, CallError> {
+) -> Result<RequestedJob, CallError> {
     match state.check_runs_jobs() {
         Err(FsError::InUse) => {
             return rejected(format!(
@@ -225,7 +241,7 @@ fn parse(
             Task::Remove { name: FileName::parse(&remove.name)?, scope }
         }
     };
-    Ok(Asked { job: NewJob { token: request.token, directory, user, task }, to_freeze })
+    Ok(RequestedJob { job: NewJob { token: request.token, directory, user, task }, to_freeze })
 }
 
 /// Returns the source of a clone, and the last directory on the way to it.
@@ -271,17 +287,17 @@ fn directory_to_freeze(
     source: &Attributes,
 ) -> Result<Option<InodeId>, CallError> {
     if state.is_in_snapshot(source.inode) {
-        let is_portal = state.original(source.inode).is_none();
-        return if is_portal { Err(FsError::NotSupported.into()) } else { Ok(None) };
+        let is_snapshots_directory = state.original(source.inode).is_none();
+        return if is_snapshots_directory { Err(FsError::NotSupported.into()) } else { Ok(None) };
     }
     let is_dir = source.kind == FileKind::Directory;
     let root = if is_dir { *source } else { state.attributes(parent)? };
-    match user.is_privileged || user.uid == root.uid {
-        true => Ok(Some(root.inode)),
-        false if is_dir => {
-            rejected("it belongs to another user: clone one of its snapshots, or use cp".into())
-        }
-        false => Ok(None),
+    if user.is_privileged || user.uid == root.uid {
+        Ok(Some(root.inode))
+    } else if is_dir {
+        rejected("it belongs to another user: clone one of its snapshots, or use cp".into())
+    } else {
+        Ok(None)
     }
 }
 
@@ -306,7 +322,7 @@ fn restore_task(
 }
 
 /// Returns the running job that a repeated command has started before.
-fn running_twin<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'a Job>, CallError> {
+fn running_duplicate<'a>(state: &'a MetaState, new: &NewJob) -> Result<Option<&'a Job>, CallError> {
     let as_asked = |task: &Task| {
         let mut task = task.clone();
         match &mut task {
@@ -365,20 +381,4 @@ fn check(state: &MetaState, job: &NewJob, now: TimeNs) -> Result<(), CallError> 
             ))
         }
     }
-}
-
-/// Returns the subject and the message of a job's event.
-pub(super) fn describe(job: &NewJob) -> (String, String) {
-    let directory = job.directory;
-    let uid = job.user.uid;
-    let message = match &job.task {
-        Task::Clone { name, .. } => {
-            format!("user {uid} started the clone {} in {directory}", name.as_bytes().escape_ascii())
-        }
-        Task::Restore { .. } => format!("a restore of {directory} was started"),
-        Task::Remove { name, .. } => {
-            format!("user {uid} started to remove {} from {directory}", name.as_bytes().escape_ascii())
-        }
-    };
-    ("snapshot".into(), message)
 }

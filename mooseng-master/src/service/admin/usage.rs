@@ -4,28 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_meta::usage::clamped;
-use mooseng_meta::{Junction, MetaState};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FormatVersion, InodeId};
+use mooseng_types::InodeId;
 
 use super::quotas;
+use super::totals::{junctions_below, require_totals};
 use crate::group::{Group, Now};
 use crate::lease::LeaseTable;
 use crate::registry::sessions::Sessions;
-use crate::service::dispatch::{Action, decode, rejected, require_version, respond};
-
-/// Refuses a feature until the totals are complete.
-pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallError> {
-    require_version(state, FormatVersion::RESILIENCE, what)?;
-    if state.has_usage() {
-        return Ok(());
-    }
-    rejected(format!(
-        "{what} are not available until the masters have counted the files from before the upgrade: try again later"
-    ))
-}
+use crate::service::action::{Action, respond};
+use crate::service::decoding::{decode, rejected};
 
 pub(crate) fn dispatch(
     (leases, sessions): (&mut LeaseTable, &Sessions),
@@ -58,16 +48,4 @@ fn get(group: &Group, now: Duration, request: pb::GetUsageRequest) -> Result<Act
         stored_bytes: clamped(state.stored_bytes(&usage)),
         junctions: junctions_below(state, inode),
     })
-}
-
-pub(crate) fn junctions_below(state: &MetaState, directory: InodeId) -> Vec<pb::JunctionBelow> {
-    let below = |junction: &Junction| {
-        let mut above =
-            std::iter::once(InodeId::ROOT).chain(junction.components.iter().map(|component| component.inode));
-        let depth = above.position(|inode| inode == directory && inode != junction.inode)?;
-        let names: Vec<_> =
-            junction.components[depth..].iter().map(|component| component.name.as_bytes()).collect();
-        Some(pb::JunctionBelow { inode: junction.inode.raw(), path: names.join(&b'/').into() })
-    };
-    state.cell_map().junctions.values().filter_map(below).collect()
 }

@@ -23,11 +23,11 @@ struct Window {
 
 /// The open windows, by whether the sender is an administrator, by request and by actor.
 #[derive(Debug, Default)]
-pub(super) struct Bursts(BTreeMap<(bool, u16, String), Window>);
+pub(in crate::service) struct Bursts(BTreeMap<(bool, u16, String), Window>);
 
 impl Bursts {
     /// Whether a request gets an event of its own. Otherwise it is counted.
-    pub(super) fn admit(&mut self, now: Duration, role: Role, kind: u16, actor: &str) -> bool {
+    pub(in crate::service) fn admit(&mut self, now: Duration, role: Role, kind: u16, actor: &str) -> bool {
         let is_admin = role == Role::Admin;
         let (senders_max, mut recorded_max) = if is_admin { ADMINS } else { CLIENTS };
         let mut key = (is_admin, kind, actor.to_owned());
@@ -43,7 +43,7 @@ impl Bursts {
     }
 
     /// Ends the windows that are over, and returns a summary of each that has counted requests.
-    pub(super) fn close(&mut self, now: Duration) -> Vec<pb::AdminAction> {
+    pub(in crate::service) fn close(&mut self, now: Duration) -> Vec<pb::AdminAction> {
         let over = self.0.extract_if(.., |_, window| now >= window.began + WINDOW);
         let summary = |((_, kind, actor), Window { counted, .. })| {
             let message =

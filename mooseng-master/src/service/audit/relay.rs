@@ -14,12 +14,11 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, MasterId};
 
 use super::bursts::Bursts;
-use super::event;
-use super::requests::cut;
+use super::{cut, event};
 use crate::conn::ConnId;
 use crate::group::{Group, Now, Proposal, Ticket};
+use crate::service::action::Envelope;
 use crate::service::cell_messages::{CellMessages, Recipient};
-use crate::service::dispatch::Envelope;
 use crate::service::outbox::Outbox;
 
 /// The interval at which a master repeats its batch.
@@ -34,7 +33,7 @@ const RESTARTS_MAX: usize = 16;
 /// The events that are not in the log yet.
 #[derive(Debug, Default)]
 pub(crate) struct AuditState {
-    pub(super) bursts: Bursts,
+    pub(in crate::service) bursts: Bursts,
     queue: ActionQueue,
     next_send: Duration,
     /// By subject: the last batch that this master proposed, and when.

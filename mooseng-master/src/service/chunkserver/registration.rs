@@ -14,9 +14,10 @@ use super::{disks, scrubbed};
 use crate::conn::ConnId;
 use crate::group::Group;
 use crate::registry::Registry;
-use crate::registry::clones::{Claim, Verdict};
+use crate::registry::chunkserver::clones::{Claim, Verdict};
+use crate::service::action::{Action, Context, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, Context, at_most, rejected, respond};
+use crate::service::decoding::{at_most, rejected};
 
 /// Registers a server, or recognizes one that is already registered.
 pub(in crate::service) fn register(
@@ -59,7 +60,7 @@ pub(in crate::service) fn register(
 }
 
 fn instance(request: &schema::RegisterServerRequest) -> Option<u64> {
-    Some(request.instance).filter(|instance| *instance != 0)
+    (request.instance != 0).then_some(request.instance)
 }
 
 /// Returns why the caller must stop, if it is a clone of a running server. Fails while that is not known.
@@ -89,7 +90,8 @@ fn refusal(
             Ok(Some(format!("its identity and its disks belong to {name}, which runs at {address}")))
         }
         Verdict::Granted | Verdict::Undecided | Verdict::Cloned => {
-            group.must_lead().map_err(Into::into).and(Err(undecided()))
+            group.must_lead()?;
+            Err(undecided())
         }
     }
 }
@@ -119,7 +121,7 @@ pub(in crate::service) fn registered(
         known.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
         known.scrubbed = scrubbed(&request.disks);
         known.identify(instance(request));
-        registry.set_machine(server, Some(request.machine).filter(|machine| *machine != 0));
+        registry.set_machine(server, (request.machine != 0).then_some(request.machine));
     }
     pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
 }

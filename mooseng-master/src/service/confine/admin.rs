@@ -11,19 +11,20 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{CellId, ChunkId, FsError, InodeId, Squash};
 use prost::Message;
 
-use super::{GuestCall, Screen, Screened};
+use super::ConfinedCall;
+use crate::service::action::{Action, Envelope, respond};
 use crate::service::admin::history;
-use crate::service::dispatch::{Action, Envelope, at_most, rejected, respond};
-use crate::service::metadata::changes::inode;
+use crate::service::decoding::{at_most, inode, rejected};
+use crate::service::screen::{Screen, Screened};
 
 /// Passes on a request whose reply is immediate, and returns that reply.
-pub(super) fn ask<M: Message + Default>(call: &mut GuestCall<'_>, body: Bytes) -> Result<M, CallError> {
+pub(super) fn ask<M: Message + Default>(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<M, CallError> {
     let Action::Reply(reply) = call.forward(body)? else { return Err(FsError::Io.into()) };
     Ok(M::decode(Bytes::from(reply)).map_err(|_| FsError::Io)?)
 }
 
 /// Replies with the machines of the cluster, which a client learns anyway, and without the state of its work.
-pub(super) fn cluster_status(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action, CallError> {
+pub(super) fn cluster_status(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Action, CallError> {
     let pb::ClusterStatusReply { cluster_id, masters, servers, epoch, level, .. } = ask(call, body)?;
     let server = |pb::ServerStatus { id, name, address, state, .. }| pb::ServerStatus {
         id,
@@ -37,10 +38,10 @@ pub(super) fn cluster_status(call: &mut GuestCall<'_>, body: Bytes) -> Result<Ac
 }
 
 /// Replies with the part of the cell map that the export reaches.
-pub(super) fn list_cells(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action, CallError> {
+pub(super) fn list_cells(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Action, CallError> {
     let mut map: pb::CellMap = ask(call, body)?;
     let state = call.groups.root().state();
-    let export = state.export_by_id(call.guest.confinement.export).ok_or(FsError::NotFound)?;
+    let export = state.export_by_id(call.confined.confinement.export).ok_or(FsError::NotFound)?;
     let is_reached = |cell: u32| {
         let cell = u16::try_from(cell).map(CellId::from_raw);
         cell.is_ok_and(|cell| Confinement::of(export, cell, state).root != nowhere(cell))
@@ -64,13 +65,13 @@ pub(super) fn list_cells(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action
 
 /// Replies with the changes that were made inside the export.
 pub(super) fn history(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     mut request: schema::ListHistoryRequest,
 ) -> Result<Action, CallError> {
     call.leader()?;
     let Envelope { cell, now, .. } = call.envelope;
     let group = call.groups.of(cell)?;
-    let screen = call.guest.screen(group.state(), None);
+    let screen = call.confined.screen(group.state(), None);
     if request.directory != 0 {
         screen.mask(&mut request.directory);
     }
@@ -243,7 +244,10 @@ impl Screened for schema::TreeJobRequest {
         }
         let Confinement { squash, anon_uid, anon_gid, .. } = *screen.view.confinement();
         if squash != Squash::None {
-            let user = self.user.take().filter(|_| squash == Squash::Root).unwrap_or_default();
+            let user = match self.user.take() {
+                Some(user) if squash == Squash::Root => user,
+                _ => schema::TreeJobUser::default(),
+            };
             let squashed = |id: u32, anonymous: u32| if id == 0 { anonymous } else { id };
             self.user = Some(schema::TreeJobUser {
                 uid: squashed(user.uid, anon_uid),

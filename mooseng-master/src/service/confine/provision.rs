@@ -10,25 +10,25 @@ use mooseng_types::quota::Account;
 use mooseng_types::{FsError, InodeId};
 use prost::Message as _;
 
-use super::GuestCall;
+use super::ConfinedCall;
 use super::admin::ask;
+use crate::service::action::{Action, Envelope, respond};
 use crate::service::admin::{quotas, snapshots};
-use crate::service::dispatch::{Action, Envelope, rejected, respond};
-use crate::service::metadata::changes::inode;
+use crate::service::decoding::{inode, rejected};
 
-impl GuestCall<'_> {
+impl ConfinedCall<'_> {
     /// Returns the directory at a path, or the wait for clients' delegated operations.
     fn directory_at(&mut self, path: &[u8]) -> Result<Result<InodeId, Action>, CallError> {
         self.leader()?;
         let Envelope { cell, now, .. } = self.envelope;
         let state = self.groups.of(cell)?.state();
-        let top = self.guest.confinement.root;
+        let top = self.confined.confinement.root;
         state.attributes(top)?;
         quotas::directory_at(&mut self.service.cell(cell).leases, state, now, top, path)
     }
 
     fn check_below_root(&self, directory: InodeId) -> Result<(), CallError> {
-        let view = self.guest.screen(self.leader()?.state(), None).view;
+        let view = self.confined.screen(self.leader()?.state(), None).view;
         if directory == view.confinement().root {
             return rejected("only the cluster's administrators manage an export's own directory".into());
         }
@@ -37,13 +37,13 @@ impl GuestCall<'_> {
 
     fn check_change(&self, directory: InodeId) -> Result<(), CallError> {
         self.check_below_root(directory)?;
-        Ok(self.guest.screen(self.leader()?.state(), None).view.check_writable()?)
+        Ok(self.confined.screen(self.leader()?.state(), None).view.check_writable()?)
     }
 
     /// Converts a path to one from the cell's root, under which the cluster's administrators see the quota or snapshot.
     fn in_cell(&self, path: &[u8]) -> Result<Bytes, FsError> {
         let root = self.groups.root().state();
-        let export = root.export_by_id(self.guest.confinement.export).ok_or(FsError::NotFound)?;
+        let export = root.export_by_id(self.confined.confinement.export).ok_or(FsError::NotFound)?;
         let depth =
             root.cell_map().junction_of(self.envelope.cell).map_or(0, |junction| junction.components.len());
         let all = names(&export.path).skip(depth).chain(names(path));
@@ -56,21 +56,21 @@ fn names(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 pub(super) fn find(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     request: &pb::FindDirectoryRequest,
 ) -> Result<Action, CallError> {
     let directory = match call.directory_at(&request.path)? {
         Ok(directory) => directory,
         Err(wait) => return Ok(wait),
     };
-    if directory != call.guest.confinement.root {
+    if directory != call.confined.confinement.root {
         call.check_below_root(directory)?;
     }
     respond(&pb::FindDirectoryReply { inode: directory.raw() })
 }
 
 pub(super) fn set_quota(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     mut request: schema::SetQuotaRequest,
 ) -> Result<Action, CallError> {
     if !matches!(quota::account(request.account)?, Account::Directory(_)) {
@@ -88,7 +88,7 @@ pub(super) fn set_quota(
 }
 
 pub(super) fn create_snapshot(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     snapshot_request: pb::CreateSnapshotRequest,
 ) -> Result<Action, CallError> {
     let directory = match call.directory_at(&snapshot_request.path)? {
@@ -107,7 +107,7 @@ pub(super) fn create_snapshot(
 }
 
 pub(super) fn list_snapshots(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     request: &pb::ListSnapshotsRequest,
 ) -> Result<Action, CallError> {
     call.check_below_root(inode(request.directory))?;
@@ -120,7 +120,7 @@ pub(super) fn list_snapshots(
 }
 
 pub(super) fn remove_snapshot(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     request: &pb::RemoveSnapshotRequest,
 ) -> Result<Action, CallError> {
     let found = call.leader()?.state().tree_snapshots().get(&request.number).map(|snapshot| &snapshot.wanted);

@@ -8,8 +8,8 @@ use mooseng_meta::{MetaState, Reply, View};
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_types::{FsError, InodeId, SessionId};
 
-use super::is_denial;
-use crate::service::dispatch::Context;
+use crate::service::action::Context;
+use crate::service::screen::is_denial;
 
 /// Removes the attributes, delegations and tokens that a confined session may not get, and counts a denial.
 pub(in crate::service) fn confine_reply(

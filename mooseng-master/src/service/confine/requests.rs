@@ -9,10 +9,12 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::FsError;
 use prost::Message as _;
 
-use super::{GuestCall, Outcome, Screened, is_denial};
+use super::{ConfinedCall, Outcome};
 use crate::registry::sessions::stored_client;
-use crate::service::dispatch::{Action, decode, rejected};
+use crate::service::action::Action;
+use crate::service::decoding::{decode, rejected};
 use crate::service::leases::delegation_conflicts;
+use crate::service::screen::{Screened, is_denial};
 
 /// The most sessions of one export in a cell. It is twice the number of connections that a master accepts.
 const SESSIONS_MAX: usize = 8192;
@@ -20,7 +22,7 @@ const SESSIONS_MAX: usize = 8192;
 macro_rules! screened {
     ($($kind:literal $request:ident $roles:tt => $reply:ident $(as $operation:ident)?,)*) => {
         /// Screens a request and passes it on. One that is neither an operation nor listed here is refused.
-        pub(super) fn dispatch(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
+        pub(super) fn dispatch(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
             match call.envelope.header.kind {
                 $($($kind => $operation::<schema::$request>(call, body),)?)*
                 pb::ExplainClassRequest::KIND => operation::<pb::ExplainClassRequest>(call, body),
@@ -41,11 +43,11 @@ macro_rules! screened {
 
 mooseng_protocol::with_requests!(screened);
 
-fn operation<R: Screened>(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
+fn operation<R: Screened>(call: &mut ConfinedCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
     let mut request: R = decode(body)?;
     let state = call.leader()?.state();
-    let named = call.guest.own_session(state, request.session())?;
-    let screen = call.guest.screen(state, named);
+    let named = call.confined.own_session(state, request.session())?;
+    let screen = call.confined.screen(state, named);
     let confinement = *screen.view.confinement();
     if let Some(session) = screen.session.filter(|session| state.confinement(*session) != Some(confinement)) {
         return Ok(Outcome::Prepare(ConfineCommand::Session { session, confinement }));
@@ -56,7 +58,7 @@ fn operation<R: Screened>(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outco
 
     let result = call.forward(request.encode_to_vec());
     let state = call.groups.of(call.envelope.cell)?.state();
-    let screen = call.guest.screen(state, named);
+    let screen = call.confined.screen(state, named);
     match result {
         Ok(Action::Reply(body)) => {
             request.check(&screen)?;
@@ -84,7 +86,7 @@ fn operation<R: Screened>(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outco
 }
 
 pub(super) fn open_session(
-    call: &mut GuestCall<'_>,
+    call: &mut ConfinedCall<'_>,
     mut request: pb::OpenSessionRequest,
 ) -> Result<Action, CallError> {
     call.leader()?;
@@ -94,7 +96,7 @@ pub(super) fn open_session(
             call.envelope.cell
         ));
     }
-    let export = call.guest.confinement.export;
+    let export = call.confined.confinement.export;
     let client = stored_client(export, id16(&request.client_id, "client_id")?);
     let is_new = call.leader()?.state().session_of(&client).is_none();
     if is_new && call.service.cell(call.envelope.cell).sessions.count_of(export) >= SESSIONS_MAX {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// A hash of a client's id. Unlike its address, it is the same at every master.
-pub(super) type ClientHash = u64;
+pub(in crate::service) type ClientHash = u64;
 
 /// The most clients that are tracked.
 const CLIENTS_MAX: usize = 1 << 16;
@@ -17,7 +17,7 @@ const PERSISTENT_AFTER: Duration = Duration::from_secs(2);
 
 /// The kind of a client's message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Contact {
+pub(in crate::service) enum Contact {
     /// A small message on a lasting connection. A client also sends these to followers while the leader is merely slow.
     KeepAlive,
     /// A program's request. A client sends it to a follower only after its connection to the leader has failed.
@@ -26,14 +26,14 @@ pub(super) enum Contact {
 
 /// What makes several clients one witness.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Machine {
+pub(in crate::service) enum Machine {
     At(IpAddr),
     /// A client whose address is unknown.
     Unknown(ClientHash),
 }
 
 impl Machine {
-    pub(super) fn of(hash: ClientHash, address: Option<IpAddr>) -> Self {
+    pub(in crate::service) fn of(hash: ClientHash, address: Option<IpAddr>) -> Self {
         address.map_or(Self::Unknown(hash), Self::At)
     }
 }
@@ -72,13 +72,13 @@ struct Client {
 
 /// The clients that have been in contact recently.
 #[derive(Debug, Default)]
-pub(super) struct Contacts {
+pub(in crate::service) struct Contacts {
     clients: BTreeMap<ClientHash, Client>,
 }
 
 impl Contacts {
     /// Records a message. `machine` is called only for a new client.
-    pub(super) fn record(
+    pub(in crate::service) fn record(
         &mut self,
         hash: ClientHash,
         contact: Contact,
@@ -100,12 +100,12 @@ impl Contacts {
     }
 
     /// Drops the clients whose last message is older than `oldest`.
-    pub(super) fn expire(&mut self, oldest: Duration) {
+    pub(in crate::service) fn expire(&mut self, oldest: Duration) {
         self.clients.retain(|_, client| client.messages.last >= oldest);
     }
 
     /// Returns the time of a client's last request, or with [`Contact::KeepAlive`] of its last message of any kind.
-    pub(super) fn last(&self, hash: ClientHash, contact: Contact) -> Option<Duration> {
+    pub(in crate::service) fn last(&self, hash: ClientHash, contact: Contact) -> Option<Duration> {
         let client = self.clients.get(&hash)?;
         match contact {
             Contact::KeepAlive => Some(client.messages.last),
@@ -113,18 +113,21 @@ impl Contacts {
         }
     }
 
-    pub(super) fn machine_of(&self, hash: ClientHash) -> Option<Machine> {
+    pub(in crate::service) fn machine_of(&self, hash: ClientHash) -> Option<Machine> {
         Some(self.clients.get(&hash)?.machine)
     }
 
     /// Returns the machines from which a message has arrived since that time.
-    pub(super) fn machines_since(&self, since: Duration) -> BTreeSet<Machine> {
+    pub(in crate::service) fn machines_since(&self, since: Duration) -> BTreeSet<Machine> {
         let recent = self.clients.values().filter(|client| client.messages.last >= since);
         recent.map(|client| client.machine).collect()
     }
 
     /// Returns the clients that keep coming back, one for each machine, each with the higher kind that it repeats.
-    pub(super) fn persistent(&self, now: Duration) -> impl Iterator<Item = (Contact, ClientHash)> {
+    pub(in crate::service) fn persistent(
+        &self,
+        now: Duration,
+    ) -> impl Iterator<Item = (Contact, ClientHash)> {
         let mut by_machine = BTreeMap::new();
         for (hash, client) in &self.clients {
             let contact = match client.requests {

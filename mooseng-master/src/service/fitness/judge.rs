@@ -28,7 +28,7 @@ const CALM_AFTER: Duration = Duration::from_secs(30);
 
 /// What a leader does about its fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Decision {
+pub(in crate::service) enum Decision {
     HandOver(MasterId),
     /// No voter has the whole log, so the others must elect a leader.
     Resign,
@@ -36,7 +36,7 @@ pub(super) enum Decision {
 
 /// Why a leader cannot serve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fault {
+pub(in crate::service) enum Fault {
     LostEntries,
     WrongClock,
     Chunkservers,
@@ -45,47 +45,47 @@ pub(super) enum Fault {
 
 /// Another voter of the group.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Voter {
-    pub(super) id: MasterId,
-    pub(super) can_take_over: bool,
-    pub(super) is_full: bool,
+pub(in crate::service) struct Voter {
+    pub(in crate::service) id: MasterId,
+    pub(in crate::service) can_take_over: bool,
+    pub(in crate::service) is_full: bool,
 }
 
 /// What a leader knows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Observation<'a> {
-    pub(super) own: MasterId,
+pub(in crate::service) struct Observation<'a> {
+    pub(in crate::service) own: MasterId,
     /// Whether it reads requests and accepts connections promptly. Otherwise a client's silence is no evidence.
-    pub(super) is_listening: bool,
+    pub(in crate::service) is_listening: bool,
     /// The commit index, if later entries wait.
-    pub(super) commit_pending: Option<u64>,
-    pub(super) voters: &'a [Voter],
-    pub(super) reports: &'a Reports,
+    pub(in crate::service) commit_pending: Option<u64>,
+    pub(in crate::service) voters: &'a [Voter],
+    pub(in crate::service) reports: &'a Reports,
     /// The addresses of the chunkservers that reach it.
-    pub(super) server_hosts: &'a BTreeSet<IpAddr>,
+    pub(in crate::service) server_hosts: &'a BTreeSet<IpAddr>,
 }
 
 /// One master's evidence about one cell.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(in crate::service) struct Judge {
     cell: CellId,
     /// A client that the leader serves sends a keep-alive within this time.
     keep_alive_within: Duration,
     /// The term and the leader to which `contacts` and the times below refer.
     reign: (u64, Option<MasterId>),
-    pub(super) contacts: Contacts,
+    pub(in crate::service) contacts: Contacts,
     listening_since: Duration,
     /// The commit index that has not moved although entries wait, and since when.
     stall: Option<(u64, Duration)>,
     faulty_since: Option<Duration>,
     calm_since: Duration,
     doublings: u32,
-    pub(super) unreached: Unreached,
-    pub(super) loses_entries: bool,
+    pub(in crate::service) unreached: Unreached,
+    pub(in crate::service) loses_entries: bool,
 }
 
 impl Judge {
-    pub(super) fn new(cell: CellId, session_timeout: Duration, now: Duration) -> Self {
+    pub(in crate::service) fn new(cell: CellId, session_timeout: Duration, now: Duration) -> Self {
         Self {
             cell,
             keep_alive_within: SILENCE_MIN.max(session_timeout * 3 / 5),
@@ -102,12 +102,12 @@ impl Judge {
     }
 
     /// Returns the leader as of the last call of [`Self::follow`].
-    pub(super) fn leader(&self) -> Option<MasterId> {
+    pub(in crate::service) fn leader(&self) -> Option<MasterId> {
         self.reign.1
     }
 
     /// Forgets the evidence that is old, or about an earlier leader.
-    pub(super) fn follow(&mut self, term: u64, leader: Option<MasterId>, now: Duration) {
+    pub(in crate::service) fn follow(&mut self, term: u64, leader: Option<MasterId>, now: Duration) {
         self.contacts.expire(now.saturating_sub(self.keep_alive_within.max(REQUEST_SILENCE)));
         if self.reign != (term, leader) {
             self.reign = (term, leader);
@@ -120,12 +120,16 @@ impl Judge {
     }
 
     /// Whether commits have stalled for so long that the followers must report on their logs.
-    pub(super) fn is_stalled(&self, now: Duration) -> bool {
+    pub(in crate::service) fn is_stalled(&self, now: Duration) -> bool {
         self.stall.is_some_and(|(_, since)| now >= since + STALL_CONCERN)
     }
 
     /// As leader: returns the fault for which to give way now, and how.
-    pub(super) fn decide(&mut self, seen: &Observation<'_>, now: Duration) -> Option<(Fault, Decision)> {
+    pub(in crate::service) fn decide(
+        &mut self,
+        seen: &Observation<'_>,
+        now: Duration,
+    ) -> Option<(Fault, Decision)> {
         if !seen.is_listening {
             self.listening_since = now;
         }

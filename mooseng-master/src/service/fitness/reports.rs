@@ -47,7 +47,7 @@ impl Reports {
     }
 
     /// Drops the stale reports, and compares the others.
-    pub(super) fn tick(&mut self, now: Duration) {
+    pub(in crate::service) fn tick(&mut self, now: Duration) {
         self.received.retain(|_, received| now < received.at + REPORT_STALE_AFTER);
         self.paddings.retain(|_, arrived| now < *arrived + REPORT_STALE_AFTER);
         let most = self.most_chunkservers();
@@ -60,17 +60,17 @@ impl Reports {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (MasterId, &FitnessReport)> {
+    pub(in crate::service) fn iter(&self) -> impl Iterator<Item = (MasterId, &FitnessReport)> {
         self.received.iter().map(|(id, received)| (*id, &received.report))
     }
 
     /// Returns the masters whose padding has just arrived.
-    pub(super) fn padded_by(&self) -> Vec<u64> {
+    pub(in crate::service) fn padded_by(&self) -> Vec<u64> {
         self.paddings.keys().map(|id| id.raw()).collect()
     }
 
     /// Returns the number of chunkservers that reach a master; 0 if it does not report.
-    pub(super) fn chunkservers(&self, master: MasterId) -> u32 {
+    pub(in crate::service) fn chunkservers(&self, master: MasterId) -> u32 {
         self.received.get(&master).map_or(0, |received| received.report.chunkservers)
     }
 
@@ -78,22 +78,22 @@ impl Reports {
         self.iter().map(|(_, report)| report.chunkservers).max().unwrap_or(0)
     }
 
-    pub(super) fn of_cell(&self, master: MasterId, cell: CellId) -> Option<&CellFitness> {
+    pub(in crate::service) fn of_cell(&self, master: MasterId, cell: CellId) -> Option<&CellFitness> {
         self.received.get(&master)?.report.cells.iter().find(|entry| entry.cell == u32::from(cell.raw()))
     }
 
     /// Whether most chunkservers have failed to reach a master for a while, although they run.
-    pub(super) fn is_cut_off(&self, master: MasterId, now: Duration) -> bool {
+    pub(in crate::service) fn is_cut_off(&self, master: MasterId, now: Duration) -> bool {
         let since = self.received.get(&master).and_then(|received| received.outnumbered_since);
         since.is_some_and(|since| now >= since + CUT_OFF_AFTER)
     }
 
-    pub(super) fn has_wrong_clock(&self, master: MasterId) -> bool {
+    pub(in crate::service) fn has_wrong_clock(&self, master: MasterId) -> bool {
         self.received.get(&master).is_some_and(|received| received.report.clock_error_s > 0)
     }
 
     /// Whether a master is known to be unable to serve a cell.
-    pub(super) fn is_unfit(&self, master: MasterId, cell: CellId, now: Duration) -> bool {
+    pub(in crate::service) fn is_unfit(&self, master: MasterId, cell: CellId, now: Duration) -> bool {
         self.is_cut_off(master, now)
             || self.has_wrong_clock(master)
             || self
@@ -102,7 +102,7 @@ impl Reports {
     }
 
     /// Whether a master's report shows that it can serve a cell. A master of an earlier release sends none.
-    pub(super) fn is_fit(&self, master: MasterId, cell: CellId, now: Duration) -> bool {
+    pub(in crate::service) fn is_fit(&self, master: MasterId, cell: CellId, now: Duration) -> bool {
         let Some(received) = self.received.get(&master) else { return false };
         !is_outnumbered(&received.report, self.most_chunkservers()) && !self.is_unfit(master, cell, now)
     }

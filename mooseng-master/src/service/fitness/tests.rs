@@ -1,11 +1,19 @@
 //! Tests the decision of one leader, master 1, with the reports of masters 2 and 3 made up.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
-use super::contacts::Contacts;
-use super::judge::Fault;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::schema::{CellFitness, FitnessReport};
+use mooseng_types::MasterId;
+
+use super::contacts::{ClientHash, Contact, Contacts, Machine};
+use super::judge::{Decision, Fault, Observation, Voter};
+use super::unreached::Unreached;
 use super::*;
+use crate::service::fitness_checks::client_hash;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -9,7 +9,7 @@ use super::contacts::{ClientHash, Contact, Machine};
 
 /// The witnesses of a fault; none if there is no fault.
 #[derive(Debug, Default)]
-pub(super) struct Unreached {
+pub(in crate::service) struct Unreached {
     witnesses: BTreeSet<ClientHash>,
     /// Whether their keep-alives were missing, or only their requests.
     missing: Option<Contact>,
@@ -19,7 +19,10 @@ pub(super) struct Unreached {
 }
 
 impl Unreached {
-    pub(super) fn new(stranded: &BTreeMap<ClientHash, Contact>, unaffected: BTreeSet<Machine>) -> Self {
+    pub(in crate::service) fn new(
+        stranded: &BTreeMap<ClientHash, Contact>,
+        unaffected: BTreeSet<Machine>,
+    ) -> Self {
         Self {
             witnesses: stranded.keys().copied().collect(),
             missing: stranded.values().copied().max(),
@@ -29,16 +32,21 @@ impl Unreached {
     }
 
     /// Returns the number of machines that have yet to return.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::service) fn len(&self) -> usize {
         self.witnesses.len() - self.returned.len()
     }
 
-    pub(super) fn contains(&self, hash: ClientHash) -> bool {
+    pub(in crate::service) fn contains(&self, hash: ClientHash) -> bool {
         self.witnesses.contains(&hash)
     }
 
     /// Records that a client's message has arrived. `machine` is called only if that matters.
-    pub(super) fn reached(&mut self, hash: ClientHash, contact: Contact, machine: impl FnOnce() -> Machine) {
+    pub(in crate::service) fn reached(
+        &mut self,
+        hash: ClientHash,
+        contact: Contact,
+        machine: impl FnOnce() -> Machine,
+    ) {
         if self.len() == 0 || self.missing.is_some_and(|missing| contact < missing) {
             return;
         }
@@ -49,7 +57,7 @@ impl Unreached {
     }
 
     /// Ends the fault if enough machines have returned. `sessions` counts the cell's clients, which may be fewer by now.
-    pub(super) fn end_if_mended(&mut self, sessions: impl FnOnce() -> usize) {
+    pub(in crate::service) fn end_if_mended(&mut self, sessions: impl FnOnce() -> usize) {
         if !self.returned.is_empty() && 2 * self.returned.len() >= self.witnesses.len().min(sessions()) {
             *self = Self::default();
         }

@@ -10,7 +10,7 @@ use mooseng_protocol::tls::{Identity, PkiError, Subject};
 use mooseng_types::{ExportId, TimeNs};
 
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::rejected;
+use crate::service::decoding::rejected;
 use crate::service::security::{self, must_be_issuable};
 
 /// Returns the machine's certificates; `None` if it gets shared keys.

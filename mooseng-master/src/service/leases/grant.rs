@@ -72,17 +72,18 @@ impl Delegator<'_> {
         if state.is_read_only() {
             return false;
         }
+        let Some(session) = names.delegate_to else { return false };
+        if state.format_version() < FormatVersion::DELEGATED_OPS {
+            return false;
+        }
+
         let right = Rights::BUFFER_ENTRIES;
-        names.delegate_to.filter(|_| state.format_version() >= FormatVersion::DELEGATED_OPS).is_some_and(
-            |session| {
-                names.directories.iter().all(|directory| {
-                    !self.pending.is_changed_by_other(*directory, session)
-                        && !is_withheld(state, *directory)
-                        && self.may_delegate(state, session, *directory, now)
-                        && self.leases.delegate(session, *directory, right, now) == right
-                })
-            },
-        )
+        names.directories.iter().all(|directory| {
+            !self.pending.is_changed_by_other(*directory, session)
+                && !is_withheld(state, *directory)
+                && self.may_delegate(state, session, *directory, now)
+                && self.leases.delegate(session, *directory, right, now) == right
+        })
     }
 
     /// Whether a chunkserver of the class is up and has space for all reservations.

@@ -6,7 +6,7 @@ use mooseng_meta::ChangeSet;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::SessionId;
+use mooseng_types::{FileName, InodeId, SessionId};
 
 use crate::conn::ConnId;
 use crate::lease::{InvalidationBatch, LeaseTable, Waiters, WaitingReply, WaitingRequest, Waits, Written};
@@ -15,6 +15,11 @@ use crate::service::outbox::Outbox;
 
 /// The maximum number of requests that wait for write-back. Further ones are refused, and their senders retry.
 const REQUESTS_MAX: usize = 4096;
+
+fn changed_names((directory, names): (InodeId, Vec<FileName>)) -> pb::ChangedNames {
+    let names = names.into_iter().map(|name| name.into_bytes().into()).collect();
+    pb::ChangedNames { directory: directory.raw(), names }
+}
 
 fn pushed_commit(Written { attr, ranges }: &Written) -> pb::PushedCommit {
     let written =
@@ -35,7 +40,6 @@ impl Invalidator<'_> {
     /// the reply must wait for.
     pub(crate) fn invalidate_changed(
         &mut self,
-
         touched: &ChangeSet,
         written: impl Fn() -> Option<Written>,
         by: Option<SessionId>,
@@ -43,6 +47,7 @@ impl Invalidator<'_> {
     ) -> Waits {
         let leases = &mut *self.leases;
         let waits = if touched.again {
+            // The first reply may still be waiting. Without this, a retry would return before the invalidations.
             leases.waits_for_retry(by, now)
         } else {
             leases.changed(&touched.inodes, &touched.names, written, by, now)
@@ -73,28 +78,23 @@ impl Invalidator<'_> {
     pub(crate) fn send_invalidations(&mut self, now: Duration) {
         let due = self.leases.due(now, |session| self.sessions.conn(session));
         self.mark_unresponsive();
-        for (conn, invalidation) in due {
-            let InvalidationBatch { session, epoch, number, inodes, changed, commits } = invalidation;
+
+        for (conn, batch) in due {
+            let InvalidationBatch { session, epoch, number, inodes, changed, commits } = batch;
             // The directory may have left the session's export, so its names are not sent.
             let is_confined =
                 self.sessions.client(session).is_some_and(|client| export_of(&client).is_some());
             let changed =
-                changed.into_iter().filter(|_| !is_confined).map(|(directory, names)| pb::ChangedNames {
-                    directory: directory.raw(),
-                    names: names.into_iter().map(|name| name.into_bytes().into()).collect(),
-                });
-            let inodes = inodes.iter().map(|inode| inode.raw()).collect();
-            self.out.push(
-                conn,
-                &pb::Forget {
-                    session: session.raw(),
-                    number,
-                    inodes,
-                    read_epoch: epoch,
-                    changed: changed.collect(),
-                    commits: commits.iter().map(|commit| pushed_commit(commit)).collect(),
-                },
-            );
+                if is_confined { Vec::new() } else { changed.into_iter().map(changed_names).collect() };
+            let message = pb::Forget {
+                session: session.raw(),
+                number,
+                inodes: inodes.iter().map(|inode| inode.raw()).collect(),
+                read_epoch: epoch,
+                changed,
+                commits: commits.iter().map(|commit| pushed_commit(commit)).collect(),
+            };
+            self.out.push(conn, &message);
         }
     }
 

@@ -5,12 +5,11 @@ use std::time::Duration;
 use mooseng_meta::MetaState;
 use mooseng_meta::command::RepairCommand;
 use mooseng_protocol::pb;
-use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ReplicaId, ServerId};
 
-use crate::group::{Group, Groups, Proposal, Ticket};
+use crate::group::{Group, Proposal, Ticket};
 use crate::lease::{CopyStatus, LeaseTable, TailStep};
 use crate::registry::Registry;
-use crate::service::cells::Cells;
 use crate::service::outbox::Outbox;
 
 pub(in crate::service) fn poll(
@@ -73,25 +72,4 @@ fn copies_of(
         }
     }
     copies
-}
-
-/// Records the lengths in a chunkserver's report, and the copies that it lacks.
-pub(in crate::service) fn measured(
-    cells: &mut Cells,
-    groups: &Groups,
-    report: &mooseng_protocol::schema::ChunkReportRequest,
-) {
-    for chunk in report.lost.iter().map(|chunk| ChunkId::from_raw(*chunk)) {
-        if let Some((cell, group)) = cells.led_mut(chunk.cell()).zip(groups.get(chunk.cell())) {
-            cell.leases.tails.denied(group.state(), chunk, ServerId::from_raw(report.server));
-        }
-    }
-    for tail in &report.tails {
-        let chunk = ChunkId::from_raw(tail.chunk);
-        let row = groups.get(chunk.cell()).and_then(|group| group.state().chunk(chunk));
-        if let Some((cell, row)) = cells.led_mut(chunk.cell()).zip(row) {
-            let copy = (ChunkVersion::from_raw(tail.version), tail.length, tail.in_doubt);
-            cell.leases.tails.measured(&row, tail.opened, ServerId::from_raw(report.server), copy);
-        }
-    }
 }

@@ -1,71 +1,18 @@
-//! Sends the readers of a chunk that their cell cannot supply to the same content in a mirror or member.
+//! Describes where a mirror or member has the content of a chunk.
 
-use std::time::Duration;
-
-use mooseng_meta::MetaState;
 use mooseng_meta::staged_chunks::{Position, WantedExtent};
 use mooseng_protocol::convert::ranges_to_wire;
-use mooseng_protocol::status::CallError;
-use mooseng_protocol::{pb, schema};
-use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, FormatVersion, FsError, ServerId};
+use mooseng_protocol::pb;
+use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use super::Locator;
 use crate::multiregion::extent_source::{ExtentSource, SourceReplicas};
 use crate::repair::Readability;
-use crate::service::metadata::call::Call;
-use crate::service::metadata::changes::inode;
-use crate::service::reply::addresses;
-use crate::service::rounds::missing_at;
-
-/// How long a failed reader waits for an offer if all other cells report.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The same if one does not, for example during its election.
-const PATIENCE_WITH_SILENT_CELL: Duration = Duration::from_secs(30);
-
-/// Replaces the locations of unreadable chunks by those that other cells have offered.
-pub(in crate::service) fn redirect(
-    call: &mut Call<'_>,
-    state: &MetaState,
-    request: &schema::LocateRequest,
-    locations: &mut [pb::ChunkLocation],
-) -> Result<(), CallError> {
-    let groups = call.groups;
-    let id = state.cell();
-    let now = call.now.mono;
-    let siblings = || groups.root().state().cell_map().siblings(id);
-    // Earlier chunkservers would serve a newer version. After a restore, an absent server may have the newest bytes.
-    if siblings().next().is_none()
-        || state.format_version() < FormatVersion::INTEGRITY
-        || state.timeline().holds_deletions
-    {
-        return Ok(());
-    }
-    for location in locations {
-        let cell = call.cells.state(id);
-        let at = (inode(request.inode), ChunkIndex::from_raw(location.index));
-        let has_failed = request.unreadable && location.index == request.first_index;
-        let is_unreadable = has_failed
-            || cell.rounds.remote_reads.has_failed(at, now)
-            || missing_at(state, &cell.ledger, at).is_some();
-        let wanted = is_unreadable.then(|| call.locator(state, request.session).replaceable(at));
-        let Some(wanted) = wanted.flatten() else { continue };
-        let reads = &mut call.cells.state(id).rounds.remote_reads;
-        if has_failed && let Some(waited) = reads.note_failure(wanted, now) {
-            let all_report = siblings().all(|sibling| groups.reports().fresh(sibling.id, now).is_some());
-            if waited < if all_report { PATIENCE } else { PATIENCE_WITH_SILENT_CELL } {
-                return Err(FsError::LeaseHeld.into());
-            }
-        }
-        if let Some(source) = reads.take_source(wanted, now) {
-            *location = call.locator(state, request.session).remote_location(&wanted, &source);
-        }
-    }
-    Ok(())
-}
+use crate::service::reply_parts::addresses;
 
 impl Locator<'_> {
     /// Describes the content at a position, unless its own copies may have bytes that no other cell has.
-    fn replaceable(&self, at: Position) -> Option<WantedExtent> {
+    pub(in crate::service) fn replaceable(&self, at: Position) -> Option<WantedExtent> {
         let (chunk, row) = self.state.placed_chunk(at)?;
         let readability =
             || Readability::of(chunk, self.state, &self.cluster.registry, self.ledger, self.now.mono);
@@ -77,7 +24,11 @@ impl Locator<'_> {
     }
 
     /// Returns the location of another cell's chunk. Its tokens fail as soon as that cell writes to it.
-    fn remote_location(&self, wanted: &WantedExtent, source: &ExtentSource) -> pb::ChunkLocation {
+    pub(in crate::service) fn remote_location(
+        &self,
+        wanted: &WantedExtent,
+        source: &ExtentSource,
+    ) -> pb::ChunkLocation {
         let location =
             |chunk: ChunkId, version: ChunkVersion, length: u32, servers: &[String]| pb::ChunkLocation {
                 index: wanted.index.raw(),

@@ -3,34 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mooseng_meta::{FileLocks, LockCommand, MetaState};
+use mooseng_meta::{FileLocks, LockCommand};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::lock::{LOCKS_MAX, Lock};
 use mooseng_types::{FormatVersion, InodeId, SessionId};
 
-use super::notify::LockHandler;
 use super::{locks_of, state_for};
 use crate::group::{Group, Groups, Now};
 use crate::lock::Reported;
 use crate::registry::sessions::display_name;
+use crate::service::action::{Action, Context, respond};
 use crate::service::audit;
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::{Action, Context, rejected, require_version, respond};
+use crate::service::decoding::{inode, rejected, require_version, session};
+use crate::service::lock_handler::{LockHandler, client_name};
 use crate::service::metadata::call::Call;
-use crate::service::metadata::changes::{inode, session};
 use crate::service::metadata::operation::Operation;
+use crate::service::screen::{Screen, Screened};
 
 /// The number of locks after which a reply takes no further file.
 const LIST_MAX: usize = 4096;
 /// The most locks and waiters that are kept of one report.
 const REPORTED_MAX: usize = 2 * LOCKS_MAX;
-
-/// Returns the host and mount point of a session.
-pub(super) fn client_name(state: &MetaState, session: SessionId) -> String {
-    let row = state.sessions().into_iter().find(|row| row.session == session);
-    row.map(|row| display_name(&row.name).to_owned()).unwrap_or_default()
-}
 
 /// Returns a file's locks and then its waiters. The lock is missing for a delegation without a report.
 fn entries(

@@ -7,10 +7,10 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{AclKind, FormatVersion, FsError, InodeFlags, SetAttr, TimeNs};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, session};
 use super::operation::Change;
-use crate::service::confine::Screen;
-use crate::service::dispatch::{Context, at_most};
+use crate::service::action::{ChangeRequest, Context};
+use crate::service::decoding::{at_most, inode, session};
+use crate::service::screen::Screen;
 
 impl Change for pb::SetAttrRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;

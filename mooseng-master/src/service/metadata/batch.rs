@@ -9,10 +9,10 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{FormatVersion, InodeId, TimeNs};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, session_of};
 use super::operation::Change;
-use crate::service::confine::Screen;
-use crate::service::dispatch::{Context, at_most};
+use crate::service::action::{ChangeRequest, Context};
+use crate::service::decoding::{at_most, session_of};
+use crate::service::screen::Screen;
 
 const _: () = assert!(BATCH_MAX == mooseng_protocol::limits::BATCH_MAX, "clients rely on this limit");
 const _: () = assert!(CommandBatch::LEN_MAX == LARGE_BATCH_MAX, "clients rely on this limit");

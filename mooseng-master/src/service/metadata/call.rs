@@ -6,12 +6,12 @@ use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, FormatVersion, InodeId, SessionId};
 
-use super::changes::{self, inode};
 use crate::conn::ConnId;
 use crate::group::{Groups, Now};
 use crate::lease::Access;
 use crate::service::cells::Cells;
 use crate::service::cluster::Cluster;
+use crate::service::decoding::{self, inode};
 use crate::service::leases::grant::Delegator;
 use crate::service::locate::Locator;
 use crate::service::outbox::Outbox;
@@ -45,7 +45,7 @@ impl<'a> Call<'a> {
     /// Starts an access to a state, on behalf of this session if the caller may use it.
     pub(in crate::service) fn access<'b>(&'b mut self, state: &'b MetaState, session: u64) -> Access<'b> {
         let cell = state.cell();
-        let session = changes::session(session);
+        let session = decoding::session(session);
         let may = state.format_version() >= FormatVersion::LEASES
             && session.cell() == cell
             && self.may_use(session).is_ok();
@@ -58,7 +58,7 @@ impl<'a> Call<'a> {
         let Some(cell) = self.cells.get(object.cell()) else {
             return true;
         };
-        let session = changes::session(session);
+        let session = decoding::session(session);
         !cell.leases.tails.is_stalled(object)
             || (session.raw() != 0
                 && cell.sessions.may_have_open(session, object)
@@ -95,7 +95,7 @@ impl<'a> Call<'a> {
 
     pub(in crate::service) fn locator<'b>(&'b mut self, state: &'b MetaState, session: u64) -> Locator<'b> {
         let ledger = &self.cells.state(state.cell()).ledger;
-        let session = changes::session(session);
+        let session = decoding::session(session);
         Locator { cluster: self.cluster, ledger, state, now: self.now, session }
     }
 }

@@ -2,31 +2,13 @@
 
 use mooseng_meta::{Command, MetaState, NameCommand, Request};
 use mooseng_protocol::limits::UNACKED_MAX;
-use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FormatVersion, InodeId, SessionId};
+use mooseng_types::FormatVersion;
 
 use super::call::Call;
-use crate::service::dispatch::{Action, Context, request};
-use crate::service::locks;
-
-/// A mutating request.
-#[derive(Debug)]
-pub(crate) struct ChangeRequest {
-    /// The session and sequence number of the request.
-    pub(crate) meta: Option<pb::RequestMeta>,
-    pub(crate) command: Command,
-    /// The data needed to build the reply.
-    pub(crate) context: Context,
-    /// The user for whom the sticky bit is checked.
-    pub(crate) remover: Option<u32>,
-}
-
-impl ChangeRequest {
-    pub(crate) fn new(meta: Option<pb::RequestMeta>, command: impl Into<Command>, context: Context) -> Self {
-        Self { meta, command: command.into(), context, remover: None }
-    }
-}
+use crate::service::action::{Action, ChangeRequest};
+use crate::service::decoding::request;
+use crate::service::lock_handler;
 
 /// Returns the proposal for a numbered request, if its sender may make it now.
 pub(in crate::service) fn propose_change(
@@ -37,17 +19,19 @@ pub(in crate::service) fn propose_change(
     // A session's requests go to its cell, where files of other cells are not found.
     let group = call.groups.of_session(request.id.session)?;
     group.must_take_changes()?;
+    // Without this, any client that knows a session's number could act in its name.
     call.may_use(request.id.session)?;
     let cell = group.cell();
     call.cells.state(cell).sessions.touch(request.id.session, call.now.mono);
     must_acknowledge(group.state(), request)?;
+
     let command = match (command, remover) {
         (Command::Name(change), Some(uid)) if group.state().format_version() >= FormatVersion::RESILIENCE => {
             NameCommand::RemoveAs { uid, change: Box::new(change) }.into()
         }
         (command, _) => command,
     };
-    let command = locks::with_delegations(group.state(), request.id.session, command, &context);
+    let command = lock_handler::with_delegations(group.state(), request.id.session, command, &context);
     Ok(Action::Propose { cell, request: Some(request), command: Box::new(command), context })
 }
 
@@ -60,16 +44,4 @@ fn must_acknowledge(state: &MetaState, Request { id, acked_below }: Request) -> 
     }
     let message = format!("{UNACKED_MAX} replies of the session are unacknowledged");
     Err(CallError::Unavailable { message })
-}
-
-pub(crate) fn inode(raw: u64) -> InodeId {
-    InodeId::from_raw(raw)
-}
-
-pub(crate) fn session(raw: u64) -> SessionId {
-    SessionId::from_raw(raw)
-}
-
-pub(crate) fn session_of(meta: Option<pb::RequestMeta>) -> SessionId {
-    session(meta.map_or(0, |meta| meta.session))
 }

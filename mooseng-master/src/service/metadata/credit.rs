@@ -7,28 +7,20 @@ use mooseng_meta::command::QuotaCommand;
 use mooseng_meta::quota::{CreditRequest, Shortage};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, quota, schema};
-use mooseng_types::quota::{Account, Amount, ByteCount, QuotaSummary};
+use mooseng_types::quota::{Amount, ByteCount};
 use mooseng_types::{FileKind, FormatVersion, FsError, TimeNs};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, propose_change, session_of};
+use super::changes::propose_change;
 use super::operation::{Change, Operation};
-use super::unlinked;
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::{Action, Context, respond};
+use crate::service::action::{Action, ChangeRequest, Context, respond};
+use crate::service::decoding::{inode, session_of};
+use crate::service::reply_parts::quota_notice;
+use crate::service::screen::{Screen, Screened};
+use crate::service::unlinked;
 
 /// The holders that one request recalls. The requester repeats it until it has enough.
 const RECALLS_MAX: usize = 8;
-
-/// Returns the notice for a client; `None` if the cell never had a quota.
-pub(in crate::service) fn notice(
-    state: &MetaState,
-    recalled: impl IntoIterator<Item = Account>,
-) -> Option<pb::QuotaNotice> {
-    let QuotaSummary { generation, has_directories, has_owners } = state.quota_summary();
-    let recalled = recalled.into_iter().map(Into::into).collect();
-    (generation > 0).then_some(pb::QuotaNotice { generation, has_directories, has_owners, recalled })
-}
 
 fn parse(request: &schema::TakeCreditRequest) -> Result<CreditRequest, CallError> {
     let account = quota::account(request.account)?;
@@ -47,7 +39,7 @@ fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
     let sessions = &call.cells.state(state.cell()).sessions;
     let mut holders: Vec<_> = state.credit_holders(request.account).collect();
     holders.sort_by_key(|(_, left)| Reverse(if request.need.bytes > 0 { left.bytes } else { left.inodes }));
-    if let Some(notice) = notice(state, [request.account]) {
+    if let Some(notice) = quota_notice(state, [request.account]) {
         for conn in holders.iter().filter_map(|holder| sessions.conn(holder.0)).take(RECALLS_MAX) {
             call.out.push(conn, &notice);
         }
@@ -80,7 +72,8 @@ fn assess(
     files.retain(|file| !cell.parked.shortages.may_be_closed(file.inode, mono));
     let certain =
         CreditRequest { unlinked_bytes: unlinked::total(&files).saturating_sub(named_bytes), ..*request };
-    state.assess_credit(&certain, now).and(Err(Shortage::Held))
+    state.assess_credit(&certain, now)?;
+    Err(Shortage::Held)
 }
 
 impl Operation for schema::TakeCreditRequest {

@@ -6,12 +6,12 @@ use mooseng_protocol::{pb, s3, schema};
 use mooseng_types::{FileName, FormatVersion, FsError, TimeNs};
 
 use super::call::Call;
-use super::changes::inode;
 use super::operation::Operation;
 use crate::lease::Access;
 use crate::recent::Cursor;
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::{Action, at_most};
+use crate::service::action::Action;
+use crate::service::decoding::{at_most, inode};
+use crate::service::screen::{Screen, Screened};
 
 /// The changed names in one reply.
 const CHANGED_MAX: usize = 1024;
@@ -29,7 +29,7 @@ impl Operation for pb::DescribeNamesRequest {
         let mut describe = |name: &[u8]| {
             let attr = state.attributes_at(parent, &FileName::parse(name).ok()?).ok()?;
             access.listed(&attr);
-            let value = (!attr.no_xattrs).then(|| state.getxattr(attr.inode, &self.xattr).ok()).flatten();
+            let value = if attr.no_xattrs { None } else { state.getxattr(attr.inode, &self.xattr).ok() };
             Some(pb::DescribedName {
                 attr: Some(attr.into()),
                 value: value

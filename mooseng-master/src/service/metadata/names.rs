@@ -7,11 +7,11 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{FileKind, FileName, FormatVersion, FsError, SessionId};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, session_of};
 use super::operation::Change;
 use crate::lease::{Creation, EntryChange};
-use crate::service::confine::Screen;
-use crate::service::dispatch::Context;
+use crate::service::action::{ChangeRequest, Context};
+use crate::service::decoding::{inode, session_of};
+use crate::service::screen::Screen;
 
 impl Change for pb::CreateRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
@@ -36,7 +36,7 @@ pub(super) fn create(request: pb::CreateRequest) -> Result<ChangeRequest, CallEr
     let kind = kind_of(request.kind)?;
     let parent = inode(request.parent);
     let open = (request.open && kind == FileKind::File).then_some(request.open_number);
-    let made = Creation {
+    let creation = Creation {
         session: session_of(request.meta),
         parent,
         open,
@@ -56,7 +56,7 @@ pub(super) fn create(request: pb::CreateRequest) -> Result<ChangeRequest, CallEr
         rdev: request.rdev,
         target: request.target,
     };
-    Ok(ChangeRequest::new(request.meta, command, Context::Creation(made)))
+    Ok(ChangeRequest::new(request.meta, command, Context::Creation(creation)))
 }
 
 impl Change for schema::CreateUnnamedRequest {

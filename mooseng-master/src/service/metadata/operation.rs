@@ -6,9 +6,10 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::FormatVersion;
 
 use super::call::Call;
-use super::changes::{ChangeRequest, propose_change, session_of};
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::Action;
+use super::changes::propose_change;
+use crate::service::action::{Action, ChangeRequest};
+use crate::service::decoding::session_of;
+use crate::service::screen::{Screen, Screened};
 
 /// A request that the leader answers. One that needs a log entry implements [`Change`] instead.
 pub(in crate::service) trait Operation: Screened {

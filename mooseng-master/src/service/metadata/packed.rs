@@ -13,15 +13,15 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ClassId, FormatVersion, FsError, ServerId, SessionId};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, session_of};
 use super::operation::Change;
 use crate::conn::ConnId;
 use crate::group::Now;
+use crate::service::action::{ChangeRequest, Context};
 use crate::service::cluster::Cluster;
-use crate::service::confine::Screen;
-use crate::service::dispatch::{Context, at_most};
+use crate::service::decoding::{at_most, inode, session_of};
 use crate::service::placement::place_in;
-use crate::service::reply::{addresses, mismatched, unknown_servers};
+use crate::service::reply_parts::{addresses, mismatched, unknown_servers};
+use crate::service::screen::Screen;
 use crate::service::space::Space;
 
 const _: () = assert!(RESERVED_CHUNKS_MAX == limits::RESERVED_CHUNKS_MAX, "clients rely on this limit");

@@ -9,13 +9,13 @@ use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
 
 use super::call::Call;
-use super::changes::{inode, session};
 use super::operation::Operation;
+use super::redirect;
 use crate::lease::{Access, Rights};
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::{Action, at_most, respond};
-use crate::service::locate::remote;
-use crate::service::reply::leased_attr_reply;
+use crate::service::action::{Action, respond};
+use crate::service::decoding::{at_most, inode, session};
+use crate::service::reply_parts::leased_attr_reply;
+use crate::service::screen::{Screen, Screened};
 
 /// The maximum size of one file's content in a listing, so that all fit into a frame. A chunk with many shards and
 /// patches may exceed it.
@@ -125,7 +125,7 @@ impl Operation for pb::ReaddirRequest {
         }
         let listing = state.readdir(inode(self.inode), self.cookie, entries_max)?;
         let entries = listing.entries.into_iter().map(|entry| {
-            let attr = self.plus.then(|| state.attributes(entry.inode).ok()).flatten();
+            let attr = if self.plus { state.attributes(entry.inode).ok() } else { None };
             let leased = attr.as_ref().is_some_and(|attr| access.listed(attr));
             pb::DirEntry {
                 inode: entry.inode.raw(),
@@ -359,10 +359,12 @@ impl Operation for schema::LocateRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let conn = call.conn;
+        // Only a leader with a lease may answer. A deposed one would name outdated versions.
         let state = call.state_of(self.inode)?;
         call.may_use(session(self.session))?;
         let mut reply = call.locator(state, self.session).locate(conn, &self)?;
-        remote::redirect(call, state, &self, &mut reply.chunks)?;
+        redirect::redirect(call, state, &self, &mut reply.chunks)?;
+        // If another client has buffered changes of the file, the request waits for them and is served again.
         reply_with_content(call.access(state, self.session), state, self.inode, &reply)
     }
 }

@@ -8,15 +8,15 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{FormatVersion, FsError, InodeId, SessionId, TimeNs};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, session, session_of};
 use super::operation::{Change, Operation};
 use crate::lease::{TERM, epoch_at};
 use crate::registry::sessions::{Machine, Traffic, export_of};
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::{Action, Context, at_most, respond};
+use crate::service::action::{Action, ChangeRequest, Context, respond};
+use crate::service::decoding::{at_most, inode, session, session_of};
 use crate::service::placement::copies;
-use crate::service::reply::{master_addresses, region_map_for};
-use crate::service::{ServiceConfig, locks, rate_limits};
+use crate::service::reply_parts::{master_addresses, region_map_for};
+use crate::service::screen::{Screen, Screened};
+use crate::service::{ServiceConfig, lock_handler, rate_limits};
 use crate::wire::read_cell;
 
 /// A client's clock may be off by this much. The time that a keep-alive is on its way counts too.
@@ -80,12 +80,12 @@ pub(crate) fn session_reply(
         copies,
         read_lease_ms: None,
         write_back_bytes: None,
-        locks: locks::are_supported(state),
+        locks: lock_handler::are_supported(state),
         locks_revoked: state.locks().is_revoked(session),
         cell_read_only: state.is_read_only(),
         packed: state.format_version() >= FormatVersion::PACKED,
         regions: None,
-        quotas: super::credit::notice(state, []),
+        quotas: crate::service::reply_parts::quota_notice(state, []),
     }
 }
 
@@ -148,13 +148,13 @@ impl Operation for schema::ResumeSessionRequest {
             policy: crate::service::policy_version(groups.root().state()),
             timeout_ms: timeout_ms(&call.cluster.config),
             masters: master_addresses(group),
-            locks: locks::are_supported(group.state()),
+            locks: lock_handler::are_supported(group.state()),
             locks_revoked: group.state().locks().is_revoked(id),
             cell_read_only: group.state().is_read_only(),
             packed: group.state().format_version() >= FormatVersion::PACKED,
             regions: region_map_for(groups.root(), group),
-            refuses_growth: group.refuses_growth(),
-            quotas: super::credit::notice(
+            refuses_growth: group.storage().refuses_growth(),
+            quotas: crate::service::reply_parts::quota_notice(
                 group.state(),
                 group.state().excess_credit(id, group.steady_time(call.now)),
             ),

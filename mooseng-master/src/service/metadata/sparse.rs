@@ -6,11 +6,11 @@ use mooseng_protocol::{pb, schema};
 use mooseng_types::{ChunkIndex, ClassState, FormatVersion, FsError, Goal, Strictness};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, session_of};
 use super::operation::{Change, Operation};
 use super::reads::reply_with_content;
-use crate::service::confine::{Screen, Screened};
-use crate::service::dispatch::{Action, Context, respond};
+use crate::service::action::{Action, ChangeRequest, Context, respond};
+use crate::service::decoding::{inode, session_of};
+use crate::service::screen::{Screen, Screened};
 use crate::service::space::Trash;
 
 impl Change for pb::FallocateRequest {

@@ -9,10 +9,10 @@ use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, FormatVersion, FsError, TimeNs};
 
 use super::call::Call;
-use super::changes::{ChangeRequest, inode, session_of};
 use super::operation::Change;
-use crate::service::confine::Screen;
-use crate::service::dispatch::{Context, at_most, request};
+use crate::service::action::{ChangeRequest, Context};
+use crate::service::decoding::{at_most, inode, request, session_of};
+use crate::service::screen::Screen;
 
 impl Change for pb::GrantWriteRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
@@ -58,39 +58,47 @@ impl Change for pb::CommitWriteRequest {
 
     fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         at_most(self.chunks.len(), COMMIT_MAX, "chunks")?;
+        let inode = inode(self.inode);
         // Older format versions cannot log the block changes.
-        let has_holes = call.supports(inode(self.inode).cell(), FormatVersion::POSIX);
-        let has_tails = call.supports(inode(self.inode).cell(), FormatVersion::RESILIENCE);
-        let tail = self.chunks.last().filter(|chunk| chunk.opens_tail && has_tails).map(|chunk| chunk.chunk);
-        let chunk = |chunk: &pb::CommittedChunk| {
-            Ok(CommittedChunk {
-                index: ChunkIndex::from_raw(chunk.index),
-                chunk: ChunkId::from_raw(chunk.chunk),
-                version: ChunkVersion::from_raw(chunk.version),
-                release: chunk.release,
-                opens_tail: tail == Some(chunk.chunk),
-                written: ranges(&chunk.written)?,
-                blocks: chunk.blocks.as_ref().filter(|_| has_holes).map(block_changes).transpose()?,
-            })
+        let has_holes = call.supports(inode.cell(), FormatVersion::POSIX);
+        let has_tails = call.supports(inode.cell(), FormatVersion::RESILIENCE);
+        let tail = match self.chunks.last() {
+            Some(last) if last.opens_tail && has_tails => Some(ChunkId::from_raw(last.chunk)),
+            _ => None,
         };
-        let chunks: Vec<_> = self.chunks.iter().map(chunk).collect::<Result<_, CallError>>()?;
-        if let Ok(group) = call.groups.of_inode(inode(self.inode))
-            && let Ok(before) = group.state().attributes(inode(self.inode))
+
+        let mut chunks = Vec::with_capacity(self.chunks.len());
+        for committed in &self.chunks {
+            let chunk = ChunkId::from_raw(committed.chunk);
+            chunks.push(CommittedChunk {
+                index: ChunkIndex::from_raw(committed.index),
+                chunk,
+                version: ChunkVersion::from_raw(committed.version),
+                release: committed.release,
+                opens_tail: tail == Some(chunk),
+                written: ranges(&committed.written)?,
+                blocks: match &committed.blocks {
+                    Some(blocks) if has_holes => Some(block_changes(blocks)?),
+                    _ => None,
+                },
+            });
+        }
+
+        if let Ok(group) = call.groups.of_inode(inode)
+            && let Ok(before) = group.state().attributes(inode)
         {
             call.cells.state(group.cell()).recent.growth.expect(&before, &chunks);
         }
+
         let command = ContentCommand::CommitWrite {
             session: session_of(self.meta),
-            inode: inode(self.inode),
+            inode,
             size_at_least: self.size_at_least,
             mtime: self.mtime_ns.map(TimeNs::from_raw),
             chunks,
         };
-        Ok(ChangeRequest::new(
-            self.meta,
-            command,
-            tail.map(ChunkId::from_raw).map_or(Context::Attr, Context::Tail),
-        ))
+        let context = tail.map_or(Context::Attr, Context::Tail);
+        Ok(ChangeRequest::new(self.meta, command, context))
     }
 }
 

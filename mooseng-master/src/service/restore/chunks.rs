@@ -12,7 +12,7 @@ use crate::service::cells::Cells;
 use crate::service::cluster::Cluster;
 
 /// Records the encodings that a chunkserver has reported.
-pub(crate) fn described(cells: &mut Cells, now: Duration, shards: &[pb::DescribedShard]) {
+pub(crate) fn record_encodings(cells: &mut Cells, now: Duration, shards: &[pb::DescribedShard]) {
     for reported in shards {
         if let Ok(shard) = convert::replica(reported.chunk, reported.index)
             && let Some(cell) = cells.led_mut(shard.chunk().cell())
@@ -42,7 +42,7 @@ pub(crate) fn check_grant(
     else {
         return Ok(());
     };
-    let placed = state.was_restored().then(|| state.placed_chunk((inode, index))).flatten();
+    let placed = if state.was_restored() { state.placed_chunk((inode, index)) } else { None };
     let Some((top, view)) = placed.filter(|(_, row)| row.lease.is_none()) else { return Ok(()) };
     let registry = &cluster.registry;
     let is_unconfirmed = state.timeline().holds_deletions;

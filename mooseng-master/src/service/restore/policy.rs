@@ -9,11 +9,11 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{pb, tls};
 use mooseng_types::TimeNs;
 
-use super::{PROPOSE_EVERY, has_witnesses, just_started};
 use crate::group::{Group, Now, Proposal, Ticket};
 use crate::service::audit;
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::rejected;
+use crate::service::decoding::rejected;
+use crate::service::timelines::{PROPOSE_EVERY, has_witnesses, just_started};
 
 /// The most useless records that are remembered. A chunkserver offers a forgotten one again.
 const DISMISSED_MAX: usize = 256;

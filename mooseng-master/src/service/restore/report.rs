@@ -11,9 +11,9 @@ use mooseng_types::{CHUNK_SIZE, ChunkId, InodeId};
 use crate::group::Group;
 use crate::registry::Registry;
 use crate::repair::{Availability, Condition, Ledger};
-use crate::service::admin::health::led;
-use crate::service::dispatch::{Action, at_most, respond};
-use crate::service::overview::Overview;
+use crate::service::action::{Action, respond};
+use crate::service::decoding::at_most;
+use crate::service::overview::{Overview, led};
 
 /// The entries of one page. Each may cost a few rows that are not cached.
 const PAGE_MAX: usize = 500;
@@ -35,7 +35,7 @@ pub(crate) fn page(
     let registry = &view.cluster.registry;
     let state = group.state();
     if view.timelines.awaits_timeline(group, now) {
-        return Err(super::just_started());
+        return Err(crate::service::timelines::just_started());
     }
     at_most(request.after_holder.len(), CURSOR_MAX, "after_holder")?;
     let page = match request.list() {
@@ -109,8 +109,10 @@ fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> RestoreRepor
     let chunks: Vec<_> = ledger.unknown_after(after).skip(stride - 1).step_by(stride).take(limit).collect();
     let copies = |&chunk: &ChunkId| {
         registry.replicas(chunk).into_iter().filter_map(move |(id, index, _)| {
-            let server =
-                registry.get(id).filter(|_| ledger.availabilities.of(id) == Availability::Serving)?;
+            let server = registry.get(id)?;
+            if ledger.availabilities.of(id) != Availability::Serving {
+                return None;
+            }
             let copy = Some(pb::PartRef { chunk: chunk.raw(), index: index.into() });
             Some(pb::SampledCopy { address: server.address.clone(), copy })
         })

@@ -35,7 +35,9 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
     let map = groups.root().state().cell_map();
     let point = describe_point(&state.sources(), now, reply);
     if reply.notes.is_empty() && point.is_none() {
-        if let Some(at) = state.handed_over_at().filter(|_| own.awaits_base(state.cell())) {
+        if own.awaits_base(state.cell())
+            && let Some(at) = state.handed_over_at()
+        {
             reply.recovery_point_ns = Some(at.raw());
             reply.recovery_point_age_ms = Some(age_ms(at, now));
         } else if !own.is_complete {
@@ -44,7 +46,7 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
     }
     let data = |cell: CellId| reports.completeness(cell, now.mono);
     describe_data(data(state.cell()), reply);
-    let point = point.filter(|_| reply.recovery_point_ns.is_some());
+    let point = if reply.recovery_point_ns.is_some() { point } else { None };
     let primary = own.role.primary;
     let cells = map.junction_of(state.cell()).into_iter().flat_map(|junction| map.cells_of(junction.id));
     let others = cells
@@ -85,9 +87,9 @@ fn describe_point(sources: &[(CellId, Source)], now: Now, reply: &mut pb::Promot
     let latest =
         whole.filter_map(|(cell, source)| Some((cell, source.published()?))).max_by_key(|entry| entry.1.time);
     let Some((source, cut)) = latest else {
-        reply
-            .notes
-            .extend(sources.iter().any(|(_, source)| source.is_between_cuts()).then(|| SKIPPED.into()));
+        if sources.iter().any(|(_, source)| source.is_between_cuts()) {
+            reply.notes.push(SKIPPED.into());
+        }
         return None;
     };
     let age_ms = age_ms(cut.time, now);

@@ -18,7 +18,7 @@ use prost::Message as _;
 use self::problems::{MASTERS_FULL, SKIPPED, describe_omitted, too_many_versions};
 use super::merging::MemberHandler;
 use super::messages::{self, EXTENTS_MAX};
-use super::{Failure, Purpose, Rounds, age_of, may_log, propose_for_round, send_round_message};
+use super::{Failure, Rounds, age_of, may_log, propose_for_round, send_round_message};
 use crate::group::{CellReports, Group, Now};
 use crate::multiregion::importer::{Feed, ImportProblem, Importer, Imports};
 use crate::multiregion::replication::{
@@ -26,7 +26,7 @@ use crate::multiregion::replication::{
 };
 use crate::registry::Registry;
 use crate::service::cell_messages::CellMessages;
-use crate::service::cells::CellState;
+use crate::service::pending::Purpose;
 use crate::worker::StagedExtents;
 
 /// Only extents of at least this length are worth a log entry of the source that unpins them.
@@ -40,7 +40,7 @@ const OMIT_AFTER: Duration = Duration::from_secs(5);
 
 /// The soft state for one source.
 #[derive(Debug)]
-pub(super) struct Inbound {
+pub(in crate::service) struct Inbound {
     pub(super) subscriber: Subscriber,
     /// The number of pending proposals.
     pending: u64,
@@ -69,7 +69,7 @@ impl Inbound {
     }
 
     /// Handles a message from the source, whose epoch is `epoch`.
-    pub(super) fn receive(
+    pub(in crate::service) fn receive(
         &mut self,
         importer: &mut Importer,
         group: &Group,
@@ -182,15 +182,15 @@ impl Inbound {
 }
 
 /// Pulls rounds from a cell's sources.
-pub(super) struct SubscriberHandler<'a> {
-    pub(super) member: MemberHandler<'a>,
-    pub(super) imports: &'a mut Imports,
-    pub(super) registry: &'a Registry,
-    pub(super) messages: &'a mut CellMessages,
+pub(in crate::service) struct SubscriberHandler<'a> {
+    pub(in crate::service) member: MemberHandler<'a>,
+    pub(in crate::service) imports: &'a mut Imports,
+    pub(in crate::service) registry: &'a Registry,
+    pub(in crate::service) messages: &'a mut CellMessages,
 }
 
 impl SubscriberHandler<'_> {
-    pub(super) fn tick_inbound(
+    pub(in crate::service) fn tick_inbound(
         &mut self,
         rounds: &mut Rounds,
         group: &mut Group,
@@ -289,7 +289,7 @@ impl SubscriberHandler<'_> {
             locate = progress.locate(importer, now.mono);
         }
         let pages_allowed = match source.bandwidth_limit {
-            _ if group.refuses_growth() => 0,
+            _ if group.storage().refuses_growth() => 0,
             0 => u64::MAX,
             _ if !importer.may_transfer(now.mono) => 0,
             limit => (limit / WINDOWS_PER_SECOND / PAGE_BYTES as u64).max(1),
@@ -386,7 +386,7 @@ impl SubscriberHandler<'_> {
 
 /// Returns an encoded `SourceStatus` for each source of a cell that this master leads.
 pub(in crate::service) fn source_statuses(
-    cell: Option<&CellState>,
+    cell: Option<(&Rounds, &Imports)>,
     group: &Group,
     root: &Group,
     now: Now,
@@ -397,12 +397,17 @@ pub(in crate::service) fn source_statuses(
     sources.map(|source| source_status(cell, group, &source, now).encode_to_vec().into()).collect()
 }
 
-fn source_status(cell: Option<&CellState>, group: &Group, source: &Source, now: Now) -> pb::SourceStatus {
+fn source_status(
+    cell: Option<(&Rounds, &Imports)>,
+    group: &Group,
+    source: &Source,
+    now: Now,
+) -> pb::SourceStatus {
     let logged = group.state().source(source.cell).unwrap_or_default();
-    let cell = cell.filter(|cell| cell.rounds.term == group.node().term());
+    let cell = cell.filter(|(rounds, _)| rounds.term == group.node().term());
     let fresh = Inbound::new(0, now.mono);
-    let inbound = cell.and_then(|cell| cell.rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
-    let import = cell.map(|cell| cell.imports.status(source.cell)).unwrap_or_default();
+    let inbound = cell.and_then(|(rounds, _)| rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
+    let import = cell.map(|(_, imports)| imports.status(source.cell)).unwrap_or_default();
     let phase = match logged.round.as_ref().map(|round| (round.phase, Some(round.cut) == logged.installed)) {
         None if inbound.subscriber.is_asking() => pb::RoundPhase::Asking,
         None => pb::RoundPhase::Idle,
@@ -417,7 +422,7 @@ fn source_status(cell: Option<&CellState>, group: &Group, source: &Source, now: 
     // A partly installed round does not count: readers still see older files.
     let age = inbound.subscriber.age(logged.installed.map(|installed| cut(installed, now)), now.mono);
     let problem = match inbound.subscriber.problem() {
-        _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL.into(),
+        _ if phase == pb::RoundPhase::Receiving && group.storage().refuses_growth() => MASTERS_FULL.into(),
         "" if logged.has_skipped => SKIPPED.into(),
         "" => describe_omitted(logged.omitted, source.cell),
         problem => problem.into(),

@@ -9,12 +9,12 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId, TimeNs};
 use prost::Message as _;
 
-use super::{Purpose, Rounds, may_log, propose_for_round};
+use super::{Rounds, may_log, propose_for_round};
 use crate::group::{CellReports, Group, Now, Proposal};
 use crate::multiregion::crdt::{Collector, Peer, Tombstone, largest_skew, stable_vector};
 use crate::multiregion::replication::{MergeGate, Subject};
 use crate::service::leases::invalidate::Invalidator;
-use crate::service::pending::{PendingProposals, Proposer};
+use crate::service::pending::{PendingProposals, Proposer, Purpose};
 
 /// A name stays outdated for at least this time, so that a conflict file does not move during `rm -r`, or between an
 /// editor's rename and create.
@@ -40,9 +40,9 @@ pub(super) struct Merging {
 }
 
 /// Changes the tree of a shared directory.
-pub(super) struct MemberHandler<'a> {
-    pub(super) invalidator: Invalidator<'a>,
-    pub(super) pending: &'a mut PendingProposals,
+pub(in crate::service) struct MemberHandler<'a> {
+    pub(in crate::service) invalidator: Invalidator<'a>,
+    pub(in crate::service) pending: &'a mut PendingProposals,
 }
 
 impl MemberHandler<'_> {
@@ -78,7 +78,7 @@ impl MemberHandler<'_> {
     }
 
     /// Completes renames, updates outdated names and collects tombstones.
-    pub(super) fn tick_member(
+    pub(in crate::service) fn tick_member(
         &mut self,
         rounds: &mut Rounds,
         group: &mut Group,
@@ -87,7 +87,7 @@ impl MemberHandler<'_> {
     ) {
         if group.state().is_moving_paths() {
             let gate = &mut rounds.merging.gate;
-            let has_room = may_log(group) && !group.refuses_growth();
+            let has_room = may_log(group) && !group.storage().refuses_growth();
             if has_room
                 && gate.is_due(Subject::Names, now.mono)
                 && gate.admits(Subject::Names, false, now.mono)
@@ -111,8 +111,9 @@ impl MemberHandler<'_> {
         }
         if paths.is_empty() {
             *paths = group.state().paths_to_materialize(merging.cursor.as_ref(), OUTDATED_MAX);
-            merging.clean_at = applied.filter(|_| paths.is_empty() && merging.cursor.is_none());
-            merging.cursor = paths.last().filter(|_| paths.len() == OUTDATED_MAX).cloned();
+            let is_clean = paths.is_empty() && merging.cursor.is_none();
+            merging.clean_at = if is_clean { applied } else { None };
+            merging.cursor = if paths.len() == OUTDATED_MAX { paths.last().cloned() } else { None };
             *due = now.mono + if paths.is_empty() { SCAN_EVERY } else { MATERIALIZE_AFTER };
             return;
         }
@@ -131,7 +132,10 @@ impl MemberHandler<'_> {
         }
         merging.collect_at = now + SCAN_EVERY;
         let state = group.state();
-        let Some(members) = state.members().filter(|_| state.shared_counts().tombstones > 0) else { return };
+        let Some(members) = state.members() else { return };
+        if state.shared_counts().tombstones == 0 {
+            return;
+        }
         let peer = |cell| Peer {
             acknowledged: state.acknowledged(cell),
             peers: reported(reports, cell).map(|status| {

@@ -23,12 +23,12 @@ pub(super) fn in_batches<T: prost::Message>(extents: Vec<T>) -> Vec<Vec<T>> {
     let mut bytes: usize = 0;
     for extent in extents {
         let length = extent.encoded_len();
-        match batches.last_mut().filter(|_| bytes + length <= LOCATED_BYTES_MAX) {
-            Some(batch) => {
+        match batches.last_mut() {
+            Some(batch) if bytes + length <= LOCATED_BYTES_MAX => {
                 batch.push(extent);
                 bytes += length;
             }
-            None => {
+            _ => {
                 batches.push(vec![extent]);
                 bytes = length;
             }

@@ -9,14 +9,15 @@ use mooseng_protocol::schema::round_message::Body;
 use mooseng_types::CellId;
 
 use super::messages::{self, EXTENTS_MAX};
-use super::{Purpose, Rounds, age_of, has_shipped, may_log, propose_for_round, send_round_message};
+use super::waiting::snapshots_of;
+use super::{Rounds, age_of, has_shipped, may_log, propose_for_round, send_round_message};
 use crate::group::{Group, Now};
 use crate::multiregion::replication::{
     Answer, Exported, Gather, Gathering, Held, PAGE_BYTES, Publisher, Release,
 };
 use crate::repair::Readability;
 use crate::service::cell_messages::CellMessages;
-use crate::service::pending::PendingProposals;
+use crate::service::pending::{PendingProposals, Purpose};
 use crate::service::snapshots::SnapshotHandler;
 use crate::service::snapshots::pinned::locate_pinned;
 use crate::write_lease::cut::CutStatus;
@@ -34,11 +35,11 @@ const MOVE_LACKS_SPACE: &str =
     "the source's masters lack the space to record a rename: free or enlarge their disks";
 
 /// The cell that has sent a message.
-pub(super) struct Sender {
-    pub(super) cell: CellId,
-    pub(super) epoch: u64,
+pub(in crate::service) struct Sender {
+    pub(in crate::service) cell: CellId,
+    pub(in crate::service) epoch: u64,
     /// The epoch that it assumes for this cell.
-    pub(super) assumed_epoch: u64,
+    pub(in crate::service) assumed_epoch: u64,
 }
 
 /// The soft state for one subscriber.
@@ -57,14 +58,20 @@ impl Outbound {
 }
 
 /// Serves rounds to a cell's subscribers.
-pub(super) struct SourceHandler<'a> {
-    pub(super) snapshots: SnapshotHandler<'a>,
-    pub(super) pending: &'a mut PendingProposals,
-    pub(super) messages: &'a mut CellMessages,
+pub(in crate::service) struct SourceHandler<'a> {
+    pub(in crate::service) snapshots: SnapshotHandler<'a>,
+    pub(in crate::service) pending: &'a mut PendingProposals,
+    pub(in crate::service) messages: &'a mut CellMessages,
 }
 
 impl SourceHandler<'_> {
-    pub(super) fn tick_outbound(&mut self, rounds: &mut Rounds, group: &mut Group, map: &CellMap, now: Now) {
+    pub(in crate::service) fn tick_outbound(
+        &mut self,
+        rounds: &mut Rounds,
+        group: &mut Group,
+        map: &CellMap,
+        now: Now,
+    ) {
         rounds.outbound.retain(|cell, _| rounds.peers.subscribers.contains(cell));
         let mut releases = Vec::new();
         let mut asking = Vec::new();
@@ -73,7 +80,9 @@ impl SourceHandler<'_> {
             if outbound.publisher.is_asked() {
                 let duties = outbound.publisher.poll(&self.held(group, subscriber, now), now.mono);
                 releases.extend(duties.release.map(|release| command(subscriber, release)));
-                asking.extend(duties.cut.then_some(subscriber));
+                if duties.cut {
+                    asking.push(subscriber);
+                }
                 if let Some(answer) = duties.answer {
                     send_round_message(
                         self.messages,
@@ -111,7 +120,7 @@ impl SourceHandler<'_> {
             };
             if is_gone {
                 releases.push(SnapshotCommand::Unsubscribe { subscriber });
-            } else if let Some(snapshot) = logged.open.filter(|_| !is_heard) {
+            } else if !is_heard && let Some(snapshot) = logged.open {
                 releases.push(SnapshotCommand::Abandon { subscriber: Some(subscriber), snapshot });
             }
         }
@@ -154,7 +163,7 @@ impl SourceHandler<'_> {
     }
 
     /// Handles a message from a cell.
-    pub(super) fn subscriber_message(
+    pub(in crate::service) fn subscriber_message(
         &mut self,
         rounds: &mut Rounds,
         group: &mut Group,
@@ -203,7 +212,7 @@ impl SourceHandler<'_> {
         let (base, open) = snapshots_of(state, subscriber);
         let work = &self.snapshots.work;
         let problem = match (work.cutter.status(subscriber), work.abandonments.get(&subscriber)) {
-            _ if state.is_moving_paths() && group.refuses_growth() => MOVE_LACKS_SPACE.into(),
+            _ if state.is_moving_paths() && group.storage().refuses_growth() => MOVE_LACKS_SPACE.into(),
             _ if state.is_moving_paths() => MOVING.into(),
             (CutStatus::Waiting { attempts: 1.., blocker: Some(lease) }, _) => format!(
                 "no snapshot can be cut while session {} keeps its write lease on inode {}",
@@ -287,12 +296,6 @@ impl SourceHandler<'_> {
             );
         }
     }
-}
-
-/// Returns the numbers of a subscriber's base and open snapshot.
-pub(super) fn snapshots_of(state: &MetaState, subscriber: CellId) -> (u64, u64) {
-    let logged = state.snapshots().subscriber(subscriber).unwrap_or_default();
-    (logged.base.map_or(0, SnapshotId::raw), logged.open.map_or(0, SnapshotId::raw))
 }
 
 fn export(state: &MetaState, subscriber: CellId, cursor: &[u8]) -> Option<Exported> {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_meta::staged_chunks::{Position, WantedExtent};
-use mooseng_meta::{CellMap, Command, ContentCommand, ContentTag, LeaseConflict, MetaState};
+use mooseng_meta::{CellMap, ContentTag, MetaState};
 use mooseng_protocol::schema;
 use mooseng_protocol::schema::round_message::Body;
 use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, snapshot};
@@ -14,47 +14,23 @@ use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, snapshot};
 use super::messages::{self, EXTENTS_MAX};
 use super::{Rounds, send_round_message};
 use crate::group::{CellReports, Group};
-use crate::multiregion::importer::{Imports, Search};
+use crate::multiregion::importer::Imports;
 use crate::registry::Registry;
 use crate::repair::{Condition, Ledger, Readability};
 use crate::service::cell_messages::CellMessages;
-use crate::write_lease::{NO_SESSION, Parked};
+use crate::service::lost_chunks::missing_at;
+use crate::write_lease::Parked;
 
 /// A pass pauses unless the importer has room for the answers that may be on their way.
 const ROOM_MIN: usize = 4 * EXTENTS_MAX;
 
-/// Returns the missing chunk at a position.
-pub(in crate::service) fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
-    let (top, _) = state.placed_chunk(at)?;
-    state.stack_ids(top).into_iter().find(|chunk| ledger.is_missing(*chunk))
-}
-
-/// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
-pub(in crate::service) fn blocking_loss(
-    search: Option<&Search>,
-    ledger: &Ledger,
-    state: &MetaState,
-    command: &Command,
-) -> Option<LeaseConflict> {
-    let search = search?;
-    let Command::Content(
-        ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
-    ) = *command
-    else {
-        return None;
-    };
-    missing_at(state, ledger, (inode, index))?;
-    state.extent_to_refetch((inode, index))?;
-    search.has_hope((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
-}
-
 /// Finds a cell's lost chunks in other cells, and theirs in this one.
-pub(super) struct Refetcher<'a> {
-    pub(super) ledger: &'a mut Ledger,
-    pub(super) imports: &'a mut Imports,
-    pub(super) parked: &'a Parked,
-    pub(super) registry: &'a Registry,
-    pub(super) messages: &'a mut CellMessages,
+pub(in crate::service) struct Refetcher<'a> {
+    pub(in crate::service) ledger: &'a mut Ledger,
+    pub(in crate::service) imports: &'a mut Imports,
+    pub(in crate::service) parked: &'a Parked,
+    pub(in crate::service) registry: &'a Registry,
+    pub(in crate::service) messages: &'a mut CellMessages,
 }
 
 impl Refetcher<'_> {
@@ -63,7 +39,7 @@ impl Refetcher<'_> {
     }
 
     /// Asks all cells for the extents that readers need.
-    pub(super) fn ask_for_readers(
+    pub(in crate::service) fn ask_for_readers(
         &mut self,
         rounds: &mut Rounds,
         group: &Group,
@@ -89,7 +65,7 @@ impl Refetcher<'_> {
     }
 
     /// Asks all cells for the chunks that writers wait for, and one cell for the next batch of the others.
-    pub(super) fn tick_refetch(
+    pub(in crate::service) fn tick_refetch(
         &mut self,
         rounds: &mut Rounds,
         group: &Group,
@@ -133,7 +109,9 @@ impl Refetcher<'_> {
 
         let mut awaited = BTreeSet::new();
         for at in parked.requests.iter().map(|request| (request.lease.inode, request.lease.index)) {
-            if let Some(chunk) = missing_at(state, ledger, at).filter(|_| !importer.is_wanted(at)) {
+            if let Some(chunk) = missing_at(state, ledger, at)
+                && !importer.is_wanted(at)
+            {
                 // Its server may be back, and the writer must not wait for the sweep.
                 ledger.mark(chunk, now);
                 awaited.insert(at);
@@ -175,7 +153,13 @@ impl Refetcher<'_> {
 
     /// Tells another cell where this one has the extents that it has lost. They need no pin: if one changes, the
     /// transfer fails, because it requires the exact version.
-    pub(super) fn find_for(&mut self, group: &Group, to: CellId, lost: schema::LostExtents, now: Duration) {
+    pub(in crate::service) fn find_for(
+        &mut self,
+        group: &Group,
+        to: CellId,
+        lost: schema::LostExtents,
+        now: Duration,
+    ) {
         let state = group.state();
         let find = |mut lost: schema::LostExtent| {
             let chunks = state.replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
@@ -187,15 +171,17 @@ impl Refetcher<'_> {
             Some(lost)
         };
         let extents: Vec<_> = lost.extents.into_iter().take(EXTENTS_MAX).filter_map(find).collect();
-        for extents in messages::in_batches(extents).into_iter().filter(|_| group.node().may_serve_reads(now))
-        {
+        if !group.node().may_serve_reads(now) {
+            return;
+        }
+        for extents in messages::in_batches(extents) {
             send_round_message(self.messages, group, (to, 0), Body::Found(schema::LostExtents { extents }));
         }
     }
 
     /// Offers readers the extents that one of the cell's `siblings` has found, and starts to fetch the lost ones. It ignores
     /// those that have changed since.
-    pub(super) fn refetch(
+    pub(in crate::service) fn refetch(
         &mut self,
         rounds: &mut Rounds,
         state: &MetaState,
@@ -214,7 +200,7 @@ impl Refetcher<'_> {
             rounds.remote_reads.note_offer(&wanted, &source, now);
             // A snapshot has no rows of its own, so its chunks are fetched at their holders' positions.
             let needs_fetch = !snapshot::is_in_range(wanted.inode) && self.is_lost(state, at, now);
-            if let Some(search) = rounds.search.as_mut().filter(|_| needs_fetch) {
+            if needs_fetch && let Some(search) = &mut rounds.search {
                 search.found(at);
                 self.imports.of(state.cell()).want_from(wanted, source.rotated(search.choice(siblings).1));
             }

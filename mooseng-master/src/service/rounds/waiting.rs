@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_meta::{CellPhase, SnapshotId};
+use mooseng_meta::{CellPhase, MetaState, SnapshotId};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
 use mooseng_protocol::schema::round_message::Body;
@@ -13,12 +13,11 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 
 use super::inbound::cut;
-use super::outbound::snapshots_of;
 use super::{Rounds, send_round_message};
 use crate::group::{Group, Groups, Now};
 use crate::multiregion::replication::peers;
 use crate::service::cell_messages::CellMessages;
-use crate::service::dispatch::rejected;
+use crate::service::decoding::rejected;
 
 /// The state of a cell at a caller's first request.
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +114,9 @@ pub(in crate::service) fn await_round(
             has_caught_up(rounds, group, cell, Duration::from_micros(token.time_us), now)
         } else {
             let data = groups.reports().completeness(cell, now.mono);
-            reply.problems.extend(data.is_lacking().then(|| format!("{cell}: {data}")));
+            if data.is_lacking() {
+                reply.problems.push(format!("{cell}: {data}"));
+            }
             has_shipped(messages, group, cell, token.snapshot) && data.is_complete()
         };
         if is_reached { &mut reply.reached } else { &mut reply.pending }.push(cell.raw().into());
@@ -144,13 +145,20 @@ pub(in crate::service) fn has_shipped(
 /// Whether this cell has installed a state that its source had at `time` or later. If not, a round starts.
 fn has_caught_up(rounds: &mut Rounds, group: &Group, source: CellId, time: Duration, now: Now) -> bool {
     let installed = group.state().source(source).and_then(|source| source.installed);
-    let Some(inbound) = rounds.inbound.get_mut(&source).filter(|_| rounds.term == group.node().term()) else {
+    if rounds.term != group.node().term() {
         return false;
-    };
+    }
+    let Some(inbound) = rounds.inbound.get_mut(&source) else { return false };
     let age = installed.and_then(|installed| inbound.subscriber.measured_age(cut(installed, now), now.mono));
     let is_reached = age.is_some_and(|age| age <= now.mono.saturating_sub(time));
     if !is_reached {
         inbound.subscriber.hurry(time);
     }
     is_reached
+}
+
+/// Returns the numbers of a subscriber's base and open snapshot.
+pub(super) fn snapshots_of(state: &MetaState, subscriber: CellId) -> (u64, u64) {
+    let logged = state.snapshots().subscriber(subscriber).unwrap_or_default();
+    (logged.base.map_or(0, SnapshotId::raw), logged.open.map_or(0, SnapshotId::raw))
 }

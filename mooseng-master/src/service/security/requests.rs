@@ -18,10 +18,10 @@ use mooseng_protocol::tls::{self, AuthorityInfo, Identity, PkiError, Subject};
 use mooseng_types::{CellId, ExportId, FormatVersion, FsError, time};
 
 use super::census::{Census, holder};
-use super::status::{self, SecurityReply};
-use super::{convert, guards};
+use super::{convert, guards, status};
 use crate::group::{Groups, Now, Proposal, Ticket};
-use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+use crate::service::action::{Action, Context, SecurityReply, respond};
+use crate::service::decoding::{at_most, decode, rejected, require_version};
 use crate::service::overview::Overview;
 
 /// Replies to a security request, or returns the command to propose.

@@ -12,8 +12,9 @@ use prost::Message as _;
 use super::census::{Census, Validity};
 use super::convert;
 use crate::group::{Group, Now};
+use crate::service::action::SecurityReply;
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::rejected;
+use crate::service::decoding::rejected;
 
 /// The most entries in each list of the status.
 const LISTED_MAX: usize = 100;
@@ -21,17 +22,6 @@ const LISTED_MAX: usize = 100;
 const SUMMARIZED_MAX: usize = 10;
 /// The most certificates in one page.
 const PAGE_MAX: usize = 500;
-
-/// The reply that follows a security command.
-#[derive(Debug)]
-pub(crate) enum SecurityReply {
-    /// The new status.
-    Status,
-    /// The state of a revoked node.
-    Revoked(NodeId),
-    /// A new certificate, which is handed out only once it is recorded.
-    Issued(Vec<Bytes>, NodeCertificate),
-}
 
 /// Encodes the reply to an applied command.
 pub(crate) fn reply(cluster: &Cluster, root: &Group, now: Now, wanted: SecurityReply) -> Vec<u8> {

@@ -12,7 +12,7 @@ use mooseng_types::{FsError, InodeId};
 use super::{SnapshotHandler, propose};
 use crate::group::Group;
 use crate::lease::{LeaseTable, Waits};
-use crate::service::metadata::credit::notice;
+use crate::service::reply_parts::quota_notice;
 use crate::write_lease::tree_cuts::Delegations as _;
 
 /// After this time a step is proposed again. The group may have dropped it.
@@ -32,7 +32,7 @@ struct Running {
 pub(crate) struct JobWork {
     running: BTreeMap<u64, Running>,
     /// The job that took the last step.
-    last: u64,
+    last_token: u64,
     /// Until when that step is awaited.
     busy_until: Duration,
     /// The generation of the quotas before that step.
@@ -42,7 +42,11 @@ pub(crate) struct JobWork {
 }
 
 /// Returns those of the delegated objects that a job may read or change.
-fn concerned(state: &MetaState, job: &NewJob, delegated: impl Iterator<Item = InodeId>) -> Vec<InodeId> {
+fn delegated_in_job(
+    state: &MetaState,
+    job: &NewJob,
+    delegated: impl Iterator<Item = InodeId>,
+) -> Vec<InodeId> {
     let mut is_within = state.job_root(job).map(|root| state.within(root));
     let is_concerned = |inode: &InodeId| {
         *inode == job.directory
@@ -53,10 +57,10 @@ fn concerned(state: &MetaState, job: &NewJob, delegated: impl Iterator<Item = In
 }
 
 impl JobWork {
-    /// Returns what the news of a job's end must wait for.
+    /// Returns what the report of a job's end must wait for.
     pub(crate) fn awaited(&self, leases: &LeaseTable, token: u64, now: Duration) -> Option<Waits> {
         let waits = self.unseen.get(&token).cloned().unwrap_or_else(|| leases.waits_for_inherited(now));
-        Some(waits).filter(|waits| !leases.is_satisfied(waits, now))
+        if leases.is_satisfied(&waits, now) { None } else { Some(waits) }
     }
 
     /// Whether the masters have the buffered changes that precede a job, and its pause is over.
@@ -65,37 +69,45 @@ impl JobWork {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let Some(known) = leases.known(now) else { return false };
-                entry.insert(Running { delegated: concerned(state, job, known), not_before: now })
+                entry.insert(Running { delegated: delegated_in_job(state, job, known), not_before: now })
             }
         };
+        // Without this recall, the job would miss changes that clients have buffered in its tree.
         running.delegated.retain(|inode| leases.is_awaited(*inode, now));
         running.delegated.is_empty() && running.not_before <= now
     }
 }
 
 impl SnapshotHandler<'_> {
+    /// Proposes the next step of one job. Only one step is in flight, so that jobs cannot crowd out other commands.
     pub(super) fn poll_jobs(&mut self, group: &mut Group, now: Duration) {
         let state = group.state();
         let work = &mut self.work.jobs;
         if now < work.busy_until {
             return;
         }
+
+        // The jobs take turns by token, so that a long one does not starve the others.
         let (earlier, later): (Vec<&Job>, _) =
-            state.running_jobs().values().partition(|job| job.wanted.token <= work.last);
+            state.running_jobs().values().partition(|job| job.wanted.token <= work.last_token);
         let mut in_turn = later.into_iter().chain(earlier);
         let Some(job) = in_turn.find(|job| work.is_ready(state, self.leases, &job.wanted, now)) else {
             return;
         };
-        work.last = job.wanted.token;
+
+        let token = job.wanted.token;
+        work.last_token = token;
         work.busy_until = now + REPEAT_AFTER;
         work.quota_generation = state.quota_summary().generation;
-        let command = match group.refuses_growth() && job.is_growing() {
-            true => TreeCommand::StopJob(work.last, Some(FsError::NoSpace)),
-            false => TreeCommand::AdvanceJob(work.last),
+        let command = if group.storage().refuses_growth() && job.is_growing() {
+            TreeCommand::StopJob(token, Some(FsError::NoSpace))
+        } else {
+            TreeCommand::AdvanceJob(token)
         };
         propose(group, command);
     }
 
+    /// Handles an applied step: allows the next one, and records the end of a job or its wait for quota.
     pub(super) fn job_applied(
         &mut self,
         state: &MetaState,
@@ -105,7 +117,7 @@ impl SnapshotHandler<'_> {
     ) {
         let (TreeCommand::AdvanceJob(token) | TreeCommand::StopJob(token, _)) = *command else { return };
         let work = &mut self.work.jobs;
-        if token == work.last {
+        if token == work.last_token {
             work.busy_until = now;
         }
         let Some(job) = state.job(token) else { return };
@@ -116,8 +128,10 @@ impl SnapshotHandler<'_> {
         } else if job.short_of.is_some() || matches!(response, Reply::Refused(_)) {
             work.running.entry(token).and_modify(|job| job.not_before = now + PAUSE);
         }
+
+        // Clients are told of new quotas, and asked for the credit that the job lacks.
         let has_set_quotas = state.quota_summary().generation != work.quota_generation;
-        let Some(notice) = notice(state, job.short_of) else { return };
+        let Some(notice) = quota_notice(state, job.short_of) else { return };
         if has_set_quotas {
             self.recaller.out.announce(state.cell(), &notice);
         } else if let Some(account) = job.short_of {

@@ -21,7 +21,7 @@ pub(crate) fn locate_pinned(
     let pinned = state.pinned_extent(snapshot, extent)?;
     let is_readable =
         Readability::of(pinned.chunk, state, &cluster.registry, ledger, now) == Readability::Readable;
-    let stack = state.pinned_stack(Some(snapshot), extent, &pinned).filter(|_| is_readable);
+    let stack = if is_readable { state.pinned_stack(Some(snapshot), extent, &pinned) } else { None };
     let source = stack.and_then(|stack| cluster.registry.stack_source(stack, now));
     let is_lost = source.is_none() && !cluster.is_young(now) && state.chunk(pinned.chunk)?.is_detached();
     (!is_lost).then_some(source)

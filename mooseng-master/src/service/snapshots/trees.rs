@@ -1,4 +1,9 @@
 //! Takes the snapshots of trees that were asked for, or are due by their schedules.
+//!
+//! 1. The administrator repeats the request until the snapshot exists (`admin::snapshots`).
+//! 2. `TreeCuts` recalls the delegations in the tree, and then its write leases while it holds back new ones.
+//! 3. [`SnapshotHandler::poll_trees`] proposes the snapshot, and [`SnapshotHandler::tree_applied`] lets the writers continue.
+//! 4. The reply waits until no client can have cached that the snapshot's name does not exist.
 
 use std::time::Duration;
 
@@ -28,6 +33,12 @@ pub(in crate::service) fn may_remove(state: &MetaState, command: &Command) -> bo
     }
 }
 
+/// Whether an applied command has taken a snapshot.
+pub(in crate::service) fn has_created(command: &Command, response: &Reply) -> bool {
+    let Command::Cluster(ClusterCommand::Tree(command)) = command else { return false };
+    matches!(**command, TreeCommand::Create(_)) && *response == Reply::Done
+}
+
 impl Delegations for LeaseTable {
     fn known(&mut self, now: Duration) -> Option<impl Iterator<Item = InodeId>> {
         if self.awaits_inherited(now) { None } else { Some(self.delegated()) }
@@ -39,21 +50,17 @@ impl Delegations for LeaseTable {
 }
 
 impl SnapshotWork {
-    /// Records what the creator of the newest snapshot has to wait for, if this command has taken one.
-    pub(in crate::service) fn note_unseen(
+    /// Records the invalidations that the creator of the newest snapshot has to wait for.
+    pub(in crate::service) fn record_new_snapshot(
         &mut self,
-        (state, leases): (&MetaState, &LeaseTable),
-        (command, response): (&Command, &Reply),
+        state: &MetaState,
+        leases: &LeaseTable,
         waits: &Waits,
         now: Duration,
     ) {
-        let creates = matches!(command, Command::Cluster(ClusterCommand::Tree(tree)) if matches!(**tree, TreeCommand::Create(_)));
-        if let Some(newest) =
-            state.tree_snapshots().keys().next_back().filter(|_| creates && *response == Reply::Done)
-        {
-            self.unseen.retain(|_, earlier| !leases.is_satisfied(earlier, now));
-            self.unseen.insert(*newest, waits.clone());
-        }
+        let Some(&newest) = state.tree_snapshots().keys().next_back() else { return };
+        self.unseen.retain(|_, earlier| !leases.is_satisfied(earlier, now));
+        self.unseen.insert(newest, waits.clone());
     }
 
     /// Returns the clients that may not see a snapshot yet. Those of an earlier leader may have missed any.
@@ -64,11 +71,12 @@ impl SnapshotWork {
         now: Duration,
     ) -> Option<Waits> {
         let waits = self.unseen.get(&number).cloned().unwrap_or_else(|| leases.waits_for_inherited(now));
-        Some(waits).filter(|waits| !leases.is_satisfied(waits, now))
+        if leases.is_satisfied(&waits, now) { None } else { Some(waits) }
     }
 }
 
 impl SnapshotHandler<'_> {
+    /// Advances the snapshots that are being taken.
     pub(super) fn poll_trees(&mut self, group: &mut Group, now: Now) {
         if group.state().format_version() < FormatVersion::RESILIENCE {
             return;
@@ -81,26 +89,30 @@ impl SnapshotHandler<'_> {
             self.find_copies(group.state(), now);
         }
         self.poll_copies(group, now);
+
         let work = self.parked.tree_cuts.turn(group.state(), self.leases, now.mono, group.rtt_max());
         for &LeaseConflict { inode, index, holder } in &work.recalls {
+            // A lapsed session cannot answer. It keeps its chunk, and the snapshot gets a copy.
             if !self.recaller.sessions.is_lapsed(holder) {
-                self.recaller.recalls.ask(Recalled::Chunk { inode, index }, holder, now.mono);
+                self.recaller.recalls.request(Recalled::Chunk { inode, index }, holder, now.mono);
             }
         }
         if !work.recalls.is_empty() {
             self.recaller.send_recalls(now.mono);
         }
+
         for at in work.stand_ins {
             self.work.copier.want(Purpose::StandIn, at, now.mono);
         }
         for new in work.proposals {
             propose(group, TreeCommand::Create(new));
         }
-        if work.releases {
+        if work.releases_writers {
             self.release_writers(group, now.mono);
         }
     }
 
+    /// Ends a snapshot's cut, unless a write grant has overtaken its entry. That lease is then recalled too.
     pub(super) fn tree_applied(
         &mut self,
         group: &mut Group,
@@ -116,30 +128,30 @@ impl SnapshotHandler<'_> {
         }
     }
 
+    /// Requests the snapshots whose schedules are due.
     fn request_scheduled(&mut self, state: &MetaState, now: Now) {
         let cuts = &mut self.parked.tree_cuts;
         let mut started = 0;
-        for (&root, schedule) in
-            state.snapshot_schedules().iter().filter(|(_, schedule)| schedule.is_due(now.wall))
-        {
+        for (&root, schedule) in state.snapshot_schedules() {
+            if !schedule.is_due(now.wall) {
+                continue;
+            }
+
+            // A request that is not repeated expires.
             let running = cuts
                 .wanted()
                 .find(|wanted| wanted.root == root && wanted.origin == Origin::Scheduled)
                 .cloned();
-            let start = || {
-                let name = FileName::parse(dated_name("auto-", now.wall).as_bytes()).ok()?;
-                let new = NewSnapshot {
-                    root,
-                    path: schedule.path.clone().into(),
-                    name,
-                    origin: Origin::Scheduled,
-                    token: 0,
-                };
-                (started < STARTED_MAX && state.check_snapshot(&new).is_ok())
-                    .then_some(new)
-                    .inspect(|_| started += 1)
-            };
-            if let Some(new) = running.or_else(start) {
+            if let Some(running) = running {
+                cuts.request(running, now.mono);
+                continue;
+            }
+
+            let Ok(name) = FileName::parse(dated_name("auto-", now.wall).as_bytes()) else { continue };
+            let path = schedule.path.clone().into();
+            let new = NewSnapshot { root, path, name, origin: Origin::Scheduled, token: 0 };
+            if started < STARTED_MAX && state.check_snapshot(&new).is_ok() {
+                started += 1;
                 cuts.request(new, now.mono);
             }
         }

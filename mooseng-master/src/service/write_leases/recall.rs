@@ -31,13 +31,13 @@ impl Recaller<'_> {
 
     /// Asks the holders of leases on this chunk of the file, and on those after it, to give them back.
     pub(crate) fn recall(&mut self, state: &MetaState, inode: InodeId, from: ChunkIndex, now: Duration) {
-        let mut events = false;
+        let mut has_new = false;
         for (index, _, row) in state.locate(inode, from, AT_ONCE_MAX).unwrap_or_default() {
             if let Some(holder) = row.lease {
-                events |= self.recalls.want(Recalled::Chunk { inode, index }, holder, now);
+                has_new |= self.recalls.request_or_revoke(Recalled::Chunk { inode, index }, holder, now);
             }
         }
-        if events {
+        if has_new {
             self.send_recalls(now);
         }
     }
@@ -47,7 +47,11 @@ impl Recaller<'_> {
         for chunk in quiescer.held() {
             let Some(row) = state.chunk(chunk) else { continue };
             if let Some(holder) = row.lease {
-                self.recalls.want(Recalled::Chunk { inode: row.inode, index: row.index }, holder, now);
+                self.recalls.request_or_revoke(
+                    Recalled::Chunk { inode: row.inode, index: row.index },
+                    holder,
+                    now,
+                );
             }
         }
     }

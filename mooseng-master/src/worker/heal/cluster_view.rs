@@ -220,9 +220,9 @@ impl<'a, 'b> RoundView<'a, 'b> {
     ) -> Choice {
         let seed = self.seed(chunk);
         let request = PlacementRequest { goal, strictness, candidates, taken, writer: None, seed };
-        match self.round.state().regions().protection().filter(|_| goal.code().is_none()) {
-            Some(rule) => choose_across(&request, rule, &|_| false),
-            None => choose(&request),
+        match self.round.state().regions().protection() {
+            Some(rule) if goal.code().is_none() => choose_across(&request, rule, &|_| false),
+            _ => choose(&request),
         }
     }
 }
@@ -252,25 +252,31 @@ impl ClusterView for RoundView<'_, '_> {
     fn target(&mut self, chunk: ChunkId, targets: &Targets<'_>) -> Option<ServerId> {
         let needs = self.needs(chunk)?;
         let is_batched = self.has_batches() && needs.is_small && targets.failing.is_empty();
-        let runs = self.runs.as_mut().filter(|_| is_batched);
-        let target = runs
-            .and_then(|runs| runs.reuse(&needs, &|server| targets.is_free(server)))
-            .unwrap_or_else(|| {
-                self.placements += 1;
-                let target = self.place_copy(chunk, &needs, targets);
-                if let Some(runs) = self.runs.as_mut().filter(|_| is_batched) {
-                    runs.begin(needs, target);
-                }
-                target
-            });
-        self.unplaced.extend(target.is_none().then_some(chunk));
+        let target = if is_batched
+            && let Some(runs) = &mut self.runs
+            && let Some(target) = runs.reuse(&needs, &|server| targets.is_free(server))
+        {
+            target
+        } else {
+            self.placements += 1;
+            let target = self.place_copy(chunk, &needs, targets);
+            if is_batched && let Some(runs) = &mut self.runs {
+                runs.begin(needs, target);
+            }
+            target
+        };
+        if target.is_none() {
+            self.unplaced.push(chunk);
+        }
         target
     }
 
     fn places(&mut self, chunk: ChunkId, indexes: &[u8], targets: &Targets<'_>) -> Vec<(u8, ServerId)> {
         self.placements += 1;
         let places = self.place_replicas(chunk, indexes, targets);
-        self.unplaced.extend(places.is_empty().then_some(chunk));
+        if places.is_empty() {
+            self.unplaced.push(chunk);
+        }
         places
     }
 

@@ -8,7 +8,7 @@ use mooseng_protocol::token::Priority;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::sources::source;
-use crate::repair::{Job, Ledger, Plan, Urgency, holes_to_confirm};
+use crate::repair::{Build, Job, Ledger, Plan, Urgency, holes_to_confirm};
 use crate::worker::{Fetch, Round, ServerCommand, Source};
 
 /// Starts the jobs of a plan.
@@ -48,19 +48,7 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
                 ));
             }
             Job::Build { server, index, build, others } => {
-                let version = build.version;
-                let replace = build.replaces;
-                let awaited = round.ledger.is_decode_wanted(chunk);
-                let priority = priority(round.ledger, chunk, awaited);
-                let source = source(round, chunk, server, index, build, &others);
-                if let (Some(replica), Some(source)) = (replica_at(index), source) {
-                    round.registry.record_assignment(server);
-                    for (_, other) in &others {
-                        round.registry.record_assignment(*other);
-                    }
-                    let fetch = Fetch { replica, version, source, replace, awaited, priority };
-                    round.send_command(ServerCommand::Fetch(server, fetch));
-                }
+                send_build(round, chunk, (index, server), build, &others)
             }
             Job::Reshape { version, layout } => {
                 round.propose(RepairCommand::Reshape { chunk, version, layout });
@@ -88,6 +76,29 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
         }
     }
     server_commands.issue(round);
+}
+
+/// Has a server build the replica with this index, and in the same pass the shards of `others`.
+fn send_build(
+    round: &mut Round<'_>,
+    chunk: ChunkId,
+    (index, server): (u8, ServerId),
+    build: Build,
+    others: &[(u8, ServerId)],
+) {
+    let version = build.version;
+    let replace = build.replaces;
+    let awaited = round.ledger.is_decode_wanted(chunk);
+    let priority = priority(round.ledger, chunk, awaited);
+    let Some(source) = source(round, chunk, server, index, build, others) else { return };
+    let Some(replica) = ReplicaId::new(chunk, index) else { return };
+
+    round.registry.record_assignment(server);
+    for (_, other) in others {
+        round.registry.record_assignment(*other);
+    }
+    let fetch = Fetch { replica, version, source, replace, awaited, priority };
+    round.send_command(ServerCommand::Fetch(server, fetch));
 }
 
 /// Returns the priority of a chunk's transfer at the disks that take part.

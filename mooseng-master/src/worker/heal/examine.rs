@@ -3,9 +3,10 @@
 use mooseng_meta::ChunkRow;
 use mooseng_types::{ChunkId, Goal};
 
+use super::obstacles::obstacle;
 use super::regions;
 use super::runs::Runs;
-use super::steps::{has_reported, needed_step, next_step, obstacle};
+use super::steps::{has_reported, needed_step, next_step};
 use crate::repair::{
     ChunkState, ChunkView, Condition, Jobs, Mark, Obstacle, Search, ShardView, Step, Tally, Urgency,
     assess_shards,
@@ -65,8 +66,9 @@ impl Examiner<'_, '_> {
             round.ledger.quiescer.end(chunk);
         }
         // The matrix counts the chunks of files. This one joins them early only if it needs attention.
-        let tally = Some(new.tally).filter(|tally| tally.conditions().next().is_some());
-        if tally.is_some() {
+        let needs_attention = new.tally.conditions().next().is_some();
+        let tally = needs_attention.then_some(new.tally);
+        if needs_attention {
             // No row changes when the writer's session lapses.
             round.ledger.mark(chunk, round.now + round.limits.report_lag);
         }
@@ -91,7 +93,7 @@ impl Examiner<'_, '_> {
         if !state.was_restored() {
             return;
         }
-        let patch = row.is_none_or(ChunkRow::is_detached).then(|| state.predecessor(chunk)).flatten();
+        let patch = if row.is_none_or(ChunkRow::is_detached) { state.predecessor(chunk) } else { None };
         let base = row.and_then(|row| Some(row.below.as_ref()?.chunk));
         if let Some(relative) = patch.or(base.filter(|base| self.round.ledger.sought.contains(*base))) {
             self.round.ledger.mark(relative, self.round.now);
@@ -237,10 +239,12 @@ impl Examiner<'_, '_> {
         let lacks_copies = || {
             tally.is_some_and(|tally| tally.conditions().any(|condition| condition <= Condition::UnderGoal))
         };
-        let next = next.filter(|_| !ledger.holder_scans.is_unknown(chunk) || lacks_copies());
+        let must_wait = next.is_some() && ledger.holder_scans.is_unknown(chunk) && !lacks_copies();
+        let next = if must_wait { None } else { next };
         let was_stuck = ledger.stuck.contains(chunk);
         // Health counts the chunks of files. The loss of a detached one only repeats a transfer.
-        ledger.note(chunk, tally.filter(|_| !row.is_detached()), next.as_ref().map(|(urgency, _)| *urgency));
+        let counted = if row.is_detached() { None } else { tally };
+        ledger.note(chunk, counted, next.as_ref().map(|(urgency, _)| *urgency));
         let (_, step) = next?;
         (!was_stuck || !self.find_obstacle(chunk, &step)).then_some(step)
     }
@@ -248,8 +252,9 @@ impl Examiner<'_, '_> {
     /// Records why a misplaced chunk has no step, unless it has one that waits for a writer or for another obstacle.
     fn note_misplacement(&mut self, chunk: ChunkId, obstacle: Option<Obstacle>) {
         let ledger = &mut *self.round.ledger;
-        if let Some(obstacle) =
-            obstacle.filter(|_| !ledger.quiescer.knows(chunk) && !ledger.stuck.contains(chunk))
+        if let Some(obstacle) = obstacle
+            && !ledger.quiescer.knows(chunk)
+            && !ledger.stuck.contains(chunk)
         {
             ledger.note_stuck(chunk, obstacle);
         }

@@ -26,13 +26,13 @@ pub(super) fn with_patience<'a>(
         };
         let returned = round.ledger.failover.returned_at(region).unwrap_or(led_since);
         let extra = round.limits.tuning.repair_delay * (REGION_DELAYS - 1);
-        match () {
-            () if rule.state.degraded() == Some(region) => {
-                standing(round.ledger.failover.degraded_since().unwrap_or(round.now) + extra)
-            }
+        if rule.state.degraded() == Some(region) {
+            standing(round.ledger.failover.degraded_since().unwrap_or(round.now) + extra)
+        } else if !view.is_up {
             // Replacing the copies of a region that has not been declared lost would bypass that decision.
-            () if !view.is_up => standing(round.now),
-            () => standing(led_since.max(returned)),
+            standing(round.now)
+        } else {
+            standing(led_since.max(returned))
         }
     }
 }

@@ -1,15 +1,11 @@
-//! Determines the next step of a chunk in full copies, and what keeps any step from being taken.
+//! Determines the next step of a chunk in full copies.
 
 use std::time::Duration;
 
 use mooseng_types::{ChunkId, FormatVersion, ServerId};
 
-use super::cluster_view::{Assumed, RoundView};
 use super::regions;
-use super::runs::Runs;
-use crate::repair::{
-    ChunkView, CopyState, Obstacle, ShardView, Step, Tally, Targets, Urgency, assess, next_encoding_step,
-};
+use crate::repair::{ChunkView, CopyState, ShardView, Step, Tally, Urgency, assess, next_encoding_step};
 use crate::worker::Round;
 
 /// A chunk's health and its next repair step.
@@ -77,41 +73,4 @@ pub(super) fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyS
     let heard = || round.registry.get(*server).filter(|server| !server.is_in_full_report())?.heard;
     let is_late = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
     !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_late)
-}
-
-/// Returns what keeps a step from being taken. Servers that are merely busy are no obstacle.
-pub(super) fn obstacle(round: &Round<'_>, runs: &mut Runs, chunk: ChunkId, step: &Step) -> Option<Obstacle> {
-    let hangs = |id: &ServerId| round.registry.get(*id).is_some_and(|server| server.has_stalled_disk);
-    let is_hung = match step {
-        Step::Fetch { .. } => {
-            let needs = RoundView::assuming(round, Assumed::Nothing).needs(chunk)?;
-            return runs.obstacle(needs, |needs| {
-                obstacle_to_placing(round, |view| view.place_copy(chunk, needs, &Targets::idle()).is_some())
-            });
-        }
-        Step::Build(build) if build.to.is_none() => {
-            return obstacle_to_placing(round, |view| {
-                !view.place_replicas(chunk, &build.indexes, &Targets::idle()).is_empty()
-            });
-        }
-        Step::Refetch { server, .. } | Step::Reconcile { server, .. } => hangs(server),
-        Step::Verify { copies } => copies.iter().any(|(server, _)| hangs(server)),
-        Step::Quarantine { copies } => copies.iter().any(|(server, ..)| hangs(server)),
-        _ => false,
-    };
-    is_hung.then_some(Obstacle::HungDisk)
-}
-
-fn obstacle_to_placing(
-    round: &Round<'_>,
-    finds_server: impl Fn(&RoundView<'_, '_>) -> bool,
-) -> Option<Obstacle> {
-    let finds_one = |assumed| finds_server(&RoundView::assuming(round, assumed));
-    if finds_one(Assumed::Idle) {
-        None
-    } else if finds_one(Assumed::IdleAndEmpty) {
-        Some(Obstacle::NoSpace)
-    } else {
-        Some(Obstacle::NoServer)
-    }
 }

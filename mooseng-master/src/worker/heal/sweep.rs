@@ -130,7 +130,9 @@ impl Examiner<'_, '_> {
                 last = *index;
                 self.examine(*chunk, row);
             }
-            if let Some(next) = last.raw().checked_add(1).filter(|_| chunks.len() >= left) {
+            if chunks.len() >= left
+                && let Some(next) = last.raw().checked_add(1)
+            {
                 self.round.ledger.sweeps.files.push_front((file, ChunkIndex::from_raw(next)));
             }
             left = left.saturating_sub(chunks.len().max(1));

@@ -44,15 +44,19 @@ const MASTER: &[(&str, &[&str])] = &[
     ("wire", &["group", "multiregion", "raft", "snapshot"]),
     ("conn", &[]),
     ("chunk_table", &[]),
-    ("debris", &[]),
+    ("deferred_drops", &[]),
+    ("failure_table", &[]),
     ("invariants", &[]),
-    ("registry", &["chunk_table", "conn", "debris", "group", "invariants", "multiregion"]),
+    (
+        "registry",
+        &["chunk_table", "conn", "deferred_drops", "failure_table", "group", "invariants", "multiregion"],
+    ),
     ("lease", &["conn", "group", "invariants"]),
-    ("repair", &["chunk_table", "invariants", "multiregion", "registry"]),
+    ("repair", &["chunk_table", "failure_table", "invariants", "multiregion", "registry"]),
     ("lock", &[]),
     ("recent", &[]),
     ("write_lease", &["conn", "group", "invariants", "repair"]),
-    ("worker", &["group", "multiregion", "registry", "repair"]),
+    ("worker", &["failure_table", "group", "multiregion", "registry", "repair"]),
     (
         "service",
         &[

@@ -54,7 +54,7 @@ impl Pair {
     /// Returns a pair whose first snapshot has been in transfer for this many steps.
     fn new(has_space: bool, steps: usize) -> Self {
         let mut leader = node(1, 1);
-        leader.set_backlog_space(has_space);
+        leader.backlog().set_space(has_space);
         run(&mut leader);
         let (learner, now, disk) = (node(2, 0), Duration::ZERO, Vec::new());
         let mut pair = Self {
@@ -89,13 +89,13 @@ impl Pair {
             self.leader.set_snapshot_point(Some(durable));
             self.leader.purge(durable, 0);
         }
-        for work in self.leader.take_backlog_work(self.now) {
+        for work in self.leader.backlog().take_work(self.now) {
             match work {
                 BacklogWork::Append(blocks) => self.disk.extend(blocks),
                 BacklogWork::Discard => self.disk.clear(),
                 BacklogWork::Read(peer, index) => {
                     let block = self.disk.iter().find(|it| it.after.0 < index && index <= it.last().0);
-                    messages.extend(self.leader.backlog_read(peer, block.cloned()));
+                    messages.extend(self.leader.backlog().block_read(peer, block.cloned()));
                 }
             }
         }
@@ -133,7 +133,7 @@ fn learner_catches_up_after_one_slow_snapshot() {
 fn without_space_the_learner_needs_another_snapshot() {
     for had_space in [false, true] {
         let mut pair = Pair::new(had_space, 1000);
-        pair.leader.set_backlog_space(false);
+        pair.leader.backlog().set_space(false);
         pair.pass(1);
         assert_eq!(pair.disk.len(), 0);
         pair.arrive(0);

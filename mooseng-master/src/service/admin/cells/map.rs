@@ -6,60 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_meta::{Cell, CellPhase, Junction, JunctionKind, MetaState};
 use mooseng_protocol::pb;
-use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, FsError, InodeId};
 
-use crate::group::{Groups, Now, Unready};
-use crate::service::cell_messages::CellMessages;
-use crate::service::cell_reports;
-use crate::service::dispatch::{Action, respond};
-use crate::service::overview::Overview;
+use crate::group::Groups;
+use crate::service::cell_report_wire;
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
-/// Replies with this master's copy of the map.
-pub(crate) fn list(
-    view: Overview<'_>,
-    messages: &CellMessages,
-    groups: &Groups,
-    now: Now,
-    request: &pb::ListCellsRequest,
-) -> Result<Action, CallError> {
-    let root = groups.root();
-    let state = groups.root().state();
-    if request.current {
-        root.must_serve_reads(now.mono)?;
-    }
-    // An empty state must not pass for a cluster without cells.
-    if state.settings().is_none() {
-        return Err(Unready::Founding.into());
-    }
-    let members = root.members().members.iter();
-    let masters = members.map(|member| master(state, member.id.number(), member.voter)).collect();
-    let mut first =
-        with_report(groups, now.mono, CellId::ROOT, pb::CellInfo { masters, ..Default::default() });
-    // A cluster without cells exchanges no reports.
-    if state.cell_map().is_empty() && root.leads() {
-        first.report = Some(cell_reports::to_wire(&cell_reports::build(view, groups, root, now)));
-        first.report_age_ms = Some(0);
-    }
-    let others = state.cell_map().cells.values().map(|cell| {
-        let mut info = info(groups, now.mono, cell);
-        if let Some(report) = &mut info.report {
-            report.root = messages.roots.get(&cell.id).cloned();
-        }
-        info
-    });
-    respond(&pb::CellMap {
-        epoch: root.members().epoch,
-        index: state.applied_index(),
-        junctions: state.cell_map().junctions.values().map(|entry| junction(groups, entry)).collect(),
-        cells: std::iter::once(first).chain(others).collect(),
-        directories: directories(state)?,
-    })
-}
-
-fn master(state: &MetaState, number: u64, voter: bool) -> pb::CellMaster {
+pub(in crate::service) fn master(state: &MetaState, number: u64, voter: bool) -> pb::CellMaster {
     let member = state.membership().by_number(number);
     pb::CellMaster {
         number,
@@ -90,26 +44,31 @@ pub(super) fn unreported(state: &MetaState, cell: &Cell) -> pb::CellInfo {
 }
 
 /// Describes a cell. Once it is active, a fresh report knows its masters better than the map does.
-pub(super) fn info(groups: &Groups, now: Duration, cell: &Cell) -> pb::CellInfo {
+pub(in crate::service) fn info(groups: &Groups, now: Duration, cell: &Cell) -> pb::CellInfo {
     let mut info = with_report(groups, now, cell.id, unreported(groups.root().state(), cell));
     let is_current = cell.phase != CellPhase::Creating && groups.reports().fresh(cell.id, now).is_some();
-    if let Some(report) = info.report.as_ref().filter(|_| is_current) {
+    if is_current && let Some(report) = &info.report {
         info.masters = report.masters.clone();
     }
     info
 }
 
-fn with_report(groups: &Groups, now: Duration, cell: CellId, info: pb::CellInfo) -> pb::CellInfo {
+pub(in crate::service) fn with_report(
+    groups: &Groups,
+    now: Duration,
+    cell: CellId,
+    info: pb::CellInfo,
+) -> pb::CellInfo {
     let age = groups.reports().age(cell, now);
     pb::CellInfo {
-        report: groups.reports().latest(cell).map(cell_reports::to_wire),
+        report: groups.reports().latest(cell).map(cell_report_wire::to_wire),
         report_age_ms: age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         ..info
     }
 }
 
 /// Describes a junction. The reports show a promotion before the map does, and without a leader of the root cell.
-fn junction(groups: &Groups, junction: &Junction) -> pb::Junction {
+pub(in crate::service) fn junction(groups: &Groups, junction: &Junction) -> pb::Junction {
     let role = groups.reports().greatest_role(groups.root().state().cell_map(), junction);
     let kind = match junction.kind {
         JunctionKind::Local => pb::JunctionKind::Local,
@@ -126,7 +85,7 @@ fn junction(groups: &Groups, junction: &Junction) -> pb::Junction {
 }
 
 /// Returns the root directory and the pinned directories, parents first.
-fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
+pub(in crate::service) fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
     let directory = |parent: InodeId, name: &[u8], inode| {
         Ok(pb::PinnedDirectory {
             attr: Some(state.attributes(inode)?.into()),

@@ -11,10 +11,11 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 
-use super::{Path, candidates, check_region, map, mirrors, propose, shown, voters};
+use super::{Path, candidates, check_region, map, propose, replication_settings, shown, voters};
 use crate::group::{Group, Groups};
+use crate::service::action::{Action, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, rejected, respond};
+use crate::service::decoding::rejected;
 use crate::service::last_copy;
 
 /// Creates a shared directory at a free path.
@@ -49,7 +50,11 @@ pub(super) fn create(
             "an ACL in a shared directory has at most {ACL_BYTES_MAX} bytes: shorten the directory's ACL first"
         ));
     }
-    let settings = mirrors::changed(MirrorSettings::default(), request.bandwidth_limit, request.interval_ms)?;
+    let settings = replication_settings::changed(
+        MirrorSettings::default(),
+        request.bandwidth_limit,
+        request.interval_ms,
+    )?;
     if state.cell_map().cells.len() + count > CELLS_MAX {
         return rejected(format!("the cluster would have more than {CELLS_MAX} cells: remove some first"));
     }

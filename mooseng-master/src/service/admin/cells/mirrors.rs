@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use mooseng_meta::cells::CELLS_MAX;
-use mooseng_meta::{Cell, CellCommand, CellMap, CellPhase, Junction, JunctionKind, MirrorSettings};
+use mooseng_meta::{Cell, CellCommand, CellMap, CellPhase, Junction, JunctionKind};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, FormatVersion, size, time};
+use mooseng_types::{CellId, FormatVersion};
 
+use super::replication_settings::changed;
 use super::{candidates, check_region, map, members, propose, shown, voters};
 use crate::group::{Group, Groups, Now};
+use crate::service::action::{Action, respond};
 use crate::service::cluster::Cluster;
-use crate::service::dispatch::{Action, rejected, require_version, respond};
+use crate::service::decoding::{rejected, require_version};
 use crate::service::last_copy;
 
 pub(super) fn add(
@@ -28,7 +30,7 @@ pub(super) fn add(
     let junction = junction_for(cells, request)?;
     let path = shown(&junction.path());
     let region = request.region.clone();
-    let peer = cells.cells_of(junction.id).next().filter(|_| request.member);
+    let peer = if request.member { cells.cells_of(junction.id).next() } else { None };
     let settings = changed(
         peer.map(|cell| cell.settings).unwrap_or_default(),
         request.bandwidth_limit,
@@ -110,29 +112,6 @@ pub(super) fn set(groups: &Groups, now: Now, request: &pb::SetMirrorRequest) -> 
         return respond(&pb::ChangeCellsReply { cells, notes });
     }
     Ok(propose(CellCommand::SetMirror { cell: cell.id, settings }, cells, notes))
-}
-
-pub(super) fn changed(
-    old: MirrorSettings,
-    limit: Option<u64>,
-    interval_ms: Option<u64>,
-) -> Result<MirrorSettings, CallError> {
-    let new = MirrorSettings {
-        bandwidth_limit: limit.unwrap_or(old.bandwidth_limit),
-        interval: interval_ms.map_or(old.interval, Duration::from_millis),
-    };
-    if new.is_valid() {
-        return Ok(new);
-    }
-    let (least, most) = MirrorSettings::INTERVALS.into_inner();
-    rejected(if MirrorSettings::INTERVALS.contains(&new.interval) {
-        format!(
-            "the bandwidth must be at least {}, or 0 for no limit",
-            size::show(MirrorSettings::BANDWIDTH_MIN)
-        )
-    } else {
-        format!("the interval must be between {} and {}", time::show(least), time::show(most))
-    })
 }
 
 /// Checks the removal of a cell whose junction has others. Returns `None` for any other cell.

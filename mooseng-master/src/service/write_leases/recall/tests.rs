@@ -135,7 +135,7 @@ fn recall_numbers_rise_across_leaders() {
 /// Requests recalls for this many files and returns how many of them were new.
 fn ask_for(recalls: &mut Recalls, files: u64, now: Duration) -> usize {
     let what = |file| Recalled::Chunk { inode: InodeId::from_raw(file), index: ChunkIndex::from_raw(0) };
-    (1..=files).filter(|file| recalls.want(what(*file), SessionId::from_raw(1), now)).count()
+    (1..=files).filter(|file| recalls.request_or_revoke(what(*file), SessionId::from_raw(1), now)).count()
 }
 
 #[test]

@@ -87,8 +87,8 @@ impl<'a> RoundView<'a, '_> {
         let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
         let mislabelled = &self.mislabelled(goal, &there);
         let shards = Shards { chunk, goal, strictness, indexes, staying: &staying, mislabelled };
-        let limited =
-            view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some());
+        let has_regions = self.round.state().regions().protection().is_some();
+        let limited = if has_regions { view.code.or(view.wanted) } else { None };
         let place = |among: &[Candidate<'a>]| match limited {
             Some(code) => self.place_within_limits(shards, code, are_lost, among.to_vec()),
             None => self.place_together(shards, among),

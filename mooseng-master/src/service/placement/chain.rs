@@ -7,11 +7,11 @@ use mooseng_protocol::pb;
 use mooseng_protocol::token::Priority;
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, Goal, ReplicaId, ServerId, Strictness};
 
+use super::Placer;
 use crate::group::Now;
 use crate::multiregion::placement::{PlacementRequest, choose};
 use crate::registry::KnownServer;
-use crate::service::chunkserver::commands::send_command;
-use crate::service::placement::Placer;
+use crate::service::server_commands::send_command;
 use crate::service::space::SPACE_WAIT_MAX;
 use crate::worker::{Fetch, ServerCommand, Source};
 
@@ -26,7 +26,7 @@ const MEASURING_LAG: Duration = Duration::from_secs(3);
 
 /// The change that a grant makes to a chain.
 #[derive(Debug)]
-pub(in crate::service) enum Remedy {
+pub(in crate::service) enum ChainChange {
     /// Only what the holder has asked for.
     AsRequested,
     /// The full servers leave.
@@ -39,14 +39,14 @@ pub(in crate::service) enum Remedy {
 
 /// A leased chunk, and its holder's request.
 #[derive(Clone, Copy)]
-pub(in crate::service) struct Leased<'a> {
+pub(in crate::service) struct LeasedChunk<'a> {
     pub(in crate::service) state: &'a MetaState,
     pub(in crate::service) chunk: ChunkId,
     pub(in crate::service) row: &'a ChunkRow,
     pub(in crate::service) request: &'a pb::GrantWriteRequest,
 }
 
-impl Leased<'_> {
+impl LeasedChunk<'_> {
     fn servers(&self) -> Vec<ServerId> {
         self.row.layout.replicas(self.chunk).map(|(server, _)| server).collect()
     }
@@ -70,29 +70,35 @@ impl Leased<'_> {
 
 impl Placer<'_> {
     /// Decides how a chain changes. `LeaseHeld` makes the writer wait.
-    pub(in crate::service) fn remedy(&mut self, lease: Leased<'_>, now: Now) -> Result<Remedy, FsError> {
+    pub(in crate::service) fn decide_chain_change(
+        &mut self,
+        lease: LeasedChunk<'_>,
+        now: Now,
+    ) -> Result<ChainChange, FsError> {
         self.note_broken_link(lease, now.mono);
         match lease.row.layout.replicas(lease.chunk).find(|(server, _)| lease.is_full(*server)) {
             Some(full) => self.find_space(lease, full, now),
-            None => Ok(self.rejoin(lease, now.mono).unwrap_or(Remedy::AsRequested)),
+            None => Ok(self.rejoin(lease, now.mono).unwrap_or(ChainChange::AsRequested)),
         }
     }
 
     /// Remembers the server before a failed one that is up. If it cannot reach its peers, it would otherwise have every copy
     /// dropped that repair adds behind it.
-    fn note_broken_link(&mut self, lease: Leased<'_>, now: Duration) {
+    fn note_broken_link(&mut self, lease: LeasedChunk<'_>, now: Duration) {
         let Ok(listed) = lease.row.layout.copies() else { return };
         let registry = &mut self.cluster.registry;
         let chain = registry.chain("", lease.chunk, listed, now);
-        let failed = chain.iter().position(|(id, _)| lease.request.failed_servers.contains(&id.raw()));
-        let failed = failed.filter(|at| registry.get(chain[*at].0).is_some_and(|server| server.is_up(now)));
-        if let Some(sender) = failed.and_then(|at| registry.get_mut(chain[at.checked_sub(1)?].0)) {
-            sender.broke_chain_at = Some(now);
+        let has_failed = |(id, _): &(ServerId, String)| lease.request.failed_servers.contains(&id.raw());
+        let Some(first_failed) = chain.iter().position(has_failed) else { return };
+        if let [.., (sender, _), (successor, _)] = chain[..=first_failed]
+            && registry.get(successor).is_some_and(|server| server.is_up(now))
+        {
+            registry.record_broken_chain(sender, successor, now);
         }
     }
 
     /// Takes back a server that left the chain but has missed nothing, once no other one works.
-    fn rejoin(&self, lease: Leased<'_>, now: Duration) -> Option<Remedy> {
+    fn rejoin(&self, lease: LeasedChunk<'_>, now: Duration) -> Option<ChainChange> {
         let listed = lease.row.layout.copies().ok()?;
         let from = lease.complete_from()?;
         let has_failed = |server: &ServerId| lease.request.failed_servers.contains(&server.raw());
@@ -101,15 +107,15 @@ impl Placer<'_> {
             return None;
         }
         let server = self.cluster.registry.unlisted_copy(lease.chunk, lease.row, from, now)?;
-        Some(Remedy::Join(server, ReplicaId::full_copy(lease.chunk)))
+        Some(ChainChange::Join(server, ReplicaId::full_copy(lease.chunk)))
     }
 
     fn find_space(
         &mut self,
-        lease: Leased<'_>,
+        lease: LeasedChunk<'_>,
         full: (ServerId, ReplicaId),
         now: Now,
-    ) -> Result<Remedy, FsError> {
+    ) -> Result<ChainChange, FsError> {
         let state = lease.state;
         let at = (lease.row.inode, lease.row.index);
         let listed = lease.servers();
@@ -130,32 +136,32 @@ impl Placer<'_> {
         let may_drop =
             is_copy && !staying.is_empty() && state.regions().protection().is_none_or(keeps_regions);
         if (may_drop && fits) || (lease.is_empty() && !targets.is_empty()) {
-            return Ok(Remedy::DropFull);
+            return Ok(ChainChange::DropFull);
         }
         let running = fetcher.filter(|server| !listed.contains(server));
-        let target = targets.first().copied().filter(|_| fits);
-        if let Some(remedy) = self.move_replica(lease, full, running, target, now)? {
-            return Ok(remedy);
+        let target = if fits { targets.first().copied() } else { None };
+        if let Some(change) = self.move_replica(lease, full, running, target, now)? {
+            return Ok(change);
         }
         let has_other_disk = self.cluster.registry.get(full.0).is_some_and(KnownServer::can_relocate);
-        match () {
-            () if lease.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG => {
-                Ok(Remedy::AsRequested)
-            }
-            () if self.awaits_space(state, at, now.mono) => Ok(Remedy::AsRequested),
-            // Like a new chunk, it makes do with fewer copies.
-            () if may_drop && lease.row.is_uncommitted() => Ok(Remedy::DropFull),
-            () if self.needs_trash(state, at, &lease.request.full_servers, now.mono) => {
-                Ok(Remedy::AsRequested)
-            }
-            () => {
-                // A program that keeps trying must have time left for a move once there is room.
-                self.space_wait(state, at, now.mono).since =
-                    wait.since.max(now.mono.saturating_sub(SPACE_WAIT_MAX));
-                let must_wait = self.space().awaits_servers(state, at.0, now.mono);
-                if must_wait { Ok(Remedy::AsRequested) } else { Err(FsError::NoSpace) }
-            }
+        if lease.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG {
+            return Ok(ChainChange::AsRequested);
         }
+        if self.awaits_space(state, at, now.mono) {
+            return Ok(ChainChange::AsRequested);
+        }
+        if may_drop && lease.row.is_uncommitted() {
+            // Like a new chunk, it makes do with fewer copies.
+            return Ok(ChainChange::DropFull);
+        }
+        if self.needs_trash(state, at, &lease.request.full_servers, now.mono) {
+            return Ok(ChainChange::AsRequested);
+        }
+
+        // A program that keeps trying must have time left for a move once there is room.
+        self.space_wait(state, at, now.mono).since = wait.since.max(now.mono.saturating_sub(SPACE_WAIT_MAX));
+        let must_wait = self.space().awaits_servers(state, lease.row.inode, now.mono);
+        if must_wait { Ok(ChainChange::AsRequested) } else { Err(FsError::NoSpace) }
     }
 
     fn has_room(&self, server: ServerId) -> bool {
@@ -165,7 +171,7 @@ impl Placer<'_> {
     /// Returns the servers that could join the `staying` ones, and how many full copies the chunk must keep.
     fn targets(
         &self,
-        lease: Leased<'_>,
+        lease: LeasedChunk<'_>,
         (full, replica): (ServerId, ReplicaId),
         staying: &[ServerId],
         now: Now,
@@ -189,8 +195,8 @@ impl Placer<'_> {
         for other in &mut candidates {
             other.is_overloaded = false;
         }
-        let taken = staying.iter().filter(|_| is_shard || replica.is_full_copy());
-        let taken: Vec<_> = taken.filter_map(|id| Some(registry.get(*id)?.candidate(*id))).collect();
+        let taken = if is_shard || replica.is_full_copy() { staying } else { &[] };
+        let taken: Vec<_> = taken.iter().filter_map(|id| Some(registry.get(*id)?.candidate(*id))).collect();
         let goal = &goal;
         let candidates = &candidates[..];
         let taken = &taken[..];
@@ -203,12 +209,12 @@ impl Placer<'_> {
     /// to another disk of its own server. Returns `None` if it cannot move.
     fn move_replica(
         &mut self,
-        lease: Leased<'_>,
+        lease: LeasedChunk<'_>,
         (full, replica): (ServerId, ReplicaId),
         running: Option<ServerId>,
         target: Option<ServerId>,
         now: Now,
-    ) -> Result<Option<Remedy>, FsError> {
+    ) -> Result<Option<ChainChange>, FsError> {
         let at = (lease.row.inode, lease.row.index);
         let wait = *self.space_wait(lease.state, at, now.mono);
         let Some(from) = lease.complete_from() else {
@@ -227,7 +233,7 @@ impl Placer<'_> {
             copy.is_some_and(|copy| !copy.in_doubt && (from..lease.row.granted).contains(&copy.version))
         };
         if let Some(server) = running.filter(is_ready) {
-            return Ok(Some(Remedy::Join(server, replica)));
+            return Ok(Some(ChainChange::Join(server, replica)));
         }
         match wait.fetch {
             Some((_, sent)) if running.is_some() && now.mono < sent + FETCH_MAX => {
@@ -239,7 +245,7 @@ impl Placer<'_> {
                     return Err(FsError::LeaseHeld);
                 }
                 self.space_wait(lease.state, at, now.mono).fetch = None;
-                return Ok(Some(Remedy::AsRequested));
+                return Ok(Some(ChainChange::AsRequested));
             }
             _ => {}
         }
@@ -256,7 +262,7 @@ impl Placer<'_> {
         }
         // A copy outside the chain must never have a version under which the writer can still write.
         if target != full && copy.version >= lease.row.granted {
-            return Ok(Some(Remedy::Renew));
+            return Ok(Some(ChainChange::Renew));
         }
         let source =
             Source::Leased { address: source.address.clone(), origin: lease.state.origin_of(lease.chunk) };

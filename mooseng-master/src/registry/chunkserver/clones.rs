@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::KnownServer;
 use crate::conn::ConnId;
+use crate::registry::KnownServer;
 
 /// The original must be heard this long after its rival's first attempt. Earlier messages may have been on their way.
 const BOTH_RUN_FOR: Duration = Duration::from_secs(2);
@@ -42,19 +42,19 @@ struct Rival {
 
 /// The processes that have claimed one server's identity.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(in crate::registry) struct Claims {
     /// That of the process on the server's current connection, if it is known.
     instance: Option<u64>,
     rivals: Vec<Rival>,
 }
 
 impl Claims {
-    pub(super) fn forget_process(&mut self) {
+    pub(in crate::registry) fn forget_process(&mut self) {
         self.instance = None;
     }
 
     /// Whether a process that was not granted the identity uses this connection.
-    pub(super) fn is_rival(&self, conn: ConnId) -> bool {
+    pub(in crate::registry) fn is_rival(&self, conn: ConnId) -> bool {
         self.rivals.iter().any(|rival| rival.conn == conn)
     }
 }

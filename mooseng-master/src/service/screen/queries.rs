@@ -7,15 +7,15 @@ use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_types::FsError;
 use prost::Message as _;
 
-use super::{Guest, Screen, Screened, is_denial};
-use crate::service::metadata::changes::inode;
+use super::{ConfinedClient, Screen, Screened, is_denial};
+use crate::service::decoding::inode;
 
 /// Returns a confined client's share of the `answer` to a follower read. Returns `None` if the client must ask the leader:
 /// this state may lack the back-references that make an object visible, and only the leader can record them.
 pub(in crate::service) fn answer_for_follower(
     state: &MetaState,
     metrics: &RpcMetrics,
-    guest: &Guest,
+    confined: &ConfinedClient,
     query: &Query,
     answer: impl Fn(&Query) -> Result<Vec<u8>, FsError>,
 ) -> Option<Result<Vec<u8>, FsError>> {
@@ -35,7 +35,7 @@ pub(in crate::service) fn answer_for_follower(
         request.filter(&mut reply, screen).is_none().then(|| Ok(reply.encode_to_vec()))
     }
 
-    let screen = &guest.screen(state, None);
+    let screen = &confined.screen(state, None);
     let result = match query {
         Query::Lookup(request) => {
             run(screen, request, request.parent, |request| answer(&Query::Lookup(request)))
@@ -57,7 +57,7 @@ pub(in crate::service) fn answer_for_follower(
         }
     };
     if screen.hidden.get().is_some() || matches!(result, Some(Err(error)) if is_denial(error)) {
-        let client = format_args!("a client of export {}", guest.confinement.export.raw());
+        let client = format_args!("a client of export {}", confined.confinement.export.raw());
         metrics.rejections().confined(&client, &"a follower read is not permitted");
     }
     result

@@ -1,16 +1,17 @@
 //! Encodes the workers' commands and pushes them to chunkservers.
 
 use mooseng_protocol::convert::ranges_to_wire;
+use mooseng_protocol::pb;
+use mooseng_protocol::schema::{self, CopyChunk};
 use mooseng_protocol::token::Priority;
-use mooseng_protocol::{pb, schema};
-use mooseng_types::{ChunkVersion, Code, ReplicaId, SessionId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, ReplicaId, SessionId};
 
+use super::cluster::Cluster;
+use super::outbox::Outbox;
+use super::tokens::Tokens;
 use crate::group::Now;
 use crate::multiregion::extent_source::{CloneScope, ExtentSource, Patch, SourceReplicas};
-use crate::service::admin::rescue;
-use crate::service::cluster::Cluster;
-use crate::service::outbox::Outbox;
-use crate::service::tokens::Tokens;
+use crate::registry::Registry;
 use crate::worker::{CloneChunk, Fetch, ServerCommand, Source};
 
 fn part_source((address, index): (String, u8)) -> pb::PartSource {
@@ -28,8 +29,7 @@ pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, comman
             out.push(conn, &pb::DeleteChunks { chunks, parts });
         }
         ServerCommand::Fetch(_, fetch) => {
-            let copy =
-                rescue::with_spare_sources(&cluster.registry, now, copy_command(&cluster.tokens, now, fetch));
+            let copy = with_spare_sources(&cluster.registry, now, copy_command(&cluster.tokens, now, fetch));
             out.push(conn, &copy);
         }
         ServerCommand::Clone(_, clone) => {
@@ -155,7 +155,7 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
         version: version.raw(),
         replace,
         awaited,
-        encoding: encoding(&source).filter(|_| !replica.is_full_copy()),
+        encoding: if replica.is_full_copy() { None } else { encoding(&source) },
         ..Default::default()
     };
     let made = |version: ChunkVersion, code: Code| schema::CopyChunk {
@@ -201,4 +201,22 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> schema::CopyChunk {
             }
         }
     }
+}
+
+/// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
+pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: CopyChunk) -> CopyChunk {
+    let is_plain_copy = command.data_parts == 0;
+    let version = ChunkVersion::from_raw(if is_plain_copy { command.version } else { command.made_of });
+    for (address, index) in registry.repair_sources(ChunkId::from_raw(command.chunk), version, now.mono) {
+        let index = u32::from(index);
+        if is_plain_copy && index == command.part && address != command.source {
+            command.fallbacks.push(address);
+        } else if command.source.is_empty()
+            && index > 0
+            && command.parts.iter().all(|part| part.index != index)
+        {
+            command.parts.push(pb::PartSource { address, index });
+        }
+    }
+    command
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 
-use super::cluster::Cluster;
+use super::Cluster;
 use crate::conn::ConnId;
 use crate::group::Group;
 
@@ -31,21 +31,21 @@ pub(crate) struct Daemons {
 }
 
 impl Daemons {
-    pub(super) fn record_gateway(&mut self, url: String, now: Duration) {
+    pub(in crate::service) fn record_gateway(&mut self, url: String, now: Duration) {
         self.gateways.retain(|other, until| *until > now && *other != url);
         if self.gateways.len() < GATEWAYS_MAX && !url.is_empty() {
             self.gateways.insert(url, now + GATEWAY_TERM);
         }
     }
 
-    pub(super) fn gateways(&self, now: Duration) -> Vec<String> {
+    pub(in crate::service) fn gateways(&self, now: Duration) -> Vec<String> {
         self.gateways.iter().filter(|(_, until)| **until > now).map(|(url, _)| url.clone()).collect()
     }
 }
 
 impl Cluster {
     /// Returns the node id of a connection's certificate; empty if it has none.
-    pub(super) fn certificate_of(&self, conn: ConnId) -> Bytes {
+    pub(in crate::service) fn certificate_of(&self, conn: ConnId) -> Bytes {
         let node = self.registry.credentials.peers.get(&conn).and_then(Principal::node_id);
         node.map(|node| Bytes::copy_from_slice(&node)).unwrap_or_default()
     }
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Remembers the daemon of a connection that is closing.
-    pub(super) fn daemon_departs(&mut self, conn: ConnId) {
+    pub(in crate::service) fn daemon_departs(&mut self, conn: ConnId) {
         let key = match self.registry.credentials.peers.get(&conn).map(|peer| peer.role) {
             Some(Role::Master) => self.versions.master(conn).map(|id| (Role::Master, id.number())),
             Some(Role::Chunkserver) => {
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Describes this master, and every daemon that has connected to it.
-    pub(super) fn daemons(&self, root: &Group) -> Vec<pb::DaemonInfo> {
+    pub(in crate::service) fn daemons(&self, root: &Group) -> Vec<pb::DaemonInfo> {
         let members = self.versions.masters().filter(|(id, _)| {
             root.members().by_number(id.number()).is_none() || root.members().get(*id).is_some()
         });
@@ -106,7 +106,10 @@ impl Cluster {
     }
 
     /// Counts connections by release.
-    pub(super) fn count_versions(&self, conns: impl Iterator<Item = ConnId>) -> Vec<pb::VersionCount> {
+    pub(in crate::service) fn count_versions(
+        &self,
+        conns: impl Iterator<Item = ConnId>,
+    ) -> Vec<pb::VersionCount> {
         let mut counts = BTreeMap::new();
         for version in conns.filter_map(|conn| self.versions.version(conn)) {
             *counts.entry(version).or_default() += 1;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use mooseng_protocol::health::is_disk_full;
 use mooseng_types::ServerId;
 
-use super::outlier::{Limits, SYNC, Verdict};
-use super::{KnownServer, Registry};
+use crate::registry::outlier::{Limits, SYNC, Verdict};
+use crate::registry::{KnownServer, Registry};
 
 /// How many servers probe each link. The best result counts, so one with a bad link of its own condemns no other.
 const WITNESSES: usize = 2;
@@ -25,7 +25,7 @@ const LISTED_MAX: usize = 16;
 
 /// What a server has measured, and the verdicts on it.
 #[derive(Debug, Default)]
-pub(super) struct Probes {
+pub(in crate::registry) struct Probes {
     /// The time of its probes of each peer, in milliseconds.
     peers: Vec<(ServerId, u32)>,
     link: Verdict,

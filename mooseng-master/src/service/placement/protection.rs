@@ -6,28 +6,28 @@ use mooseng_meta::{ChunkRow, MetaState, Protection, ServerMode};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, FsError, InodeId, RegionState, ReplicaId, ServerId};
 
-use super::placement::Placer;
+use super::Placer;
 use crate::conn::ConnId;
 use crate::multiregion::failover::{Advice, Blocked, Fault};
 
 /// A request for a write lease, with the leader's choice of servers.
-pub(super) struct Chain<'a> {
-    pub(super) at: (InodeId, ChunkIndex),
+pub(in crate::service) struct Chain<'a> {
+    pub(in crate::service) at: (InodeId, ChunkIndex),
     /// The chunk, unless the grant creates one.
-    pub(super) existing: Option<(ChunkId, &'a ChunkRow)>,
+    pub(in crate::service) existing: Option<(ChunkId, &'a ChunkRow)>,
     /// The writer's connection.
-    pub(super) conn: ConnId,
+    pub(in crate::service) conn: ConnId,
     /// The servers for a new chunk, or for one that may replace the existing one.
-    pub(super) candidates: &'a [ServerId],
+    pub(in crate::service) candidates: &'a [ServerId],
     /// The servers to exclude.
-    pub(super) failed: &'a mut Vec<ServerId>,
+    pub(in crate::service) failed: &'a mut Vec<ServerId>,
     /// Whether to issue a new version even if no server is excluded.
-    pub(super) renew: &'a mut bool,
+    pub(in crate::service) renew: &'a mut bool,
 }
 
 impl Placer<'_> {
     /// Corrects the servers that a grant excludes. An error makes the writer wait, unless a region is full.
-    pub(super) fn protect(
+    pub(in crate::service) fn protect(
         &mut self,
         state: &MetaState,
         now: Duration,
@@ -49,7 +49,8 @@ impl Placer<'_> {
                 let more: Vec<&ServerId> =
                     current.iter().filter(is_lost).filter(|server| !chain.failed.contains(server)).collect();
                 chain.failed.extend(more);
-            } else if let Some(server) = outside().next().filter(|_| writer == lost)
+            } else if writer == lost
+                && let Some(server) = outside().next()
                 && self.fault(chunk, row, writer, *server, now).is_between_regions()
             {
                 // The state keeps the chain as it is. The complaint may get this region its turn.

@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::event::Event;
-use mooseng_meta::{LockCommand, MetaState, Reply};
+use mooseng_meta::{Command, LockCommand, MetaState, Reply};
 use mooseng_protocol::limits::LOCK_FILES_MAX;
 use mooseng_protocol::pb;
 use mooseng_types::lock::Lock;
 use mooseng_types::{FormatVersion, InodeId, SessionId};
 
-use super::admin::client_name;
+use super::action::Context;
+use super::audit;
+use super::outbox::Outbox;
 use crate::group::{Group, Now, Proposal, Ticket};
 use crate::lock::{Arbiter, Confirmation, Signal, Survey as LockSurvey};
-use crate::registry::sessions::Sessions;
-use crate::service::audit;
-use crate::service::outbox::Outbox;
+use crate::registry::sessions::{Sessions, display_name};
 
 /// Decides a cell's lock requests, and notifies the sessions that they concern.
-pub(in crate::service) struct LockHandler<'a> {
-    pub(in crate::service) arbiter: &'a mut Arbiter,
-    pub(in crate::service) survey: &'a mut LockSurvey,
-    pub(in crate::service) sessions: &'a mut Sessions,
-    pub(in crate::service) out: &'a mut Outbox,
+pub(super) struct LockHandler<'a> {
+    pub(super) arbiter: &'a mut Arbiter,
+    pub(super) survey: &'a mut LockSurvey,
+    pub(super) sessions: &'a mut Sessions,
+    pub(super) out: &'a mut Outbox,
 }
 
 impl LockHandler<'_> {
@@ -155,4 +155,32 @@ fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
     if let Some(command) = audit::command(state, Event::new("session", &name, &message)) {
         group.enqueue(Proposal::own(command, Ticket::UNAWAITED));
     }
+}
+
+/// Returns the host and mount point of a session.
+pub(super) fn client_name(state: &MetaState, session: SessionId) -> String {
+    let row = state.sessions().into_iter().find(|row| row.session == session);
+    row.map(|row| display_name(&row.name).to_owned()).unwrap_or_default()
+}
+
+/// Whether the masters keep locks at this state's format version.
+pub(super) fn are_supported(state: &MetaState) -> bool {
+    state.format_version() >= FormatVersion::POSIX
+}
+
+/// Extends a create or a batch to delegate the locks of the new files for which the client asks that.
+pub(super) fn with_delegations(
+    state: &MetaState,
+    session: SessionId,
+    command: Command,
+    context: &Context,
+) -> Command {
+    let contexts =
+        if let Context::Batch(contexts) = context { contexts } else { std::slice::from_ref(context) };
+    let wants = |(_, context): &(u16, &Context)| matches!(context, Context::Creation(creation) if creation.wants_locks);
+    let positions: Vec<u16> = (0..=u16::MAX).zip(contexts).filter(wants).map(|(at, _)| at).collect();
+    if positions.is_empty() || !are_supported(state) {
+        return command;
+    }
+    LockCommand::Create { session, positions, change: Box::new(command) }.into()
 }

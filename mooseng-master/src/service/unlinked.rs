@@ -11,14 +11,14 @@ const EXAMINED_MAX: usize = 4096;
 
 /// The bytes of one open, unlinked file under one quota.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::service) struct Unlinked {
-    pub(in crate::service) inode: InodeId,
-    pub(in crate::service) account: Account,
-    pub(in crate::service) bytes: u64,
+pub(super) struct Unlinked {
+    pub(super) inode: InodeId,
+    pub(super) account: Account,
+    pub(super) bytes: u64,
 }
 
 /// Returns the charges to the accounts for which `is_wanted` holds.
-pub(in crate::service) fn charges(
+pub(super) fn charges(
     state: &MetaState,
     sessions: &Sessions,
     is_wanted: impl Fn(Account) -> bool,
@@ -37,6 +37,6 @@ pub(in crate::service) fn charges(
 }
 
 /// Returns the bytes of these files.
-pub(in crate::service) fn total<'a>(files: impl IntoIterator<Item = &'a Unlinked>) -> u64 {
+pub(super) fn total<'a>(files: impl IntoIterator<Item = &'a Unlinked>) -> u64 {
     files.into_iter().map(|file| file.bytes).fold(0, u64::saturating_add)
 }

@@ -8,15 +8,15 @@ const PIECES_PER_TICK: usize = 1024;
 
 /// Iterators that own a table and free a small piece of it per item.
 #[derive(Default)]
-pub(crate) struct Debris(VecDeque<Box<dyn Iterator<Item = ()> + Send + Sync>>);
+pub(crate) struct DeferredDrops(VecDeque<Box<dyn Iterator<Item = ()> + Send + Sync>>);
 
-impl fmt::Debug for Debris {
+impl fmt::Debug for DeferredDrops {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Debris({})", self.0.len())
+        write!(f, "DeferredDrops({})", self.0.len())
     }
 }
 
-impl Debris {
+impl DeferredDrops {
     /// Takes over a table. A small one is freed at once.
     pub(crate) fn add(&mut self, mut pieces: impl Iterator<Item = ()> + Send + Sync + 'static) {
         if pieces.nth(PIECES_PER_TICK).is_some() {
@@ -40,14 +40,14 @@ mod tests {
 
     #[test]
     fn large_table_is_freed_over_several_ticks() {
-        let mut debris = Debris::default();
+        let mut deferred_drops = DeferredDrops::default();
         let piece = Arc::new(());
-        debris.add(vec![Arc::clone(&piece); 4 * PIECES_PER_TICK].into_iter().map(drop));
-        debris.tick();
+        deferred_drops.add(vec![Arc::clone(&piece); 4 * PIECES_PER_TICK].into_iter().map(drop));
+        deferred_drops.tick();
         assert!(Arc::strong_count(&piece) > PIECES_PER_TICK);
         for _ in 0..2 {
-            debris.tick();
+            deferred_drops.tick();
         }
-        assert!(Arc::strong_count(&piece) == 1 && debris.0.is_empty());
+        assert!(Arc::strong_count(&piece) == 1 && deferred_drops.0.is_empty());
     }
 }
