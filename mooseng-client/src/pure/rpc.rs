@@ -3,6 +3,7 @@
 
 mod backoff;
 pub(crate) mod congestion;
+pub(crate) mod failed_servers;
 mod ids;
 mod leader;
 pub(crate) mod liveness;

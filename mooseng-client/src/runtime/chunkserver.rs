@@ -449,7 +449,7 @@ impl ChunkClient {
         let now = self.clock.monotonic();
         for at in &grant.servers {
             let server = self.server(&at.address);
-            if !server.liveness.lock().is_recent(now) {
+            if !server.liveness.lock().was_recently_silent(now) {
                 continue;
             }
             let timeout = self.timers.get().brief_connect() + self.link_allowance().min(HANDSHAKE_MAX);

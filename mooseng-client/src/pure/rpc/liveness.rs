@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::Timers;
+use super::failed_servers::ServerFailure;
 
 /// For this long after it was found silent, a server must answer a probe before it gets requests. The masters take as
 /// long to notice, and may assign it new chunks until then.
@@ -30,17 +31,17 @@ pub(crate) enum ProbeStep {
 pub(crate) struct Liveness {
     /// When it last responded.
     responded: Duration,
-    /// When it was found silent, unless it has responded since.
-    found: Option<Duration>,
+    /// Set when it is found silent, until it responds.
+    silence: Option<ServerFailure>,
     is_probing: bool,
-    /// Until when the path from this client counts as broken. Other servers may still reach the server.
-    unreachable_until: Duration,
+    /// The last failure of the path from this client. Other servers may still reach the server.
+    broken_path: Option<ServerFailure>,
 }
 
 impl Liveness {
     /// Decides the next step for a request sent at `since` that has no reply yet.
     pub(crate) fn next_step(&mut self, since: Duration, now: Duration, timers: Timers) -> ProbeStep {
-        if self.found.is_some_and(|found| found >= since) {
+        if self.silence.is_some_and(|silence| silence.happened_since(since)) {
             return ProbeStep::Silent;
         }
         if self.is_probing || now < self.responded.max(since) + timers.probe_after() {
@@ -58,7 +59,7 @@ impl Liveness {
 
     /// Records that a request has found it silent.
     pub(crate) fn found_silent(&mut self, now: Duration) {
-        self.found = Some(now);
+        self.silence = Some(ServerFailure::new(now, REMEMBERED));
     }
 
     /// Records that a probe before a request has failed. That is expected while this client's path is broken, and must
@@ -71,12 +72,12 @@ impl Liveness {
 
     /// Records that a request did not get from this client to the server.
     pub(crate) fn path_failed(&mut self, now: Duration) {
-        self.unreachable_until = now + UNREACHABLE_FOR;
+        self.broken_path = Some(ServerFailure::new(now, UNREACHABLE_FOR));
     }
 
     /// Whether it should not be the first of a chain.
     pub(crate) fn is_unreachable(&self, now: Duration) -> bool {
-        now < self.unreachable_until
+        self.broken_path.is_some_and(|failure| failure.is_remembered(now))
     }
 
     /// Whether it has responded after `time`.
@@ -87,12 +88,12 @@ impl Liveness {
     /// Records a response.
     pub(crate) fn responded(&mut self, now: Duration) {
         self.responded = now;
-        self.found = None;
+        self.silence = None;
     }
 
     /// Whether it was recently found silent.
-    pub(crate) fn is_recent(&self, now: Duration) -> bool {
-        self.found.is_some_and(|found| now < found + REMEMBERED)
+    pub(crate) fn was_recently_silent(&self, now: Duration) -> bool {
+        self.silence.is_some_and(|silence| silence.is_remembered(now))
     }
 }
 
@@ -132,20 +133,20 @@ mod tests {
         let mut liveness = Liveness::default();
         liveness.found_silent(ms(1000));
         liveness.still_silent(ms(3000));
-        assert!(liveness.is_recent(ms(5000)), "a dead server stays out");
+        assert!(liveness.was_recently_silent(ms(5000)), "a dead server stays out");
         liveness.path_failed(ms(3000));
         liveness.still_silent(ms(5000));
-        assert!(!liveness.is_recent(ms(6000)) && liveness.is_unreachable(ms(6000)));
+        assert!(!liveness.was_recently_silent(ms(6000)) && liveness.is_unreachable(ms(6000)));
         assert!(!liveness.is_unreachable(ms(3000) + UNREACHABLE_FOR));
     }
 
     #[test]
     fn silence_ends_on_timeout_or_response() {
         let mut liveness = Liveness::default();
-        assert!(!liveness.is_recent(ms(0)));
+        assert!(!liveness.was_recently_silent(ms(0)));
         liveness.probed(false, ms(1000));
-        assert!(liveness.is_recent(ms(3999)) && !liveness.is_recent(ms(4000)));
+        assert!(liveness.was_recently_silent(ms(3999)) && !liveness.was_recently_silent(ms(4000)));
         liveness.responded(ms(1500));
-        assert!(!liveness.is_recent(ms(1500)));
+        assert!(!liveness.was_recently_silent(ms(1500)));
     }
 }

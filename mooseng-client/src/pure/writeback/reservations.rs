@@ -14,6 +14,7 @@ use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, ClassId, ServerId, invariant};
 
 use crate::pure::chunk::{ChunkRef, Fault, Grant, Placement};
+use crate::pure::rpc::failed_servers::{FailedServers, Retention};
 
 /// A reservation is used for this long, so that placement follows changes of the cluster.
 const LIFETIME: Duration = Duration::from_secs(60);
@@ -23,10 +24,8 @@ const IDLE: Duration = Duration::from_secs(10);
 const BYTES_MAX: usize = 16 << 20;
 /// Maximum number of reservations in use, and of those returned by one request. The masters accept no more.
 const HELD_MAX: usize = 64;
-/// How long new reservations avoid a server that has failed.
-const AVOID_FOR: Duration = Duration::from_secs(30);
-/// Maximum number of servers to avoid.
-const AVOIDED_MAX: usize = 8;
+/// How long new reservations avoid a server that has failed, and how many such servers.
+const AVOIDANCE: Retention = Retention { time: Duration::from_secs(30), servers_max: 8 };
 /// How long a class is not packed after the masters could not provide working servers.
 const PAUSE: Duration = Duration::from_secs(2);
 
@@ -127,8 +126,8 @@ pub struct Reservations {
     wanted: BTreeMap<ClassId, Duration>,
     /// Until when each class is not packed.
     paused: BTreeMap<ClassId, Duration>,
-    /// The servers to avoid, and until when; oldest first.
-    avoided: Vec<(ServerId, Duration)>,
+    /// The servers that new reservations avoid.
+    avoided: FailedServers,
     is_requesting: bool,
     replies: u64,
     /// A request that only returns reservations is not sent before this time.
@@ -204,11 +203,7 @@ impl Reservations {
         for held in &mut self.held {
             held.is_retired |= held.reservation.servers.iter().any(|at| at.server == server);
         }
-        self.avoided.retain(|(other, _)| *other != server);
-        if self.avoided.len() >= AVOIDED_MAX {
-            self.avoided.remove(0);
-        }
-        self.avoided.push((server, now + AVOID_FOR));
+        self.avoided.record(server, now, AVOIDANCE);
     }
 
     /// Starts a request if a class in use is running out of ids, or if reservations can be returned and no later
@@ -221,7 +216,7 @@ impl Reservations {
         let returned = self.held.iter().filter(|held| held.is_returnable()).take(HELD_MAX);
         Some(ReserveRequest {
             class: self.short_class(now),
-            failed: self.avoided.iter().map(|(server, _)| *server).collect(),
+            failed: self.avoided.servers().collect(),
             returned: returned.map(|held| (held.reservation.first, held.used)).collect(),
             session: self.session,
         })
@@ -286,7 +281,7 @@ impl Reservations {
     fn expire(&mut self, now: Duration) {
         self.wanted.retain(|_, at| now < *at + IDLE);
         self.paused.retain(|_, until| now < *until);
-        self.avoided.retain(|(_, until)| now < *until);
+        self.avoided.expire(now);
         for held in &mut self.held {
             held.is_retired |= now >= held.expires || !self.wanted.contains_key(&held.reservation.class);
         }

@@ -9,7 +9,7 @@ mod faults;
 mod overwrite;
 mod space;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,9 +30,10 @@ use crate::pure::file::action::{GrantParams, Prepare};
 use crate::pure::file::erasure::patch::Patch;
 use crate::pure::file::erasure::pieces::{Pieces, Writable};
 use crate::pure::rpc::Timers;
+use crate::pure::rpc::failed_servers::{FailedServers, Retention};
 
-/// How long a new chunk is kept away from a server that failed it, across regions.
-const AVOIDED_FOR: Duration = Duration::from_secs(10);
+/// How long a new chunk is kept away from a server that failed it, across regions. That time bounds their number.
+const AVOIDANCE: Retention = Retention { time: Duration::from_secs(10), servers_max: usize::MAX };
 
 /// The phase of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,8 +125,8 @@ pub(crate) struct WriteLease {
     pub(crate) pieces: Pieces,
     /// For an erasure-coded chunk, the failed servers, whose shards are rebuilt after the commit.
     given_up: BTreeSet<ServerId>,
-    /// Servers that have failed the new chunk, and when. The masters may reach a region that this client does not.
-    avoided: BTreeMap<ServerId, Duration>,
+    /// Servers that have failed the new chunk. The masters may reach a region that this client does not.
+    avoided: FailedServers,
     /// A grant has named failed servers. Even if it was refused, the version must rise before the next write, or
     /// one that is stuck behind a broken link could later overwrite it.
     must_fence: bool,
@@ -169,7 +170,7 @@ impl WriteLease {
             blocks: BlockLog::default(),
             pieces: Pieces::default(),
             given_up: BTreeSet::new(),
-            avoided: BTreeMap::new(),
+            avoided: FailedServers::default(),
             must_fence: false,
             may_be_outdated: false,
             timers: Timers::default(),
@@ -262,10 +263,13 @@ impl WriteLease {
         let mut params = self.begin_grant();
         self.must_fence |= self.timers.is_wan() && !params.failed.is_empty();
         if self.timers.is_wan() && params.nothing_written && !params.failed.is_empty() {
-            self.avoided.retain(|_, since| now < *since + AVOIDED_FOR);
-            self.avoided.extend(params.failed.iter().map(|server| (*server, now)));
-            let earlier: Vec<_> =
-                self.avoided.keys().filter(|server| !params.failed.contains(server)).collect();
+            self.avoided.expire(now);
+            for server in &params.failed {
+                self.avoided.record(*server, now, AVOIDANCE);
+            }
+            let mut earlier: Vec<_> =
+                self.avoided.servers().filter(|server| !params.failed.contains(server)).collect();
+            earlier.sort_unstable();
             params.failed.extend(earlier.into_iter().take(FAILED_MAX.saturating_sub(params.failed.len())));
         }
         params
