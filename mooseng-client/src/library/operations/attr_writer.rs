@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mooseng_env::Clock;
+use mooseng_types::permission::CAPABILITIES;
 use mooseng_types::{
     Acl, AclKind, Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX,
 };
@@ -25,9 +26,6 @@ use crate::pure::file::{Truncate, seek};
 use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
-
-/// The extended attribute with the capabilities of a program.
-const CAPABILITIES: &[u8] = b"security.capability";
 
 const SET_GID: u16 = 0o2000;
 
@@ -115,19 +113,23 @@ impl AttrWriter {
     }
 
     /// Removes a file's capabilities on write (`capabilities(7)`). The kernel does so only for writes through its page
-    /// cache.
-    pub(crate) fn drop_capabilities(&self, file: &Inode) -> Result<()> {
+    /// cache. A file that is known to have none costs no request.
+    pub(crate) fn remove_capabilities_on_write(&self, file: &Inode) -> Result<()> {
         let is_changed_elsewhere = self.inodes.opens().written(file.id);
         if !file.may_be_capable.swap(false, Ordering::AcqRel) && !is_changed_elsewhere {
             return Ok(());
         }
-        match self.attrs.getxattr(file.id, CAPABILITIES).and_then(|_| self.removexattr(file.id, CAPABILITIES))
-        {
-            Err(error) if !error.is(FsError::NoAttribute) => {
-                file.may_be_capable.store(true, Ordering::Release);
-                Err(error)
-            }
-            _ => Ok(()),
+        // After a failure the next write must try again, or changed content would keep its privileges.
+        self.remove_capabilities(file.id).inspect_err(|_| file.may_be_capable.store(true, Ordering::Release))
+    }
+
+    /// Removes a file's capabilities, if it has any.
+    pub(crate) fn remove_capabilities(&self, inode: InodeId) -> Result<()> {
+        let removed =
+            self.attrs.getxattr(inode, CAPABILITIES).and_then(|_| self.removexattr(inode, CAPABILITIES));
+        match removed {
+            Err(error) if error.is(FsError::NoAttribute) => Ok(()),
+            removed => removed,
         }
     }
 

@@ -3,7 +3,7 @@
 //! No kernel enforces these flags here. The masters do, but would refuse buffered changes only after the program has
 //! seen them succeed.
 
-use mooseng_types::{Attributes, FILE_SIZE_MAX, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+use mooseng_types::{Attributes, FILE_SIZE_MAX, FileKind, FsError, InodeFlags, InodeId, SetAttr, SetTime};
 
 use super::{Cause, CellFs, Ids, require};
 use crate::{OpenFile, Result};
@@ -34,12 +34,16 @@ impl CellFs {
             change.mode = self.reduced_mode(inode, cause, ids)?;
         }
         if ids.is_declared() && (change.size.is_some() || cause == Some(Cause::Chown)) {
-            self.remove_capabilities(inode)?;
+            // A kernel removes the capabilities before it changes the owner or the size.
+            let attr = self.client.attrs.current_attr(inode)?;
+            if !attr.no_xattrs && attr.kind != FileKind::Directory {
+                self.client.call(|| self.client.attr_writer.remove_capabilities(inode))?;
+            }
         } else if change.size.is_some()
             && let Some(loaded) = self.client.inodes.get(inode)
         {
             // After one write, the kernel assumes that the file has none, even if another client has set them since.
-            self.client.attr_writer.drop_capabilities(&loaded)?;
+            self.client.attr_writer.remove_capabilities_on_write(&loaded)?;
         }
         // An empty change still asks for the attributes.
         if change == SetAttr::default() {
@@ -69,7 +73,7 @@ impl CellFs {
         if let Some(cause) = self.truncation_cause(ids, is_unprivileged) {
             self.clear_set_id(&attr, cause, ids)?;
         }
-        self.client.attr_writer.drop_capabilities(&file.inode)?;
+        self.client.attr_writer.remove_capabilities_on_write(&file.inode)?;
         self.client.ranges.extend(file, length)?;
         self.client.attrs.file_attr(file)
     }

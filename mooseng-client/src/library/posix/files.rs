@@ -141,7 +141,7 @@ impl CellFs {
         if let Some(cause) = cause.or(self.unreported_cause()) {
             self.clear_set_id(&attr, cause, ids)?;
         }
-        self.client.attr_writer.drop_capabilities(&file.inode)
+        self.client.attr_writer.remove_capabilities_on_write(&file.inode)
     }
 
     pub(crate) fn allocate(
@@ -160,7 +160,7 @@ impl CellFs {
             attr.flags().check_unrestricted()?;
         }
         self.clear_set_id(&attr, Cause::UncheckedWrite, ids)?;
-        client.attr_writer.drop_capabilities(&file.inode)?;
+        client.attr_writer.remove_capabilities_on_write(&file.inode)?;
         match allocation {
             Allocation::Allocate { keep_size: true } => client.ranges.fallocate_within(file, offset, length),
             Allocation::Allocate { keep_size: false } => client.fallocate(file, offset, length),

@@ -135,7 +135,7 @@ impl CellFs {
         self.check_access(ids, attr.inode, WRITE)?;
         attr.flags().check_unrestricted()?;
         self.clear_set_id(&attr, Cause::UncheckedWrite, ids)?;
-        self.client.attr_writer.drop_capabilities(&file.inode)?;
+        self.client.attr_writer.remove_capabilities_on_write(&file.inode)?;
         self.client.attr_writer.setattr(attr.inode, SetAttr { size: Some(0), ..SetAttr::default() })
     }
 

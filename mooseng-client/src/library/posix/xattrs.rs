@@ -1,7 +1,7 @@
 //! Extended attributes, and the ACLs that two of them hold.
 
 use bytes::Bytes;
-use mooseng_types::permission::{CAPABILITIES, is_trusted_attribute};
+use mooseng_types::permission::is_trusted_attribute;
 use mooseng_types::{AclKind, Attributes, FileKind, FsError, InodeId};
 
 use super::{CellFs, Ids, require};
@@ -71,21 +71,5 @@ impl CellFs {
             names.retain(|name| !is_trusted_attribute(name));
         }
         Ok(names)
-    }
-
-    /// Removes a file's capabilities, as a kernel does before it changes the owner or the size.
-    pub(super) fn remove_capabilities(&self, inode: InodeId) -> Result<()> {
-        let attr = self.client.attrs.current_attr(inode)?;
-        if attr.no_xattrs || attr.kind == FileKind::Directory {
-            return Ok(());
-        }
-        match self
-            .client
-            .getxattr(inode, CAPABILITIES)
-            .and_then(|_| self.client.removexattr(inode, CAPABILITIES))
-        {
-            Err(error) if error.is(FsError::NoAttribute) => Ok(()),
-            removed => removed,
-        }
     }
 }
