@@ -122,3 +122,10 @@ pub struct FsStats {
 pub(crate) fn is_unlisted(name: &FileName) -> bool {
     name.as_bytes() == mooseng_types::snapshot::DIRECTORY.as_bytes()
 }
+
+impl<A> DirPage<A> {
+    /// Returns the cookie with which the next page is requested, unless this page is the last.
+    pub(crate) fn next_cookie(&self) -> Option<u64> {
+        if self.end { None } else { self.entries.last().map(|last| last.cookie) }
+    }
+}

@@ -272,9 +272,9 @@ impl Router {
             return call.fail(error);
         }
         let opened;
-        let fs = match self.cells.root().filter(|_| request.cell() == CellId::ROOT) {
-            Some(fs) => fs,
-            None => match self.cells.enter(request.cell(), |client| FuseFs::new(client, self)) {
+        let fs = match self.cells.root() {
+            Some(fs) if request.cell() == CellId::ROOT => fs,
+            _ => match self.cells.enter(request.cell(), |client| FuseFs::new(client, self)) {
                 Ok(fs) => {
                     opened = fs;
                     &opened

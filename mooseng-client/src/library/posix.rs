@@ -98,6 +98,9 @@ pub(crate) fn require(is_met: bool, error: FsError) -> Result<()> {
 
 /// Returns dummy directory attributes in which only the inode number matters.
 pub(crate) fn blank_directory(inode: InodeId) -> Attributes {
-    Attributes::new(inode, FileKind::Directory)
-        .with(|attr| (attr.generation, attr.mode, attr.nlink) = (0, 0o755, 2))
+    Attributes::new(inode, FileKind::Directory).with(|attr| {
+        attr.generation = 0;
+        attr.mode = 0o755;
+        attr.nlink = 2;
+    })
 }

@@ -64,7 +64,7 @@ impl Args {
     pub(super) fn stop_limits(&self) -> anyhow::Result<stop::Limits> {
         Ok(stop::Limits {
             delay: Options::parse(&self.options)?.stop_delay,
-            timeout: Some(self.stop_timeout).filter(|timeout| !timeout.is_zero()),
+            timeout: if self.stop_timeout.is_zero() { None } else { Some(self.stop_timeout) },
         })
     }
 

@@ -96,7 +96,10 @@ pub fn unmount(path: &Path) -> Result<PathBuf> {
         return Err(ControlError::NotMountPoint(point));
     }
     match open_path(&point).and_then(|root| sync_daemon(&root)) {
-        Err(ControlError::Disconnected) => return detach(&point).and(Err(ControlError::Disconnected)),
+        Err(ControlError::Disconnected) => {
+            detach(&point)?;
+            return Err(ControlError::Disconnected);
+        }
         synced => synced?,
     }
     // Programs may write until the unmount, so a descriptor has to outlive it for a second sync.

@@ -77,14 +77,14 @@ impl Source for Monitor {
     }
 
     fn readiness(&self) -> Result<(), &'static str> {
-        match () {
-            () if self.calls.phase() != Phase::Serving => Err("stopping"),
-            // A mount in an isolated region still serves that region's cells.
-            () if !self.namespace.clients().iter().any(|client| has_leader(client)) => {
-                Err("no contact with a leader")
-            }
-            () => Ok(()),
+        if self.calls.phase() != Phase::Serving {
+            return Err("stopping");
         }
+        // A mount in an isolated region still serves that region's cells.
+        if !self.namespace.clients().iter().any(|client| has_leader(client)) {
+            return Err("no contact with a leader");
+        }
+        Ok(())
     }
 }
 

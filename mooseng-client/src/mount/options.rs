@@ -105,7 +105,9 @@ impl Options {
         config.read_only |= self.is_read_only;
         for &(flag, is_set) in &self.flags {
             config.options.retain(|other| *other != flag);
-            config.options.extend(is_set.then_some(flag));
+            if is_set {
+                config.options.push(flag);
+            }
         }
     }
 

@@ -231,8 +231,11 @@ impl Mount {
         for (client, files) in self.open_files() {
             client.stale_pages.await_dropped(&files, deadline.saturating_sub(clock.monotonic()));
             for file in client.inodes.all() {
-                let bytes = Some(file.lock()).filter(|core| !core.file.is_clean());
-                if let Some(bytes) = bytes.map(|core| core.file.buffered()) {
+                let core = file.lock();
+                let is_clean = core.file.is_clean();
+                let bytes = core.file.buffered();
+                drop(core);
+                if !is_clean {
                     tracing::error!(inode = %file.id, bytes, "exiting with unsaved data");
                 }
             }

@@ -45,7 +45,9 @@ pub(super) fn run(
     let learnt =
         shared.entries(Topic::Masters).into_iter().filter_map(|entry| String::from_utf8(entry.1).ok());
     for master in learnt.chain(options.config.masters) {
-        masters.extend((masters.len() < MASTERS_MAX && !masters.contains(&master)).then_some(master));
+        if masters.len() < MASTERS_MAX && !masters.contains(&master) {
+            masters.push(master);
+        }
     }
     options.config.masters = masters;
     if message.kind() == Kind::Prepare {

@@ -90,7 +90,9 @@ impl Locks {
 
     /// Handles the leader's notice that pending requests for the file should be repeated.
     pub fn ready(&mut self, inode: InodeId, now: Conditions) {
-        self.files.get_mut(&inode).into_iter().for_each(FileLocks::notify);
+        if let Some(file) = self.files.get_mut(&inode) {
+            file.notify();
+        }
         self.advance(inode, now);
     }
 
@@ -250,7 +252,9 @@ impl Locks {
         }
         let hidden = self.active_files().filter(|(_, file)| file.has_process_waiting(Place::Delegated));
         for inode in hidden.map(|(inode, _)| inode).collect::<Vec<_>>() {
-            self.files.get_mut(&inode).into_iter().for_each(FileLocks::recall);
+            if let Some(file) = self.files.get_mut(&inode) {
+                file.recall();
+            }
             self.step(inode, now);
         }
     }

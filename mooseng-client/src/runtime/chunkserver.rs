@@ -105,7 +105,9 @@ impl ChunkClient {
             server.expire(now, self.timers.get().idle_connection());
         }
         self.buffers.trim();
-        self.local.iter().for_each(LocalCopies::release);
+        if let Some(local) = &self.local {
+            local.release();
+        }
     }
 
     /// Reads directly from a copy's file if it is on this machine.

@@ -56,7 +56,10 @@ impl Credentials {
             .open_certificate(key.is_some())
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
         // With the key, the expired certificate of an export would be replaced by one for the whole namespace.
-        let key = key.filter(|_| node.identity().is_none_or(|own| own.subject.export == 0));
+        let key = match key {
+            Some(key) if node.identity().is_none_or(|own| own.subject.export == 0) => Some(key),
+            _ => None,
+        };
         let masters = KnownMasters { configured: options.config.masters.clone(), ..KnownMasters::default() };
         Ok(Arc::new(Self {
             key,

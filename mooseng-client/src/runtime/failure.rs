@@ -77,7 +77,8 @@ impl Failure {
         self.check()?;
         let _guard = PanicGuard::new(self);
         let result = call();
-        self.check().and(result)
+        self.check()?;
+        result
     }
 
     fn record(&self) {

@@ -99,8 +99,8 @@ impl Schedule {
     /// The file whose turn is next, with its due time.
     fn first(&self, now: Duration) -> Option<(Duration, InodeId, Lane)> {
         let first = |lane: Lane| self.lanes[lane as usize].first().map(|(due, inode)| (*due, *inode, lane));
-        let stalled = first(Lane::Stalled)
-            .filter(|_| self.retrying < THREADS / 2 || now >= self.retried + RETRY_BLOCKED);
+        let may_retry = self.retrying < THREADS / 2 || now >= self.retried + RETRY_BLOCKED;
+        let stalled = if may_retry { first(Lane::Stalled) } else { None };
         match (first(Lane::Healthy), stalled) {
             (Some(healthy), Some(stalled)) => {
                 Some(if stalled.0 <= healthy.0.max(now) { stalled } else { healthy })

@@ -80,7 +80,8 @@ impl JobOffers {
         value: &[u8],
         may_be_covered: impl FnOnce(&[u8]) -> bool,
     ) -> Result<()> {
-        let request = schema::TreeJobRequest::decode(value).ok().filter(|_| value.len() <= OFFER_BYTES_MAX);
+        let request =
+            if value.len() <= OFFER_BYTES_MAX { schema::TreeJobRequest::decode(value).ok() } else { None };
         let request = schema::TreeJobRequest {
             token: key.0,
             directory: directory.raw(),

@@ -211,7 +211,7 @@ impl MasterClient {
 
     /// Returns the timers for the regions in a session reply. Nothing crosses regions in a local cell.
     pub(crate) fn timers_for(&self, regions: Option<&pb::RegionMap>) -> Timers {
-        Timers::from_wire(regions.filter(|_| !self.cell().is_local()))
+        Timers::from_wire(if self.cell().is_local() { None } else { regions })
     }
 
     /// Returns the cell that this client serves.

@@ -186,7 +186,7 @@ pub fn guarded_write_inline(
     expected: Option<u64>,
     now: mooseng_types::TimeNs,
 ) -> pb::WriteInlineRequest {
-    let content_version = expected.filter(|_| job.append.is_none());
+    let content_version = if job.append.is_none() { expected } else { None };
     let made_ns = content_version.map_or(0, |_| now.raw());
     pb::WriteInlineRequest { content_version, made_ns, ..write_inline(meta, inode, job) }
 }

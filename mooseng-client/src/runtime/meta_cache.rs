@@ -101,7 +101,8 @@ impl SharedCache {
 
     /// Returns the kernel leases, if enabled and not closed.
     pub(crate) fn kernel_leases(&self) -> Option<Arc<KernelLeases>> {
-        self.kernel_leases.get().filter(|_| !self.closed.load(Ordering::Acquire)).cloned()
+        let leases = self.kernel_leases.get()?;
+        if self.closed.load(Ordering::Acquire) { None } else { Some(Arc::clone(leases)) }
     }
 
     /// Invalidates ended kernel leases until [`SharedCache::close`].
@@ -119,7 +120,9 @@ impl SharedCache {
         if lease.attributes || lease.attributes_briefly {
             log.push(attr.inode, b"");
         }
-        if let Some((directory, name)) = name.filter(|_| lease.name) {
+        if lease.name
+            && let Some((directory, name)) = name
+        {
             log.push(directory, name);
         }
         lease

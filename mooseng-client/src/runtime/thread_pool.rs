@@ -196,7 +196,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
         queue.state.idle.push(me.clone());
         while let Some(place) = queue.state.idle.iter().rposition(|thread| thread.id() == me.id()) {
             let is_watching = place + 1 == queue.state.idle.len();
-            let delay = queue.delay().filter(|_| is_watching);
+            let delay = if is_watching { queue.delay() } else { None };
             if delay == Some(Duration::ZERO) {
                 queue.state.idle.pop();
                 return Some(queue);
@@ -256,7 +256,10 @@ impl<Q: JobQueue> QueueGuard<'_, Q> {
         let name = self.pool.0.name;
         let started = self.pool.0.threads.spawn(name, move || pool.work());
         match &started {
-            Ok(()) => (self.state.threads, self.state.woken) = (self.state.threads + 1, self.state.woken + 1),
+            Ok(()) => {
+                self.state.threads += 1;
+                self.state.woken += 1;
+            }
             Err(_) if self.state.is_starved => {}
             Err(error) => {
                 tracing::warn!(%error, pool = name, "failed to start a thread; continuing with fewer")

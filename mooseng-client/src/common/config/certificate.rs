@@ -53,7 +53,7 @@ impl ClientOptions {
 }
 
 fn given(path: &Path) -> Option<&Path> {
-    Some(path).filter(|path| !path.as_os_str().is_empty())
+    if path.as_os_str().is_empty() { None } else { Some(path) }
 }
 
 fn missing(path: &Path) -> ConfigError {

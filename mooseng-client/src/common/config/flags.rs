@@ -45,7 +45,9 @@ impl Flags {
             }
         };
         self.set.retain(|other| *other != flag);
-        self.set.extend(is_set.then_some(flag));
+        if is_set {
+            self.set.push(flag);
+        }
         Ok(())
     }
 

@@ -58,7 +58,7 @@ impl Junctions {
     /// Returns the cell that a pinned directory stands for, if it is a junction.
     pub(crate) fn cell_at(&self, map: &CellMap, directory: &PinnedDirectory) -> Option<CellId> {
         let is_junction = directory.attr.flags().has(InodeFlags::JUNCTION);
-        is_junction.then(|| self.namespace.cell_at(map, directory.attr.rdev)).flatten()
+        if is_junction { self.namespace.cell_at(map, directory.attr.rdev) } else { None }
     }
 
     /// Returns the attributes to send for a junction's name, and `None` for any other object. Waits only if the map
@@ -98,7 +98,11 @@ impl Junctions {
             // The kernel lets the owner change the mode without asking again, and the owner may have changed.
             let uid = if map.is_silent(cell, self.namespace.clock().monotonic()) { 0 } else { junction.uid };
             junction.with(|attr| {
-                (attr.inode, attr.generation, attr.mode, attr.rdev, attr.uid) = (cell.root(), 0, 0, 0, uid)
+                attr.inode = cell.root();
+                attr.generation = 0;
+                attr.mode = 0;
+                attr.rdev = 0;
+                attr.uid = uid;
             })
         })
     }
@@ -112,7 +116,7 @@ impl Junctions {
 
     /// Returns the reported permissions of a cell's root, if the kernel has got none from the cell since.
     pub(crate) fn assumed(&self, root: InodeId) -> Option<PinnedDirectory> {
-        is_cell_root(root).then(|| self.assumed.lock().get(&root.cell()).cloned()).flatten()
+        if is_cell_root(root) { self.assumed.lock().get(&root.cell()).cloned() } else { None }
     }
 
     /// Records attributes from a cell that are sent to the kernel.
@@ -149,7 +153,8 @@ impl Junctions {
     pub(crate) fn shows(&self, map: &CellMap, directory: InodeId) -> bool {
         // Parents come first in a map, so the walk ends.
         let parent = |inode: &InodeId| {
-            Some(map.directory(*inode)?.parent).filter(|parent| *inode != InodeId::ROOT && parent != inode)
+            let parent = map.directory(*inode)?.parent;
+            if *inode == InodeId::ROOT || parent == *inode { None } else { Some(parent) }
         };
         std::iter::successors(Some(directory), parent).any(|inode| inode == self.root.0)
     }
@@ -166,7 +171,9 @@ impl Junctions {
         self.assumed.lock().retain(|cell, _| map.junction_of(*cell).is_some());
         let changed = changed_directories(&self.links(&previous), &self.links(&map));
         // Without a client of the root cell, the kernel has no lease on any of them.
-        if let Some(client) = self.namespace.open_client(CellId::ROOT).filter(|_| !changed.is_empty()) {
+        if let Some(client) = self.namespace.open_client(CellId::ROOT)
+            && !changed.is_empty()
+        {
             client.meta_cache.invalidate(changed);
         }
     }

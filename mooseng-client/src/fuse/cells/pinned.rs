@@ -92,12 +92,17 @@ impl Router {
         name: &[u8],
     ) -> Option<Found> {
         let handle = |inode| {
-            let attr = map.directory(inode).filter(|_| self.junctions.shows(map, inode))?.attributes();
+            let directory = map.directory(inode)?;
+            if !self.junctions.shows(map, inode) {
+                return None;
+            }
+            let attr = directory.attributes();
             self.junctions.check_uncovered(&attr).ok().map(|()| Found::Handle(attr))
         };
         match name {
             b"." | b".." if parent.attr.inode == self.root.0 => {
-                handle(self.root.0).filter(|_| node == INodeNo::ROOT)
+                let root = handle(self.root.0);
+                if node == INodeNo::ROOT { root } else { None }
             }
             b"." => handle(parent.attr.inode),
             b".." => handle(parent.parent),

@@ -121,7 +121,8 @@ impl Filesystem for Adapter {
             [name.as_bytes()],
             move |fs, call, [name]| fs.lookup(parent, name, ids, call),
             move |router, map, directory, [name]| {
-                router.pinned_lookup(map, parent, directory, name).filter(|_| ids.may_search(directory))
+                let found = router.pinned_lookup(map, parent, directory, name)?;
+                if ids.may_search(directory) { Some(found) } else { None }
             },
             Router::send_pinned_entry,
         );
@@ -331,8 +332,10 @@ impl Filesystem for Adapter {
                     let names = [(fs.id(newparent), newname), (fs.id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
-                    for (to, _) in moved.iter().filter(|_| parent != newparent) {
-                        fs.cache_policy().revoke_names(*to);
+                    if parent != newparent {
+                        for (to, _) in moved {
+                            fs.cache_policy().revoke_names(*to);
+                        }
                     }
                 }
                 empty(result, call);

@@ -64,7 +64,9 @@ impl Originals<'_> {
         let Some(backup) = self.backup else { return Ok(None) };
         let shown = attr.inode.raw();
         let page = backup.pages.lock().get(&(shown >> PAGE_BITS)).copied();
-        if let Some(page) = page.filter(|_| !may_have_privileges(attr)) {
+        if let Some(page) = page
+            && !may_have_privileges(attr)
+        {
             return Ok(Some(Original { inode: page << PAGE_BITS | shown & PAGE_MASK, mode: attr.mode }));
         }
         let reply = self.client.masters.admin().original(attr.inode)?;

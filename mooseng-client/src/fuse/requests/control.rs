@@ -66,7 +66,7 @@ impl Status {
 impl Router {
     /// Returns the cell that a control request on this inode is limited to.
     pub(crate) fn controlled_cell(&self, inode: InodeId) -> Option<CellId> {
-        Some(inode.cell()).filter(|cell| *cell != self.current_root().0.cell())
+        if inode.cell() == self.current_root().0.cell() { None } else { Some(inode.cell()) }
     }
 
     pub(crate) fn status(&self, cell: Option<CellId>) -> String {

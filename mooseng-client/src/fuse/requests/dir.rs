@@ -152,7 +152,9 @@ impl FuseFs {
         if offset == 0 {
             self.client.access_times.record_read(directory);
         }
-        if let Some(snapshots) = self.unlisted.take(thread, directory, self.now()).filter(|_| offset == 0) {
+        if let Some(snapshots) = self.unlisted.take(thread, directory, self.now())
+            && offset == 0
+        {
             // The kernel stops at this entry.
             let attr = self.client.attrs.getattr_current(snapshots)?.0;
             let name = snapshot::DIRECTORY.as_bytes();
@@ -211,7 +213,8 @@ impl FuseFs {
         }
         if offset == DOT {
             let is_root = dir.inode == self.root.0;
-            let above = is_cell_root(dir.inode).then(|| self.junctions.parent_of(dir.inode.cell())).flatten();
+            let above =
+                if is_cell_root(dir.inode) { self.junctions.parent_of(dir.inode.cell()) } else { None };
             let (page, _) = self.page(dir, DOT_DOT, plus)?;
             let parent =
                 if is_root { self.root.0 } else { above.map_or(page.page.parent, |above| above.inode) };
@@ -250,7 +253,7 @@ impl FuseFs {
             // Until the map has a junction, the directory under it is listed, and a lookup finds the cell.
             let is_junction = attr.map(|attr| attr.flags().has(InodeFlags::JUNCTION));
             let may_cross = is_junction.unwrap_or(entry.kind == FileKind::Directory);
-            let root = may_cross.then(|| self.junctions.listed(entry.inode)).flatten();
+            let root = if may_cross { self.junctions.listed(entry.inode) } else { None };
             let (attr, ttl) = match is_junction {
                 Some(true) => (root.or(attr), Duration::ZERO),
                 _ => (attr, ttl),

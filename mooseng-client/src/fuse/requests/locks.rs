@@ -206,13 +206,13 @@ impl LockUsers {
         let is_watched =
             owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
         let is_wanted = is_watched && !is_known(&self.files.lock());
-        let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
+        let descriptor = if is_wanted { Descriptor::of_call(request.pid, request.thread) } else { None };
         let siblings = match descriptor.as_ref() {
             Some(descriptor) => descriptor.read_only_siblings(request.thread),
             None => Vec::new(),
         };
         let skips_flush = file.skips_flush.load(Ordering::Relaxed);
-        let descriptor = descriptor.filter(|_| skips_flush);
+        let descriptor = if skips_flush { descriptor } else { None };
         let closes_silently = skips_flush && descriptor.is_none();
         // The mutex orders the call with the closes of other threads.
         let mut files = self.files.lock();

@@ -170,7 +170,9 @@ impl Dispatcher {
     fn check_queue(&self) -> bool {
         let queued = self.has_queued();
         let helper = self.roster.lock().check_queue(queued);
-        helper.iter().for_each(Thread::unpark);
+        if let Some(helper) = helper {
+            helper.unpark();
+        }
         queued
     }
 

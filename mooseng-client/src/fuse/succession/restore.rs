@@ -72,7 +72,9 @@ impl Inheritance {
         {
             handle.is_fenced |=
                 self.risks.get(&handle.inode).is_some_and(|risks| risks.has_any(Risks::DIRTY));
-            with_writers.extend((handle.is_fenced || handle.has_error).then_some(handle.inode));
+            if handle.is_fenced || handle.has_error {
+                with_writers.insert(handle.inode);
+            }
         }
         for (&inode, risks) in &self.risks {
             let is_unreported =

@@ -75,7 +75,7 @@ impl Listing {
                     .insert_page(directory, client.dirs.page_cached(directory, cookie, PAGE, false)?)
                     .0)
             })?;
-            self.next = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
+            self.next = page.next_cookie();
             self.page = page.entries.into_iter();
         }
         Ok(self.page.next())

@@ -284,9 +284,10 @@ impl Walk<'_> {
     /// Asks the leader. While the root cell has none, the cell map answers, so that paths still lead to the other cells.
     fn leader_or_map<T>(self, from_map: Option<T>, ask: impl Fn() -> Result<T>) -> Result<T> {
         let connection = &self.fs.connection;
-        let Some(from_map) = from_map.filter(|_| connection.namespace.map().has_cells()) else {
+        let Some(from_map) = from_map else { return ask() };
+        if !connection.namespace.map().has_cells() {
             return ask();
-        };
+        }
         let mut answer = Err(ClientError::Interrupted);
         let asked = connection.outage.ask_leader(&connection.namespace, CellId::ROOT, || {
             answer = ask();

@@ -25,7 +25,10 @@ impl FileSystem {
     /// Creates or empties a file, writes it and closes it.
     pub fn write(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> io::Result<()> {
         let mut file = self.started().create(path)?;
-        file.write_all(content.as_ref()).and(file.close())
+        let written = file.write_all(content.as_ref());
+        let closed = file.close();
+        written?;
+        closed
     }
 
     /// Gives a new or an existing file the content and the mode of another, and returns the length. Within a cell the

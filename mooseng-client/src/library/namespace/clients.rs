@@ -159,7 +159,8 @@ impl Namespace {
     pub(super) fn await_open(&self, cell: CellId) -> Result<()> {
         let mut state = self.clients.state.lock();
         while self.clients.get(cell).is_none() {
-            self.resources.failure.check().and(interrupt::check())?;
+            self.resources.failure.check()?;
+            interrupt::check()?;
             self.clients.changed.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(())
@@ -229,7 +230,8 @@ impl Namespace {
                     opened => return opened,
                 }
             }
-            self.resources.failure.check().and(interrupt::check())?;
+            self.resources.failure.check()?;
+            interrupt::check()?;
         }
     }
 

@@ -92,7 +92,8 @@ impl Namespace {
         mooseng_env::waits::begin();
         let mut state = self.watcher.state.lock();
         while state.opening.contains(&cell) {
-            self.resources.failure.check().and(interrupt::check())?;
+            self.resources.failure.check()?;
+            interrupt::check()?;
             self.watcher.changed.wait_for(&mut state, interrupt::POLL_INTERVAL);
         }
         Ok(())

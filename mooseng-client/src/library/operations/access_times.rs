@@ -62,11 +62,10 @@ impl AccessTimeWriter {
 
     /// Handles a program's read of a file, a directory or a symbolic link. Returns whether its access time changed.
     pub(crate) fn record_read(&self, inode: InodeId) -> bool {
-        let Some(relatime) =
-            self.relatime.as_ref().filter(|_| self.admission.is_primary() && !self.admission.is_read_only())
-        else {
+        let Some(relatime) = &self.relatime else { return false };
+        if !self.admission.is_primary() || self.admission.is_read_only() {
             return false;
-        };
+        }
         let open = self.inodes.loaded_attr(inode);
         // The read itself reports an object that is gone or unreachable.
         let attr = open.or_else(|| self.attrs.getattr_current(inode).ok().map(|(attr, _)| attr));

@@ -142,7 +142,10 @@ impl AttrReader {
     /// Runs `refresh`, which fetches a file's attributes, so that no local change in flight hides another client's change.
     pub(crate) fn past_own_change<T>(&self, inode: InodeId, refresh: impl Fn() -> Result<T>) -> Result<T> {
         let is_changed = self.inodes.opens().changes(inode).is_some();
-        let Some(loaded) = is_changed.then(|| self.inodes.get(inode)).flatten() else { return refresh() };
+        if !is_changed {
+            return refresh();
+        }
+        let Some(loaded) = self.inodes.get(inode) else { return refresh() };
         self.await_own_change(&loaded)?;
         let refreshed = refresh()?;
         if self.await_own_change(&loaded)? { refresh() } else { Ok(refreshed) }
@@ -179,7 +182,7 @@ impl AttrReader {
                 let opens = self.inodes.opens();
                 opens.is_open(inode) && opens.changes(inode).is_none()
             };
-            self.inodes.get(inode).filter(|_| is_unchanged)?.lock().visible()
+            if is_unchanged { self.inodes.loaded_attr(inode) } else { None }
         })
     }
 

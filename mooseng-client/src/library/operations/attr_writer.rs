@@ -170,7 +170,9 @@ impl AttrWriter {
         }
         let changed = self.masters.namespace().set_xattr(inode, name, value, mode);
         self.meta_cache.invalidate([inode]);
-        if let Some(loaded) = self.inodes.get(inode).filter(|_| name == CAPABILITIES) {
+        if name == CAPABILITIES
+            && let Some(loaded) = self.inodes.get(inode)
+        {
             loaded.may_be_capable.store(true, Ordering::Release);
         }
         changed
@@ -197,7 +199,7 @@ impl AttrWriter {
         let acl = Acl::parse(value)?;
         let attr = self.attrs.current_attr(inode)?;
         attr.flags().check_unrestricted()?;
-        let access = acl.as_ref().filter(|_| kind == AclKind::Access);
+        let access = if kind == AclKind::Access { acl.as_ref() } else { None };
         let clears_set_gid = access.is_some() && attr.mode & SET_GID != 0 && !may_set_gid(&attr);
         // `cp -a` and `mv` set the mode of every file through its ACL, which must cost no more than `chmod`.
         if !attr.flags().has(kind.flag()) {

@@ -323,14 +323,15 @@ impl Client {
     pub fn close(self: &Arc<Self>) -> Result<()> {
         let saved = self.call(|| self.save_for_close());
         self.shut_down();
-        self.masters.failure().check().and(saved)
+        self.masters.failure().check()?;
+        saved
     }
 
     fn save_for_close(&self) -> Result<()> {
         // The files are flushed again below, which reports any error.
         drop(self.closed_files.flush_contents(None));
         self.queues.dirty_files.close();
-        let mut outcome = Ok(());
+        let mut first_error = None;
         for inode in self.inodes.all() {
             // The leases of a client that is refused end with its session.
             let is_refused = || self.masters.credentials().lockout.is_refused();
@@ -338,17 +339,18 @@ impl Client {
             let written = self.executor.flush_and_commit(&inode, true).and_then(release);
             if let Err(error) = written {
                 tracing::error!(inode = %inode.id, %error, "failed to save written data at shutdown");
-                outcome = outcome.and(Err(error));
+                first_error.get_or_insert(error);
             }
         }
         if let Err(error) = self.masters.flush_ops() {
             tracing::error!(%error, "failed to flush delegated operations at shutdown; they may be lost");
-            outcome = outcome.and(Err(error));
+            first_error.get_or_insert(error);
         }
         if let Err(error) = self.access_times.send() {
             tracing::warn!(%error, "failed to send access times at shutdown; dropping them");
         }
-        outcome.and(self.syncer.report_losses())
+        let losses = self.syncer.report_losses();
+        first_error.map_or(losses, Err)
     }
 
     fn shut_down(&self) {

@@ -145,9 +145,11 @@ impl ClosedFiles {
     pub(crate) fn defer_write_back(&self, inode: &Inode) -> bool {
         let bytes = {
             let core = inode.lock();
-            core.file.deferrable_bytes().filter(|_| !core.is_evictable())
+            match core.file.deferrable_bytes() {
+                Some(bytes) if !core.is_evictable() => bytes,
+                _ => return false,
+            }
         };
-        let Some(bytes) = bytes else { return false };
         if self.orders_contents() {
             return self.queue_content(inode, bytes, || self.is_delegated(inode.id));
         }

@@ -62,7 +62,9 @@ impl DataSync {
             let now = self.clock.monotonic();
             let (held, remaining) = self.file_delegation(inode.id).unzip();
             let wants_delegation = core.file.wants_delegation(remaining.unwrap_or_default(), now);
-            (Flush::of_data(&mut core.file, held, now).filter(|_| core.attrs.is_sent()), wants_delegation)
+            let flush = Flush::of_data(&mut core.file, held, now);
+            let flush = if core.attrs.is_sent() { flush } else { None };
+            (flush, wants_delegation)
         };
         if wants_delegation {
             self.request_file_delegation(inode.id);

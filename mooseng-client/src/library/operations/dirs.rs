@@ -52,7 +52,7 @@ impl FetchedPage {
 
     /// Returns the cookie for the next page, if there is one.
     pub(crate) fn next(&self) -> Option<u64> {
-        self.page.entries.last().filter(|_| !self.page.end).map(|last| last.cookie)
+        self.page.next_cookie()
     }
 }
 

@@ -128,7 +128,10 @@ impl FileRequests {
         uid: Option<u32>,
         groups: impl FnOnce() -> Vec<u32>,
     ) -> Result<bool> {
-        let Some(uid) = uid.filter(|_| self.has_acls) else { return Ok(false) };
+        if !self.has_acls {
+            return Ok(false);
+        }
+        let Some(uid) = uid else { return Ok(false) };
         let attr = self.attrs.current_attr(inode)?;
         Ok(self.attrs.acl(&attr, AclKind::Access)?.is_some_and(|acl| {
             let who = Accessor { uid, groups: &groups() };

@@ -341,7 +341,8 @@ impl OpenFile {
 
     /// Reports a write-back error to this handle.
     pub(crate) fn report_error(&self, core: &mut Core, syscall: Syscall) -> Result<()> {
-        core.file.report_error(&mut self.cursor.lock(), syscall).and(self.check_fence())
+        core.file.report_error(&mut self.cursor.lock(), syscall)?;
+        self.check_fence()
     }
 
     /// Whether its next sync reports a write-back error.

@@ -199,7 +199,10 @@ impl Names {
                 }
             }
         }
-        let directory = of.filter(|_| is_directory).and_then(|of| self.inodes.cached_attr(of));
+        let directory = match of {
+            Some(inode) if is_directory => self.inodes.cached_attr(inode),
+            _ => None,
+        };
         let removed = self.change_names([parent; 2], || {
             if order.flushes_before_request() {
                 self.closed_files.flush_closed(unflushed)?;
@@ -293,9 +296,11 @@ impl Names {
             match step {
                 RenameStep::QueueBehindContents => {
                     let [moved, there] = targets();
-                    let may_replace = match moved.filter(|_| there.is_some() && mode == RenameMode::Replace) {
-                        Some(moved) => self.closed_files.secure_content(moved)?,
-                        None => false,
+                    let may_replace = match moved {
+                        Some(moved) if there.is_some() && mode == RenameMode::Replace => {
+                            self.closed_files.secure_content(moved)?
+                        }
+                        _ => false,
                     };
                     let _removal = self.begin_removal(there)?;
                     if queue([moved, there], may_replace) {

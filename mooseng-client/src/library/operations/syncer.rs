@@ -74,7 +74,10 @@ impl Syncer {
             let is_saved = !core.file.owes_flush(true) && core.attrs.is_sent();
             drop(core);
             if !is_saved {
-                outcome = outcome.and(self.executor.flush_and_commit(&inode, true));
+                let flushed = self.executor.flush_and_commit(&inode, true);
+                if outcome.is_ok() {
+                    outcome = flushed;
+                }
             }
         }
         outcome.and_then(|()| self.access_times.save())
@@ -107,7 +110,8 @@ impl Syncer {
         let loaded =
             self.inodes.all().into_iter().filter_map(|inode| inode.lock().file.take_unreported_loss());
         let loss = loaded.last().or(self.inodes.kept_losses().take_unreported());
-        self.masters.op_queue().check_rejections(None).and(loss.map_or(Ok(()), Err))
+        self.masters.op_queue().check_rejections(None)?;
+        loss.map_or(Ok(()), Err)
     }
 
     /// Saves everything before the cell becomes a mirror, and has the outcome acknowledged. `write_back_pages` runs while

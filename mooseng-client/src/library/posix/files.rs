@@ -109,7 +109,10 @@ impl CellFs {
 
     /// Closes a file again if its flags forbid the open.
     fn admit_open(&self, file: &OpenFile, mode: OpenMode) -> Result<()> {
-        let Some((attr, _)) = file.at_open().filter(|_| mode.writes()) else { return Ok(()) };
+        if !mode.writes() {
+            return Ok(());
+        }
+        let Some((attr, _)) = file.at_open() else { return Ok(()) };
         let flags = attr.flags();
         let checked = if attr.is_in_snapshot() {
             Err(FsError::ReadOnly)

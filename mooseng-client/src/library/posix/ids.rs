@@ -97,10 +97,14 @@ impl<'a> Ids<'a> {
         if squash == Squash::None {
             return self;
         }
-        let uid =
-            Some(self.uid.filter(|_| !squashes_all).map_or(export.anon_uid, |uid| export.squash_uid(uid)));
-        let gid =
-            Some(self.gid.filter(|_| !squashes_all).map_or(export.anon_gid, |gid| export.squash_gid(gid)));
+        let uid = match self.uid {
+            Some(uid) if !squashes_all => Some(export.squash_uid(uid)),
+            _ => Some(export.anon_uid),
+        };
+        let gid = match self.gid {
+            Some(gid) if !squashes_all => Some(export.squash_gid(gid)),
+            _ => Some(export.anon_gid),
+        };
         let is_user_mapped = squash == Squash::All || uid != self.uid;
         let is_mapped = is_user_mapped || gid != self.gid;
         Self { uid, gid, squash, is_mapped, is_user_mapped, anon_gid: export.anon_gid, ..self }
@@ -108,7 +112,10 @@ impl<'a> Ids<'a> {
 
     /// Returns the owner of a new object, for which the kernel has named `owner`.
     pub(crate) fn owner(self, owner: Caller) -> Caller {
-        self.uid.zip(self.gid).filter(|_| self.is_mapped).map_or(owner, |(uid, gid)| Caller { uid, gid })
+        match (self.uid, self.gid) {
+            (Some(uid), Some(gid)) if self.is_mapped => Caller { uid, gid },
+            _ => owner,
+        }
     }
 
     /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace.
@@ -168,8 +175,8 @@ impl<'a> Ids<'a> {
         let capabilities = mask(&status, "CapEff:").map(|mask| if is_local() { mask } else { 0 });
         let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
         let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();
-        let declared =
-            self.declared.filter(|_| self.squash != Squash::All).unwrap_or_default().iter().copied();
+        let declared = if self.squash == Squash::All { None } else { self.declared };
+        let declared = declared.unwrap_or_default().iter().copied();
         let squash = |gid| if gid == 0 && self.squash != Squash::None { self.anon_gid } else { gid };
         Capabilities {
             groups: groups

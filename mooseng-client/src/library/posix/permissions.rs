@@ -83,11 +83,12 @@ impl Ids<'_> {
     fn as_actor<T>(self, attr: &Attributes, acl: Option<&Acl>, judge: impl FnOnce(Actor<'_>) -> T) -> T {
         let names_root =
             || attr.gid == 0 || acl.is_some_and(|acl| acl.names(Accessor { uid: 0, groups: &[0] }));
-        match self.uid.filter(|_| {
+        let is_judged_here = || {
             self.is_declared() || self.is_mapped && (self.is_user_mapped || names_root() || !self.is_hidden())
-        }) {
-            Some(uid) => judge(Actor::One(Accessor { uid, groups: &self.groups() })),
-            None => judge(Actor::AnyUser),
+        };
+        match self.uid {
+            Some(uid) if is_judged_here() => judge(Actor::One(Accessor { uid, groups: &self.groups() })),
+            _ => judge(Actor::AnyUser),
         }
     }
 

@@ -46,7 +46,8 @@ impl CellFs {
         // The operation itself reports an object that is gone.
         let Ok(attr) = self.client.attrs.current_attr(inode) else { return Ok(()) };
         let heeds_acl = self.duties.has_acls && attr.mode & 0o070 != 0;
-        let acl = self.client.attrs.acl(&attr, AclKind::Access)?.filter(|_| heeds_acl);
+        let acl = self.client.attrs.acl(&attr, AclKind::Access)?;
+        let acl = if heeds_acl { acl } else { None };
         match judge_open(
             Accessor { uid, groups: &real.groups() },
             real.privilege(),
@@ -112,7 +113,8 @@ impl CellFs {
         };
         let truncates = flags.0 & libc::O_TRUNC != 0;
         if self.duties.kernel_checks {
-            let acl = self.client.attrs.acl(&attr, AclKind::Access)?.filter(|_| self.duties.has_acls);
+            let acl = self.client.attrs.acl(&attr, AclKind::Access)?;
+            let acl = if self.duties.has_acls { acl } else { None };
             match judge_open(
                 Accessor { uid, groups: &real.groups() },
                 real.privilege(),

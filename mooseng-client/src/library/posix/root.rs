@@ -13,9 +13,8 @@ impl Root {
     /// number their inodes independently, so a directory below its root stays in one member.
     pub(crate) fn junction_to_follow(self, map: &CellMap) -> Option<u32> {
         let cell = self.0.cell();
-        map.junction_of(cell)
-            .filter(|_| !map.is_shared(cell) || self.0 == cell.root())
-            .map(|junction| junction.id)
+        let junction = map.junction_of(cell)?;
+        if map.is_shared(cell) && self.0 != cell.root() { None } else { Some(junction.id) }
     }
 
     /// Returns the same directory in another cell of its junction.

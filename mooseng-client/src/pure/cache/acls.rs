@@ -14,7 +14,10 @@ pub(super) type Acls = [Option<Arc<Acl>>; 2];
 impl MetaCache {
     /// Returns an ACL of an object, if it is cached.
     pub(crate) fn acl(&self, inode: InodeId, kind: AclKind, now: Duration) -> Option<Arc<Acl>> {
-        let acls = self.objects.get(&inode)?.acls.as_ref().filter(|_| self.are_leased(now))?;
+        let acls = self.objects.get(&inode)?.acls.as_ref()?;
+        if !self.are_leased(now) {
+            return None;
+        }
         acls[kind as usize].clone()
     }
 

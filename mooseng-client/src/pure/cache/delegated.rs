@@ -213,7 +213,7 @@ impl MetaCache {
             Target::Nowhere,
             when.asked,
         );
-        self.put_changed(gone.with(|attr| (attr.nlink, attr.ctime) = (0, timestamp)), when.asked);
+        self.put_changed(unlinked(gone, timestamp), when.asked);
         Some(AppliedOp { inode: gone.inode, replaced: None, made: timestamp })
     }
 
@@ -243,7 +243,7 @@ impl MetaCache {
         let new = if replaced.is_some() { new.without_entry(moved.kind, timestamp) } else { new };
         self.put_local_name(new.with_entry(moved.kind, timestamp), to.1, Target::To(moved.inode), when.asked);
         if let Some(replaced) = replaced {
-            self.put_changed(replaced.with(|attr| (attr.nlink, attr.ctime) = (0, timestamp)), when.asked);
+            self.put_changed(unlinked(replaced, timestamp), when.asked);
         }
         self.put_changed(moved.with(|attr| attr.ctime = timestamp), when.asked);
         Some(AppliedOp {
@@ -278,4 +278,12 @@ impl MetaCache {
             object.lease.revoke_buffer(Buffered::Content);
         }
     }
+}
+
+/// Returns the attributes of an object that has lost its last name at `timestamp`.
+fn unlinked(attr: Attributes, timestamp: TimeNs) -> Attributes {
+    attr.with(|attr| {
+        attr.nlink = 0;
+        attr.ctime = timestamp;
+    })
 }

@@ -56,7 +56,7 @@ impl MetaCache {
             object.acls = None;
         }
         // The order of two concurrent changes is unknown.
-        if let Some(reply) = reply.filter(|_| !is_late) {
+        if !is_late && let Some(reply) = reply {
             self.put_local(reply, begun, stamp, now);
         }
     }
@@ -108,7 +108,10 @@ impl MetaCache {
     /// Caches the final attributes of a directory that this client has removed.
     pub(crate) fn record_removal(&mut self, directory: Attributes, stamp: u64) {
         self.evict_if_full();
-        let gone = directory.with(|attr| (attr.nlink, attr.size) = (0, 0));
+        let gone = directory.with(|attr| {
+            attr.nlink = 0;
+            attr.size = 0;
+        });
         self.object(gone.inode).attr =
             Some(CacheEntry { value: gone, requested_at: stamp, until: Until::LEASE });
     }

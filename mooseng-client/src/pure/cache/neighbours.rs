@@ -105,7 +105,11 @@ impl Neighbours {
             return None;
         }
         if walk.is_none() && (directory.files.len() > GROUP_FILES_MAX || bytes > budget) {
-            (goal, others) = (own == Known::Nothing).then(|| (Known::Location, lacking(Known::Location)))?;
+            if own != Known::Nothing {
+                return None;
+            }
+            goal = Known::Location;
+            others = lacking(Known::Location);
         }
         let mut files = Vec::from_iter((own < goal).then_some(inode));
         let mut spent = 0;

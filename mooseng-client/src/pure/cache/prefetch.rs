@@ -122,8 +122,9 @@ impl DirPrefetch {
         let small = names
             .and_then(|names| u32::try_from(names).ok())
             .filter(|names| *names <= SMALL.min(self.credit));
-        if let Some(names) =
-            small.filter(|_| self.dirs.len() < DIRECTORIES_MAX && !self.dirs.contains_key(&dir))
+        if let Some(names) = small
+            && self.dirs.len() < DIRECTORIES_MAX
+            && !self.dirs.contains_key(&dir)
         {
             self.credit -= names;
             self.dirs.insert(dir, Dir { cookie: None, ..Dir::new(0, now, 0) });

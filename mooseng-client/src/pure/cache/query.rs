@@ -71,7 +71,8 @@ impl MetaCache {
             self.objects.get(&directory).filter(|object| object.lease.may_cache() && now < self.until)?;
         let mut page = object.directory.as_ref()?.in_order.as_ref()?.page(cookie, entries_max)?;
         let mut stamps = Vec::new();
-        for entry in page.entries.iter_mut().filter(|_| plus) {
+        let needing_attributes = if plus { &mut page.entries[..] } else { &mut [] };
+        for entry in needing_attributes {
             let known = self.attributes(entry.inode, now).filter(CachedAttr::is_leased)?;
             stamps.push(known.asked);
             entry.attr = Some(known.attr);
@@ -98,7 +99,8 @@ impl MetaCache {
     /// Returns the delegation of a file under any right, and how much longer it lasts.
     pub fn file_delegation(&mut self, inode: InodeId, now: Duration) -> Option<(DelegationId, Duration)> {
         self.used = true;
-        self.objects.get(&inode).filter(|_| self.are_leased(now))?.lease.delegation(now)
+        let object = self.objects.get(&inode)?;
+        if self.are_leased(now) { object.lease.delegation(now) } else { None }
     }
 
     /// Whether the file is delegated, so that other clients wait until this client has written back its data.

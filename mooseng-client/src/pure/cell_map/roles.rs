@@ -96,8 +96,13 @@ impl CellMap {
         let is_usable =
             |id: &CellId| self.role(*id).is_some_and(|role| role.is_complete) && !self.is_lost(*id);
         let local = self.cells.iter().filter(|(_, cell)| cell.junction == junction && cell.region == region);
-        let mirror = local.map(|(id, _)| *id).find(is_usable).filter(|_| mirrors && !region.is_empty());
-        mirror.or_else(|| self.cell_for(junction, region))
+        if mirrors
+            && !region.is_empty()
+            && let Some(mirror) = local.map(|(id, _)| *id).find(is_usable)
+        {
+            return Some(mirror);
+        }
+        self.cell_for(junction, region)
     }
 
     /// Returns what a client with these settings may do in a cell.

@@ -103,7 +103,9 @@ fn spans(file: &mut File, extent: ChunkExtent, now: Duration) -> Result<Vec<Span
         }
         return Ok(patch.spans(extent, &source));
     }
-    if let Some(content) = file.inline().filter(|_| extent.index.raw() == 0) {
+    if extent.index.raw() == 0
+        && let Some(content) = file.inline()
+    {
         return Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]);
     }
     match file.content.located(extent.index) {

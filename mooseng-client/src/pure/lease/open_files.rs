@@ -150,7 +150,8 @@ impl OpenFiles {
     /// Marks all files as possibly changed after a gap in the read leases. Returns the open ones.
     pub fn mark_all_stale(&mut self) -> Vec<InodeId> {
         for entry in self.open.values_mut() {
-            (entry.changes, entry.is_watched) = (entry.changes + 1, false);
+            entry.changes += 1;
+            entry.is_watched = false;
         }
         self.open.iter().filter(|(_, entry)| entry.is_open()).map(|(inode, _)| *inode).collect()
     }

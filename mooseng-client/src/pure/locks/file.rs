@@ -278,7 +278,9 @@ impl FileLocks {
     /// Ends a call with an error, and gives up its place in the leader's queue.
     pub(super) fn fail(&mut self, id: u64, error: ClientError, totals: &mut Totals) {
         let call = self.calls.iter().find(|call| call.id == id && call.ticket != 0);
-        if let Some(call) = call.filter(|_| self.place == Place::Masters) {
+        if let Some(call) = call
+            && self.place == Place::Masters
+        {
             self.cancel(call.lock, call.ticket);
         }
         self.reply(id, Err(error), totals);

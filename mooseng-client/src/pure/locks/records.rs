@@ -101,11 +101,17 @@ impl Locks {
                 file.surplus.insert(owner);
             }
             Some(_) => {}
-            None => self.touched.iter_mut().for_each(|touched| touched.push(inode)),
+            None => {
+                if let Some(touched) = &mut self.touched {
+                    touched.push(inode);
+                }
+            }
         }
         if !is_holding && standing != Standing::Unsettled && fate != Fate::Released {
             self.fenced.entry(key).or_insert((program.process.unwrap_or(0), Vec::new())).1.push(program);
-            self.forfeited.extend((standing == Standing::Forfeited).then_some(key));
+            if standing == Standing::Forfeited {
+                self.forfeited.insert(key);
+            }
         }
     }
 

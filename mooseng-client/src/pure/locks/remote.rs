@@ -51,8 +51,11 @@ impl FileLocks {
             }
             _ => false,
         };
+        if self.place != Place::Masters {
+            return None;
+        }
         let reserved = self.calls.iter().position(|call| call.stage == Stage::Reserved);
-        reserved.or_else(|| self.calls.iter().position(is_due)).filter(|_| self.place == Place::Masters)
+        reserved.or_else(|| self.calls.iter().position(is_due))
     }
 
     fn request(&self, call: &Call, delegate: bool) -> Action {
@@ -164,7 +167,10 @@ impl FileLocks {
             }
             (CallKind::Test, Outcome::Conflict(held)) => self.reply(id, Ok(held), totals),
             (CallKind::Test, _) => self.reply(id, Ok(None), totals),
-            (_, Outcome::Free(ticket)) => (call.stage, call.ticket) = (Stage::Reserved, ticket),
+            (_, Outcome::Free(ticket)) => {
+                call.stage = Stage::Reserved;
+                call.ticket = ticket;
+            }
             (_, Outcome::Granted) => {
                 self.change(lock, Some(lock), totals);
                 self.reply(id, Ok(None), totals);

@@ -46,7 +46,10 @@ impl Budget {
     /// Adds `bytes` to a file's share if they fit into the limit, and into the `span` that its cell can use. A file changes
     /// its group only while it holds nothing.
     pub(crate) fn take(&mut self, share: &mut Share, group: Group, bytes: usize, span: usize) -> bool {
-        let group = share.group.filter(|_| share.bytes > 0).unwrap_or(group);
+        let group = match share.group {
+            Some(current) if share.bytes > 0 => current,
+            _ => group,
+        };
         let window = share.drained.saturating_add(FIRST_WINDOW).min(self.guaranteed);
         let may_borrow = !share.is_stalled && share.bytes < window;
         let borrowed = if may_borrow { self.stalled.min(self.limit) } else { 0 };
@@ -83,7 +86,10 @@ impl Budget {
     /// Records whether a file's data waits for a retry.
     pub(crate) fn set_stalled(&mut self, share: &mut Share, is_stalled: bool) {
         match (std::mem::replace(&mut share.is_stalled, is_stalled), is_stalled) {
-            (false, true) => (self.stalled, share.drained) = (self.stalled + share.bytes, 0),
+            (false, true) => {
+                self.stalled += share.bytes;
+                share.drained = 0;
+            }
             (true, false) => self.stalled -= share.bytes,
             _ => {}
         }

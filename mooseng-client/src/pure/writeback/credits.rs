@@ -100,7 +100,8 @@ impl Credits {
         self.unlimited.clear();
         self.counts.clear();
         for balance in self.balances.values_mut() {
-            (balance.left, balance.is_recalled) = (Amount::ZERO, true);
+            balance.left = Amount::ZERO;
+            balance.is_recalled = true;
         }
     }
 
@@ -171,7 +172,8 @@ impl Credits {
         }
         for (account, amount) in &debits {
             self.update(*account, |balance| {
-                (balance.left, balance.spenders) = (balance.left - *amount, balance.spenders + 1)
+                balance.left = balance.left - *amount;
+                balance.spenders += 1;
             });
         }
         Spending::Spent(debits.into_iter().map(|(account, _)| account).collect())

@@ -75,8 +75,9 @@ impl DeferredAttrs {
 
     /// Completes a send, or requeues its changes.
     pub(crate) fn end(&mut self, is_done: bool) {
-        let sent = self.sending.take().filter(|_| !is_done);
-        self.waiting = merged(sent.unwrap_or_default(), self.waiting);
+        let sent = self.sending.take();
+        let requeued = if is_done { None } else { sent };
+        self.waiting = merged(requeued.unwrap_or_default(), self.waiting);
     }
 
     /// Applies the pending changes to the masters' attributes, for local programs.

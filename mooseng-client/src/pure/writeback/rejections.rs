@@ -36,8 +36,10 @@ fn fallbacks(change: &DelegatedOp, error: FsError) -> VecDeque<DelegatedOp> {
         _ => None,
     };
     // For clusters that have no lost+found.
-    let beside =
-        change.target().filter(|_| error == FsError::Exists).and_then(|(parent, _)| change.diverted(*parent));
+    let beside = match change.target() {
+        Some((parent, _)) if error == FsError::Exists => change.diverted(*parent),
+        _ => None,
+    };
     [replay, change.diverted(InodeId::LOST_AND_FOUND), beside].into_iter().flatten().collect()
 }
 

@@ -297,7 +297,10 @@ pub fn packed_writes<'a>(chunks: impl IntoIterator<Item = (&'a Slot, usize)>) ->
     for (at, (slot, length)) in chunks.into_iter().enumerate() {
         let fits = first == Some(slot.reservation.first) && bytes + length <= PACKED_BYTES_MAX;
         match runs.last_mut().filter(|run| fits && run.len() < RESERVED_CHUNKS_MAX as usize) {
-            Some(run) => (run.end, bytes) = (at + 1, bytes + length),
+            Some(run) => {
+                run.end = at + 1;
+                bytes += length;
+            }
             None => {
                 runs.push(at..at + 1);
                 first = Some(slot.reservation.first);

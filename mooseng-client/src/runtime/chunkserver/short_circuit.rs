@@ -229,9 +229,12 @@ impl LocalCopies {
             self.copies.lock().entry(key).or_default().not_before = requested_at + AGAIN;
             return None;
         }
-        let Some(file) = mailbox.take(&reply.receipt).ok().filter(|_| reply.lent) else {
-            self.remote.lock().insert(key.0, requested_at + AGAIN);
-            return None;
+        let file = match mailbox.take(&reply.receipt) {
+            Ok(file) if reply.lent => file,
+            _ => {
+                self.remote.lock().insert(key.0, requested_at + AGAIN);
+                return None;
+            }
         };
         let descriptor =
             Arc::new(Descriptor { file: FsDisk::opened(file), reply, until: requested_at + DESCRIPTOR_TTL });

@@ -48,8 +48,10 @@ impl Confined {
 
 /// Returns an export's root as the client of `cell` sees it. It has the same count in all cells of a junction.
 pub(crate) fn root_in(export: &Export, cell: CellId) -> InodeId {
-    let moved = InodeId::of_cell(cell, export.root.count());
-    moved.filter(|_| export.cell != CellId::ROOT).unwrap_or(export.root)
+    if export.cell == CellId::ROOT {
+        return export.root;
+    }
+    InodeId::of_cell(cell, export.root.count()).unwrap_or(export.root)
 }
 
 impl Admission {

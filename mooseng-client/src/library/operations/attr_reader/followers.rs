@@ -97,7 +97,10 @@ impl AttrReader {
         answer: Option<FollowerAnswer<T>>,
         requested_at: RequestStamp,
     ) -> Option<FollowerAnswer<T>> {
-        let answer = answer.filter(|_| !self.meta_cache.is_any_changed_since(&[inode], requested_at))?;
+        let answer = answer?;
+        if self.meta_cache.is_any_changed_since(&[inode], requested_at) {
+            return None;
+        }
         Some(FollowerAnswer { until: answer.until.max(requested_at.at + self.config.cache_ttl()), ..answer })
     }
 

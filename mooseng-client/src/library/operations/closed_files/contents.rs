@@ -43,7 +43,9 @@ impl ClosedFiles {
             inode.lock().file.fence();
         }
         let due = queue.take_due_contents();
-        if let Some(host) = queue.host().filter(|_| !due.is_empty()) {
+        if let Some(host) = queue.host()
+            && !due.is_empty()
+        {
             host.store(due);
         }
         is_held

@@ -57,7 +57,7 @@ impl Directories {
             if page.entries.iter().any(|entry| entry.inode == file) {
                 return Ok(true);
             }
-            pages.extend(page.entries.last().filter(|_| !page.end).map(|last| (directory, last.cookie)));
+            pages.extend(page.next_cookie().map(|cookie| (directory, cookie)));
             let below = page.entries.iter().filter(|entry| entry.kind == FileKind::Directory);
             pages.extend(below.map(|entry| (entry.inode, 0)));
         }

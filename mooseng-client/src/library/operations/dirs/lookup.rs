@@ -65,7 +65,7 @@ impl Directories {
                 // Do not wait a second time for masters that do not reply.
                 Err(error) => return Err(error),
             };
-            let next = page.entries.last().map(|last| last.cookie).filter(|_| !page.end);
+            let next = page.next_cookie();
             let until = now + self.config.cache_ttl().max(SERIES_WINDOW);
             self.dir_prefetch.lock().fetched(parent, page.entries.len(), next, until);
             if let Some(cached) = self.cached_lookup(parent, name) {

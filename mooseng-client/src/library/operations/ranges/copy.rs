@@ -80,7 +80,7 @@ impl Segment {
         let (rest, stop) = &mut *self.state.lock();
         let piece = rest.start..rest.end.min((rest.start + 1).next_multiple_of(PIECE_SIZE));
         rest.start = piece.end;
-        Some(piece).filter(|piece| !piece.is_empty() && stop.is_none())
+        if piece.is_empty() || stop.is_some() { None } else { Some(piece) }
     }
 
     fn stop(&self, at: u64, result: Result<()>) {
@@ -271,9 +271,14 @@ impl Transfer<'_> {
         let Some(job) = ranges.executor.run(inode, begin)? else { return Ok(false) };
         // The file's locks may have been revoked during the wait; the client's write then fails.
         // Only the client notices if a snapshot is removed and its chunk is written during the copy.
-        let spans = spans
-            .filter(|_| self.target.check_fence().is_ok() && !snapshot::is_in_range(self.source.inode.id));
-        let outcome = spans.map(|spans| interrupt::masked(|| ranges.chunks.copy(&job.write, &spans)));
+        let outcome = match spans {
+            Some(spans)
+                if self.target.check_fence().is_ok() && !snapshot::is_in_range(self.source.inode.id) =>
+            {
+                Some(interrupt::masked(|| ranges.chunks.copy(&job.write, &spans)))
+            }
+            _ => None,
+        };
         let has_failed = matches!(outcome, Some(CopyOutcome::Untouched | CopyOutcome::Unknown));
         segment.has_failed.fetch_or(has_failed, Ordering::Relaxed);
         let mut core = inode.lock();

@@ -308,7 +308,9 @@ impl StripeRead {
 
     /// Assembles the data in chunk order.
     fn join(&self) -> Bytes {
-        if let Some(pool) = self.pool.as_ref().filter(|_| self.length >= BLOCK_SIZE) {
+        if let Some(pool) = &self.pool
+            && self.length >= BLOCK_SIZE
+        {
             let mut out = pool.take_unbounded(self.length as usize);
             self.join_into(&mut out);
             return Bytes::from_owner(out);

@@ -90,7 +90,10 @@ impl File {
     /// Returns the content version that an inline write requires, if the dirty data is subject to the check.
     #[must_use]
     pub fn expected_version(&self) -> Option<u64> {
-        let known = self.content.attr().filter(|_| !self.buffer.is_clean_up_to(self.fence.up_to))?;
+        let known = self.content.attr()?;
+        if self.buffer.is_clean_up_to(self.fence.up_to) {
+            return None;
+        }
         // No file reaches the highest version, so a conflict that is known already is refused as well.
         Some(if has_conflict(self) { u64::MAX } else { known.content_version })
     }

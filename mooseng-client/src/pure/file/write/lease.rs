@@ -200,7 +200,10 @@ impl WriteLease {
 
     /// Returns the end of a patch's committable data, if other data still awaits a sync.
     pub(crate) fn synced_end(&self) -> Option<u64> {
-        let patch = self.patch.as_ref().filter(|_| self.awaits_sync())?;
+        if !self.awaits_sync() {
+            return None;
+        }
+        let patch = self.patch.as_ref()?;
         Some(patch.synced().last().map_or(0, |range| range.end.into()))
     }
 

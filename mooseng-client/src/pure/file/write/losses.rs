@@ -80,7 +80,9 @@ impl KeptLosses {
 
     /// Records that the file was truncated to zero.
     pub fn emptied(&mut self, inode: InodeId) {
-        self.0.get_mut(&inode).into_iter().for_each(Losses::emptied);
+        if let Some(losses) = self.0.get_mut(&inode) {
+            losses.emptied();
+        }
     }
 
     /// As [`File::take_unreported_loss`], for all files.
@@ -149,7 +151,7 @@ impl Losses {
     }
 
     pub(crate) fn damage(&self) -> Option<ClientError> {
-        self.last.clone().filter(|_| self.is_damaged)
+        if self.is_damaged { self.last.clone() } else { None }
     }
 
     /// The file was truncated to zero, so it lacks nothing.
@@ -159,7 +161,7 @@ impl Losses {
 
     pub(crate) fn take_unreported(&mut self) -> Option<ClientError> {
         let known = std::mem::replace(&mut self.reported, self.count).max(self.carried);
-        self.last.clone().filter(|_| known < self.count)
+        if known < self.count { self.last.clone() } else { None }
     }
 
     /// Returns the initial cursor for a new open file.

@@ -85,14 +85,17 @@ impl Overwrites {
             }
             Exposure::Committing(held) | Exposure::Hidden(held) => held,
         };
-        let last = last.filter(|_| wants_tail)?;
+        if !wants_tail {
+            return None;
+        }
+        let last = last?;
         self.ordered = Some(last);
         Some((last, held))
     }
 
     /// Records that the masters have applied the commit of a chunk.
     pub(crate) fn committed(&mut self, key: LeaseKey, job: &CommitJob) {
-        self.tail = job.tail.filter(|_| job.is_tail_open);
+        self.tail = if job.is_tail_open { job.tail } else { None };
         self.ordered.take_if(|ordered| *ordered == key && self.tail.is_none());
         if let Exposure::Committing(held) = self.exposure {
             self.exposure = Exposure::Hidden(held);

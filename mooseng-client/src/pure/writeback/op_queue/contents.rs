@@ -293,7 +293,8 @@ impl<T> OpQueue<T> {
         let Some(content) = self.contents.get(attr.inode) else { return attr };
         let ctime = content.renamed.map_or(attr.ctime, |renamed| renamed.max(attr.ctime));
         attr.with(|changed| {
-            (changed.ctime, changed.nlink) = (ctime, if content.is_removed { 0 } else { attr.nlink })
+            changed.ctime = ctime;
+            changed.nlink = if content.is_removed { 0 } else { attr.nlink };
         })
     }
 

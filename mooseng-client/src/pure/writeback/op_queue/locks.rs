@@ -116,9 +116,12 @@ impl<T> OpQueue<T> {
             let change = &self.waiting[at];
             self.rejections.fail(change, &self.waiting);
             let is_kept = creates_file(change) && !removed.contains(&change.inode);
-            match change.diverted(InodeId::LOST_AND_FOUND).filter(|_| is_kept) {
-                Some(diverted) => (self.waiting[at], self.standings[at]) = (diverted, Standing::Diverted),
-                None => self.standings[at] = Standing::Dropped,
+            match change.diverted(InodeId::LOST_AND_FOUND) {
+                Some(diverted) if is_kept => {
+                    self.waiting[at] = diverted;
+                    self.standings[at] = Standing::Diverted;
+                }
+                _ => self.standings[at] = Standing::Dropped,
             }
         }
         self.measure();

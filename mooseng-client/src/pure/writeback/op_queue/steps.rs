@@ -135,7 +135,7 @@ impl<T> OpQueue<T> {
             return Step::Done;
         }
         let sent = self.sent;
-        let retry = self.next_retry(now).filter(|_| goal == Goal::Due);
+        let retry = if goal == Goal::Due { self.next_retry(now) } else { None };
         // An earlier start would occupy a thread that the contents ahead of it may need.
         let startable = |content: &&mut Content| {
             content.stage == Stage::Refused && content.after <= sent
@@ -150,7 +150,7 @@ impl<T> OpQueue<T> {
         if !fallen.is_empty() {
             return Step::FallBack(fallen);
         }
-        let kept = self.newest(now).filter(|_| goal == Goal::Due);
+        let kept = if goal == Goal::Due { self.newest(now) } else { None };
         let store_at = self.store_at(goal, kept, now);
         if store_at.is_some_and(|at| at <= now) {
             return Step::Store(self.contents.take_queued(kept, now));
@@ -280,7 +280,10 @@ impl<T> OpQueue<T> {
                     |taken: &Duration| self.contents.at(Stage::Ready).all(|ready| ready.taken >= *taken);
                 let gathered = storing.filter(is_first_round).map(|taken| taken + GATHER);
                 let may_gather = self.acks.is_empty() && !self.waiting.iter().any(DelegatedOp::is_urgent);
-                Some(gathered.filter(|_| may_gather).map_or(due, |gathered| gathered.max(due)))
+                match gathered {
+                    Some(gathered) if may_gather => Some(gathered.max(due)),
+                    _ => Some(due),
+                }
             }
         }
     }

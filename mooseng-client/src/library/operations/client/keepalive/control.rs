@@ -139,7 +139,8 @@ impl Control {
 
     /// Returns the time until the next connection attempt, if one is scheduled.
     pub(super) fn reconnects_in(&self, now: Duration) -> Option<Duration> {
-        self.retry_at.checked_sub(now).filter(|_| self.is_lost())
+        let left = self.retry_at.checked_sub(now)?;
+        if self.is_lost() { Some(left) } else { None }
     }
 
     pub(super) fn keep_connected(

@@ -199,7 +199,9 @@ impl WriteLease {
     pub(crate) fn give_up_unsynced(&mut self) {
         self.synced = self.confirmed;
         self.blocks.drop_punches();
-        self.patch.iter_mut().for_each(Patch::drop_confirmed);
+        if let Some(patch) = &mut self.patch {
+            patch.drop_confirmed();
+        }
         self.interrupted.clear();
         self.prepare.extend(self.cut.map(Prepare::Cut));
         self.prepare.extend(self.fill.clone().map(Prepare::Fill));

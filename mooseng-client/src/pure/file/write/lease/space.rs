@@ -43,13 +43,16 @@ impl File {
         let lease = self.leases.get(&key.index).filter(|lease| lease.number == key.number);
         match lease {
             Some(lease) => {
-                let version =
-                    lease.adopted.filter(|_| lease.confirmed > 0).unwrap_or(ChunkVersion::from_raw(0));
-                let full = lease.full.iter().copied().filter(|_| lease.has_reported_shortage());
-                ChainReport {
-                    full: full.collect(),
-                    acknowledged: (lease.requests_in_flight == 0).then_some(version),
-                }
+                let version = match lease.adopted {
+                    Some(version) if lease.confirmed > 0 => version,
+                    _ => ChunkVersion::from_raw(0),
+                };
+                let full = if lease.has_reported_shortage() {
+                    lease.full.iter().copied().collect()
+                } else {
+                    Vec::new()
+                };
+                ChainReport { full, acknowledged: (lease.requests_in_flight == 0).then_some(version) }
             }
             None => ChainReport::default(),
         }
